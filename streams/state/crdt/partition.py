@@ -62,6 +62,22 @@ class Reviewer(Protocol):
         ...
 
 
+class Amended(Protocol):
+    """Knows the amendments that are decided, but not applied yet: `rules.overlay`."""
+
+    def __contains__(self, entity_id: object) -> bool:
+        """Tell whether an entity may have some."""
+        ...
+
+    def view(self, entity: Entity) -> Entity:
+        """Return a copy of such an entity with them applied."""
+        ...
+
+    def stamps(self, entity_id: str) -> Iterable[int]:
+        """Return their hybrid timestamps."""
+        ...
+
+
 class PartitionState:
     """All entities of one partition, in one region.
 
@@ -83,6 +99,7 @@ class PartitionState:
         skipped: Records that an operator lets all regions pass over, by region and offset.
         listeners: Told the id of each entity that readers may see differently now.
         deadlines: Of the entities that have yet to expire.
+        overlay: What `shown` applies; set by the partition's owner.
     """
 
     def __init__(
@@ -104,6 +121,7 @@ class PartitionState:
         self.skipped: set[tuple[str, int]] = set()
         self.listeners: list[Callable[[str], None]] = []
         self.deadlines = Deadlines()
+        self.overlay: Amended | None = None
         self._now_ms = 0  # of the last `expire`
 
     def apply(
@@ -254,6 +272,24 @@ class PartitionState:
             self.buckets[entity.bucket].append(entity)
         return entity
 
+    def is_amended(self, entity: Entity) -> bool:
+        """Tell whether an entity may have amendments that are not applied yet."""
+        return self.overlay is not None and entity.entity_id in self.overlay
+
+    def shown(self, entity: Entity) -> Entity:
+        """Return a stored entity as readers see it. It is valid until the next `await`."""
+        if self.overlay is None or entity.entity_id not in self.overlay:
+            return entity
+        amended = self.overlay.view(entity)
+        if LIFETIME in amended.fields:
+            amended.fields.is_expired = amended.exists and amended.deadline_ms <= self._now_ms
+        return amended
+
+    def read(self, entity_id: str) -> Entity | None:
+        """Return an entity as `shown`, or None if nobody has written it."""
+        entity = self.entities.get(entity_id)
+        return None if entity is None else self.shown(entity)
+
     def load_plain(self, entities: Sequence[Entity], added: int) -> None:
         """Take visible entities of one bucket that are new here, and the sum of their hashes."""
         self.entities.update([(entity.entity_id, entity) for entity in entities])
@@ -302,13 +338,18 @@ class PartitionState:
         horizon, vector = self.horizon(regions), self.vector
         is_switched = all(vector.get(r, 0) > self.switches.get(r, math.inf) for r in regions)
         collected = [
-            collect(entity, horizon, vector, is_switched=is_switched)
+            collect(entity, self._horizon_of(entity, horizon), vector, is_switched=is_switched)
             for entity in self.buckets[bucket]
             if entity.document is None or entity.fields.may_have_garbage
         ]
         if any(collected):
             self.dirty.add(bucket)
             self.drop_empty(bucket)
+
+    def _horizon_of(self, entity: Entity, horizon: int) -> int:
+        """Keep the removals that hide an amendment whose origin was lost before it arrived."""
+        stamps = self.overlay.stamps(entity.entity_id) if self.overlay is not None else ()
+        return min([horizon, *stamps])
 
     def drop_empty(self, bucket: int) -> None:
         """Remove the empty entities of a bucket."""
@@ -345,7 +386,7 @@ class PartitionState:
 
     def announce(self, entity: Entity, *, was_visible: bool) -> None:
         """Tell the listeners of an entity that changed, unless it was hidden and still is."""
-        if self.listeners and (was_visible or entity.is_visible):
+        if self.listeners and (was_visible or entity.is_visible or self.is_amended(entity)):
             for listener in self.listeners:
                 listener(entity.entity_id)
 
@@ -401,6 +442,8 @@ class PartitionState:
             stamp = change["hybrid_timestamp"] or version.stamp  # as its producer knows it
             base = None if document is None else Base(stamp, document)
             self._keep_base(entity, (version.region, producer), base)
+        if added is None and self.is_amended(entity):  # its amendment may let it win
+            added = 0
         if added is None and entity.type_version != version:  # a hidden write may name the type
             return None
         self.account(entity, added or 0, was_visible=was_visible)

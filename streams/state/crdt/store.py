@@ -117,16 +117,16 @@ class StateStore:
         return partition_of(entity_id, self.partition_count)
 
     def get(self, entity_id: str) -> Entity | None:
-        """Return the entity, also a deleted one, or None when nobody ever wrote it.
+        """Return the entity as readers see it, also a deleted one; None if nobody wrote it.
 
         Raises:
             PartitionNotHeldError: Its partition is not here.
         """
-        partition = self.partition_of(entity_id)
-        state = self.partitions.get(partition)
-        if state is None:
-            raise PartitionNotHeldError(f"partition {partition} is not held here")
-        return state.entities.get(entity_id)
+        return self._state_of(entity_id).read(entity_id)
+
+    def get_stored(self, entity_id: str) -> Entity | None:
+        """As `get`, without the amendments that are not applied yet."""
+        return self._state_of(entity_id).entities.get(entity_id)
 
     def entities(self, partitions: Iterable[int] | None = None) -> Iterator[Entity]:
         """Yield every entity, deleted ones too, in no order; take a list before you await.
@@ -145,3 +145,10 @@ class StateStore:
                 for p, state in sorted(self.partitions.items())
             }
         )
+
+    def _state_of(self, entity_id: str) -> PartitionState:
+        partition = self.partition_of(entity_id)
+        state = self.partitions.get(partition)
+        if state is None:
+            raise PartitionNotHeldError(f"partition {partition} is not held here")
+        return state

@@ -241,7 +241,7 @@ class MergedPublisher:
             self._on_changed(entity_id_of(key))
         merges, encode = self._shared.view.merges, self._shared.encode
         for number, entity in enumerate([*self.owned.state.entities.values()], start=1):
-            if not contents.take_if_current(entity, merges, encode):
+            if not contents.take_if_current(self.owned.state.shown(entity), merges, encode):
                 self._on_changed(entity.entity_id)
             if number % TRANSACTION_RECORDS == 0:
                 await asyncio.sleep(0)
@@ -297,7 +297,7 @@ class MergedPublisher:
         if self._changed or not self._last_delete or now_s < self._last_delete[1] + CLOSE_S:
             return
         (entity_id, _), self._last_delete = self._last_delete, None
-        entity = self.owned.state.entities.get(entity_id)
+        entity = self.owned.state.read(entity_id)
         is_repeat = entity is None or not entity.is_visible
         self._on_changed(entity_id)
         await self._write_round(writer)
@@ -350,6 +350,7 @@ class MergedPublisher:
             if not records:
                 await asyncio.sleep(0)
                 continue
+            await self.owned.store_verdicts()  # a successor might review differently
             offsets = await writer.append(MERGED, self._partition, records, topic_id=self._topic_id)
             self._offsets = range(self._offsets.start, offsets[-1] + 1)
             taken = len(records) + 1  # with the commit marker
@@ -369,13 +370,13 @@ class MergedPublisher:
 
     def _next_records(self, entity_ids: list[str]) -> list[NewRecord]:
         """Take the entities of one transaction from the list, and return their records."""
-        entities, merges = self.owned.state.entities, self._shared.view.merges
+        merges = self._shared.view.merges
         records: list[NewRecord] = []
         size_bytes, last_version = 0, self._version + TRANSACTION_RECORDS
         while entity_ids and self._version < last_version and size_bytes < TRANSACTION_BYTES:
             entity_id, value = entity_ids.pop(), None
             self._version += 1
-            entity = entities.get(entity_id)
+            entity = self.owned.state.read(entity_id)
             if entity is not None and entity.is_visible:
                 try:
                     value = merged_value(entity, self._version, merges, self._shared.encode)

@@ -19,15 +19,15 @@ from schemas.errors import (
     LogUnavailableError,
     RecordTooLargeError,
 )
-from schemas.registry import encode_event, event_header
+from schemas.registry import event_header
 from streams.state.crdt.outcomes import Outcome, Position, as_batch
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
+from streams.state.records.previews import Reviewed, reviewed_header
 from streams.state.rules.amending import Amending, Refusal
-from streams.state.rules.steps import Draft
 from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.format import ReviewNote
 from streams.state.snapshots.store import SnapshotStore
@@ -54,6 +54,7 @@ class Amender:
     ) -> None:
         self._region = context.view.region
         self.amending = Amending(self._region, state, context.encryption)
+        state.overlay = self.amending.overlay
         self._context = context
         self._state = state
         self._lifecycle = lifecycle
@@ -61,18 +62,26 @@ class Amender:
         self._positions: Mapping[str, int] = {}
         self._reviewed_end = 0  # by earlier owners
         self.written_end = -1
+        self._inherited_end = 0  # the amendments of earlier owners stand before it
+        self._writing_from: int | None = None  # the first change that the open transaction amends
         self._has_news = False  # for the note
         self._is_switching = False
         self._letters: list[tuple[LogRecord, Refusal]] = []
         self._refusals: OrderedDict[tuple[int, int], ConflictError] = OrderedDict()
         self._lock = asyncio.Lock()
-        self._writes: set[asyncio.Task[None]] = set()
+        self._writes: list[asyncio.Task[None]] = []
         self._failure: DwcpError | None = None
 
     @property
     def is_on(self) -> bool:
         """Whether our log has switched to merge rules 2."""
         return self._region in self._state.switches
+
+    @property
+    def reviewed(self) -> Reviewed:
+        """How far the verdicts on our log are durable."""
+        end = self.amending.reviewed_end if self._writing_from is None else self._writing_from
+        return Reviewed(end, max(self._inherited_end, self.written_end))
 
     async def load(self, positions: Mapping[str, int], end: int) -> None:
         """Find out what earlier owners have reviewed of a log that ends at `end`.
@@ -81,6 +90,7 @@ class Amender:
             LogError: Kafka failed, or a user's open transaction may hide amendments.
         """
         self._positions = positions
+        self._inherited_end = end
         note = self._snapshots.review_note
         # Without a note there was no switch, or the snapshots are lost and nobody can tell.
         self._reviewed_end = end if note is None else note.reviewed_end
@@ -88,7 +98,8 @@ class Amender:
             return
         partition = self._state.partition
         start = {partition: max(note.reviewed_end, positions[STATE])}
-        ends = {partition: await self._decided_end()}
+        self._inherited_end = await self._decided_end()
+        ends = {partition: self._inherited_end}
         async for _, record in records_until(self._context.log, STATE, start, ends):
             if (record.value or b"").startswith(event_header("Amendment")):
                 self.amending.expect_stored(record.value or b"", record.offset)
@@ -160,6 +171,12 @@ class Amender:
         if self.is_on:
             await _finished(self._start())
 
+    async def store_verdicts(self) -> None:
+        """As `flush`, but without a transaction of its own if those under way will do."""
+        end = self._state.vector.get(self._region, 0)
+        while self.reviewed.end < end:
+            await _finished(self._writes[0] if self._writes else self._start())
+
     async def close(self) -> None:
         """Give up the writes that are under way."""
         for task in self._writes:
@@ -168,12 +185,12 @@ class Amender:
 
     def _start(self, records: list[NewRecord] | None = None) -> "asyncio.Task[None]":
         task = asyncio.ensure_future(self._write(records or []))
-        self._writes.add(task)
+        self._writes.append(task)
         task.add_done_callback(self._on_written)
         return task
 
     def _on_written(self, task: "asyncio.Task[None]") -> None:
-        self._writes.discard(task)
+        self._writes.remove(task)
         if not task.cancelled() and (error := task.exception()) is not None:
             self._lifecycle.lose(error if isinstance(error, DwcpError) else DwcpError(repr(error)))
 
@@ -182,6 +199,7 @@ class Amender:
             if self._failure is not None:
                 raise self._failure
             amendments, letters, self._letters = self.amending.take(), self._letters, []
+            self._writing_from = amendments[0].change_offset if amendments else None
             self.amending.forget_applied()
             note = ReviewNote(
                 max(self._reviewed_end, self._state.vector.get(self._region, 0)),
@@ -200,11 +218,13 @@ class Amender:
                 await self._context.encryption.store()
             await self._append(first, amendments, note)
             self._failure = None
+            self._writing_from = None
+            self._context.view.progress.happened()
 
     async def _append(
         self, first: list[NewRecord], amendments: list[Amendment], note: ReviewNote
     ) -> None:
-        records = [_record(amendment.entity_id, amendment.draft) for amendment in amendments]
+        records = [_record(amendment) for amendment in amendments]
         while True:
             try:
                 offsets = await self._snapshots.note_review(note, first + records)
@@ -249,5 +269,6 @@ async def _finished(write: "asyncio.Task[None]") -> None:
     write.result()
 
 
-def _record(entity_id: str, draft: Draft) -> NewRecord:
-    return NewRecord(entity_id.encode(), encode_event("Amendment", draft.to_record(entity_id)))
+def _record(amendment: Amendment) -> NewRecord:
+    headers = reviewed_header(amendment.change_offset)
+    return NewRecord(amendment.entity_id.encode(), amendment.encode(), headers)

@@ -175,13 +175,17 @@ class OwnedPartition:
             self.receipts.expect(record)
         return offsets
 
+    async def store_verdicts(self) -> None:
+        """Return when the amendments of all that is applied now are durable."""
+        await self._amender.store_verdicts()
+
     def entity(self, entity_id: str) -> Entity:
-        """Return an entity, or an empty one; do not change it."""
-        return self.state.entities.get(entity_id) or Entity(entity_id, bucket_of(entity_id))
+        """Return an entity as readers see it, or an empty one; do not change it."""
+        return self.state.read(entity_id) or Entity(entity_id, bucket_of(entity_id))
 
     def expected(self, entity_id: str) -> Entity:
-        """Return an entity as it will be once our amendments are applied; do not change it."""
-        return self._amender.amending.view(self.entity(entity_id))
+        """As `entity`."""
+        return self.entity(entity_id)
 
     def refusal(self, offset: int, change_index: int) -> ConflictError | None:
         """Return why a change of our log that was applied lately has been refused, if it has."""

@@ -36,6 +36,14 @@ class StateView:
         self.record_watchers: set[Callable[[str, LogRecord], None]] = set()
         self._log = log_
 
+    def shown(self, entity: Entity) -> Entity:
+        """Return one that watchers were told of as `PartitionState.shown` does.
+
+        Raises:
+            PartitionNotHeldError: Its partition has moved or is being recovered.
+        """
+        return self.store.get(entity.entity_id) or entity
+
     def document(self, entity: Entity) -> dict[str, Any] | None:
         """Return an entity's document as readers of this node see it."""
         return entity.materialise(self.merges.get(entity.entity_type), self.opened)

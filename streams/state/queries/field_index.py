@@ -26,7 +26,7 @@ class FieldIndex:
 
     def __init__(self, state: PartitionState, paths: Sequence[str], merges: Merges) -> None:
         self.encrypted: set[str] = set()
-        self._entities = state.entities
+        self._read = state.read
         # Most values of a field such as an address have one entity, which then needs no set.
         self._ids: dict[str, dict[int, str | set[str]]] = {path: {} for path in paths}
         self._values = ValueHashes(list(self._ids), merges)
@@ -45,7 +45,7 @@ class FieldIndex:
         """Index some entities, and tell whether more are left."""
         room_bytes = STEP_BYTES
         while self._backlog and room_bytes > 0:
-            entity = self._entities.get(entity_id := self._backlog.pop())
+            entity = self._read(entity_id := self._backlog.pop())
             self.encrypted.discard(entity_id)
             if entity is None or not entity.is_visible:
                 room_bytes -= PART_BYTES

@@ -89,22 +89,22 @@ class Search:
 
     async def _runs(self, partition: _Partition, wanted: Filter, after: str | None) -> list[_Run]:
         """Return the ids to look at; each run is sorted if the query is."""
-        entities, index = partition.state.entities, partition.index
+        state, index = partition.state, partition.index
         indexed = [equality for equality in wanted.where if equality.path in self._indexes]
         if index is None or not indexed:
             if after is None:
-                return [zip(list(entities), repeat(entities.get))]
-            return await _ordered_runs(partition.order, wanted.prefix, after, entities.get)
+                return [zip(list(state.entities), repeat(state.read))]
+            return await _ordered_runs(partition.order, wanted.prefix, after, state.read)
         await _update(partition)
         ids, encrypted = min(map(index.candidates, indexed), key=len), index.encrypted
         if after is None:
-            return [zip([*ids, *encrypted], repeat(entities.get))]
+            return [zip([*ids, *encrypted], repeat(state.read))]
         if len(ids) + len(encrypted) <= SORTED_MAX:
             in_range = id_range(sorted([*ids, *encrypted]), wanted.prefix, after)
-            return [zip(in_range, repeat(entities.get))]
+            return [zip(in_range, repeat(state.read))]
 
         def candidate(entity_id: str) -> Entity | None:
-            return entities.get(entity_id) if entity_id in ids or entity_id in encrypted else None
+            return state.read(entity_id) if entity_id in ids or entity_id in encrypted else None
 
         return await _ordered_runs(partition.order, wanted.prefix, after, candidate)
 

@@ -9,24 +9,24 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import NamedTuple
 
-from schemas.amendments import Step, as_change, check_amendment, step
+from schemas.amendments import Step, step
 from schemas.changes import LATE, StateChange
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import ConflictError, EventError
 from schemas.ids import Version
-from schemas.registry import decode_event
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum
 from streams.state.rules.excerpts import Cipher
+from streams.state.rules.overlay import Overlay
 from streams.state.rules.patch_review import PatchReview
 from streams.state.rules.review import DocumentReview
-from streams.state.rules.scopes import WHOLE, Scope, part_of
+from streams.state.rules.scopes import WHOLE, Scope
 from streams.state.rules.screening import is_self_sufficient
 from streams.state.rules.steps import Draft, clearing_leftovers, reset
-from streams.state.rules.unapplied import Amendment, UnappliedSteps
+from streams.state.rules.unapplied import Amendment
 
 
 class Refusal(NamedTuple):
@@ -43,35 +43,43 @@ class Amending:
     Attributes:
         converted_ms: While a converted record is applied, its append time; else None.
         unwritten_bytes: About the size of what `take` would return.
+        overlay: Has our amendments until they are applied. Reviews see all that it has.
     """
 
     def __init__(self, region: str, state: PartitionState, cipher: Cipher | None = None) -> None:
         self.converted_ms: int | None = None
         self.unwritten_bytes = 0
+        self.overlay = Overlay(state)
         self._region = region
         self._state = state
         self._cipher = cipher
         self._unwritten: list[Amendment] = []
         self._refusals: list[Refusal] = []
-        self._unapplied: dict[str, UnappliedSteps] = {}  # by entity
 
     @property
     def has_unapplied(self) -> bool:
         """Whether some amendments are not applied yet, as of the last `forget_applied`."""
-        return bool(self._unapplied)
+        return self.overlay.has_origin(self._region)
+
+    @property
+    def reviewed_end(self) -> int:
+        """The records of our log before this offset have no amendments left to `take`."""
+        if self._unwritten:
+            return self._unwritten[0].change_offset
+        return self._state.vector.get(self._region, 0)
 
     def review(
         self, entity: Entity, change: StateChange, version: Version, apply: Callable[[], int | None]
     ) -> int | None:
         """See `Reviewer`."""
         before = entity
-        if entity.entity_id in self._unapplied:
+        if entity.entity_id in self.overlay:
             deltas = in_order(change["deltas"])
-            before = self._part(entity, Scope.of(deltas) if deltas else WHOLE)
+            before = self.overlay.view(entity, Scope.of(deltas) if deltas else WHOLE)
         if is_self_sufficient(before, change, version):
             return apply()
         is_late = self._is_late(before, change, version)
-        view = partial(self._part, entity)
+        view = partial(self.overlay.view, entity)
         review: DocumentReview | PatchReview
         if change["operation"] == "patch":
             if before.hidden_until >= 0 and version.stamp > before.hidden_until:
@@ -91,14 +99,14 @@ class Amending:
         return added
 
     def view(self, entity: Entity) -> Entity:
-        """Return an entity as it will be once our amendments are applied; do not change it."""
-        return self._part(entity, WHOLE)
+        """Return an entity as it will be once all amendments are applied; do not change it."""
+        return self.overlay.view(entity)
 
     def sweep(self, bucket: int, regions: Collection[str]) -> None:
         """Amend what collection cannot drop by itself, because it counts in the fingerprint."""
         horizon = self._state.horizon(regions)
         for entity in self._state.buckets[bucket]:
-            if entity.fields and entity.entity_id not in self._unapplied:
+            if entity.fields and entity.entity_id not in self.overlay:
                 if LIFETIME in entity.fields:
                     self._queue_all(entity.entity_id, _deleting_expired(entity, horizon))
                 if entity.document is None and entity.is_deleted_before(horizon):
@@ -119,35 +127,20 @@ class Amending:
     def expect_stored(self, event: bytes, offset: int) -> None:
         """Take into account an amendment that an earlier owner has written."""
         with contextlib.suppress(EventError):  # it becomes a dead letter
-            change = as_change(decode_event(event)[1], self._region)
-            draft = Draft(check_amendment(change), change["steps"])
-            self._expect(Amendment(change["entity_id"], draft, offset))
+            self.overlay.add(self._region, Amendment.decode(event, self._region, offset))
 
     def forget_applied(self) -> None:
-        """Free the amendments that the log is applied past."""
-        applied = self._state.vector.get(self._region, 0)
-        self._unapplied = {
-            entity_id: rest
-            for entity_id, steps in self._unapplied.items()
-            if (rest := steps.from_offset(applied))
-        }
-
-    def _part(self, entity: Entity, scope: Scope) -> Entity:
-        """As `view`, with only the fields of a scope."""
-        steps = self._unapplied.get(entity.entity_id)
-        if steps is None:
-            return entity if scope is WHOLE else part_of(entity, scope)
-        return steps.applied_to(entity, scope, self._state.vector.get(self._region, 0))
+        """Free the amendments that their logs are applied past."""
+        self.overlay.forget_applied()
 
     def _queue_all(self, entity_id: str, drafts: list[Draft]) -> None:
+        # The record under review, or for a sweep the last one.
+        change_offset = max(0, self._state.vector.get(self._region, 0) - 1)
         for draft in drafts:
             for part, size_bytes in draft.split():
-                self._unwritten.append(Amendment(entity_id, part))
-                self._expect(self._unwritten[-1])
+                self._unwritten.append(Amendment(entity_id, part, change_offset=change_offset))
+                self.overlay.add(self._region, self._unwritten[-1])
                 self.unwritten_bytes += size_bytes
-
-    def _expect(self, amendment: Amendment) -> None:
-        self._unapplied.setdefault(amendment.entity_id, UnappliedSteps(self._region)).add(amendment)
 
     def _is_late(self, entity: Entity, change: StateChange, version: Version) -> bool:
         """Tell whether the change was written before some that stand ahead of it in the log."""

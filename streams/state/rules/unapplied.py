@@ -1,13 +1,15 @@
-"""Shows an entity as it will be once some amendments of our region are applied. Pure."""
+"""Shows an entity as it will be once some amendments of one region are applied. Pure."""
 
 import itertools
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
-from schemas.amendments import Step, as_change
+from schemas.amendments import Step, as_change, check_amendment
+from schemas.errors import WrongEventTypeError
 from schemas.ids import Version
 from schemas.patching import plain_value
+from schemas.registry import decode_event, encode_event
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import member_text
 from streams.state.crdt.paths import PathIndex, with_parents
@@ -18,15 +20,36 @@ from streams.state.rules.steps import UNWRITTEN, Draft
 _Target = tuple[object, ...]
 _ALL_MEMBERS: Final = ""
 _NEWEST_EXCLUSION: Final = ("exclude",)
+_NOTHING_APPLIED: Final[Mapping[str, int]] = {}
 
 
 @dataclass(slots=True)
 class Amendment:
-    """A decision about an entity, and its offset in our log once that is known."""
+    """A decision about an entity.
+
+    Attributes:
+        offset: In its origin's log, once that is known.
+        change_offset: It counts for readers once that log is applied past this offset.
+    """
 
     entity_id: str
     draft: Draft
     offset: int = UNWRITTEN
+    change_offset: int = 0
+
+    def encode(self) -> bytes:
+        """Return its record's value."""
+        return encode_event("Amendment", self.draft.to_record(self.entity_id))
+
+    @classmethod
+    def decode(cls, event: bytes, origin: str, offset: int, change_offset: int = 0) -> Self:
+        """Read a record's value; raises `EventError`."""
+        name, record = decode_event(event)
+        if name != "Amendment":
+            raise WrongEventTypeError(f"a {name} in place of an Amendment")
+        change = as_change(record, origin)
+        draft = Draft(check_amendment(change), change["steps"])
+        return cls(change["entity_id"], draft, offset, change_offset)
 
 
 class _Entry(NamedTuple):
@@ -44,13 +67,16 @@ class UnappliedSteps:
         self._entries: dict[str, dict[str, dict[_Target, _Entry]]] = {}  # by path and member
         self._paths: PathIndex[str] = PathIndex()
         self._first: Amendment | None = None  # in the log
+        self._last: Amendment | None = None
         self._newest: Amendment | None = None  # by its stamp
 
     def __bool__(self) -> bool:
         return bool(self._entries)
 
     def add(self, amendment: Amendment) -> None:
-        """Take the steps of the next amendment."""
+        """Take the steps of the next amendment, unless it is a duplicate."""
+        if self._last is not None and amendment.offset <= self._last.offset < UNWRITTEN:
+            return
         for step in amendment.draft.steps:
             self._add_step(amendment, step)
 
@@ -63,28 +89,37 @@ class UnappliedSteps:
             rest._add_step(amendment, step)
         return rest
 
-    def applied_to(self, entity: Entity, scope: Scope, offset: int = 0) -> Entity:
-        """Return a part of an entity after the steps from an offset on; see `part_of`."""
+    def amendments(self, offset: int) -> list[Amendment]:
+        """Return those from an offset on that later ones have not replaced wholly, in order."""
+        entries = self._select(WHOLE, offset)
+        return [*{id(entry.amendment): entry.amendment for entry in entries}.values()]
+
+    def applied_to(
+        self, entity: Entity, scope: Scope, vector: Mapping[str, int] = _NOTHING_APPLIED
+    ) -> Entity:
+        """Return a part of an entity after the steps beyond a version vector; see `part_of`."""
         part = part_of(entity, scope)
+        offset = vector.get(self._region, 0)
         entries = self._select(scope, offset)
         part.fields.unshare(part.fields.at({one.step["path"] for one in entries}), entity.fields)
-        for stamp, run in itertools.groupby(entries, lambda entry: entry.amendment.draft.stamp):
-            record = Draft(stamp, [entry.step for entry in run]).to_record(entity.entity_id)
+        for version, run in itertools.groupby(entries, lambda one: self._version(one.amendment)):
+            record = Draft(version.stamp, [entry.step for entry in run]).to_record(entity.entity_id)
             change = as_change(record, self._region)
-            part.apply(change, self._version(stamp), {self._region: UNWRITTEN + 1}, 2)
+            part.apply(change, version, {**vector, self._region: version.offset + 1}, 2)
         if scope.members and part.hidden_until >= 0:  # as in `part_of`, if a step has deleted it
-            return self.applied_to(entity, Scope(scope.paths), offset)
+            return self.applied_to(entity, Scope(scope.paths), vector)
         if self._newest is not None and self._newest.offset >= offset:
-            part.note("", self._version(self._newest.draft.stamp))
+            part.note("", self._version(self._newest))
         return part
 
-    def _version(self, stamp: int) -> Version:
-        return Version(stamp, self._region, UNWRITTEN, 0)
+    def _version(self, amendment: Amendment) -> Version:
+        return Version(amendment.draft.stamp, self._region, amendment.offset, 0)
 
     def _add_step(self, amendment: Amendment, step: Step) -> None:
         entry = _Entry(next(self._numbers), amendment, step)
         stamp = amendment.draft.stamp
         self._first = self._first or amendment
+        self._last = amendment
         self._paths.add(step["path"], step["path"])
         by_member = self._entries.setdefault(step["path"], {_ALL_MEMBERS: {}})
         by_member.setdefault(_member(step), {})[_target(step)] = entry

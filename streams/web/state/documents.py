@@ -10,9 +10,11 @@ from schemas.patching import plain_value
 from streams.state.admin.backup import typed_fields
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField
+from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2_types import Lifetime
 from streams.state.partitions.view import StateView
 from streams.state.records.last_writes import LastWrite
+from streams.state.rules.steps import UNWRITTEN
 
 _EMPTY: Final[tuple[Any, ...]] = (0, [], [None], {}, None)
 
@@ -100,9 +102,12 @@ def write_json(write: LastWrite, view: StateView) -> dict[str, Any]:
     return shown
 
 
-def entity_detail(entity: Entity, view: StateView) -> dict[str, Any]:
+def entity_detail(stored: Entity, state: PartitionState, view: StateView) -> dict[str, Any]:
     """Return an entity with the version of its newest write, which may be a delete."""
+    entity = state.shown(stored)
     version = entity.newest
+    if version is not None and version.offset == UNWRITTEN:
+        version = stored.newest
     assert version is not None, "an entity without a write"
     ttl_s = entity.lifetime and entity.lifetime.read()
     return {

@@ -67,10 +67,10 @@ class EntityReader:
         if versions and entity is not None:
             writes = await self._view.last_writes(entity, versions)
             common["versions"] = [write_json(write, self._view) for write in writes]
-        if entity is None or not entity.is_visible:
+        if entity is None or not state.shown(entity).is_visible:
             text = f"there is no entity {entity_id!r} in this region"
             return web.json_response(
                 {"error": {"reason": "NotFound", "message": text}, **common}, status=404
             )
-        detail = entity_detail(entity, self._view)
+        detail = entity_detail(entity, state, self._view)
         return web.json_response(detail | common, headers={"ETag": detail["etag"]})

@@ -83,7 +83,7 @@ class SyncRoutes:
             return await self._forwarder.fetch(request, partition)
         began_s = time.monotonic()
         await self._apply_all(partition, wait_s)
-        entity = self._store.get(name)
+        entity = self._store.get_stored(name)
         if entity is None or entity.newest is None:
             return json_error(404, "NotFound", f"there is no entity {name!r} in this region")
         wanted = self._offsets_of(entity, partition)

@@ -9,7 +9,7 @@ from typing import Final
 
 from aiohttp import web
 
-from schemas.errors import DwcpError, NodeError
+from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
 from streams.state.partitions.view import StateView
 from streams.state.queries.client_table import ClientTable
@@ -101,7 +101,12 @@ class Watching:
             await response.write(bytes(chunk) or b"\n")
         await response.write(error_line(*self._end))
 
-    def _line(self, entity: Entity) -> bytes:
+    def _line(self, stored: Entity) -> bytes:
+        try:
+            entity = self._view.shown(stored)
+        except PartitionNotHeldError:
+            self._on_moved()
+            return b""
         wanted, entity_id = self._filter, entity.entity_id
         if not wanted.is_by_id:
             is_selected = entity.is_visible and wanted.selects(entity_id, entity.entity_type)

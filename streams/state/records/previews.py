@@ -1,0 +1,84 @@
+"""How a change and its amendments reach another region together. Pure.
+
+An amendment can stand far behind its change, and its origin may be lost in between. So a record
+leaves its region only once its amendments are durable, and a *preview* of each goes ahead of it.
+
+======================  =========================================================================
+header                  meaning, in decimal text
+======================  =========================================================================
+``dwcp-reviewed-end``   On the owner's marks and amendments in `dwcp.state`: the amendments of all
+                        records before this offset stand before this record. An amendment belongs
+                        to the record at the offset. The header is not shipped.
+``dwcp-preview``        On a preview: the offsets of the change and the amendment, as ``7/12``.
+======================  =========================================================================
+
+A preview is a copy of its amendment with the origin's offset -1. Earlier releases take that for a
+duplicate, so they neither apply nor forward it.
+"""
+
+import re
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from connectors.log import Headers, LogRecord, RecordRange
+
+REVIEWED_HEADER: Final = "dwcp-reviewed-end"
+PREVIEW_HEADER: Final = "dwcp-preview"
+PREVIEW_OFFSET: Final = -1
+_OFFSET: Final = re.compile(rb"\d{1,18}")
+_OFFSETS: Final = re.compile(rb"(\d{1,18})/(\d{1,18})")
+
+
+class Reviewed(NamedTuple):
+    """All amendments of the records before `end` are durable, and stand before `amendments_end`."""
+
+    end: int
+    amendments_end: int
+
+
+class PreviewOffsets(NamedTuple):
+    """Where an amendment and its change stand in their origin's log."""
+
+    change: int
+    amendment: int
+
+
+def reviewed_header(end: int) -> Headers:
+    """Return the headers of a mark or amendment."""
+    return ((REVIEWED_HEADER, b"%d" % end),)
+
+
+def reviewed_end_of(record: LogRecord) -> int | None:
+    """Return the offset of `reviewed_header`, if a record has that."""
+    if len(record.headers) != 1:
+        return None
+    ((name, text),) = record.headers
+    if name != REVIEWED_HEADER or not _OFFSET.fullmatch(text) or int(text) > record.offset:
+        return None
+    return int(text)
+
+
+def as_preview(amendment: LogRecord, change_offset: int) -> LogRecord:
+    """Return the preview of an amendment."""
+    headers = ((PREVIEW_HEADER, b"%d/%d" % (change_offset, amendment.offset)),)
+    return amendment._replace(offset=PREVIEW_OFFSET, headers=headers)
+
+
+def preview_offsets(preview: LogRecord) -> PreviewOffsets | None:
+    """Return a preview's offsets; None if residency has emptied it."""
+    offsets = _OFFSETS.fullmatch(dict(preview.headers).get(PREVIEW_HEADER, b""))
+    return PreviewOffsets(*map(int, offsets.groups())) if offsets else None
+
+
+def is_wanted(preview: LogRecord, cursor: int) -> bool:
+    """Tell whether a preview is of a change from an offset on."""
+    offsets = preview_offsets(preview)
+    return offsets is not None and offsets.change >= cursor
+
+
+def without_previews(ranges: Iterable[RecordRange]) -> list[RecordRange]:
+    """Return ranges with only the records that stand in them."""
+    return [
+        part._replace(records=[r for r in part.records if r.offset != PREVIEW_OFFSET])
+        for part in ranges
+    ]

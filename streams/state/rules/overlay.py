@@ -1,0 +1,118 @@
+"""The amendments of a partition that are decided, but not applied yet. Pure.
+
+An amendment stands later in its log than its change. In between, the stored entity has a document
+that nobody wrote, so readers and reviews get a copy with these amendments applied. The stored
+entity stays a function of the logs, and so equal to that of a release without the overlay.
+
+Our own amendments come from the review, and other regions' as previews: `records.previews`.
+"""
+
+import bisect
+from collections.abc import Iterator
+from operator import attrgetter
+from typing import Final
+
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.partition import PartitionState, bucket_of
+from streams.state.rules.scopes import WHOLE, Scope, part_of
+from streams.state.rules.unapplied import Amendment, UnappliedSteps
+
+_LOG_ORDER: Final = attrgetter("change_offset", "offset")
+
+
+class Overlay:
+    """An amendment counts from the moment its change is applied, until it is applied itself.
+
+    Attributes:
+        waiting: Previews whose changes are not applied yet, by origin, in order.
+    """
+
+    def __init__(self, state: PartitionState) -> None:
+        self.waiting: dict[str, list[Amendment]] = {}
+        self._state = state
+        self._steps: dict[str, dict[str, UnappliedSteps]] = {}  # by origin and entity
+
+    def __contains__(self, entity_id: object) -> bool:
+        return bool(self._steps) and any(entity_id in steps for steps in self._steps.values())
+
+    def has_origin(self, origin: str) -> bool:
+        """Tell whether a region had unapplied amendments at the last `forget_applied`, or since."""
+        return origin in self._steps
+
+    def view(self, entity: Entity, scope: Scope = WHOLE) -> Entity:
+        """Return a part of an entity as it will be; see `part_of`."""
+        origins = [steps for steps in self._steps.values() if entity.entity_id in steps]
+        if not origins:
+            return entity if scope is WHOLE else part_of(entity, scope)
+        if len(origins) > 1:  # one origin's delete would need the members that another left out
+            scope = Scope(scope.paths)
+        vector = self._state.bucket_vector(entity.bucket)
+        for steps in origins:
+            entity = steps[entity.entity_id].applied_to(entity, scope, vector)
+        return entity
+
+    def stamps(self, entity_id: str) -> Iterator[int]:
+        """Yield the hybrid timestamps of an entity's amendments."""
+        for origin, by_entity in self._steps.items():
+            if steps := by_entity.get(entity_id):
+                amendments = steps.amendments(self._state.vector.get(origin, 0))
+                yield from (amendment.draft.stamp for amendment in amendments)
+
+    def add(self, origin: str, amendment: Amendment) -> None:
+        """Take the next amendment of a change that is applied."""
+        by_entity = self._steps.setdefault(origin, {})
+        if amendment.entity_id not in by_entity:
+            by_entity[amendment.entity_id] = UnappliedSteps(origin)
+        by_entity[amendment.entity_id].add(amendment)
+
+    def add_preview(self, origin: str, amendment: Amendment) -> list[Entity]:
+        """Take another region's amendment, and return its entity if that reads differently now."""
+        vector = self._state.bucket_vector(bucket_of(amendment.entity_id))
+        applied_end = vector.get(origin, 0)
+        if amendment.offset < applied_end:
+            return []
+        if amendment.change_offset >= applied_end:
+            bisect.insort(self.waiting.setdefault(origin, []), amendment, key=_LOG_ORDER)
+            return []
+        self.add(origin, amendment)
+        if (entity := self._state.entities.get(amendment.entity_id)) is None:
+            return []
+        self._state.announce(entity, was_visible=True)
+        return [entity]
+
+    def activate(self, origin: str) -> list[Entity]:
+        """Let the previews count whose changes have been applied, and return their entities."""
+        previews = self.waiting[origin]
+        applied_end = self._state.vector.get(origin, 0)
+        entities = []
+        while previews and previews[0].change_offset < applied_end:
+            entities += self.add_preview(origin, previews.pop(0))
+        if not previews:
+            del self.waiting[origin]
+        return entities
+
+    def amendments(self) -> Iterator[tuple[str, Amendment]]:
+        """Yield the origin of each amendment that is still needed, and the amendment."""
+        for origin, by_entity in self._steps.items():
+            applied_end = self._state.vector.get(origin, 0)
+            for steps in by_entity.values():
+                yield from ((origin, amendment) for amendment in steps.amendments(applied_end))
+        for origin, previews in self.waiting.items():
+            yield from ((origin, amendment) for amendment in previews)
+
+    def entities(self) -> list[Entity]:
+        """Return the stored entities that have unapplied amendments."""
+        entity_ids = {entity_id for steps in self._steps.values() for entity_id in steps}
+        return [*filter(None, map(self._state.entities.get, entity_ids))]
+
+    def forget_applied(self) -> None:
+        """Free the amendments that their logs are applied past."""
+        for origin, by_entity in [*self._steps.items()]:
+            applied_end = self._state.vector.get(origin, 0)
+            self._steps[origin] = {
+                entity_id: rest
+                for entity_id, steps in by_entity.items()
+                if (rest := steps.from_offset(applied_end))
+            }
+            if not self._steps[origin]:
+                del self._steps[origin]
