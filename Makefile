@@ -38,10 +38,11 @@ setup: $(VENV)/.dev ## Install everything into .venv; .venv/bin/dwcp is the comm
 ##@ More tests
 
 test-slow: $(VENV)/.dev warm-up ## The system tests: real brokers, sockets and processes.
-	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness --ignore tests/system/smoke $(ARGS)
+	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness --ignore tests/system/smoke -m "not containers and not long" $(ARGS)
 
-test-soak: $(VENV)/.dev warm-up ## Long kill runs, more seeds, and property tests with new examples; not in CI.
+test-soak: $(VENV)/.dev warm-up ## Long system tests and kill runs, more seeds, and property tests with new examples; not in CI.
 	$(BIN)/python -m pytest $(PARALLEL) tests/soak tests/unit --hypothesis-profile soak --timeout 900 $(ARGS)
+	$(BIN)/python -m pytest $(PARALLEL) tests/system -m long $(ARGS) || test $$? = 5 # ARGS chose none
 
 test-go: $(VENV)/.dev warm-up ## The Go client and its examples against real regions; part of test-slow.
 	$(BIN)/python -m pytest tests/system/state/test_service_calls.py tests/system/state/test_fleet_example.py tests/system/service_calls -k "test_go or fleet" $(ARGS)

@@ -28,8 +28,9 @@ settings.load_profile("seeded")
 patch.object(providers, "_get_local_constants", lambda: providers._local_constants).start()
 
 
-def pytest_configure() -> None:
+def pytest_configure(config) -> None:
     """Keep parallel workers' ports apart, and let `make test-kafka` choose Kafka's version."""
+    config.addinivalue_line("markers", "long(covered_by): run by `make test-soak`, not in CI")
     if worker := os.environ.get("PYTEST_XDIST_WORKER"):
         # A port looks free until its server has started, and again during a restart. The ranges
         # lie below the one that child processes choose from.

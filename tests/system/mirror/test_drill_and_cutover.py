@@ -212,6 +212,7 @@ def check_drill_against_a_loss(clusters, run):
     assert login(a, "shop").write("orders", [b"the fence is lifted"])
 
 
+@pytest.mark.long("the next test, and simulation/test_mirror_cutover.py")
 def test_cut_over_under_producers_that_never_stop_and_then_lose_the_new_source(clusters):
     a, b = clusters.secured.values()
     assert [call(as_admin(kafka)).is_open for kafka in (a, b)] == [None, False]

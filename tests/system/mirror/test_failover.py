@@ -10,6 +10,7 @@ from benchmarks.failover import run
 pytestmark = pytest.mark.timeout(600)
 
 
+@pytest.mark.long("test_smoke.py, test_mirror_run.py and simulation/test_failover.py")
 def test_a_group_changes_region_and_loses_one_without_losing_its_place(tmp_path: Path) -> None:
     rows = asyncio.run(run("DWCP", tmp_path, rate=200, seconds=2.0))
 

@@ -41,6 +41,7 @@ NOT_IMPORTED = (
 )
 
 
+@pytest.mark.long("test_mirrormaker_differences.py")
 def test_one_file_gives_the_same_topics_and_records_as_in_mirrormaker(two_clusters):
     a, b = two_clusters.a, two_clusters.b
     producer = Producer(a.config | {"compression.type": "lz4"})
@@ -244,6 +245,7 @@ def checkpoints(kafka):
     return {key.partition: value.downstream for key, value in map(read_checkpoint, records)}
 
 
+@pytest.mark.long("test_mirror_follows.py and simulation/test_failback.py")
 def test_a_promoted_topic_comes_home_without_its_history(two_clusters):
     a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
     a.create("trades", 2)

@@ -40,6 +40,7 @@ async def restart_without_state(node):
     await node.start(config)
 
 
+@pytest.mark.long("test_mirror_run.py and simulation/test_mirror_shares.py")
 async def test_small_topics_spread_over_all_nodes_and_need_no_state(tmp_path):
     cluster = Regions(tmp_path, node_count=4, partition_count=3)  # more nodes than partitions
     east, west = cluster.regions.values()

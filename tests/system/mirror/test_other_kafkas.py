@@ -140,7 +140,11 @@ def test_a_recreated_topic_without_an_id_is_stopped(site):
 @pytest.mark.parametrize(
     ("profile", "warnings"),
     [
-        ("REDPANDA_24_3", ["b: its topics have no ids"]),
+        pytest.param(
+            "REDPANDA_24_3",
+            ["b: its topics have no ids"],
+            marks=pytest.mark.long("the same profile as a target, and a source without ids above"),
+        ),
         ("EVENT_HUBS", ["has no DescribeAcls request", "b: it has no leader epochs"]),
     ],
 )
