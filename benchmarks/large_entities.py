@@ -24,7 +24,7 @@ from streams.state.rules.amending import Amending
 from streams.state.rules.surprises import Surprises
 from streams.state.rules.translation import Written
 from streams.state.rules.trial import Trial
-from streams.web.state.documents import etag_of
+from streams.state.writes.conditions import etag_of
 
 SIZES: Final = (1_000, 10_000)
 CAP_S: Final = 5

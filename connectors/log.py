@@ -734,6 +734,10 @@ class Log(Protocol):
         """Return the offset after the last committed record, by partition: of all, or of these."""
         ...
 
+    async def high_watermarks(self, topic: str, partitions: Collection[int]) -> dict[int, int]:
+        """As `end_offsets`, but with the records in and behind open transactions."""
+        ...
+
     async def offsets_at(self, topic: str, times_ms: Mapping[int, int]) -> dict[int, int]:
         """Return the first offset that is not older than a time, by partition; else the end."""
         ...

@@ -71,6 +71,13 @@ func TestAWriteIsRetriedUnderOneKey(t *testing.T) {
 	equal(t, len(slices.Compact(requests())), 2)
 }
 
+func TestSubmitTellsAnUnreviewedWrite(t *testing.T) {
+	client, _ := scripted(t, stored, `200 {"token": "t", "unreviewed": [0]}`)
+	for _, isUnreviewed := range []bool{false, true} {
+		equal(t, must(client.Submit(t.Context(), increment, WriteOptions{})), WriteResult{"t", isUnreviewed})
+	}
+}
+
 func TestAWriteIsNotRepeatedWhereItCouldCountTwice(t *testing.T) {
 	// On a reused connection it is net/http that repeats the request.
 	for _, isReused := range []bool{false, true} {

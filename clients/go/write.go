@@ -17,7 +17,21 @@ var idempotencyKey = regexp.MustCompile(`^[ -~]{0,255}$`)
 // These hold up a write with a key, as behind an open Kafka transaction, but not one without.
 var keyObstacles = []string{"NotYet", "TooManyIdempotencyKeys"}
 
-type written struct{ Token Token }
+type written struct {
+	Token      Token
+	Unreviewed []int
+}
+
+func (w written) result() WriteResult { return WriteResult{w.Token, len(w.Unreviewed) > 0} }
+
+// WriteResult describes a change that is durable.
+type WriteResult struct {
+	Token Token
+
+	// Unreviewed says that the change was not checked against its entity. It may become a dead
+	// letter, for example if the entity was deleted. A read with the token tells.
+	Unreviewed bool
+}
 
 // Condition guards a write against the other HTTP writers of the same region. It does not hold
 // against other regions, or against a [Producer]. The zero value is no condition.
@@ -48,9 +62,15 @@ func (c *Client) Write(ctx context.Context, change Change, after Token) (Token, 
 
 // WriteWith is [Client.Write] with a condition, or with an idempotency key of your own.
 func (c *Client) WriteWith(ctx context.Context, change Change, options WriteOptions) (Token, error) {
+	result, err := c.Submit(ctx, change, options)
+	return result.Token, err
+}
+
+// Submit is [Client.WriteWith], and also tells whether the change was stored unreviewed.
+func (c *Client) Submit(ctx context.Context, change Change, options WriteOptions) (WriteResult, error) {
 	header, err := options.header()
 	if err := errors.Join(change.check(), err); err != nil {
-		return "", err
+		return WriteResult{}, err
 	}
 	isDemanded := len(header) > 0
 	if options.IdempotencyKey == "" && c.RetryFor >= 0 {
@@ -63,7 +83,7 @@ func (c *Client) WriteWith(ctx context.Context, change Change, options WriteOpti
 	answer, err := ask[written](ctx, c, guarded)
 	var refusal *Error
 	if !errors.As(err, &refusal) || len(header) == 0 {
-		return answer.Token, err
+		return answer.result(), err
 	}
 	isOldNode := strings.HasPrefix(refusal.Message, "guarded = ")
 	switch needsGuards := isDemanded || refusal.isOutcomeUnknown; {
@@ -72,7 +92,7 @@ func (c *Client) WriteWith(ctx context.Context, change Change, options WriteOpti
 	case !needsGuards && (isOldNode || slices.Contains(keyObstacles, refusal.Reason)):
 		answer, err = ask[written](ctx, c, writeRequest(change, options.After, nil))
 	}
-	return answer.Token, err
+	return answer.result(), err
 }
 
 func (o WriteOptions) header() (http.Header, error) {

@@ -315,6 +315,12 @@ class KafkaLog:
         """See `Log`."""
         return await self._offsets(topic, leaders.LATEST, partitions)
 
+    async def high_watermarks(self, topic: str, partitions: Collection[int]) -> dict[int, int]:
+        """See `Log`."""
+        with mapped(f"ask {topic} for offsets"):
+            latest = dict.fromkeys(partitions, leaders.LATEST)
+            return await leaders.list_offsets(self._cluster, topic, latest, is_committed=False)
+
     async def offsets_at(self, topic: str, times_ms: Mapping[int, int]) -> dict[int, int]:
         """See `Log`."""
         with mapped(f"ask {topic} for offsets"):

@@ -162,6 +162,10 @@ class MemoryLog:
             for p, (_, end) in self._offsets(topic, partitions).items()
         }
 
+    async def high_watermarks(self, topic: str, partitions: Collection[int]) -> dict[int, int]:
+        """See `Log`."""
+        return {p: self._cluster.bounds((topic, p)).high_watermark for p in partitions}
+
     async def offsets_at(self, topic: str, times_ms: Mapping[int, int]) -> dict[int, int]:
         """See `Log`."""
         found = {}

@@ -236,6 +236,10 @@ _PLACES: Final = {
         "streams.state.snapshots.receipts:RECEIPTS_MAX",
         "requests with a key per partition in that time; more get 503",
     ),
+    "http.idempotency_changes": (
+        "streams.state.snapshots.receipts:CHANGES_MAX",
+        "changes in those requests; more get 503",
+    ),
     "http.watch_ids": (
         "streams.state.queries.client_table:IDS_MAX",
         "ids that a filtered watch remembers; beyond them it sends needless removals",

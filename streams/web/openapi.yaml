@@ -36,11 +36,11 @@ paths:
         "503": {json: [Error], description: "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"}
     post:
       summary: Write one change, or up to 1,000; answered when they are durable
-      description: All are checked before one is stored. After a later failure, `stored` and `maybe_stored` stand beside `error`.
+      description: All are checked before one is stored. After a later failure, `stored` and `maybe_stored` stand beside `error`. `unreviewed` lists changes that could not be checked, such as those without an owner.
       parameters:
         - {$ref: "#/components/parameters/dry_run"}
         - {$ref: "#/components/parameters/token"}
-        - {name: Idempotency-Key, in: header, description: "A repeat in the same region within 600 s succeeds, and changes nothing. X-Idempotency-Key means the same", schema: {type: string, minLength: 1, maxLength: 255}}
+        - {name: Idempotency-Key, in: header, description: "A repeat in the same region within 600 s succeeds, and changes nothing, however it is ordered or split. X-Idempotency-Key means the same", schema: {type: string, minLength: 1, maxLength: 255}}
         - {name: If-Match, in: header, description: "For one change: a read's ETag, or `*`. It holds among the HTTP writers of one region", schema: {type: string}}
         - {name: If-None-Match, in: header, description: "For one change: only if the entity is absent", schema: {enum: ["*"]}}
       requestBody:

@@ -5,7 +5,7 @@ keeps them in memory, for tests.
 """
 
 from dwcp_client._values import DwcpError, Entity, Health, LogEntry, LogSnapshot, Progress
-from dwcp_client._writes import WriteOptions
+from dwcp_client._writes import UnreviewedToken, WriteOptions
 from dwcp_client.client import Client
 from dwcp_client.fake import FakeClient
 from dwcp_client.keys import KeyValue, Leader, Lock
@@ -22,5 +22,6 @@ __all__ = [
     "LogEntry",
     "LogSnapshot",
     "Progress",
+    "UnreviewedToken",
     "WriteOptions",
 ]

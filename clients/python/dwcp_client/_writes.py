@@ -30,6 +30,20 @@ class WriteOptions(TypedDict, total=False):
     idempotency_key: str
 
 
+class UnreviewedToken(str):
+    """The token of a write that is durable, but was not checked against its entity.
+
+    It may become a dead letter, for example if the entity was deleted. A `get` with it tells.
+    """
+
+    __slots__ = ()
+
+
+def token_of(answer: Mapping[str, Any]) -> str:
+    """Return the token in the answer to a write."""
+    return UnreviewedToken(answer["token"]) if answer.get("unreviewed") else str(answer["token"])
+
+
 class Writes(abc.ABC):
     """Turns each call into the change and the headers of a `POST /state`."""
 
@@ -45,7 +59,7 @@ class Writes(abc.ABC):
         """Write a whole document and return a token for `get`.
 
         All writes take the token of what was read or written before, in whatever region: they win
-        over it, and the token that they return covers it.
+        over it, and the token that they return covers it. That may be an `UnreviewedToken`.
         """
         return await self._write(
             {"entity": entity, "type": type, "document": document}, token, options

@@ -23,7 +23,7 @@ from dwcp_client._values import (
     Progress,
     Wait,
 )
-from dwcp_client._writes import Writes, member_lists
+from dwcp_client._writes import Writes, member_lists, token_of
 from dwcp_client.keys import Keys
 
 __all__ = [
@@ -255,7 +255,7 @@ class Client(Reads, Writes, Logs):
                 gives_up_on=() if headers else _KEY_OBSTACLES,
             )
             try:
-                return str((await self._nodes.ask(request))["token"])
+                return token_of(await self._nodes.ask(request))
             except DwcpError as error:
                 is_old_node = str(error).startswith("guarded = ")
                 needs_guards = headers or error.is_outcome_unknown
@@ -266,7 +266,7 @@ class Client(Reads, Writes, Logs):
                     raise refusal from error
                 if needs_guards or not (is_old_node or error.reason in _KEY_OBSTACLES):
                     raise
-        return str((await self._ask("/state", change))["token"])
+        return token_of(await self._ask("/state", change))
 
     async def _ask(self, path: str, body: Document | None = None, **options: Any) -> dict[str, Any]:
         return await self._nodes.ask(Request(path, body, **options))

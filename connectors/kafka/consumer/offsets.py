@@ -93,12 +93,15 @@ def all_or_raise(results: Mapping[TopicPartition, _T | LogError]) -> dict[TopicP
     return values
 
 
-async def list_offsets(cluster: Cluster, topic: str, times_ms: Mapping[int, int]) -> dict[int, int]:
-    """Return committed offsets for times, `EARLIEST` or `LATEST`; -1 if no record is that late."""
+async def list_offsets(
+    cluster: Cluster, topic: str, times_ms: Mapping[int, int], *, is_committed: bool = True
+) -> dict[int, int]:
+    """Return offsets for times, `EARLIEST` or `LATEST`; -1 if no record is that late."""
     times = {(topic, partition): time_ms for partition, time_ms in times_ms.items()}
+    isolation = READ_COMMITTED if is_committed else READ_UNCOMMITTED
 
     async def ask(address: Address, leaders: Leaders) -> dict[TopicPartition, int | LogError]:
-        return await _list(cluster, address, leaders, times, READ_COMMITTED)
+        return await _list(cluster, address, leaders, times, isolation)
 
     offsets: dict[TopicPartition, int] = all_or_raise(
         await ask_leaders(cluster, times, ask, is_patient=True)

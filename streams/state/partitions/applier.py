@@ -166,12 +166,15 @@ class RecordApplier:
                     count += 1
         return count
 
+    def has_reached(self, end: int) -> bool:
+        """Tell whether our log is known to have no unapplied record before an offset."""
+        position = self.positions[STATE]
+        return position >= end or self._amender.ends_with_marker(position, end)
+
     async def catch_up(self, end: int) -> None:
         """Return when our log is applied up to an offset, or paused."""
         async with self._catching_up:
-            while self.positions[STATE] < end and STATE not in self.pauses:
-                if self._amender.ends_with_marker(self.positions[STATE], end):
-                    return
+            while not self.has_reached(end) and STATE not in self.pauses:
                 if not await self._is_consumed():  # it is stalled, or only markers are left
                     self._caught_up_end = end
                     await self.replay(STATE, end)

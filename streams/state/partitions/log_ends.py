@@ -2,12 +2,13 @@
 
 Each batch of other regions' records waits for the end offset of our own log. One agent applies all
 partitions in turn, so a request for each would delay a change by a round trip for every partition.
+Concurrent HTTP writes share their requests in the same way.
 """
 
 import asyncio
 import math
 import time
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 from connectors.log import Log
@@ -25,9 +26,8 @@ class LogEnds:
 
     def __init__(self, log_: Log, partitions: Collection[int]) -> None:
         self._log = log_
-        self._partitions = partitions
-        self._end_offsets: dict[int, int] = {}
-        self._asked_s = self._separate_until_s = -math.inf
+        self._stable = _SharedOffsets(lambda some: log_.end_offsets(STATE, some), partitions)
+        self._high = _SharedOffsets(lambda some: log_.high_watermarks(STATE, some), partitions)
 
     async def now(self, partition: int) -> int:
         """Ask for one partition's end offset; raises `LogError`."""
@@ -48,15 +48,50 @@ class LogEnds:
 
     async def after(self, partition: int, moment_s: float) -> int:
         """Return an end offset that was asked for after a moment of `time.monotonic`."""
-        if self._asked_s <= moment_s or partition not in self._end_offsets:
-            now_s = time.monotonic()
-            if now_s < self._separate_until_s:
-                return await self.now(partition)
-            try:
-                async with asyncio.timeout(SHARED_TIMEOUT_S):
-                    end_offsets = await self._log.end_offsets(STATE, {partition, *self._partitions})
-            except (LogError, TimeoutError):
-                self._separate_until_s = now_s + SEPARATE_S
-                return await self.now(partition)
-            self._end_offsets, self._asked_s = end_offsets, now_s
-        return self._end_offsets[partition]
+        return await self._stable.after(partition, moment_s)
+
+    async def high_watermark_after(self, partition: int, moment_s: float) -> int:
+        """As `after`, but with the records that an open transaction hides."""
+        return await self._high.after(partition, moment_s)
+
+
+class _SharedOffsets:
+    """One request is under way at a time; all who wait meanwhile share the next."""
+
+    def __init__(
+        self,
+        ask: Callable[[Collection[int]], Awaitable[dict[int, int]]],
+        partitions: Collection[int],
+    ) -> None:
+        self._ask = ask
+        self._partitions = partitions
+        self._offsets: dict[int, int] = {}
+        self._asked_s = self._separate_until_s = -math.inf
+        self._request: asyncio.Task[None] | None = None
+
+    async def after(self, partition: int, moment_s: float) -> int:
+        if self._request is not None and not self._is_known(partition, moment_s):
+            await asyncio.shield(self._request)  # it may have been sent before that moment
+        if self._is_known(partition, moment_s):
+            return self._offsets[partition]
+        if time.monotonic() >= self._separate_until_s:
+            self._request = self._request or asyncio.ensure_future(self._ask_for_all())
+            await asyncio.shield(self._request)
+            if partition in self._offsets:
+                return self._offsets[partition]
+        return (await self._ask([partition]))[partition]
+
+    def _is_known(self, partition: int, moment_s: float) -> bool:
+        return self._asked_s > moment_s and partition in self._offsets
+
+    async def _ask_for_all(self) -> None:
+        now_s = time.monotonic()
+        try:
+            async with asyncio.timeout(SHARED_TIMEOUT_S):
+                self._offsets = await self._ask(set(self._partitions))
+            self._asked_s = now_s
+        except (LogError, TimeoutError):
+            self._offsets = {}
+            self._separate_until_s = now_s + SEPARATE_S
+        finally:
+            self._request = None

@@ -89,6 +89,16 @@ class OwnedPartition:
         """Whether state from a peer is neither in the snapshot nor in the logs."""
         return self._snapshots.has_unsaved_merges
 
+    @property
+    def is_reviewed(self) -> bool:
+        """Whether our log has switched to merge rules 2."""
+        return self._amender.is_on
+
+    @property
+    def written_end(self) -> int:
+        """See `Amender`."""
+        return self._amender.written_end
+
     def log_id(self, region: str) -> str:
         """Return the id of the topic that our offsets of a region refer to; empty if unknown."""
         if region == self._region:
@@ -164,6 +174,10 @@ class OwnedPartition:
         """Tell whether a record of our log is applied."""
         return offset < self.positions[STATE]
 
+    def has_reached(self, end: int) -> bool:
+        """See `RecordApplier`."""
+        return self._applier.has_reached(end)
+
     async def append_fenced(self, records: Sequence[NewRecord]) -> list[int]:
         """Append to our log unless another node has taken over, and return the offsets."""
         self._lifecycle.require_active()
@@ -182,10 +196,6 @@ class OwnedPartition:
     def entity(self, entity_id: str) -> Entity:
         """Return an entity as readers see it, or an empty one; do not change it."""
         return self.state.read(entity_id) or Entity(entity_id, bucket_of(entity_id))
-
-    def expected(self, entity_id: str) -> Entity:
-        """As `entity`."""
-        return self.entity(entity_id)
 
     def refusal(self, offset: int, change_index: int) -> ConflictError | None:
         """Return why a change of our log that was applied lately has been refused, if it has."""

@@ -35,14 +35,14 @@ class Trial:
         cipher: The node's keys.
 
     Attributes:
-        needs_amendment: Under merge rules 2, a change will be followed by one.
+        amendment_bytes: Under merge rules 2, about the size of the amendments that will follow.
         has_omitted: A change was left out, because the entity is unknown.
     """
 
     def __init__(
         self, entity: Entity, state: PartitionState, region: str, stamp: int, cipher: Cipher | None
     ) -> None:
-        self.needs_amendment = False
+        self.amendment_bytes = 0
         self.has_omitted = False
         self._original = entity
         self._entity = entity
@@ -135,7 +135,7 @@ class Trial:
         self._amending.review(entity, change, version, apply)
         for refusal in self._amending.take_refusals():
             raise refusal.error
-        self.needs_amendment = self._amending.has_unapplied
+        self.amendment_bytes = self._amending.unwritten_bytes
 
 
 def _as_change(written: Written) -> StateChange:

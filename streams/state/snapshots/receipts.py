@@ -8,46 +8,32 @@ They are stored in numbered pages. The number of an expired page is used again, 
 them without tombstones. All times are append times of the partition.
 """
 
-import hashlib
+import base64
 import json
 from collections import OrderedDict
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final
 
-from connectors.log import LogRecord, NewRecord
-from schemas.errors import ConflictError, EntityDeletedError
+from connectors.log import Headers, LogRecord, NewRecord
+from schemas.errors import ConflictError, EntityDeletedError, TooManyIdempotencyKeysError
+from streams.state.snapshots.change_ids import ChangeIds, RequestId
 
 WINDOW_S: Final = 600
 RECEIPTS_MAX: Final = 250_000
+CHANGES_MAX: Final = 10_000_000  # in batches, at 12 bytes each
 HEADER: Final = "dwcp-request"
+CHANGES_HEADER: Final = "dwcp-changes"
 # No region has such a name. Release 0.1.0 would fail on a key with another prefix.
 PAGE_PREFIX: Final = b"origin/#receipts/"
-_PAGE_RECEIPTS: Final = 500
-_NAME_BYTES: Final = 12
-_CONTENT_BYTES: Final = 4
+_PAGE_BYTES: Final = 32_000
+_ROW_BYTES: Final = 64  # beside the ids of its changes
 
 
-class RequestId(NamedTuple):
-    """Hashes of what names a record of a request, and of the changes in it."""
-
-    name: bytes
-    content: bytes
-
-    @classmethod
-    def of(cls, key: str, part: object, changes: object) -> Self:
-        """Hash JSON values. Without the key, the result tells nothing about them."""
-        return cls(_hash([key, part], _NAME_BYTES), _hash([key, changes], _CONTENT_BYTES))
-
-    @classmethod
-    def in_record(cls, record: LogRecord | NewRecord) -> Self | None:
-        """Return the id in a record's headers, if any."""
-        value = dict(record.headers).get(HEADER) or b""
-        is_id = len(value) == _NAME_BYTES + _CONTENT_BYTES
-        return cls(value[:_NAME_BYTES], value[_NAME_BYTES:]) if is_id else None
-
-    def label(self, record: NewRecord) -> NewRecord:
-        """Return a record with this id in a header."""
-        return record._replace(headers=(*record.headers, (HEADER, self.name + self.content)))
+def headers_of(request: RequestId, changes: ChangeIds | None = None) -> Headers:
+    """Return the headers from which a record gets its receipt."""
+    named = (HEADER, request.name + request.content)
+    return (named,) if changes is None else (named, (CHANGES_HEADER, changes.encode()))
 
 
 @dataclass(slots=True)
@@ -57,12 +43,14 @@ class Receipt:
     Attributes:
         refused: For each change that its review refused, the index and whether the entity was
             deleted. The message is not kept, because it may quote a document.
+        changes: None for a change that was stored alone, and in a receipt of release 0.4.0.
     """
 
     content: bytes
     offset: int
     time_ms: int
     refused: tuple[tuple[int, bool], ...] = ()
+    changes: ChangeIds | None = None
 
     def refusal(self, change_index: int) -> ConflictError | None:
         """Return the error of a change that was refused."""
@@ -81,11 +69,28 @@ class Receipts:
         self._unstored: dict[bytes, Receipt] = {}
         self._pages_ms: OrderedDict[bytes, int] = OrderedDict()  # of each one's newest receipt
         self._unstored_pages: list[NewRecord] = []
-        self._unapplied: set[bytes] = set()
+        self._unapplied: dict[bytes, bytes] = {}  # the key's hash, if that is known, by name
+        self._batches: dict[bytes, dict[bytes, ChangeIds]] = {}  # by the key's hash, and by name
+        self._change_count = 0  # of those
         self._expired_ms = 0
 
-    def __len__(self) -> int:
-        return len(self._receipts) + len(self._unapplied)
+    def require_room(self, partition: int) -> None:
+        """Raise `TooManyIdempotencyKeysError` if no more may be stored now."""
+        if len(self._receipts) + len(self._unapplied) >= RECEIPTS_MAX:
+            raise TooManyIdempotencyKeysError(
+                f"partition {partition} has had {RECEIPTS_MAX:,} keys in {WINDOW_S} s: try later, "
+                "or send several changes in one request"
+            )
+        if self._change_count >= CHANGES_MAX:
+            raise TooManyIdempotencyKeysError(
+                f"partition {partition} has had {CHANGES_MAX:,} changes with a key in {WINDOW_S} "
+                "s: try later"
+            )
+
+    def batches_of(self, key_hash: bytes) -> Iterator[tuple[Receipt, ChangeIds]]:
+        """Yield the receipts of a key that list their changes, the oldest first."""
+        for name, changes in self._batches.get(key_hash, {}).items():
+            yield self._receipts[name], changes
 
     def get(self, request: RequestId) -> Receipt | None:
         """Return the receipt with a request's name; its content may differ."""
@@ -93,25 +98,29 @@ class Receipts:
 
     def expect(self, record: NewRecord) -> None:
         """Note that this owner has appended a record, which it may not have applied yet."""
-        if (request := RequestId.in_record(record)) and self.get(request) is None:
-            self._unapplied.add(request.name)
+        if (request := _request_in(record)) and self.get(request) is None:
+            changes = _changes_in(record)
+            self._unapplied[request.name] = changes.key_hash if changes else b""
 
-    def is_known(self, request: RequestId) -> bool:
-        """Tell whether a request has a receipt, or is expected to get one."""
-        return request.name in self._receipts or request.name in self._unapplied
+    def expects(self, key_hash: bytes, requests: Iterable[RequestId]) -> bool:
+        """Tell whether a batch with a key, or one of some records, has yet to be applied."""
+        unapplied = self._unapplied
+        return any(one.name in unapplied for one in requests) or key_hash in unapplied.values()
 
     def note(self, record: LogRecord) -> None:
         """Take the next record of our log."""
-        if request := RequestId.in_record(record):
-            self.expire(record.record_time_ms)
-            self._unapplied.discard(request.name)
+        if request := _request_in(record):
+            time_ms = record.record_time_ms
+            self.expire(time_ms)
+            self._unapplied.pop(request.name, None)
             if (known := self.get(request)) is None or known.offset < record.offset:
-                receipt = Receipt(request.content, record.offset, record.record_time_ms)
-                self._receipts[request.name] = self._unstored[request.name] = receipt
+                receipt = Receipt(request.content, record.offset, time_ms, (), _changes_in(record))
+                self._add(request.name, receipt)
+                self._unstored[request.name] = receipt
 
     def note_refusal(self, record: LogRecord, change_index: int, error: ConflictError) -> None:
         """Note that the review has refused a change of a record."""
-        if (request := RequestId.in_record(record)) and (receipt := self.get(request)):
+        if (request := _request_in(record)) and (receipt := self.get(request)):
             receipt.refused += ((change_index, isinstance(error, EntityDeletedError)),)
             self._unstored[request.name] = receipt
 
@@ -119,17 +128,16 @@ class Receipts:
         """Forget those that are older than the window."""
         self._expired_ms = now_ms - WINDOW_S * 1_000
         while self._receipts and next(iter(self._receipts.values())).time_ms < self._expired_ms:
-            self._unstored.pop(self._receipts.popitem(last=False)[0], None)
+            self._remove(next(iter(self._receipts)))
 
     def unstored_pages(self) -> list[NewRecord]:
         """Return the records that store what is new, until `note_stored` gets them."""
-        unstored, self._unstored = list(self._unstored.items()), {}
-        for start in range(0, len(unstored), _PAGE_RECEIPTS):
-            page = unstored[start : start + _PAGE_RECEIPTS]
+        for page in _paginate(self._unstored):
             key = self._free_key()
-            self._pages_ms[key] = max(receipt.time_ms for _, receipt in page)
-            rows = [[r.offset, r.time_ms, n.hex(), r.content.hex(), r.refused] for n, r in page]
+            self._pages_ms[key] = max(receipt.time_ms for receipt in page.values())
+            rows = [_row(name, receipt) for name, receipt in page.items()]
             self._unstored_pages.append(NewRecord(key, _encode(rows)))
+        self._unstored = {}
         return self._unstored_pages.copy()
 
     def note_stored(self, pages: list[NewRecord]) -> None:
@@ -142,10 +150,27 @@ class Receipts:
         newest_ms = {key: max([0, *(row[1] for row in rows)]) for key, rows in rows_by_key.items()}
         self._pages_ms = OrderedDict(sorted(newest_ms.items(), key=lambda item: item[1]))
         for row in sorted(row for rows in rows_by_key.values() for row in rows):
-            offset, time_ms, name, content, refused, *_ = row
+            offset, time_ms, name, content, refused, *more = row
             receipt = Receipt(bytes.fromhex(content), offset, time_ms, tuple(map(tuple, refused)))
-            self._receipts.pop(bytes.fromhex(name), None)
-            self._receipts[bytes.fromhex(name)] = receipt
+            if more:
+                receipt.changes = ChangeIds.decode(base64.b64decode(more[0]))
+            self._add(bytes.fromhex(name), receipt)
+
+    def _add(self, name: bytes, receipt: Receipt) -> None:
+        if name in self._receipts:
+            self._remove(name)
+        self._receipts[name] = receipt
+        if changes := receipt.changes:
+            self._batches.setdefault(changes.key_hash, {})[name] = changes
+            self._change_count += changes.change_count
+
+    def _remove(self, name: bytes) -> None:
+        self._unstored.pop(name, None)
+        if changes := self._receipts.pop(name).changes:
+            self._change_count -= changes.change_count
+            del self._batches[changes.key_hash][name]
+            if not self._batches[changes.key_hash]:
+                del self._batches[changes.key_hash]
 
     def _free_key(self) -> bytes:
         if self._pages_ms and next(iter(self._pages_ms.values())) < self._expired_ms:
@@ -162,6 +187,28 @@ def _encode(rows: list[Any]) -> bytes:
     return json.dumps(rows, separators=(",", ":")).encode()
 
 
-def _hash(value: object, size_bytes: int) -> bytes:
-    text = json.dumps(value, sort_keys=True)
-    return hashlib.blake2b(text.encode(), digest_size=size_bytes).digest()
+def _request_in(record: LogRecord | NewRecord) -> RequestId | None:
+    return RequestId.decode(dict(record.headers).get(HEADER) or b"")
+
+
+def _changes_in(record: LogRecord | NewRecord) -> ChangeIds | None:
+    return ChangeIds.decode(dict(record.headers).get(CHANGES_HEADER) or b"")
+
+
+def _paginate(receipts: dict[bytes, Receipt]) -> list[dict[bytes, Receipt]]:
+    pages: list[dict[bytes, Receipt]] = []
+    room_bytes = 0
+    for name, receipt in receipts.items():
+        if room_bytes <= 0:
+            pages.append({})
+            room_bytes = _PAGE_BYTES
+        pages[-1][name] = receipt
+        room_bytes -= _ROW_BYTES + (len(receipt.changes.packed) if receipt.changes else 0)
+    return pages
+
+
+def _row(name: bytes, receipt: Receipt) -> list[object]:
+    row = [receipt.offset, receipt.time_ms, name.hex(), receipt.content.hex(), receipt.refused]
+    if receipt.changes:  # release 0.4.0 passes over further columns
+        row.append(base64.b64encode(receipt.changes.encode()).decode())
+    return row

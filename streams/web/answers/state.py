@@ -97,6 +97,8 @@ class EntityRead(_Named, _Read):
     """For If-Match, quotes included; absent if the entity's owner is older than 0.4.0"""
     ttl_s: NotRequired[float]
     expires_at_ms: NotRequired[int]
+    content_etag: NotRequired[str]
+    """With a lifetime: for If-Match like `etag`, but a heartbeat does not change it"""
 
 
 class EntityAbsentError(Error, _Read):
@@ -117,6 +119,8 @@ class Written(TypedDict):
 
     stored: list[LogPlace]
     token: str
+    unreviewed: NotRequired[list[int]]
+    """Indexes of the changes that were stored unchecked, and may not have their effect"""
 
 
 class WriteDryRun(TypedDict):
@@ -132,6 +136,7 @@ class WriteError(Error):
     stored: NotRequired[list[LogPlace | None]]
     maybe_stored: NotRequired[list[int]]
     """Indexes of the changes whose outcome is unknown"""
+    unreviewed: NotRequired[list[int]]
 
 
 class EntitySummary(TypedDict):

@@ -3,8 +3,6 @@
 import json
 from typing import Any, Final
 
-import xxhash
-
 from schemas.lifetimes import TTL, split_lifetime
 from schemas.patching import plain_value
 from streams.state.admin.backup import typed_fields
@@ -15,6 +13,7 @@ from streams.state.crdt.rules2_types import Lifetime
 from streams.state.partitions.view import StateView
 from streams.state.records.last_writes import LastWrite
 from streams.state.rules.steps import UNWRITTEN
+from streams.state.writes.conditions import content_etag_of, etag_of
 
 _EMPTY: Final[tuple[Any, ...]] = (0, [], [None], {}, None)
 
@@ -123,15 +122,5 @@ def entity_detail(stored: Entity, state: PartitionState, view: StateView) -> dic
         },
         "etag": etag_of(entity),
         **({TTL: ttl_s, "expires_at_ms": entity.deadline_ms} if ttl_s else {}),
+        **({"content_etag": content_etag_of(entity)} if ttl_s else {}),
     }
-
-
-def etag_of(entity: Entity) -> str:
-    """Return a strong ETag, which is the same at each owner of the entity.
-
-    The newest version would not do: another region's older write can change the document too.
-    """
-    # The fingerprint lacks removals, and under merge rules 1 the versions that order fields.
-    versions = ", ".join(entity.fields.version_texts())
-    text = f"({entity.fingerprint}, {entity.entity_type!a}, [{versions}])"
-    return f'"{xxhash.xxh3_64_hexdigest(text.encode())}"'

@@ -5,6 +5,7 @@ For a page, each node sends its first `limit` entities in order, and this one me
 
 import asyncio
 import contextlib
+import difflib
 import heapq
 import json
 import re
@@ -31,6 +32,9 @@ from streams.web.state.watching import CHUNK_BYTES, KEEP_ALIVE_S
 
 PAGE_MAX: Final = 10_000
 _ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
+_FILTERS: Final = ("prefix", "type", "where")
+_MEANT: Final = {"prefix": "prefix", "type": "type", "entity_type": "type", "filter": "where"}
+_SIMILARITY_MIN: Final = 0.8
 
 _Lines = AsyncGenerator[bytes, None]
 
@@ -38,6 +42,13 @@ _Lines = AsyncGenerator[bytes, None]
 def filter_of(request: web.Request) -> Filter:
     """Return the filter of a list or a watch; raises `InvalidChangeError`."""
     query = request.query
+    for name, value in query.items():
+        if value and name not in _FILTERS:  # ignoring it would return other entities
+            for similar in difflib.get_close_matches(
+                name[:100].lower(), _MEANT, 1, _SIMILARITY_MIN
+            ):
+                remedy = f"there is no such parameter: write {_MEANT[similar]}"
+                raise InvalidChangeError(name, value, remedy)
     return Filter.parse(query.get("prefix", ""), query.get("type"), query.getall("where", ()))
 
 

@@ -4,9 +4,11 @@ An error has `stored`, with the place of each change or null, and `maybe_stored`
 changes whose outcome is unknown. If a request of several changes may have stored some, the error is
 `OutcomeUnknown` whatever its cause: any other reason lets a client send all of it again. With
 an idempotency key that is safe anyway, so a final refusal keeps its status.
+
+If changes were stored without being checked against their entities, `unreviewed` has their indexes.
 """
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Self
 
@@ -14,7 +16,8 @@ from aiohttp import web
 
 from schemas.errors import DwcpError
 from schemas.ids import Dot
-from schemas.tokens import Positions, join_all, positions_of, write_token
+from schemas.tokens import Positions, join_all, positions_of, read_token, write_token
+from streams.state.writes.requests import Failed, WriteResult
 from streams.web.server.statuses import status_of
 
 _DOT: Final = ("region", "partition", "offset", "index")
@@ -42,16 +45,32 @@ class Failure(NamedTuple):
 Outcome = Dot | Failure
 
 
-def answer_of(
-    outcomes: Sequence[Outcome], seen: Positions, *, has_key: bool = False
-) -> web.Response:
-    """Return the answer; its token covers `seen` and the stored changes."""
+class Report(NamedTuple):
+    """What became of some changes; see `WriteResult`."""
+
+    outcomes: Sequence[Outcome]
+    seen: Positions
+    unreviewed: Collection[int] = ()
+
+    @classmethod
+    def of(cls, result: WriteResult) -> Self:
+        """Return that of this node's changes."""
+        outcomes = [_outcome(outcome) for _, outcome in sorted(result.outcomes.items())]
+        return cls(outcomes, result.positions, result.unreviewed)
+
+
+def answer_of(report: Report, *, has_key: bool = False) -> web.Response:
+    """Return the answer; its token covers what was seen, and the stored changes."""
+    outcomes = report.outcomes
     stored = [dict(zip(_DOT, o, strict=True)) if isinstance(o, Dot) else None for o in outcomes]
+    body: dict[str, object] = {"stored": stored}
+    if unreviewed := sorted(number for number in report.unreviewed if stored[number]):
+        body["unreviewed"] = unreviewed
     failures = {n: one for n, one in enumerate(outcomes) if isinstance(one, Failure)}
     if not failures:
         dots = [one for one in outcomes if isinstance(one, Dot)]
-        token = write_token(join_all(seen, positions_of(dots)))
-        return web.json_response({"stored": stored, "token": token})
+        token = write_token(join_all(report.seen, positions_of(dots)))
+        return web.json_response({**body, "token": token})
     status, reason, message, _ = next(iter(failures.values()))
     unknown = [number for number, failure in failures.items() if failure.may_be_stored]
     if len(outcomes) > 1 and (unknown or any(stored)):
@@ -66,24 +85,29 @@ def answer_of(
             f"perhaps stored: {_listed(unknown)}. {remedy}"
         )
     error = {"reason": reason, "message": message}
-    return web.json_response(
-        {"error": error, "stored": stored, "maybe_stored": unknown}, status=status
-    )
+    return web.json_response({"error": error, **body, "maybe_stored": unknown}, status=status)
 
 
-def outcomes_in(status: int, body: dict[str, Any], count: int) -> list[Outcome]:
+def report_in(status: int, body: dict[str, Any], count: int) -> Report:
     """Return what another node's answer says of each of its changes."""
     places = body.get("stored") or [None] * count
     error = body.get("error", {"reason": "", "message": ""})
     reason, message = error["reason"], error["message"].partition(". Of changes 0 to ")[0]
     is_certain = reason in _BEFORE_WRITING or (count == 1 and reason != _UNKNOWN)
     unknown = body.get("maybe_stored", () if is_certain else range(count))
-    return [
+    outcomes = [
         Dot(*(place[name] for name in _DOT))
         if place
         else Failure(status, reason, message, number in unknown)
         for number, place in enumerate(places)
     ]
+    return Report(outcomes, read_token(body.get("token", "")), body.get("unreviewed", ()))
+
+
+def _outcome(outcome: Dot | Failed) -> Outcome:
+    if isinstance(outcome, Failed):
+        return Failure.of(outcome.error, may_be_stored=outcome.may_be_stored)
+    return outcome
 
 
 def _listed(numbers: Sequence[int]) -> str:

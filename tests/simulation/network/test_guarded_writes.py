@@ -13,7 +13,7 @@ from streams import topics
 from streams.state.admin.offset_reset import accept
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.snapshots import receipts
-from streams.web.state import guarded_write, writing
+from streams.web.state import writing
 from tests.harness.asking import increment
 from tests.harness.events import patch
 from tests.harness.memory_region import in_background
@@ -89,7 +89,10 @@ async def test_a_zombie_does_not_refuse_what_its_successor_has_stored(region, mo
     await region.move(partition, leaves_zombie=True)
     change, nodes = {"entity": "e", "remove": ["/disks/0"]}, (region.owner(partition), zombie)
 
-    assert [(await node.post("/state", change, KEY))[0] for node in nodes] == [200, 503]
+    (_, first), (status, repeat) = [await node.post("/state", change, KEY) for node in nodes]
+
+    assert status == 503 or repeat["stored"] == first["stored"] != [None]
+    assert await region.document("e") == {"disks": []}
 
 
 async def test_only_a_stored_request_uses_up_its_key(region):
@@ -131,7 +134,7 @@ async def test_the_repeat_of_a_change_that_lost_a_race_fails_too(monkeypatch):
 
 async def test_keys_are_kept_for_the_window_in_bounded_space(region, monkeypatch):
     monkeypatch.setattr(receipts, "WINDOW_S", 10)
-    monkeypatch.setattr(guarded_write, "RECEIPTS_MAX", 1)
+    monkeypatch.setattr(receipts, "RECEIPTS_MAX", 1)
     node, partition = region.nodes[0], region.partition_of("e")
     for count in range(1, 5):
         for wait_s in (9, 5):

@@ -125,7 +125,13 @@ def hold_back(node, monkeypatch, *, is_hidden):
             bounds[number] = (start, next((r.offset for r in records if is_hidden(r)), end))
         return bounds
 
+    bounds_of = cluster.bounds
     monkeypatch.setattr(cluster, "offsets", visible)
+    monkeypatch.setattr(
+        cluster,
+        "bounds",
+        lambda tp: bounds_of(tp)._replace(last_stable_offset=visible(tp[0])[tp[1]][1]),
+    )
 
 
 async def test_a_token_covers_an_amendment_whose_commit_marker_is_late(switched, monkeypatch):
@@ -203,14 +209,7 @@ async def test_a_removal_from_an_unknown_entity_does_nothing(either, change, hea
 async def test_a_removal_finds_an_entity_that_an_open_transaction_hides(
     either, monkeypatch, change, open_s, expected
 ):
-    cluster = either.region.cluster
-    bounds = cluster.bounds
     hold_back(either, monkeypatch, is_hidden=lambda record: b"vm" in (record.value or b""))
-    monkeypatch.setattr(
-        cluster,
-        "bounds",
-        lambda tp: bounds(tp)._replace(last_stable_offset=cluster.offsets(tp[0])[tp[1]][1]),
-    )
     await (await either.producer.put("vm", {"s": [1, 2]}))
     removal = either.spawn(write(either, change))
     await asyncio.sleep(open_s)
@@ -218,7 +217,9 @@ async def test_a_removal_finds_an_entity_that_an_open_transaction_hides(
     await either.region.fold()
 
     status, answer = await removal
-    assert status == 200 or (open_s > 5 and answer == "OutcomeUnknown")  # stored, but not reviewed
+    if open_s > 5 and answer == "NotYet":  # under merge rules 2, nothing is stored undecided
+        status, _ = await write(either, change)
+    assert status == 200
     assert await write(either, {"patch": {"/n": 1}}) == (200, expected | {"n": 1})
 
 

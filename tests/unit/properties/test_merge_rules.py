@@ -11,7 +11,7 @@ from streams.state.crdt.entity_records import entity_record
 from streams.state.repair.copies import copy_record, join_copies
 from streams.state.repair.inventory import key_of
 from streams.state.rules import amending, excerpts
-from streams.web.state.documents import etag_of
+from streams.state.writes.conditions import etag_of
 from tests.harness.folding import orders
 from tests.harness.oracles.json_document import JsonDocument, operations
 from tests.harness.random_changes import any_change, any_value

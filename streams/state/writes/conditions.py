@@ -1,0 +1,53 @@
+"""ETags, and the conditions that writers put on them. Pure."""
+
+from typing import Final
+
+import xxhash
+
+from schemas.errors import ConflictError, PreconditionFailedError
+from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
+from streams.state.writes.requests import Change, Guards
+
+_ANY: Final = "*"
+
+
+def etag_of(entity: Entity) -> str:
+    """Return a strong ETag, which is the same at each owner of the entity.
+
+    The newest version would not do: another region's older write can change the document too.
+    A heartbeat changes it, so that a conditional delete spares a lease that was just renewed.
+    """
+    return _etag(entity, str(entity.fingerprint))
+
+
+def content_etag_of(entity: Entity) -> str:
+    """Return an ETag that stays the same when a heartbeat only renews the lifetime."""
+    if (lifetime := entity.lifetime) is None:
+        return etag_of(entity)
+    fingerprint = (entity.fingerprint - lifetime.hash) & FINGERPRINT_MASK
+    return _etag(entity, f"{fingerprint}/{lifetime.member_of(lifetime.read())}")
+
+
+def check_condition(guards: Guards, entity: Entity, change: Change) -> None:
+    """Raise `PreconditionFailedError` unless the condition holds, or `ConflictError`."""
+    name = f"entity = {entity.entity_id!r:.200}"
+    if guards.if_none_match:
+        if entity.is_visible:
+            raise PreconditionFailedError(f"{name}: it exists already")
+        if entity.fields.is_expired and change.is_patch:
+            raise ConflictError(f"{name}: it has expired, and a patch would restore it; put it")
+    elif not entity.is_visible:
+        raise PreconditionFailedError(f"{name}: there is none in this region")
+    elif not _matches(entity, guards.if_match):
+        raise PreconditionFailedError(f"{name}: it has changed since that ETag; read it again")
+
+
+def _matches(entity: Entity, if_match: str) -> bool:
+    return if_match == _ANY or etag_of(entity) in if_match or content_etag_of(entity) in if_match
+
+
+def _etag(entity: Entity, fingerprint: str) -> str:
+    # The fingerprint lacks removals, and under merge rules 1 the versions that order fields.
+    versions = ", ".join(entity.fields.version_texts())
+    text = f"({fingerprint}, {entity.entity_type!a}, [{versions}])"
+    return f'"{xxhash.xxh3_64_hexdigest(text.encode())}"'

@@ -1,0 +1,167 @@
+"""Decides a request against the entities and receipts as they are now. It never waits."""
+
+from collections import Counter, defaultdict
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+
+from schemas.clocks import pack_stamp
+from schemas.errors import PartitionNotHeldError
+from schemas.field_writes import needs_seen
+from schemas.ids import Dot
+from schemas.lifetimes import TTL
+from schemas.tokens import write_token
+from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.rules.translation import Written
+from streams.state.rules.trial import Trial
+from streams.state.writes.conditions import check_condition
+from streams.state.writes.repeats import KeyedChanges, RecordPlan
+from streams.state.writes.requests import Change, Failed, Outcomes, WriteRequest
+
+
+@dataclass(slots=True)
+class Decision:
+    """What to append for a request. Changes go by their indexes in it.
+
+    Attributes:
+        owned: The partitions that it was decided on, by number.
+        repeated: The outcomes of the changes that an earlier attempt has stored.
+        effective: What to write for the others, except those that have no effect.
+        fenced: With a key or condition, the records for each partition's fenced writer.
+        ownerless: The changes whose partitions this node does not own.
+        awaited: The partitions whose reviews the answer has to wait for.
+        omitting: The partitions of unknown entities whose changes were left out.
+        is_translated: Something is written in another form, which depends on the entity's value.
+        amendment_bytes: By entity, about the size of the amendments that will follow.
+    """
+
+    owned: Mapping[int, OwnedPartition]
+    repeated: Outcomes = field(default_factory=dict)
+    effective: dict[int, Written] = field(default_factory=dict)
+    fenced: dict[OwnedPartition, list[RecordPlan]] = field(default_factory=dict)
+    ownerless: set[int] = field(default_factory=set)
+    awaited: set[OwnedPartition] = field(default_factory=set)
+    omitting: set[OwnedPartition] = field(default_factory=set)
+    is_translated: bool = False
+    amendment_bytes: dict[str, int] = field(default_factory=dict)
+
+
+class Decider:
+    """Decides one request, as often as it is asked to.
+
+    Attributes:
+        owned: The request's partitions that this node owns, by number.
+
+    Raises:
+        PartitionNotHeldError: The request has a key or condition, and that is not all of them.
+    """
+
+    def __init__(self, request: WriteRequest, partitions: PartitionManager) -> None:
+        self._request = request
+        self._view = partitions.view
+        self._cipher = partitions.context.encryption
+        by_partition: defaultdict[int, dict[int, Change]] = defaultdict(dict)
+        for index, change in enumerate(request.changes):
+            by_partition[change.partition][index] = change
+        numbers = set(by_partition)
+        if not request.guards.needs_owner:
+            numbers &= partitions.active.keys()
+        self.owned = {number: partitions.get(number) for number in sorted(numbers)}
+        self._keyed = {
+            partition: KeyedChanges(request.guards.key, by_partition[number])
+            for number, partition in self.owned.items()
+            if request.guards.key
+        }
+
+    def lacking_receipts(self) -> list[OwnedPartition]:
+        """Return the partitions whose logs may hold an earlier attempt that is not applied."""
+        return [
+            partition
+            for partition, keyed in self._keyed.items()
+            if not partition.has_settled or keyed.may_be_unapplied(partition.receipts)
+        ]
+
+    def decide(self, *, may_omit: bool = True) -> Decision:
+        """Return what to append, or raise the `DwcpError` that refuses the whole request.
+
+        Args:
+            may_omit: See `Trial.run`.
+        """
+        decision = Decision(self.owned)
+        changes, guards = self._request
+        for partition, keyed in self._keyed.items():
+            self._find_repeats(decision, partition, keyed)
+        if guards.is_conditional and not decision.repeated:
+            (change,) = changes
+            partition = self.owned[change.partition]
+            check_condition(guards, partition.entity(change.entity_id), change)
+            decision.fenced.setdefault(partition, [RecordPlan([0])])
+        new = {index: one for index, one in enumerate(changes) if index not in decision.repeated}
+        self._try_all(decision, new, may_omit=may_omit)
+        return decision
+
+    def _find_repeats(
+        self, decision: Decision, partition: OwnedPartition, keyed: KeyedChanges
+    ) -> None:
+        originals = keyed.originals(partition.receipts)
+        for index, (receipt, change_index) in originals.items():
+            place = Dot(self._view.region, partition.number, receipt.offset, change_index)
+            refusal = receipt.refusal(change_index)
+            decision.repeated[index] = place if refusal is None else Failed(refusal)
+        if records := keyed.records(originals):
+            partition.receipts.require_room(partition.number)
+            decision.fenced[partition] = records
+
+    def _try_all(
+        self, decision: Decision, changes: Mapping[int, Change], *, may_omit: bool
+    ) -> None:
+        remaining = Counter(change.entity_id for change in changes.values())
+        trials: dict[str, Trial] = {}
+        for index, change in changes.items():
+            entity_id = change.entity_id
+            if (partition := self.owned.get(change.partition)) is None:
+                _check_without_owner(change)
+                decision.effective[index] = change.written
+                decision.ownerless.add(index)
+                continue
+            if entity_id not in trials:
+                trials[entity_id] = self._trial(partition, entity_id)
+            trial = trials[entity_id]
+            remaining[entity_id] -= 1
+            written = trial.run(change.written, is_last=not remaining[entity_id], may_omit=may_omit)
+            decision.is_translated |= written is not change.written
+            if written is not None:
+                decision.effective[index] = self._with_seen(written, change, partition)
+            if trial.has_omitted:
+                decision.omitting.add(partition)
+            if change.is_patch and trial.amendment_bytes:
+                decision.amendment_bytes[entity_id] = trial.amendment_bytes
+            if partition.is_reviewed and (change.is_patch or trial.amendment_bytes):
+                decision.awaited.add(partition)
+
+    def _trial(self, partition: OwnedPartition, entity_id: str) -> Trial:
+        stamp = pack_stamp(int(self._view.staleness.now_ms(partition.number)))
+        entity = partition.entity(entity_id)
+        return Trial(entity, partition.state, self._view.region, stamp, self._cipher)
+
+    def _with_seen(self, written: Written, change: Change, partition: OwnedPartition) -> Written:
+        """Without a token, a discard or concurrent write replaces all that the region has."""
+        if change.seen is not None or written.keys().isdisjoint({"discard", "concurrent"}):
+            return written
+        others = dict(partition.state.vector)
+        others.pop(self._view.region, None)  # which stands for all that was written here
+        return written | {"token": write_token({partition.number: others})}
+
+
+def _check_without_owner(change: Change) -> None:
+    """Raise `PartitionNotHeldError` unless a change can be written without knowing its entity."""
+    no_owner = f"partition {change.partition} has no reachable owner: try again"
+    if TTL in change.written:
+        raise PartitionNotHeldError(f"{TTL} depends on the merge rules, and {no_owner}")
+    for path in change.indexed_paths:
+        raise PartitionNotHeldError(f"path = {path!r:.200} may lead into an array, and {no_owner}")
+    if change.seen is None and needs_seen(change.deltas):
+        raise PartitionNotHeldError(
+            f"the version of partition {change.partition} is unavailable: send a token, or try "
+            "again"
+        )

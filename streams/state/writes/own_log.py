@@ -1,0 +1,99 @@
+"""Waits for the region's own log: before a decision, and for the verdict afterwards."""
+
+import asyncio
+import contextlib
+import time
+from collections import OrderedDict
+from collections.abc import AsyncIterator
+from functools import partial
+from typing import Final
+from weakref import WeakKeyDictionary
+
+from schemas.errors import DwcpError, LogError, NotYetError
+from streams.state.partitions.applier import CONSUMER_S
+from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.partition import OwnedPartition
+
+WAIT_S: Final = 5.0
+
+
+class OwnLog:
+    """Also knows which entities have changes that this node has stored, but not applied yet."""
+
+    def __init__(self, context: PartitionContext) -> None:
+        self._view = context.view
+        self._log_ends = context.log_ends
+        # The offset of each entity's last change, the oldest first. A later owner starts afresh.
+        self._stored: WeakKeyDictionary[OwnedPartition, OrderedDict[str, int]] = WeakKeyDictionary()
+
+    def note_stored(self, partition: OwnedPartition, entity_id: str, offset: int) -> None:
+        """Note that Kafka has acknowledged a change."""
+        offsets = self._stored.setdefault(partition, OrderedDict())
+        offsets[entity_id] = max(offset, offsets.pop(entity_id, offset))
+        while offsets and partition.has_applied(next(iter(offsets.values()))):
+            offsets.popitem(last=False)
+
+    def unapplied_offset(self, partition: OwnedPartition, entity_id: str) -> int | None:
+        """Return the offset of an entity's last stored change, unless that is applied."""
+        offsets = self._stored.get(partition)
+        offset = offsets.get(entity_id) if offsets else None
+        return None if offset is None or partition.has_applied(offset) else offset
+
+    async def catch_up(self, partition: OwnedPartition) -> None:
+        """Apply all that Kafka has acknowledged, or raise `NotYetError`.
+
+        Under merge rules 1 a write goes on behind an open transaction, with what can be read.
+        """
+        if not partition.is_reviewed:
+            with contextlib.suppress(DwcpError):
+                async with self._briefly(partition):
+                    await partition.catch_up()
+            return
+        async with self._briefly(partition):
+            began_s = time.monotonic()
+            end = await self._log_ends.high_watermark_after(partition.number, began_s)
+            is_reached = partial(partition.has_reached, end)
+            if is_reached():
+                return
+            if await self._log_ends.after(partition.number, began_s) >= end:
+                await partition.catch_up(end)
+            # The open transaction is usually our own, which ends in a moment.
+            if not await self._view.progress.until(is_reached, CONSUMER_S):
+                await partition.settle(with_amendments=False)
+
+    async def settle(self, partition: OwnedPartition, *, with_amendments: bool = False) -> None:
+        """Wait a moment for `OwnedPartition.settle`, or raise `NotYetError`."""
+        async with self._briefly(partition):
+            await partition.settle(with_amendments=with_amendments)
+
+    async def require_applied(self, partition: OwnedPartition, offset: int) -> None:
+        """Wait a moment for a record to be applied, or raise `NotYetError`."""
+        async with self._briefly(partition):
+            if not await self.is_consumed(partition, offset):
+                await partition.catch_up()
+                await self._view.progress.until(lambda: partition.has_applied(offset), None)
+
+    async def is_consumed(self, partition: OwnedPartition, offset: int) -> bool:
+        """Give the consumer the time that it usually takes to apply a record."""
+        return await self._view.progress.until(lambda: partition.has_applied(offset), CONSUMER_S)
+
+    async def reviewed_end(self, partition: OwnedPartition, offset: int) -> int | None:
+        """Return the end of a record's amendments once they are durable; None if they are not."""
+        try:
+            async with self._briefly(partition):
+                await self.require_applied(partition, offset)
+                await partition.store_verdicts()
+        except DwcpError:
+            return None
+        return max(offset + 1, partition.written_end)
+
+    @contextlib.asynccontextmanager
+    async def _briefly(self, partition: OwnedPartition) -> AsyncIterator[None]:
+        try:
+            async with asyncio.timeout(WAIT_S):
+                yield
+        except (TimeoutError, LogError) as error:
+            cause = str(error) or "earlier changes of this region are not applied yet"
+            view = self._view
+            text = view.progress.explain(f"{cause}: try again", view.region, partition.number)
+            raise NotYetError(text) from error

@@ -1,0 +1,100 @@
+"""What a writer asks of one node, and what becomes of it. Pure."""
+
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple, Self
+
+from schemas.changes import FieldDelta
+from schemas.errors import DwcpError
+from schemas.field_writes import field_deltas
+from schemas.ids import Dot
+from schemas.patching import has_index
+from schemas.tokens import read_token
+from streams.state.rules.translation import Written
+
+
+class Change(NamedTuple):
+    """A well-formed change.
+
+    Attributes:
+        written: As its writer sent it.
+        deltas: Empty for a put, a delete and a heartbeat.
+        seen: What its token says of its partition, if anything: the next offset, by region.
+    """
+
+    written: Written
+    entity_id: str
+    partition: int
+    deltas: Sequence[FieldDelta]
+    seen: Mapping[str, int] | None
+
+    @classmethod
+    def of(cls, written: Written, partition: int) -> Self:
+        """Read a change that has passed `check_written`."""
+        deltas = [] if "document" in written else field_deltas(written)
+        seen = read_token(written.get("token", "")).get(partition)
+        return cls(written, written["entity"], partition, deltas, seen)
+
+    @property
+    def is_patch(self) -> bool:
+        """Whether it is neither a put nor a delete. Only a patch can fail to fit its entity."""
+        return "document" not in self.written
+
+    @property
+    def indexed_paths(self) -> list[str]:
+        """The paths that may lead into an array."""
+        return [delta["path"] for delta in self.deltas if has_index(delta["path"])]
+
+    @property
+    def overwrites(self) -> bool:
+        """Whether it has a part of which the last writer wins."""
+        return bool(self.written.keys() & {"document", "patch", "remove"} or self.indexed_paths)
+
+
+class Guards(NamedTuple):
+    """A request's idempotency key and condition; an absent one is empty."""
+
+    key: str = ""
+    if_match: str = ""
+    if_none_match: str = ""
+
+    @property
+    def is_conditional(self) -> bool:
+        """Whether there is a condition."""
+        return bool(self.if_match or self.if_none_match)
+
+    @property
+    def needs_owner(self) -> bool:
+        """Whether there is a key or a condition, which only the entity's owner can keep."""
+        return any(self)
+
+
+class WriteRequest(NamedTuple):
+    """Changes that are decided together. With a condition there is only one."""
+
+    changes: Sequence[Change]
+    guards: Guards = Guards()
+
+
+class Failed(NamedTuple):
+    """Why a change that was sent to Kafka is not acknowledged."""
+
+    error: DwcpError
+    may_be_stored: bool = False
+
+
+Outcomes = dict[int, Dot | Failed]
+"""By the index of each change in its request."""
+
+
+class WriteResult(NamedTuple):
+    """What became of a request.
+
+    Attributes:
+        positions: What a read needs beside the changes themselves, to show their effect.
+        unreviewed: The indexes of the changes that were stored without knowing their entity as
+            their writer had seen it.
+    """
+
+    outcomes: Outcomes
+    positions: dict[int, dict[str, int]]
+    unreviewed: set[int]
