@@ -17,6 +17,7 @@ GOSSIP: Final = "gossip"
 COMPACT_FRAMES: Final = "compact-frames"  # short headers, differences, reports that wait
 DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
 RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
+PREVIEWS: Final = "previews"  # takes copies of amendments ahead of their changes
 WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
 MOVE_CHECKS: Final = "move-checks"  # a guest's target describes its disks, and keeps the run state
 BEHAVIOURS: Final[tuple[str, ...]] = (
@@ -25,6 +26,7 @@ BEHAVIOURS: Final[tuple[str, ...]] = (
     GOSSIP,
     MIRROR_WINDOW_RESTART,
     MOVE_CHECKS,
+    PREVIEWS,
     RULES_SWITCH,
     WIDE_WINDOWS,
 )

@@ -21,6 +21,7 @@ from streams.clear_text.entities import holds_clear_text
 from streams.security.residency import is_merged
 from streams.state.crdt.entity_records import load_entity
 from streams.state.crdt.partition import PartitionState
+from streams.state.snapshots.previews import PREVIEW_PREFIX
 
 
 def is_readable(subject: str, topic: str, key: bytes, value: bytes) -> bool:
@@ -53,7 +54,9 @@ def _in_dead_letter(subject: str, _key: bytes, value: bytes) -> bool:
     return is_readable(subject, topics.STATE, letter.get("key") or b"", letter.get("value") or b"")
 
 
-def _in_snapshot(subject: str, _key: bytes, value: bytes) -> bool:
+def _in_snapshot(subject: str, key: bytes, value: bytes) -> bool:
+    if value and key.startswith(PREVIEW_PREFIX):
+        return _in_changes(subject, b"", value)
     if subject.encode() not in value:
         return False
     state = PartitionState(0, 1)

@@ -24,7 +24,10 @@ UNVERIFIED: Final = "unverified:"
 
 MIRROR_SHARES: Final = "mirror-shares"
 LOG_FAILOVER: Final = "log-failover"
-CAPABILITIES: Final = frozenset({MIRROR_SHARES, LOG_FAILOVER})  # what this release announces
+NOTES_REVIEWS: Final = "notes-reviews"  # in `dwcp.state`, for peers that read it directly
+CAPABILITIES: Final = frozenset(
+    {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS}
+)  # what this release announces
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
 # By `state.merge_rules`; release 0.3.0 announces none.
 MERGE_RULES: Final = {1: "merge-rules-1", 2: "merge-rules-2"}

@@ -32,6 +32,7 @@ from streams.state.crdt.entity_records import positions, vector_of
 from streams.state.gossip.directory import RegionEntry
 from streams.state.gossip.directory_store import read_published
 from streams.state.records.conversion import original_offset
+from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import read_copied
 from streams.state.records.whole_changes import WholeChanges
 from streams.state.snapshots.format import MANIFEST_KEY
@@ -212,7 +213,7 @@ class Salvage:
         async for record in _records(self._target, topics.REPLICA, partition):
             with contextlib.suppress(MissingOriginError):
                 origin, copy, *_ = read_copied(record)
-                if origin == self._origin:
+                if origin == self._origin and copy.offset != PREVIEW_OFFSET:
                     held.times_ms[copy.offset] = copy.record_time_ms
                     held.end = max(held.end, copy.offset + 1)
                     if (original := original_offset(copy)) is not None:

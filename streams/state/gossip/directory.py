@@ -27,6 +27,7 @@ class RegionEntry(BaseModel):
         is_replicated: Its `state.replicated`.
         key_spaces: Its residency rules; likewise `topics` and `clear_text`.
         merge_rules: The lowest `state.merge_rules` of its state nodes; 0 with an earlier release.
+        notes_reviews: All its nodes say in their log how far that is reviewed.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -39,6 +40,7 @@ class RegionEntry(BaseModel):
     topics: Mapping[str, tuple[str, ...]] = {}
     clear_text: tuple[str, ...] = ()
     merge_rules: int = 0
+    notes_reviews: bool = False
 
     @property
     def residency(self) -> Residency:

@@ -91,6 +91,7 @@ class Exchange:
         legacy: Peers whose newest session lacks the capability.
         reads_switches: By peer, whether its newest session for state can read merge rules 2.
         agreed_rules: `RegionEntry.merge_rules` of our region; None until its group has said so.
+        notes_reviews: Likewise, once `agreed_rules` is known.
         announcers: Called when the directory or `advertised` has changed.
     """
 
@@ -123,6 +124,7 @@ class Exchange:
         self.announcers: list[Callable[[], None]] = []
         self.reads_switches: dict[str, bool] = {}
         self.agreed_rules: int | None = None
+        self.notes_reviews = False
         self.linked: list[str] = []
         self.legacy: set[str] = set()
         self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
@@ -287,8 +289,11 @@ class Exchange:
 
     def _own_entry(self) -> RegionEntry:
         peers, rules = self.peers, self.agreed_rules
+        notes_reviews = self.notes_reviews
         if rules is None:
-            rules = self.directory.entries.get(self.region, RegionEntry()).merge_rules
+            stored = self.directory.entries.get(self.region, RegionEntry())
+            rules = stored.merge_rules
+            notes_reviews = stored.notes_reviews
         return RegionEntry.model_validate(
             {
                 "neighbours": sorted(peers.linked),
@@ -297,6 +302,7 @@ class Exchange:
                 "is_replicated": self.settings.is_replicated,
                 "clear_text": sorted(self.settings.residency.clear_text),
                 "merge_rules": rules,
+                "notes_reviews": notes_reviews,
                 **self.settings.residency.to_json(),
             }
         )

@@ -17,6 +17,7 @@ from schemas.registry import Record
 from streams.links.channel import Port
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.routes import OriginPartition
+from streams.state.records.previews import without_previews
 from streams.state.snapshots.last_records import LastRecord
 from streams.topics import STATE
 from transport.frame import FrameType
@@ -57,7 +58,7 @@ class SharedRecords:
 
     async def follow(self, ranges: Iterable[RecordRange]) -> None:
         """Note what was fetched. Check after a pause, in which Kafka may have been replaced."""
-        filled = [part for part in ranges if part.records]
+        filled = [part for part in without_previews(ranges) if part.records]
         for part in filled:
             last = self.last.get(part.partition)
             if last and not 0 <= part.records[0].record_time_ms - last.time_ms < PAUSE_MS:

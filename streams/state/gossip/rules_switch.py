@@ -6,7 +6,7 @@ from typing import Any, Final
 import structlog
 
 from schemas.errors import DwcpError
-from streams.ownership.assignment import Assignment
+from streams.ownership.assignment import NOTES_REVIEWS, Assignment
 from streams.state.gossip.agreement import Awaited, agreed_rules, awaited_nodes, awaited_regions
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.origins import PRESENT
@@ -39,6 +39,7 @@ class RulesSwitch:
         if self._assigned_s is None:
             self._assigned_s = asyncio.get_running_loop().time()
         self._exchange.agreed_rules = agreed_rules(assignment)
+        self._exchange.notes_reviews = NOTES_REVIEWS in assignment.capabilities
         self._exchange.wake()
 
     async def run(self) -> None:

@@ -12,6 +12,7 @@ from schemas.errors import EventError, MissingOriginError
 from schemas.state_records import changes_of
 from streams.security.residency import Residency
 from streams.state.gossip.directory import RegionEntry
+from streams.state.records.previews import PREVIEW_OFFSET, is_wanted
 from streams.state.records.replication import Copied, read_copied
 from streams.state.snapshots.last_records import LastRecord
 
@@ -59,6 +60,7 @@ class Subscription:
         obstacle: Set when it cannot go on.
         last: The neighbour's last record, if it names one, until ours has been compared with it.
         reads_switches: False for a release that would pause all origins at a switch of rules.
+        takes_previews: See `records.previews`.
     """
 
     origin: str
@@ -69,17 +71,24 @@ class Subscription:
     obstacle: Obstacle | None = None
     last: LastRecord | None = None
     reads_switches: bool = True
+    takes_previews: bool = False
     _is_forked: bool = False
 
     @property
     def first_needed(self) -> int:
         """The offset of the origin's log from which copies have to be looked at."""
-        return min(self.offset, self.last.offset) if self.last else self.offset
+        if self.last:
+            return min(self.offset, self.last.offset)
+        if self.takes_previews:  # which stand before their change
+            return max(0, self.offset - 1)
+        return self.offset
 
     def take(self, copies: Iterable[Copied], end: int, policy: Policy) -> RecordRange:
         """Return what follows without a hole, of the origin's copies before our offset `end`."""
         first, records = self.offset, []
         for copy in copies:
+            if self._is_next_preview(copy):
+                records.append(copy.record)
             if self.last and copy.covers_from <= self.last.offset <= copy.record.offset:
                 # After `dwcp topics accept` an offset can have two copies, and the later counts.
                 self._is_forked = LastRecord.of(copy.record) != self.last
@@ -100,6 +109,11 @@ class Subscription:
             self.offset, self.last = copy.record.offset + 1, None
         self.position = max(self.position, end)
         return RecordRange(self.alias, first, self.offset, records)
+
+    def _is_next_preview(self, copy: Copied) -> bool:
+        if copy.record.offset != PREVIEW_OFFSET or not self.takes_previews or self._is_forked:
+            return False
+        return copy.covers_from <= self.offset and is_wanted(copy.record, self.offset)
 
 
 def before_switch(part: RecordRange) -> RecordRange:

@@ -24,6 +24,7 @@ from streams.state.crdt.outcomes import Outcome, Position, as_batch
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.partitions.previews import Previews
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
 from streams.state.records.previews import Reviewed, reviewed_header
@@ -43,6 +44,7 @@ class Amender:
 
     Attributes:
         written_end: The offset after the last record that this owner has appended to our log.
+        changes_end: The offset after the last record with changes that it has reviewed.
     """
 
     def __init__(
@@ -55,6 +57,7 @@ class Amender:
         self._region = context.view.region
         self.amending = Amending(self._region, state, context.encryption)
         state.overlay = self.amending.overlay
+        self.previews = Previews(self._region, state, self.amending)
         self._context = context
         self._state = state
         self._lifecycle = lifecycle
@@ -62,6 +65,7 @@ class Amender:
         self._positions: Mapping[str, int] = {}
         self._reviewed_end = 0  # by earlier owners
         self.written_end = -1
+        self.changes_end = 0
         self._inherited_end = 0  # the amendments of earlier owners stand before it
         self._writing_from: int | None = None  # the first change that the open transaction amends
         self._has_news = False  # for the note
@@ -90,6 +94,7 @@ class Amender:
             LogError: Kafka failed, or a user's open transaction may hide amendments.
         """
         self._positions = positions
+        self.previews.load(self._snapshots.previews)
         self._inherited_end = end
         note = self._snapshots.review_note
         # Without a note there was no switch, or the snapshots are lost and nobody can tell.
@@ -115,7 +120,9 @@ class Amender:
         is_converted = bool(record.headers) and original_offset(record) is not None
         self.amending.converted_ms = record.record_time_ms if is_converted else None
         outcome = self._state.apply(record.value, position, self.amending)
-        self._has_news |= bool(outcome.stamps)
+        if outcome.stamps:
+            self._has_news = True
+            self.changes_end = record.offset + 1
         for refusal in self.amending.take_refusals():
             self._letters.append((record, refusal))
             self._snapshots.receipts.note_refusal(record, refusal.version[3], refusal.error)

@@ -3,13 +3,14 @@
 import asyncio
 from collections import defaultdict
 
-from connectors.log import NewRecord, RecordRange
+from connectors.log import LogRecord, NewRecord, RecordRange
 from schemas.errors import RecordTooLargeError
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Lifecycle
 from streams.state.records.dead_letters import Place
-from streams.state.records.replication import Origin, replica_records
+from streams.state.records.previews import PREVIEW_OFFSET
+from streams.state.records.replication import Origin, read_copied, replica_records
 from streams.state.snapshots.last_records import LastRecords
 from streams.topics import REPLICA, STATE
 
@@ -51,22 +52,26 @@ class ReplicaAppender:
                 try:
                     await self._append(records)
                 except RecordTooLargeError:
-                    await self._append_singly(origin, part, records)
-                last = part.records[-1]
-                self._last_records.note(origin, last.offset, last.record_time_ms)
-                gap_from = last.offset + 1
+                    await self._append_singly(origin, records)
+            new = [record for record in part.records if record.offset >= cursor]  # no previews
+            if new:
+                self._last_records.note(origin, new[-1].offset, new[-1].record_time_ms)
+                gap_from = new[-1].offset + 1
             self._cursors[origin] = max(cursor, part.to_offset)
             self._gaps[origin] = range(gap_from, self._cursors[origin])
-            return len(records)
+            return len(new)
 
-    async def _append_singly(self, origin: str, part: RecordRange, copies: list[NewRecord]) -> None:
+    async def _append_singly(self, origin: str, copies: list[NewRecord]) -> None:
         """Append the records that fit our topic, and write a dead letter for each other one."""
-        for record, copy in zip(part.records[-len(copies) :], copies, strict=True):
+        for copy in copies:
             try:
                 await self._append([copy])
             except RecordTooLargeError as error:
-                place = Place(STATE, part.partition, record.offset)
-                await self._context.letters.write_dead_letter(origin, place, record, error)
+                key, value, headers, time_ms = copy
+                record = read_copied(LogRecord(0, time_ms or 0, key, value, headers)).record
+                if record.offset != PREVIEW_OFFSET:
+                    place = Place(STATE, self._state.partition, record.offset)
+                    await self._context.letters.write_dead_letter(origin, place, record, error)
 
     async def _append(self, records: list[NewRecord]) -> None:
         with self._lifecycle.writing():

@@ -38,6 +38,7 @@ from streams.state.partitions.converter import Converter
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.dead_letters import Place
 from streams.state.records.pauses import Pause
+from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import Origin, read_origin, with_origin_offsets
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE, UNREADABLE
@@ -82,6 +83,7 @@ class RecordApplier:
         self._appender = appender
         self._converter = converter
         self._amender = amender
+        self._previews = amender.previews
         self._catching_up = asyncio.Lock()
         self._caught_up_end = 0  # of our log; the consumer may still deliver what is before it
         self._replica_start = 0
@@ -293,12 +295,13 @@ class RecordApplier:
     async def _apply_run(self, topic: str, region: str, run: Iterable[_Placed]) -> int:
         """Apply records up to one that is rejected or pauses the topic, and return their number."""
         applied: list[_Applied] = []
-        is_own, apply, apply_own = topic == STATE, self._state.apply, self._amender.apply
+        is_own = topic == STATE
+        apply = self._amender.apply if is_own else self._previews.apply
         for record, offset in run:
             copy = None if is_own else record.offset
             position = _new_tuple(Position, (region, offset, record.record_time_ms, copy))
             try:
-                outcome = apply_own(record, position) if is_own else apply(record.value, position)
+                outcome = apply(record, position)
             except UnknownSchemaError:
                 origin = Origin(region, self._partition, offset)
                 self._note_run(topic, region, applied)
@@ -322,6 +325,11 @@ class RecordApplier:
     def _note_run(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
         if not applied:
             return
+        if originals := [one for one in applied if one[1] != PREVIEW_OFFSET]:
+            self._note_outcomes(topic, region, originals)
+        self._advance(topic, [record for record, _, _ in applied])
+
+    def _note_outcomes(self, topic: str, region: str, applied: Sequence[_Applied]) -> None:
         records, offsets, outcomes = zip(*applied, strict=True)
         touched = [entity for outcome in outcomes for entity in outcome.touched]
         if topic == REPLICA:
@@ -332,7 +340,6 @@ class RecordApplier:
         if self._lifecycle.phase is not Phase.RECOVERING:
             self._report(region, records, outcomes)
             self._context.view.notify(touched)
-        self._advance(topic, records)
 
     def _advance(self, topic: str, records: Sequence[LogRecord]) -> None:
         self._snapshots.note_applied(topic, records)

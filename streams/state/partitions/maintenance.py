@@ -27,22 +27,24 @@ class Maintenance:
     async def mark_time(self) -> None:
         """Write an empty batch where our log is silent, so that readers know they lack nothing.
 
-        A busy log gets one now and then, too: its append time tells the broker's clock.
+        A busy log gets one now and then, too: its append time tells the broker's clock, and its
+        header how far the log is reviewed.
         """
         if self._manager.is_leaving:  # nobody would apply it
             return
         staleness = self._view.staleness
         silent = [
-            p
-            for p in self._view.store.partitions
+            partition
+            for p, partition in self._manager.active.items()
             if staleness.age_s(p, self._view.region) * 1_000 >= MARK_MS
             or not staleness.clock(p).is_fresh
+            or partition.has_unmarked_reviews
         ]
         # Together they take one request, here and for each reader. After a failure, one goes first.
         groups = (silent[:1], silent[1:]) if self._marks_failed else (silent,)
         self._marks_failed = True
         for group in groups:
-            await asyncio.gather(*(staleness.clock(p).mark() for p in group))
+            await asyncio.gather(*(partition.mark() for partition in group))
         self._marks_failed = False
         self._view.progress.happened()
 

@@ -14,6 +14,7 @@ from connectors.log import AtomicWriter, LogRecord, NewRecord, RecordRange
 from schemas.errors import ConflictError, DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
 from schemas.registry import Record
+from schemas.state_records import MARK
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.merging import merge_bucket
 from streams.state.crdt.partition import PartitionState, bucket_of
@@ -24,7 +25,9 @@ from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.converter import Converter
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.pauses import Pause
+from streams.state.records.previews import Reviewed, reviewed_header
 from streams.state.snapshots.format import MergedNote
+from streams.state.snapshots.previews import PreviewKey
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE
 
@@ -67,9 +70,11 @@ class OwnedPartition:
         self._appender = ReplicaAppender(context, state, lifecycle, self.last_records)
         converter = Converter(context, number, writer)
         self._amender = Amender(context, state, lifecycle, self._snapshots)
+        self.previews = self._amender.previews
         self._applier = RecordApplier(
             context, state, lifecycle, self._snapshots, self._appender, converter, self._amender
         )
+        self._marked_end = 0
         self._catch_ups: set[asyncio.Task[None]] = set()
         self.positions: Mapping[str, int] = self._applier.positions
         self.pauses: Mapping[str, Pause] = self._applier.pauses
@@ -98,6 +103,11 @@ class OwnedPartition:
     def written_end(self) -> int:
         """See `Amender`."""
         return self._amender.written_end
+
+    @property
+    def reviewed(self) -> Reviewed | None:
+        """How far the verdicts on our log are durable; None under merge rules 1."""
+        return self._amender.reviewed if self._amender.is_on else None
 
     def log_id(self, region: str) -> str:
         """Return the id of the topic that our offsets of a region refer to; empty if unknown."""
@@ -223,7 +233,22 @@ class OwnedPartition:
 
     def note_progress(self) -> None:
         """Start storing how far our log has been reviewed, if that has changed."""
+        self._amender.amending.forget_applied()
         self._amender.start_write()
+
+    @property
+    def has_unmarked_reviews(self) -> bool:
+        """Whether a reader of our log cannot tell yet that some changes have their verdicts."""
+        return self._amender.changes_end > self._marked_end
+
+    async def mark(self) -> None:
+        """Append an empty batch that says how far our log is reviewed."""
+        reviewed = self.reviewed
+        headers = () if reviewed is None else reviewed_header(reviewed.end)
+        clock = self._context.view.staleness.clock(self.number)
+        await clock.append(NewRecord(None, MARK, headers))
+        if reviewed is not None:
+            self._marked_end = reviewed.end
 
     def expect_gaps(self) -> None:
         """Note a rebalance, in which another node may have consumed some records."""
@@ -244,6 +269,7 @@ class OwnedPartition:
         entities: Iterable[Record],
         vector: Mapping[str, int],
         switches: Mapping[str, int] | None = None,
+        previews: Iterable[tuple[PreviewKey, bytes]] = (),
     ) -> None:
         """Join another region's bucket into ours; the next snapshot makes it durable.
 
@@ -261,6 +287,8 @@ class OwnedPartition:
             raise error
         self.state.note_switches(switches or {})
         changed = merge_bucket(self.state, bucket, entities, vector)
+        for key, event in previews:
+            changed += self.previews.add(key, event)
         self._context.view.progress.happened()
         self._context.view.notify(changed)
 

@@ -14,6 +14,7 @@ from schemas.field_writes import needs_seen
 from schemas.input_forms import form_of
 from schemas.registry import Record, encode_event
 from schemas.state_records import MARK, changes_of
+from streams.state.records.previews import reviewed_end_of
 
 CONVERTED_HEADER: Final = "dwcp-converted-offset"
 """Names the original. Originals are settled in order, so it also vouches for all before it."""
@@ -24,10 +25,16 @@ _CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 def without_originals(part: RecordRange) -> RecordRange:
     """Return a range as other regions get it: an original keeps only its offset and time."""
     records = [
-        record._replace(key=None, value=MARK, headers=()) if form_of(record.value) else record
+        _as_shipped(record) if record.headers or form_of(record.value) else record
         for record in part.records
     ]
     return part._replace(records=records)
+
+
+def _as_shipped(record: LogRecord) -> LogRecord:
+    if form_of(record.value):
+        return record._replace(key=None, value=MARK, headers=())
+    return record if reviewed_end_of(record) is None else record._replace(headers=())
 
 
 def original_offset(record: LogRecord) -> int | None:

@@ -13,7 +13,8 @@ header                    meaning
 
 Where the origin's log has offsets without a record before it (transaction markers, aborted or
 oversized records), ``dwcp-origin-gap`` precedes these and names the first such offset. So a region
-that forwards the record can tell an empty stretch from one that it lacks.
+that forwards the record can tell an empty stretch from one that it lacks. A preview
+(`records.previews`) always has it, with the offset at which the log continues.
 """
 
 from collections.abc import Iterable, Iterator, Mapping
@@ -23,6 +24,7 @@ from typing import Final, NamedTuple
 from connectors.log import Headers, LogRecord, NewRecord, RecordRange, record_sizes
 from schemas.errors import BadUnitError, EventError, MalformedMessageError, MissingOriginError
 from schemas.registry import Record, decode_bare, encode_bare
+from streams.state.records.previews import PREVIEW_OFFSET, is_wanted
 
 REGION_HEADER: Final = "dwcp-origin-region"
 PARTITION_HEADER: Final = "dwcp-origin-partition"
@@ -30,6 +32,7 @@ OFFSET_HEADER: Final = "dwcp-origin-offset"
 GAP_HEADER: Final = "dwcp-origin-gap"
 _ORIGIN_HEADERS: Final = 3
 _OFFSET_DIGITS_MAX: Final = 19
+_PREVIEW_TEXT: Final = b"%d" % PREVIEW_OFFSET
 _NAME_AND_VALUE: Final = itemgetter("name", "value")
 
 
@@ -110,6 +113,9 @@ def replica_records(
             headers = (*headers, region, partition, (OFFSET_HEADER, b"%d" % offset))
             copies.append(NewRecord(key, value, headers, time_ms))
             expected = offset + 1
+        elif offset == PREVIEW_OFFSET and is_wanted(record, cursor):
+            place = origin_headers(Origin(origin, part.partition, offset))
+            copies.append(NewRecord(key, value, (*_with_gap(record, expected), *place), time_ms))
     return copies
 
 
@@ -166,7 +172,8 @@ def with_origin_offsets(
         if copy.headers[-_ORIGIN_HEADERS:-1] != same_log:
             return
         name, offset = copy.headers[-1]
-        if name != OFFSET_HEADER or not offset.isdigit() or len(offset) > _OFFSET_DIGITS_MAX:
+        is_number = offset.isdigit() or offset == _PREVIEW_TEXT
+        if name != OFFSET_HEADER or not is_number or len(offset) > _OFFSET_DIGITS_MAX:
             return
         yield copy, int(offset)
 

@@ -21,7 +21,9 @@ from streams.state.crdt.entity_records import vector_of
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
 from streams.state.crdt.store import Digest
 from streams.state.partitions.manager import PartitionManager
+from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.format import encode_bucket
+from streams.state.snapshots.previews import PreviewKey
 from transport.hde.blob import decode_blob, encode_blob
 from transport.hde.unit import Named
 from transport.session.control import BUCKET_UNIT_BYTES_MAX
@@ -42,6 +44,7 @@ class StateGiver:
         submit: Queues a unit.
         on_unreadable: Given if the peer cannot read merge rules 2, and told of each partition that
             is withheld for that. Such a bucket would end the session, and with it the mirror's.
+        with_previews: The peer takes a bucket's unapplied amendments, ahead of its chunks.
     """
 
     def __init__(
@@ -49,7 +52,10 @@ class StateGiver:
         partitions: PartitionManager,
         submit: Callable[[bytes], None],
         on_unreadable: Callable[[int, DwcpError], None] | None = None,
+        *,
+        with_previews: bool = False,
     ) -> None:
+        self._with_previews = with_previews
         self._on_unreadable = on_unreadable
         self._partitions = partitions
         self._submit = submit
@@ -96,7 +102,13 @@ class StateGiver:
             wanted = await self._wanted.get()
             if self._withholds(wanted.partition):
                 continue
-            chunks = encode_bucket(self._partitions.get(wanted.partition).state, wanted.bucket)
+            owned = self._partitions.get(wanted.partition)
+            chunks = encode_bucket(owned.state, wanted.bucket)
+            if self._with_previews:
+                amendments = owned.previews.of_bucket(wanted.bucket)
+                await owned.store_verdicts()  # which gives ours their offsets
+                for origin, amendment in amendments:
+                    self._submit(_preview_unit(wanted, origin, amendment))
             for unit in await asyncio.to_thread(bucket_units, wanted, chunks):
                 self._submit(unit)
 
@@ -117,6 +129,17 @@ def bucket_units(wanted: BucketWanted, chunks: list[bytes]) -> list[bytes]:
     ]
 
 
+def _preview_unit(wanted: BucketWanted, origin: str, amendment: Amendment) -> bytes:
+    unit = {
+        "partition": wanted.partition,
+        "origin": origin,
+        "start": amendment.offset,
+        "bucket": wanted.bucket,
+        "body": encode_blob(Named.of(amendment.encode())),
+    }
+    return encode_bare("BucketUnit", unit)
+
+
 def buckets_before(state: PartitionState, origin: str, start: int) -> list[int]:
     """Return the buckets that lack something from before an offset of an origin's log."""
     return [b for b in range(len(state.buckets)) if state.bucket_vector(b).get(origin, 0) < start]
@@ -129,12 +152,14 @@ class Transfer:
     Attributes:
         lacking: Buckets still to be asked for.
         asked: Buckets on their way, with the chunks that are here.
+        previews: For those buckets, the origin, offset and event of each unapplied amendment.
         unsaved_bytes: Encoded, of buckets that are here and perhaps not durable.
         taken_bytes: Encoded, of all that came.
     """
 
     lacking: list[int]
     asked: dict[int, list[Record]] = field(default_factory=dict)
+    previews: dict[int, list[tuple[str, int, bytes]]] = field(default_factory=dict)
     unsaved_bytes: int = 0
     taken_bytes: int = 0
 
@@ -232,9 +257,14 @@ class StateTaker:
             found = decode_bare("BucketUnit", unit)
             if found["bucket"] < 0:
                 return self._on_offer(found["partition"], found["origin"], found["start"])
-            chunk = decode_event(decode_blob(found["body"], BUCKET_UNIT_BYTES_MAX).content)[1]
+            event = decode_blob(found["body"], BUCKET_UNIT_BYTES_MAX).content
             transfer = self._transfers[found["partition"]]
             chunks = transfer.asked[found["bucket"]]
+            if found["origin"]:
+                previews = transfer.previews.setdefault(found["bucket"], [])
+                previews.append((found["origin"], found["start"], event))
+                return None
+            chunk = decode_event(event)[1]
         except (EventError, KeyError) as error:
             raise MalformedMessageError(f"a bucket of {self.peer}: {error!r}") from error
         chunks.append(chunk)
@@ -281,7 +311,12 @@ class StateTaker:
         entities = [entity for chunk in chunks for entity in chunk["entities"]]
         vector = vector_of(chunks[0]["vector"])
         switches = vector_of(chunks[0].get("switches", ()))
-        await self._all.partitions.get(partition).merge_bucket(bucket, entities, vector, switches)
+        previews = [  # they count together with this bucket
+            (PreviewKey(origin, vector.get(origin, 1) - 1, offset), event)
+            for origin, offset, event in transfer.previews.pop(bucket, ())
+        ]
+        owned = self._all.partitions.get(partition)
+        await owned.merge_bucket(bucket, entities, vector, switches, previews)
         self._ask_more(partition)
         if transfer.asked and transfer.unsaved_bytes < SAVED_BYTES:
             return None

@@ -14,7 +14,8 @@ key                 value
 ``review``          JSON: how far our log has been reviewed under merge rules 2, see `ReviewNote`
 ==================  ======================================================================
 
-The keys ``origin/#receipts/N`` belong to `streams.state.snapshots.receipts`.
+The keys ``origin/#receipts/N`` belong to `snapshots.receipts`, and ``preview/...`` to
+`snapshots.previews`.
 
 Buckets may be newer than the manifest, so each has its own version vector.
 
@@ -36,6 +37,7 @@ from streams.state.crdt.entity_records import entity_record, load_entity, positi
 from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.packing import pack_plain, unpack_plain
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.snapshots.previews import StoredPreviews
 from streams.state.snapshots.receipts import PAGE_PREFIX
 
 CHUNK_BYTES: Final = 262_144
@@ -209,6 +211,7 @@ class SnapshotReader:
         self.merged_note: bytes | None = None
         self.review_note: ReviewNote | None = None
         self.receipt_pages: dict[bytes, bytes] = {}
+        self.previews = StoredPreviews()
         self.standing: dict[int, set[int]] = {}
 
     def feed(self, key: bytes, value: bytes | None) -> None:
@@ -236,7 +239,8 @@ class SnapshotReader:
                 self.trouble = found
             return
         numbers = _BUCKET_KEY.fullmatch(key)
-        if numbers is None:  # written by a later release
+        if numbers is None:  # a preview, or written by a later release
+            self.previews.feed(key, value)
             return
         bucket, chunk = map(int, numbers.groups())
         standing = self.standing.setdefault(bucket, set())
@@ -262,6 +266,7 @@ class SnapshotReader:
         self.replica_offset = manifest["replica_offset"]
         self._state.vector = vector_of(manifest["origins"])
         replaced = manifest["replaced"]
+        self.previews.forget(replaced)
         for bucket in sorted({bucket for bucket, _ in self._chunks}):
             numbers = sorted(number for other, number in self._chunks if other == bucket)
             chunks = [decode_event(self._chunks.pop((bucket, n)))[1] for n in numbers]

@@ -30,7 +30,7 @@ class LastRecords(dict[str, LastRecord]):
 
     def note(self, origin: str, offset: int, time_ms: int) -> None:
         """Remember a record that is durable here, unless a later one is."""
-        if origin not in self or offset > self[origin].offset:
+        if offset > (self[origin].offset if origin in self else -1):
             self[origin] = LastRecord(offset, time_ms)
 
     def to_headers(self) -> Headers:

@@ -40,6 +40,7 @@ from streams.state.snapshots.format import (
 )
 from streams.state.snapshots.last_records import LastRecords
 from streams.state.snapshots.pacing import SnapshotPacing
+from streams.state.snapshots.previews import StoredPreviews
 from streams.state.snapshots.receipts import Receipts
 from streams.topics import APPLIED, REPLICA, SNAPSHOTS, STATE
 
@@ -67,6 +68,7 @@ class SnapshotStore:
         self.merged_note = MergedNote()
         self.review_note: ReviewNote | None = None
         self.receipts = Receipts()
+        self.previews = StoredPreviews()
         self._region = region
         self._state = state
         self._partition = state.partition
@@ -114,6 +116,7 @@ class SnapshotStore:
         await self.check_applied()
         self._chunks, self.origins = reader.standing, reader.origins
         self.merged_note = MergedNote.decode(reader.merged_note)
+        self.previews = reader.previews
         self.review_note = reader.review_note
         self.receipts.load(reader.receipt_pages)
         return entity_count, reader.replica_offset
@@ -238,7 +241,9 @@ class SnapshotStore:
                 written += await self._write_buckets(unwritten, flush)
             await flush()
             pages = self.receipts.unstored_pages()
-            await self._append([*pages, NewRecord(MANIFEST_KEY, manifest, headers)])
+            previews = self.previews.changes(with_deletes=True)
+            await self._append([*pages, *previews, NewRecord(MANIFEST_KEY, manifest, headers)])
+            self.previews.note_stored(previews)
             self.receipts.note_stored(pages)
             unsaved = []
         finally:
@@ -263,8 +268,11 @@ class SnapshotStore:
             keys = (bucket_key(bucket, number) for number in numbers)
             records += [NewRecord(key, value) for key, value in zip(keys, values, strict=True)]
         records += [NewRecord(bucket_key(*chunk), None) for chunk in stale]
+        # Those of a state transfer are in no log.
+        previews = self.previews.changes(with_deletes=False) if self.has_unsaved_merges else []
         await flush()
-        await self._append(records)
+        await self._append(previews + records)
+        self.previews.note_stored(previews)
         self._pacing.bucket_bytes |= sizes
         for bucket, number in stale:
             self._chunks[bucket].discard(number)

@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import Final
 
 import structlog
@@ -21,7 +22,9 @@ from streams.links.status import FallbackStatus
 from streams.state.gossip.directory_store import read_published
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.forks import SharedRecords
+from streams.state.gossip.receiving.peer_reviews import PeerReviews
 from streams.state.gossip.receiving.relay import append_shielded
+from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.gossip.routes import Kind, Offer, OriginPartition
 from streams.state.records.conversion import without_originals
 
@@ -117,13 +120,19 @@ class KafkaFallback:
         await self._log.read(topics.STATE, partition, offset, offset)  # fails if it has expired
         log.warning("fallback.began", peer=self.peer, partition=partition)
         self._note(partition, is_reading=True)
-        async with contextlib.aclosing(self._log.tail(topics.STATE, {partition: offset})) as tail:
+        reviews = PeerReviews(self._exchange, self.peer, partial(self._note_blocked, partition))
+        progress = self._partitions.view.progress
+        reader = ReviewedTail(self._log, {partition: offset}, reviews.ask, progress)
+        async with contextlib.aclosing(reader.follow()) as tail:
             try:
                 async for ranges in tail:
                     if not await self._is_replicated():
                         return
                     await shared.follow(ranges)
+                    reviews.note_copied(*ranges)
                     await self._append(ranges)
+                    if partition in self._errors:
+                        self._note(partition, is_reading=True)
             except LogDivergedError:
                 await shared.check(partition)  # its error names the remedy
                 raise
@@ -147,6 +156,13 @@ class KafkaFallback:
             shipped = without_originals(part._replace(records=records))
             count = await append_shielded(self._partitions, self.peer, shipped)
             self.status.records += count
+
+    def _note_blocked(self, partition: int, offset: int) -> None:
+        text = (
+            f"offset {offset} of {topics.STATE}/{partition} waits for its review: "
+            f"start a node in {self.peer}"
+        )
+        self._note(partition, is_reading=True, error=text)
 
     def _note(self, partition: int, *, is_reading: bool = False, error: str = "") -> None:
         self._reading.discard(partition)

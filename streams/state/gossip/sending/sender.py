@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from collections.abc import AsyncGenerator
 from functools import partial
 from typing import Final
 
@@ -10,7 +11,13 @@ import structlog
 
 from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
 from connectors.log import Log, RecordRange
-from schemas.errors import DwcpError, LogError, MalformedMessageError, OutdatedPeerError
+from schemas.errors import (
+    DwcpError,
+    LogError,
+    MalformedMessageError,
+    OutdatedPeerError,
+    PartitionNotHeldError,
+)
 from schemas.log_trouble import LogForkedError, LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
 from streams import topics
@@ -21,6 +28,7 @@ from streams.state.gossip.directory import REGIONS_MAX, Update
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.forks import ForkCheck
 from streams.state.gossip.receiving.relay import RelaySource
+from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.gossip.sending.announcer import Announcer
 from streams.state.gossip.sending.forwarder import Forwarder
 from streams.state.gossip.sending.outbox import FULL_BYTES, Outbox
@@ -28,12 +36,13 @@ from streams.state.gossip.subscription import Obstacle, Subscription, before_swi
 from streams.state.gossip.timed_encoding import encode_timed
 from streams.state.gossip.tunnels import Tunnel, TunnelTable
 from streams.state.records.conversion import without_originals
+from streams.state.records.previews import Reviewed
 from streams.state.records.replication import encode_batch
 from streams.state.repair.transfer import StateGiver
 from streams.state.snapshots.last_records import LastRecord
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
-from transport.messages import GOSSIP, LAST_RECORDS, RULES_SWITCH
+from transport.messages import GOSSIP, LAST_RECORDS, PREVIEWS, RULES_SWITCH
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
 from transport.session.events import (
     Acked,
@@ -79,7 +88,11 @@ class StateSender(Channel):
         if port.partitions:
             exchange.reads_switches[port.peer] = self._reads_switches
         on_unreadable = None if self._reads_switches else self._note_trouble
-        self._giver = StateGiver(exchange.partitions, submit, on_unreadable)
+        self._takes_previews = PREVIEWS in port.session.capabilities
+        self._giver = StateGiver(
+            exchange.partitions, submit, on_unreadable, with_previews=self._takes_previews
+        )
+        self._reviewed = {n: owned.reviewed for n, owned in exchange.partitions.active.items()}
         self._next_offsets: dict[int, int] = {}
         self._end_offsets: dict[int, int] = {}
         self._credit = asyncio.Event()
@@ -177,6 +190,7 @@ class StateSender(Channel):
             wanted["origin"], wanted["partition"], wanted["alias"], wanted["offset"]
         )
         subscription.reads_switches = self._reads_switches
+        subscription.takes_previews = self._takes_previews
         if wanted.get("last_offset", -1) >= 0:
             subscription.last = LastRecord(wanted["last_offset"], wanted["last_time_ms"])
         count = self._exchange.view.store.partition_count
@@ -231,7 +245,7 @@ class StateSender(Channel):
         while offsets:
             try:
                 await self._exclude_unreadable(offsets)
-                async with contextlib.aclosing(self._log.tail(topics.STATE, {**offsets})) as tail:
+                async with contextlib.aclosing(self._tail(offsets)) as tail:
                     async for ranges in tail:
                         await self._forks.shared.follow(ranges)
                         offsets.update((part.partition, part.to_offset) for part in ranges)
@@ -262,6 +276,17 @@ class StateSender(Channel):
                 for partition in offsets:
                     self._note_trouble(partition, error)
                 await asyncio.sleep(RETRY_S)
+
+    def _tail(self, offsets: dict[int, int]) -> AsyncGenerator[list[RecordRange], None]:
+        if not self._takes_previews:
+            return self._log.tail(topics.STATE, {**offsets})
+        progress = self._exchange.view.progress
+        return ReviewedTail(self._log, offsets, self._ask_owner, progress).follow()
+
+    def _ask_owner(self, held: RecordRange) -> Reviewed | None:
+        with contextlib.suppress(PartitionNotHeldError):  # its last answer stays true
+            self._reviewed[held.partition] = self._exchange.partitions.get(held.partition).reviewed
+        return self._reviewed.get(held.partition)
 
     def _stop_at_switches(
         self, ranges: list[RecordRange], offsets: dict[int, int]
