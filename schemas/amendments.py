@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
 from typing import Any, Final, Literal, TypedDict
 
-from schemas.changes import FieldDelta, JsonValue, Scalar, StateChange, check_change
+from schemas.changes import LATE, FieldDelta, JsonValue, Scalar, StateChange, check_change
 from schemas.clocks import STAMP_MAX
 from schemas.errors import MalformedEventError
 from schemas.registry import Record, encode_event
@@ -13,6 +13,7 @@ from schemas.registry import Record, encode_event
 MERGE_RULES: Final = 2  # the newest
 SWITCH: Final = encode_event("RulesSwitch", {"merge_rules": MERGE_RULES})
 AMENDMENT_ID: Final = "amendment/0"
+CORRECTION_ID: Final = f"dwcp.correction/0{LATE}"  # see `streams.state.rules.corrections`
 _RESET_TYPES: Final = frozenset(
     {"sum", "members", "siblings", "base", "excluded", "set", "concurrent", "lifetime"}
 )

@@ -48,6 +48,7 @@ class Region:
         self.log = []
         self.refused = []
         self.state = PartitionState(0, 1)
+        self.state.expiry.peers = lambda: world.regions.keys() - {name}
         self.amending = Amending(name, self.state, cipher)
 
     def append(self, value):
@@ -70,10 +71,14 @@ class Region:
             enumerate(origin.log[start:], start), count
         ):
             outcome = self.state.apply(value, Position(origin.name, offset, time_ms), reviewer)
+            if origin is not self and self.name in self.state.switches:
+                self.amending.note_merged(outcome.touched)
             refusals = self.amending.take_refusals() + outcome.rejected
             self.refused += [offset for _ in refusals if origin is self]
 
     def amend(self):
+        for correction in self.amending.corrections.take():
+            self.append(encode_event("StateChange", correction))
         for amendment in self.amending.take():
             record = amendment.draft.to_record(amendment.entity_id)
             amendment.offset = self.append(encode_event("Amendment", record))
@@ -102,6 +107,8 @@ class Region:
         reader.feed(MANIFEST_KEY, encode_manifest(self.state.vector, self.name, 0))
         reader.finish()
         state.reach(state.vector)
+        state.expiry.peers = self.state.expiry.peers
+        state.heard_ms.update(self.state.heard_ms)
         self.state, self.amending = state, Amending(self.name, state, self.cipher)
 
     def take_state(self, giver):

@@ -32,6 +32,7 @@ from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
 from streams.state.crdt.deadlines import Deadlines
 from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
+from streams.state.crdt.expiry import Expiry
 from streams.state.crdt.field_types import shared
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.locations import pack_location
@@ -99,6 +100,7 @@ class PartitionState:
         skipped: Records that an operator lets all regions pass over, by region and offset.
         listeners: Told the id of each entity that readers may see differently now.
         deadlines: Of the entities that have yet to expire.
+        expiry: Of those whose deadline has passed.
         overlay: What `shown` applies; set by the partition's owner.
     """
 
@@ -121,6 +123,7 @@ class PartitionState:
         self.skipped: set[tuple[str, int]] = set()
         self.listeners: list[Callable[[str], None]] = []
         self.deadlines = Deadlines()
+        self.expiry = Expiry(self.heard_ms)
         self.overlay: Amended | None = None
         self._now_ms = 0  # of the last `expire`
 
@@ -363,26 +366,38 @@ class PartitionState:
         if not (self._resident and self.is_resident(entity)):
             self.fingerprint = (self.fingerprint + added) & FINGERPRINT_MASK
         if entity.fields and LIFETIME in entity.fields:
-            self._check_deadline(entity)
+            self._check_deadline(entity, has_changed=bool(added))
         self.visible_count += entity.is_visible - was_visible
         self.dirty.add(entity.bucket)
 
     def expire(self, now_ms: int, steps: int) -> list[Entity]:
-        """Hide and return up to `steps` entities whose deadline has passed."""
-        self._now_ms, expired = now_ms, []
+        """Hide up to `steps` entities whose deadline has passed, and confirm as many expiries.
+
+        Returns:
+            The entities of both kinds.
+        """
+        self._now_ms = now_ms
+        expired = [*filter(None, map(self.entities.get, self.expiry.confirm(now_ms, steps)))]
         for entity_id in self.deadlines.take_due(now_ms, steps):
             entity = self.entities.get(entity_id)  # a repair may have replaced it
             if entity is not None and entity.is_visible and entity.deadline_ms <= now_ms:
                 entity.fields.is_expired = True
                 self.visible_count -= 1
-                self.announce(entity, was_visible=True)
+                self.expiry.track(entity)
                 expired.append(entity)
+        for entity in expired:
+            self.announce(entity, was_visible=True)
         return expired
 
-    def _check_deadline(self, entity: Entity) -> None:
+    def _check_deadline(self, entity: Entity, *, has_changed: bool) -> None:
         deadline_ms = entity.deadline_ms if entity.exists else math.inf
+        was_expired = entity.fields.is_expired
         is_expired = entity.fields.is_expired = deadline_ms <= self._now_ms
         self.deadlines.set(entity.entity_id, math.inf if is_expired else deadline_ms)
+        if was_expired or is_expired:
+            self.expiry.track(entity)
+            if has_changed:  # it may be absent for another reason now
+                self.announce(entity, was_visible=True)
 
     def announce(self, entity: Entity, *, was_visible: bool) -> None:
         """Tell the listeners of an entity that changed, unless it was hidden and still is."""

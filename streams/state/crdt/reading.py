@@ -33,6 +33,11 @@ Item = tuple[FieldKey, Field]
 Decrypt = Callable[[Any], Any]
 ByType = Mapping[str, Any]
 """The `Contributions` at one path that are not empty, by the name of their type."""
+TYPE_MARKS: Final = {
+    kind: member_text({"dwcp.type": kind}) for kind in ("counter", "set", "concurrent")
+}
+"""Members that no set has. Excluding one changes no document, but tells later reviews and dumps
+what a plain value was before an amendment wrote it back."""
 _ABSENT: Final = Missing.ABSENT  # Python 3.11 is slow to look up an enum's members
 _BLOCKED: Final = Missing.BLOCKED
 
@@ -89,7 +94,18 @@ def shown_type(value: Any, by_type: ByType) -> str | None:
     """Tell whether the value at a path shows a `counter`, `set` or `concurrent` field."""
     if isinstance(value, list) and (Members.name in by_type or Siblings.name in by_type):
         return "set" if Members.name in by_type else "concurrent"
-    return "counter" if Sum.name in by_type and type(value) in (int, float) else None
+    is_number = type(value) in (int, float)
+    if is_number and Sum.name in by_type:
+        return "counter"
+    if Excluded.name in by_type and (is_number or isinstance(value, list)):
+        kinds = ("counter",) if is_number else ("set", "concurrent")
+        return next((kind for kind in kinds if has_mark(by_type[Excluded.name], kind)), None)
+    return None
+
+
+def has_mark(field: Excluded, *kinds: str) -> bool:
+    """Tell whether one of some `TYPE_MARKS` is among a path's exclusions."""
+    return bool(field.slots_of(TYPE_MARKS[kind] for kind in kinds))
 
 
 def reachable_paths(

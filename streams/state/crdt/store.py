@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from schemas.absence import Absence
 from schemas.errors import PartitionNotHeldError
 from schemas.partitioning import partition_of
 from schemas.registry import Record
@@ -123,6 +124,10 @@ class StateStore:
             PartitionNotHeldError: Its partition is not here.
         """
         return self._state_of(entity_id).read(entity_id)
+
+    def absence(self, entity: Entity) -> Absence:
+        """Tell why readers do not see an entity; raises what `get` does."""
+        return self._state_of(entity.entity_id).expiry.absence(entity)
 
     def get_stored(self, entity_id: str) -> Entity | None:
         """As `get`, without the amendments that are not applied yet."""

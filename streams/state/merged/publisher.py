@@ -30,6 +30,7 @@ import structlog
 
 from connectors.log import AtomicWriter, Log, NewRecord, PartitionOffsets, TopicSpec, record_sizes
 from connectors.records import batches_until, records_until
+from schemas.absence import Absence
 from schemas.errors import DwcpError, LogError, LogUnavailableError, TopicMismatchError
 from streams.security.kafka_access import group_of
 from streams.state.merged.records import (
@@ -247,6 +248,15 @@ class MergedPublisher:
                 await asyncio.sleep(0)
         for entity_id in contents.entities:  # deleted, and forgotten since
             self._on_changed(entity_id)
+        await self._compare_absences(contents)
+
+    async def _compare_absences(self, contents: TopicContents) -> None:
+        state = self.owned.state
+        for number, (entity_id, published) in enumerate(contents.absences.items(), start=1):
+            if published is not state.expiry.absence(state.read(entity_id)):
+                self._on_changed(entity_id)
+            if number % TRANSACTION_RECORDS == 0:
+                await asyncio.sleep(0)
 
     async def _read(self) -> TopicContents:
         start, stable, end, _ = await self._bounds()
@@ -374,7 +384,8 @@ class MergedPublisher:
         records: list[NewRecord] = []
         size_bytes, last_version = 0, self._version + TRANSACTION_RECORDS
         while entity_ids and self._version < last_version and size_bytes < TRANSACTION_BYTES:
-            entity_id, value = entity_ids.pop(), None
+            entity_id = entity_ids.pop()
+            value: bytes | Absence
             self._version += 1
             entity = self.owned.state.read(entity_id)
             if entity is not None and entity.is_visible:
@@ -387,6 +398,7 @@ class MergedPublisher:
                 self.left_out[entity_id] = why
                 continue
             else:
+                value = self.owned.state.expiry.absence(entity)
                 self._last_delete = entity_id, time.time_ns() / 1e9
             record = merged_record(entity_id, value, self._version)
             record_bytes = record.size_bytes + FRAMING_BYTES

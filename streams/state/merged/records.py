@@ -1,7 +1,7 @@
 """The records of `dwcp.merged`. Pure.
 
 A record's key is an entity's id, and its value a `MergedEntity`, or null if the entity is deleted.
-Every record has its version in a header, in ASCII decimal.
+Every record has its version in a header, in ASCII decimal, and a tombstone also its `Absence`.
 
 The records of a partition share one counter. It counts only through numbers that were reserved in
 `dwcp.snapshots` before, so none is given twice, not even one of an aborted transaction or of a
@@ -16,6 +16,7 @@ from typing import Final
 import xxhash
 
 from connectors.log import LogRecord, NewRecord
+from schemas.absence import ABSENCE_HEADER, Absence, absence_in
 from schemas.partitioning import partition_of
 from schemas.registry import Record, encode_event
 from streams.state.crdt.documents import compact_text
@@ -63,10 +64,13 @@ def merged_value(entity: Entity, version: int, merges: Merges, encode: Encode) -
     )
 
 
-def merged_record(entity_id: str, value: bytes | None, version: int) -> NewRecord:
+def merged_record(entity_id: str, value: bytes | Absence, version: int) -> NewRecord:
     """Return an entity's record, or its tombstone."""
     key = entity_id.encode(errors="surrogateescape")
-    return NewRecord(key, value, ((VERSION_HEADER, b"%d" % version),))
+    version_header = (VERSION_HEADER, b"%d" % version)
+    if isinstance(value, Absence):
+        return NewRecord(key, None, (version_header, (ABSENCE_HEADER, value.encode())))
+    return NewRecord(key, value, (version_header,))
 
 
 def entity_id_of(key: bytes | None) -> str:
@@ -99,6 +103,7 @@ class TopicContents:
     Attributes:
         entities: Version and hash of each key's last record, unless that is a tombstone. The
             version is -1 if DWCP did not write it.
+        absences: What the last record of a key says, if that is a tombstone with a reason.
         highest_version: Of all records.
         next_offset: After the last record.
         has_foreign_records: Some were not written by DWCP.
@@ -108,6 +113,7 @@ class TopicContents:
     def __init__(self, start_offset: int, held: Mapping[str, Entity]) -> None:
         self._held = held
         self.entities: dict[str, int] = {}
+        self.absences: dict[str, Absence] = {}
         self.highest_version = 0
         self.next_offset = start_offset
         self.has_foreign_records = False
@@ -119,7 +125,10 @@ class TopicContents:
         self.next_offset = record.offset + 1
         self.highest_version = max(self.highest_version, version or 0)
         self.has_foreign_records |= version is None
+        self.absences.pop(entity_id, None)
         if record.value is None:
+            if absence := absence_in(record.headers):
+                self.absences[entity_id] = absence
             if self.entities.pop(entity_id, None) is not None:
                 self.last_delete = entity_id, record.record_time_ms / 1_000
         else:

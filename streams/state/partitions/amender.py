@@ -13,13 +13,15 @@ from typing import Final
 from connectors.log import LogRecord, NewRecord
 from connectors.records import records_until
 from schemas.amendments import SWITCH
+from schemas.changes import StateChange
 from schemas.errors import (
     ConflictError,
     DwcpError,
     LogUnavailableError,
     RecordTooLargeError,
 )
-from schemas.registry import event_header
+from schemas.registry import encode_event, event_header
+from streams.state.crdt.entity import Entity
 from streams.state.crdt.outcomes import Outcome, Position, as_batch
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.context import PartitionContext
@@ -131,9 +133,13 @@ class Amender:
                 self._refusals.popitem(last=False)
         return outcome
 
-    def note_merged(self) -> None:
+    def note_merged(self, entities: list[Entity]) -> None:
         """Note that another region's changes were applied, which later reviews must see."""
         self._has_news |= self.is_on
+        if self.is_on and self._lifecycle.phase is Phase.ACTIVE:
+            self.amending.note_merged(entities)
+            if self.amending.unwritten_bytes:
+                self.start_write()
 
     def note_written(self, offsets: list[int]) -> None:
         """Note what a transaction of this owner has appended to our log."""
@@ -154,7 +160,7 @@ class Amender:
         unwritten_bytes += sum(record.size_bytes for record, _ in self._letters)
         if unwritten_bytes > UNWRITTEN_BYTES_MAX:
             await self.flush()
-        elif unwritten_bytes:
+        elif unwritten_bytes or self.amending.corrections.unwritten:
             self.start_write()
 
     def start_write(self) -> None:
@@ -207,6 +213,7 @@ class Amender:
                 raise self._failure
             amendments, letters, self._letters = self.amending.take(), self._letters, []
             self._writing_from = amendments[0].change_offset if amendments else None
+            first += map(_correction_record, self.amending.corrections.take())
             self.amending.forget_applied()
             note = ReviewNote(
                 max(self._reviewed_end, self._state.vector.get(self._region, 0)),
@@ -274,6 +281,10 @@ async def _finished(write: "asyncio.Task[None]") -> None:
     if write.cancelled():
         raise LogUnavailableError("the partition was revoked while it wrote amendments")
     write.result()
+
+
+def _correction_record(change: StateChange) -> NewRecord:
+    return NewRecord(change["entity_id"].encode(), encode_event("StateChange", change))
 
 
 def _record(amendment: Amendment) -> NewRecord:

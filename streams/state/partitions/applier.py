@@ -336,7 +336,7 @@ class RecordApplier:
             newest = records[offsets.index(max(offsets))]
             self._snapshots.last_records.note(region, max(offsets), newest.record_time_ms)
             if touched:
-                self._amender.note_merged()
+                self._amender.note_merged(touched)
         if self._lifecycle.phase is not Phase.RECOVERING:
             self._report(region, records, outcomes)
             self._context.view.notify(touched)

@@ -59,6 +59,7 @@ class OwnedPartition:
         store = context.view.store
         self.number = number
         self.state = state = PartitionState(number, store.partition_count, store.resident)
+        state.expiry.peers = lambda: context.view.members - {store.region}
         self._context = context
         self._region = store.region
         self._writer = writer
@@ -289,6 +290,7 @@ class OwnedPartition:
         changed = merge_bucket(self.state, bucket, entities, vector)
         for key, event in previews:
             changed += self.previews.add(key, event)
+        self._amender.note_merged(changed)
         self._context.view.progress.happened()
         self._context.view.notify(changed)
 
@@ -363,7 +365,7 @@ class OwnedPartition:
             expired = self.state.expire(now_ms, _EXPIRY_STEPS)
             if self.phase is not Phase.RECOVERING:
                 self._context.view.notify(expired)
-            if self.state.deadlines.next_ms > now_ms:
+            if self.state.deadlines.next_ms > now_ms and not self.state.expiry.is_due:
                 return
             await asyncio.sleep(0)
 

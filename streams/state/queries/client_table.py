@@ -6,6 +6,8 @@ the filter. So a watch remembers what it has sent, as far as its memory goes.
 
 from typing import Final
 
+from schemas.absence import Absence
+
 IDS_MAX: Final = 100_000
 
 
@@ -24,8 +26,12 @@ class ClientTable:
             if len(self._present) > IDS_MAX:
                 self._present = None
 
-    def remove(self, entity_id: str) -> bool:
+    def remove(self, entity_id: str, absence: Absence | None = None) -> bool:
         """Note that an entity does not match, and tell whether the client may have it."""
+        if absence is Absence.UNHEARD:  # whoever is told so has to learn the outcome too
+            if self._present is None:
+                return entity_id not in self._absent
+            return entity_id in self._present
         if self._present is not None:
             was_present = entity_id in self._present
             self._present.discard(entity_id)

@@ -5,6 +5,7 @@ from typing import Any, NamedTuple
 
 from connectors.log import Log
 from connectors.tracing import HEADER
+from schemas.amendments import CORRECTION_ID
 from schemas.errors import OffsetOutOfRangeError
 from streams import topics
 from streams.state.crdt.locations import WriteLocation, unpack_location
@@ -55,7 +56,7 @@ async def _read(log_: Log, region: str, partition: int, place: WriteLocation) ->
     for record in part.records:
         origin = read_origin(record.headers).region if place.is_copy else region
         change: dict[str, Any] = dict([*changes_of(record.value, origin)[1]][place.change_index])
-        if "steps" in change:  # an amendment, which no service wrote
+        if "steps" in change or change["change_id"] == CORRECTION_ID:  # no service wrote it
             return None
         traces = tuple(v.decode(errors="replace") for n, v in record.headers if n == HEADER)
         return LastWrite(origin, change["change_id"], record.record_time_ms, change, traces)

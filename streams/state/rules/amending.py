@@ -5,28 +5,32 @@ of the logs. Changes that stand before it are reviewed as if it had been applied
 """
 
 import contextlib
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
-from schemas.amendments import Step, step
+from schemas.amendments import CORRECTION_ID, Step, step
 from schemas.changes import LATE, StateChange
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import ConflictError, EventError
 from schemas.ids import Version
+from schemas.lifetimes import TTL
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum
+from streams.state.rules.corrections import Corrections
 from streams.state.rules.excerpts import Cipher
 from streams.state.rules.overlay import Overlay
 from streams.state.rules.patch_review import PatchReview
 from streams.state.rules.review import DocumentReview
 from streams.state.rules.scopes import WHOLE, Scope
 from streams.state.rules.screening import is_self_sufficient
-from streams.state.rules.steps import Draft, clearing_leftovers, reset
+from streams.state.rules.steps import Draft, clearing_leftovers, orphan_resets, reset
 from streams.state.rules.unapplied import Amendment
+
+SEARCHED_FIELDS_MAX: Final = 256  # after each merge; a larger entity waits for the sweep
 
 
 class Refusal(NamedTuple):
@@ -50,6 +54,7 @@ class Amending:
         self.converted_ms: int | None = None
         self.unwritten_bytes = 0
         self.overlay = Overlay(state)
+        self.corrections = Corrections(region)
         self._region = region
         self._state = state
         self._cipher = cipher
@@ -72,11 +77,19 @@ class Amending:
         self, entity: Entity, change: StateChange, version: Version, apply: Callable[[], int | None]
     ) -> int | None:
         """See `Reviewer`."""
+        if change["change_id"] == CORRECTION_ID:
+            return self.corrections.apply_correction(entity, change, version, apply)
         before = entity
         if entity.entity_id in self.overlay:
             deltas = in_order(change["deltas"])
             before = self.overlay.view(entity, Scope.of(deltas) if deltas else WHOLE)
-        if is_self_sufficient(before, change, version):
+        is_put = change["operation"] == "put"
+        if is_put and before.document is None and TTL not in change:
+            self._end_unseen_lifetimes(before, version)
+        has_expired = (
+            is_put and LIFETIME in before.fields and self._has_expired(before, change, version)
+        )
+        if not has_expired and is_self_sufficient(before, change, version):
             return apply()
         is_late = self._is_late(before, change, version)
         view = partial(self.overlay.view, entity)
@@ -90,8 +103,13 @@ class Amending:
                 view, change, version, self._cipher, is_late=is_late, is_blind=is_blind
             )
         else:
-            review = DocumentReview(before, change, version, is_late=is_late)
-        added = apply()
+            review = DocumentReview(
+                before, change, version, is_late=is_late, has_expired=has_expired
+            )
+        if review.refusal is None:
+            added = apply()
+        else:
+            added = self.corrections.apply_refused(entity, version, apply)
         if draft := review.amendment(view(review.scope)):
             self._queue_all(entity.entity_id, [draft])
         if review.refusal is not None:
@@ -102,10 +120,18 @@ class Amending:
         """Return an entity as it will be once all amendments are applied; do not change it."""
         return self.overlay.view(entity)
 
+    def note_merged(self, entities: Iterable[Entity]) -> None:
+        """Amend what other regions' writes have left behind of our earlier amendments."""
+        for entity in dict.fromkeys(entities):
+            if entity.fields.may_have_garbage and len(entity.fields) <= SEARCHED_FIELDS_MAX:
+                self._reset_orphans(entity)
+
     def sweep(self, bucket: int, regions: Collection[str]) -> None:
         """Amend what collection cannot drop by itself, because it counts in the fingerprint."""
         horizon = self._state.horizon(regions)
         for entity in self._state.buckets[bucket]:
+            if entity.fields.may_have_garbage:
+                self._reset_orphans(entity)
             if entity.fields and entity.entity_id not in self.overlay:
                 if LIFETIME in entity.fields:
                     self._queue_all(entity.entity_id, _deleting_expired(entity, horizon))
@@ -141,6 +167,29 @@ class Amending:
                 self._unwritten.append(Amendment(entity_id, part, change_offset=change_offset))
                 self.overlay.add(self._region, self._unwritten[-1])
                 self.unwritten_bytes += size_bytes
+
+    def _reset_orphans(self, entity: Entity) -> None:
+        if steps := orphan_resets(self.view(entity), self._region):
+            self._queue_all(entity.entity_id, [Draft(0, steps)])
+
+    def _end_unseen_lifetimes(self, entity: Entity, version: Version) -> None:
+        """Before a put of a deleted entity: the delete could reset only what had arrived."""
+        if entity.version is not None and not entity.exists and self._state.expiry.peers():
+            stamp = min(version.stamp, pack_stamp(self._append_ms(version)))
+            self.corrections.end_lifetimes(entity.entity_id, stamp)
+
+    def _has_expired(self, entity: Entity, change: StateChange, version: Version) -> bool:
+        """Tell whether every region was heard past the deadline when a change was written."""
+        is_resent = self.converted_ms is not None or change["change_id"].endswith(LATE)
+        written_ms = stamp_wall_ms(version.stamp) if is_resent else self._append_ms(version)
+        deadline_ms = entity.deadline_ms
+        return deadline_ms <= written_ms and not self._state.expiry.silent_since(deadline_ms)
+
+    def _append_ms(self, version: Version) -> int:
+        """Return the broker's time of the change under review; a trial has only its stamp."""
+        if version.offset < self._state.vector.get(self._region, 0):
+            return self._state.heard_ms[self._region]
+        return stamp_wall_ms(version.stamp)
 
     def _is_late(self, entity: Entity, change: StateChange, version: Version) -> bool:
         """Tell whether the change was written before some that stand ahead of it in the log."""

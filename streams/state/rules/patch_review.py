@@ -17,8 +17,9 @@ from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import FieldKey, SlotKey, member_text
 from streams.state.crdt.fields import RETIRED
 from streams.state.crdt.paths import is_within_any
+from streams.state.crdt.reading import TYPE_MARKS, contributions, shown_type
 from streams.state.crdt.rules2 import REPLACING, in_order, needs_keys
-from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum
+from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum, Value
 from streams.state.rules.excerpts import Cipher, Excerpts, extent
 from streams.state.rules.plain_json import Editor
 from streams.state.rules.review import Review
@@ -55,6 +56,8 @@ class PatchReview(Review):
         self._editor = Editor({})
         self._arrays: list[Step] = []
         self._previous: dict[str, Any] | None = None  # for undoing a refused change
+        self._kinds: dict[str, str] = {}  # of the counters and sets in `_previous`, by path
+        self._opaque_values: list[Step] = []  # in place of `_previous`, without the keys
         self._had_own: dict[FieldKey, set[SlotKey]] = {}
         try:
             self._check_entity(entity)
@@ -207,6 +210,15 @@ class PatchReview(Review):
         if not isinstance(self.refusal, EntityDeletedError) and not self._excerpts.is_opaque:
             self.scope = Scope(pointer(segments(path)[:1]) for path in self._paths)
             self._previous = self._excerpts.read(view, self.scope)
+            for path, by_type in contributions(view(self.scope).shown()).items():
+                if kind := shown_type(value_at(self._previous, path), by_type):
+                    self._kinds[path] = kind
+        elif self._excerpts.is_opaque:
+            self._opaque_values = [
+                step("remove" if field.is_removed else "set", path, field.value)
+                for (path, _), field in sorted(entity.shown())
+                if type(field) is Value and not field.is_void
+            ]
         region = self._version.region
         for key in entity.fields.at(self._paths):
             field = entity.fields[key]
@@ -228,10 +240,32 @@ class PatchReview(Review):
                 with contextlib.suppress(ConflictError):  # too large: the dead letter has to do
                     result = view(scope)
                     restoring = self._resets(result, result.fields.within(path), own_too=True)
-                    restoring.append(self._write(path, value))
+                    restoring += self._write_in_parts(path, value)
                     unapplied.add(Amendment(entity.entity_id, Draft(stamp, restoring)))
                     steps += restoring
+        steps += self._type_marks(view)
         return Draft(stamp, steps) if steps else None
+
+    def _write_in_parts(self, path: str, value: Any) -> list[Step]:
+        """As `_write`. Patches can grow an object beyond the size and depth of one step."""
+        try:
+            return [self._write(path, value)]
+        except ConflictError:
+            if not isinstance(value, dict):
+                raise
+        steps = [self._write(path, {})]
+        for name, member in value.items():
+            steps += self._write_in_parts(path + pointer([name]), member)
+        return steps
+
+    def _type_marks(self, view: View) -> list[Step]:
+        """Return the steps that let a put keep the counters and sets that are plain values now."""
+        by_path = contributions(view(self.scope).shown()) if self._kinds else {}
+        return [
+            step("exclude", path, {"json": TYPE_MARKS[kind]})
+            for path, kind in self._kinds.items()
+            if not shown_type(value_at(self._previous or {}, path), by_path.get(path, {}))
+        ]
 
     def _exact_undo(self, entity: Entity) -> list[Step]:
         """Return the steps that take back the change's own writes, and touch nothing else."""
@@ -243,8 +277,7 @@ class PatchReview(Review):
         for key in entity.fields.at(self._paths):
             field = entity.fields[key]
             if not isinstance(field, Contributions):
-                is_own = field.version == self._version and not self._excerpts.is_opaque
-                steps += [step("void", key[0])] if is_own else []
+                steps += [step("void", key[0])] if field.version == self._version else []
             elif key not in self._had_own:
                 steps += resets(key, field, partial(self._is_own, field))
             elif isinstance(field, Sum):
@@ -256,7 +289,8 @@ class PatchReview(Review):
                     for slot_key in sorted(added)
                     if slot_key[0] and self._is_own(field, slot_key)
                 )
-        return steps
+        voided = {one["path"] for one in steps if one["operation"] == "void"}
+        return steps + [one for one in self._opaque_values if is_within_any(one["path"], voided)]
 
     def _retractions(self, key: FieldKey, field: Sum, amounts: Sequence[Any]) -> list[Step]:
         region = self._version.region

@@ -4,24 +4,23 @@ A review has two halves. The constructor sees the entity before the change, and 
 afterwards and returns the steps that make up the difference.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from typing import Any
 
 from schemas.amendments import Step, step
 from schemas.changes import StateChange
-from schemas.clocks import stamp_wall_ms
 from schemas.errors import ConflictError
 from schemas.ids import Version
 from schemas.lifetimes import TTL
 from schemas.patching import Missing
 from streams.state.crdt.documents import parse_document
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import Field, FieldKey, Register, SlotKey
+from streams.state.crdt.field_types import Field, FieldKey, Register, SlotKey, member_text
 from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.paths import is_within
-from streams.state.crdt.reading import build_on, contributions, lay_fields, shown_type
+from streams.state.crdt.reading import ByType, build_on, contributions, lay_fields, shown_type
 from streams.state.crdt.rules2 import is_mentioned
-from streams.state.crdt.rules2_types import Contributions, Siblings, Value
+from streams.state.crdt.rules2_types import Contributions, Excluded, Members, Siblings, Value
 from streams.state.rules.scopes import WHOLE
 from streams.state.rules.steps import Draft, clearing, keep, reset, resets
 
@@ -42,7 +41,9 @@ class Review:
         self._change = change
         self._version = version
         self._is_late = is_late
-        self._lifetime_slots = set(entity.lifetime.slots if entity.lifetime else ())
+        self._lifetime_slots: Collection[SlotKey] = ()  # of the value that counts
+        if lifetime := entity.lifetime:
+            self._lifetime_slots = lifetime.slots_of([lifetime.member_of(lifetime.read())])
 
     def _resets(self, entity: Entity, keys: Iterable[FieldKey], *, own_too: bool) -> list[Step]:
         """Return the resets of earlier contributions, and with `own_too` of the change's own."""
@@ -67,7 +68,7 @@ class Review:
         return self._resets(entity, [LIFETIME], own_too=False)
 
     def _undone_lifetime(self, entity: Entity) -> list[Step]:
-        """Return the reset of the change's lifetime, unless it only repeats an earlier one."""
+        """Return the reset of the change's lifetime, unless it only repeats the one in force."""
         if TTL not in self._change or (lifetime := entity.lifetime) is None:
             return []
         member, region = lifetime.member_of(self._change[TTL]), self._version.region
@@ -89,11 +90,17 @@ class Review:
 class DocumentReview(Review):
     """A put replaces all but the counters and sets that it does not mention; a delete, all.
 
-    A put also keeps the lifetime. Of an entity that has expired it keeps nothing.
+    A put also keeps the lifetime. Of an entity that `has_expired` it keeps nothing.
     """
 
     def __init__(
-        self, entity: Entity, change: StateChange, version: Version, *, is_late: bool
+        self,
+        entity: Entity,
+        change: StateChange,
+        version: Version,
+        *,
+        is_late: bool,
+        has_expired: bool,
     ) -> None:
         super().__init__(entity, change, version, is_late=is_late)
         self._kept: set[str] = set()
@@ -101,7 +108,7 @@ class DocumentReview(Review):
         self._bases: list[Step] = []
         self._keeps_lifetime = False
         document = change["document"]
-        if document is None or entity.deadline_ms <= stamp_wall_ms(version.stamp):
+        if document is None or has_expired:
             return
         self._keeps_lifetime = entity.exists
         if not all(isinstance(field, Register) for _, field in entity.shown()):
@@ -141,7 +148,7 @@ class DocumentReview(Review):
                 self._kept.add(path)
                 is_lost = path not in self._kept_of_rules_1 and Siblings.name not in by_type
                 if is_lost and base is not None and base is not Missing.ABSENT:
-                    self._bases.append(keep(path, base))
+                    self._bases.append(keep(path, _without_discarded(base, by_type)))
 
     def _is_obsolete(self, entity: Entity, key: FieldKey) -> bool:
         field = entity.fields[key]
@@ -149,6 +156,14 @@ class DocumentReview(Review):
             return False
         is_newer = self._is_late and field.version > self._version
         return key[0] not in self._kept_of_rules_1 and not is_newer
+
+
+def _without_discarded(base: Any, by_type: ByType) -> Any:
+    """Leave out a set's exclusions, because a concurrent write may reset them."""
+    if not isinstance(base, list) or not by_type.keys() >= {Members.name, Excluded.name}:
+        return base
+    excluded = by_type[Excluded.name].texts()
+    return [member for member in base if member_text(member) not in excluded]
 
 
 def _is_on_top(entity: Entity, path: str, field: Field) -> bool:

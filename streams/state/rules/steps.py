@@ -8,8 +8,17 @@ from schemas.amendments import Step, step
 from schemas.changes import dump_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, Field, FieldKey, SlotKey
+from streams.state.crdt.reading import TYPE_MARKS, contributions, has_mark
 from streams.state.crdt.rules1 import Counter
-from streams.state.crdt.rules2_types import Contributions, Sum, Value
+from streams.state.crdt.rules2_types import (
+    Base,
+    Contributions,
+    Excluded,
+    Members,
+    Siblings,
+    Sum,
+    Value,
+)
 
 UNWRITTEN: Final = 1 << 62
 """The offset of an amendment that is not in the log yet: behind every record that is."""
@@ -90,3 +99,28 @@ def clearing_leftovers(entity: Entity) -> list[Draft]:
             stamp = max(entity.fields[key].version.stamp for key in keys)
             drafts.append(Draft(max(stamp, 0) + 1, clearing(entity, keys)))
     return drafts
+
+
+def orphan_resets(entity: Entity, region: str) -> list[Step]:
+    """Return the resets of a region's bases and exclusions whose counter or set is gone.
+
+    The write that has replaced it could not reset them, because it had not seen them.
+    """
+    steps: list[Step] = []
+    fields = entity.fields
+    paths = {path for path, name in fields if name in (Base.name, Excluded.name)}
+    # Contributions that are merely not applied yet leave no emptied field.
+    keys = fields.at({key[0] for key in fields.at(paths) if _is_emptied(fields[key])})
+    for path, by_type in contributions((key, fields[key]) for key in keys).items():
+        is_marked = Excluded.name in by_type and has_mark(by_type[Excluded.name], *TYPE_MARKS)
+        if is_marked or by_type.keys() & {Sum.name, Members.name, Siblings.name}:
+            continue
+        for name, field in by_type.items():
+            is_parent = isinstance(field, Base) and field.read() == {}
+            if not is_parent:
+                steps += resets((path, name), field, lambda slot_key: slot_key[1] == region)
+    return steps
+
+
+def _is_emptied(field: Field) -> bool:
+    return isinstance(field, Contributions) and not field.live()

@@ -107,6 +107,9 @@ class SnapshotStore:
         for loaded in reader.steps():
             entity_count += loaded
             await asyncio.sleep(0)  # lets the other partitions go on
+        for origin, last in self.last_records.items():
+            if last.offset < self._state.vector.get(origin, 0):  # else the replay applies it
+                self._state.heard_ms[origin] = last.time_ms
         if reader.trouble:
             raise LogStoppedError(self._partition, reader.trouble)
         self.topic_ids = await self._log.topic_ids(APPLIED)

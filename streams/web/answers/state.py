@@ -38,6 +38,8 @@ class MergedFields(TypedDict):
 class Watched(_Named):
     """A changed entity. Its document is null if it is deleted, expired or no longer matches."""
 
+    absence: NotRequired[Literal["deleted", "expired", "unheard", "unmatched"]]
+    """Why the document is null. `unheard`: a silent region may have renewed it; a line follows"""
     version: NotRequired[int]
     """With `from`: as in the topic dwcp.merged"""
     position: NotRequired[str]
@@ -103,6 +105,11 @@ class EntityRead(_Named, _Read):
 
 class EntityAbsentError(Error, _Read):
     """`NotFound`: the entity does not exist, is deleted or has expired, as of `staleness_s` ago."""
+
+    absence: NotRequired[Literal["deleted", "expired", "unheard"]]
+    """Missing if the region knows nothing of the entity"""
+    unheard_regions: NotRequired[list[str]]
+    """With `unheard`: the regions that were not heard past its deadline, and may have renewed it"""
 
 
 class LogPlace(TypedDict):

@@ -9,8 +9,11 @@ from typing import Any
 
 from aiohttp import web
 
+from schemas.absence import Absence
 from schemas.errors import PreconditionFailedError
 from schemas.tokens import join_all, write_token
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.expiry import Expiry
 from streams.state.crdt.packing import PLACES_MAX
 from streams.state.partitions.view import StateView
 from streams.web.server.forwarding import Forwarder
@@ -69,8 +72,19 @@ class EntityReader:
             common["versions"] = [write_json(write, self._view) for write in writes]
         if entity is None or not state.shown(entity).is_visible:
             text = f"there is no entity {entity_id!r} in this region"
+            if entity is not None:
+                common |= _absence_json(state.shown(entity), state.expiry)
             return web.json_response(
                 {"error": {"reason": "NotFound", "message": text}, **common}, status=404
             )
         detail = entity_detail(entity, state, self._view)
         return web.json_response(detail | common, headers={"ETag": detail["etag"]})
+
+
+def _absence_json(entity: Entity, expiry: Expiry) -> dict[str, Any]:
+    if entity.version is None and not entity.exists:  # only refused changes have named it
+        return {}
+    absence = expiry.absence(entity)
+    if absence is Absence.UNHEARD:
+        return {"absence": absence, "unheard_regions": expiry.silent_since(entity.deadline_ms)}
+    return {"absence": absence}

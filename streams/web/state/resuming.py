@@ -25,6 +25,7 @@ from connectors.log import (
     PartitionOffsets,
     plain_headers,
 )
+from schemas.absence import Absence, absence_in
 from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
 from schemas.framing import merged_entity
 from streams.state.merged.records import entity_id_of, version_of
@@ -253,16 +254,20 @@ class TopicWatch:
         entity_id, entity_type, document = entity_id_of(record.key), "", None
         if not entity_id.startswith(self._filter.prefix):
             return b""
-        if (version := version_of(plain_headers(record.headers))) is None:  # a stranger's record
+        headers = plain_headers(record.headers)
+        if (version := version_of(headers)) is None:  # a stranger's record
             return b""
+        absence = absence_in(headers) if record.value is None else Absence.UNMATCHED
         if record.value is not None:
             entity_type, document = self._if_matching(entity_id, record.value)
         if not self._filter.is_by_id:
             if document is not None:
                 self._table.add(entity_id)
-            elif not self._table.remove(entity_id):
+            elif not self._table.remove(entity_id, absence):
                 return b""
         line = {"entity": entity_id, "type": entity_type, "document": document, "version": version}
+        if document is None and absence is not None:
+            line["absence"] = absence
         return self._with_position(line)
 
     def _if_matching(self, entity_id: str, value: bytes) -> tuple[str, Any]:

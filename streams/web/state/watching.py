@@ -9,6 +9,7 @@ from typing import Final
 
 from aiohttp import web
 
+from schemas.absence import Absence
 from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
 from streams.state.partitions.view import StateView
@@ -108,13 +109,22 @@ class Watching:
             self._on_moved()
             return b""
         wanted, entity_id = self._filter, entity.entity_id
+        if not entity.is_visible:
+            return self._removal(entity, self._view.store.absence(entity))
         if not wanted.is_by_id:
-            is_selected = entity.is_visible and wanted.selects(entity_id, entity.entity_type)
+            is_selected = wanted.selects(entity_id, entity.entity_type)
             if not (is_selected and has_values(entity, wanted, self._view)):
-                removal = json.dumps({"entity": entity_id, "type": "", "document": None})
-                return f"{removal}\n".encode() if self._table.remove(entity_id) else b""
+                return self._removal(entity, Absence.UNMATCHED)
             self._table.add(entity_id)
         return f"{change_json(entity, self._view)}\n".encode()
+
+    def _removal(self, entity: Entity, absence: Absence) -> bytes:
+        is_by_id = self._filter.is_by_id
+        if not is_by_id and not self._table.remove(entity.entity_id, absence):
+            return b""
+        kind = entity.entity_type if is_by_id else ""
+        line = {"entity": entity.entity_id, "type": kind, "document": None, "absence": absence}
+        return f"{json.dumps(line)}\n".encode()
 
     async def _follow(self, forwarder: Forwarder, url: str, partitions: list[int]) -> None:
         try:

@@ -39,13 +39,9 @@ def test_writes_in_turn_read_as_the_model_does(seed):
         is_accepted = model.write(change, world.now_ms / 1_000)
         assert world.sync() == model.read(world.now_ms / 1_000)
         assert (offset not in region.refused) == is_accepted
-        if not is_accepted:  # undoing it may have made plain values of counters and sets
-            plain = {"document": {"a": 1, "b": 2}}
-            region.write(plain)
-            model.write(plain, world.now_ms / 1_000)
-            world.sync()
         dice.choice((region.restart, region.collect, region.settle))()
         pass_time(world, dice.choice((0, 0.5, 2, 3, 8)))
+        world.wait(days=0)
         assert world.sync() == model.read(world.now_ms / 1_000)
 
 
@@ -80,6 +76,24 @@ def test_a_renewal_that_a_cut_has_delayed_restores_all(renewal):
 
     assert (home.read(), far.read()) == (whole, None)
     assert world.sync() == whole == {"cpus": 8, "vms": 2, "tags": ["ssd"]}
+
+
+@pytest.mark.parametrize("slow_ms", [0, 20_000, -400])
+@pytest.mark.parametrize("home_is", ["silent", "heard", "evicted"])
+def test_a_put_starts_afresh_only_once_every_region_was_heard(home_is, slow_ms):
+    home, far = world = World("home", "far")
+    home.write(HOST)
+    home.write({"add": {"/billed": 500}})
+    world.sync()
+    pass_time(world, 31)
+    if home_is == "heard":
+        world.wait(days=0)
+    elif home_is == "evicted":
+        del world.regions["home"]
+    far.write({"document": {"rack": 7}}, hybrid_timestamp=pack_stamp(world.now_ms - slow_ms))
+
+    assert world.sync() == {"rack": 7} | ({"billed": 500} if home_is == "silent" else {})
+    assert far.state.entities[ENTITY].lifetime.read() == (30 if home_is == "silent" else None)
 
 
 def test_a_snapshot_keeps_a_renewal_that_left_no_field():

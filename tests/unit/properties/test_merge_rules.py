@@ -13,7 +13,7 @@ from streams.state.repair.inventory import key_of
 from streams.state.rules import amending, excerpts
 from streams.state.writes.conditions import etag_of
 from tests.harness.folding import orders
-from tests.harness.oracles.json_document import JsonDocument, operations
+from tests.harness.oracles.json_document import JsonDocument
 from tests.harness.random_changes import any_change, any_value
 from tests.harness.reviewed_regions import ENTITY, World
 
@@ -42,17 +42,10 @@ def write_in_turn(world, model, dice, count):
         world.now_ms += dice.choice((0, 0, 1, 1_000))
         stamp = dice.choice((None, None, world.now_ms - 5_000 << 16, world.now_ms + 10**7 << 16))
         offset = region.write(change, hybrid_timestamp=stamp)
-        before = set(model.typed)
         is_accepted = model.write(change)
         region.receive(region)
         assert (offset not in region.refused) == is_accepted, change
         disturb(world, dice)
-        if not is_accepted and len(operations(change)) > 1 and before:
-            # Undoing it writes counters and sets back as plain values, which a put does not leave.
-            assert world.sync() == model.value, change
-            change = {"document": model.value}
-            region.write(change)
-            model.write(change)
         if dice.random() < 0.5:
             assert world.sync() == model.value, change
             region = dice.choice([*world])
