@@ -122,10 +122,21 @@ func (c *Client) WatchQuery(ctx context.Context, filter Filter, from Position) (
 // A broken watch is resumed, at another node if there is one. Follow returns when ctx ends, when
 // the query is refused, or when no node has served it for [Client.RetryFor].
 func (c *Client) Follow(ctx context.Context, filter Filter, onChange func(map[string]Entity)) error {
-	if _, err := filter.values(); err != nil {
+	return c.follow(ctx, liveQuery{filter: filter, onChange: onChange})
+}
+
+// FollowWithUnheard is [Client.Follow], but an entity that a silent region may have renewed stays
+// in the table, with its last document and [AbsenceUnheard].
+func (c *Client) FollowWithUnheard(ctx context.Context, filter Filter, onChange func(map[string]Entity)) error {
+	return c.follow(ctx, liveQuery{filter: filter, onChange: onChange, keepsUnheard: true})
+}
+
+func (c *Client) follow(ctx context.Context, live liveQuery) error {
+	if _, err := live.filter.values(); err != nil {
 		return err
 	}
-	live := liveQuery{filter, onChange, map[string]Entity{}, FromStart}
+	live.table = map[string]Entity{}
+	live.position = FromStart
 	for retries := c.newBackoff(); ; {
 		hasAdvanced, err := live.watch(ctx, c)
 		var refusal *Error
@@ -149,6 +160,8 @@ type liveQuery struct {
 	onChange func(map[string]Entity)
 	table    map[string]Entity
 	position Position
+
+	keepsUnheard bool
 }
 
 // watch applies the lines of one connection until it fails.
@@ -186,6 +199,10 @@ func (q *liveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err
 
 func (q *liveQuery) apply(entity Entity) (isChanged bool) {
 	q.position, entity.Position = entity.Position, ""
+	if last, isHeld := q.table[entity.ID]; isHeld && q.keepsUnheard && entity.Absence == AbsenceUnheard {
+		entity = last
+		entity.Absence = AbsenceUnheard
+	}
 	if entity.Deleted() {
 		_, isChanged = q.table[entity.ID]
 		delete(q.table, entity.ID)

@@ -159,6 +159,20 @@ func TestAPageThatBreaksOffIsAskedForAgain(t *testing.T) {
 	equal(t, ids, "ab")
 }
 
+func TestAnUnheardEntityStaysUntilItHasExpired(t *testing.T) {
+	client, _ := scripted(t, `200 {"entity": "h", "document": {}, "position": "p"} {"caught_up": true, "position": "p"}
+		{"entity": "h", "document": null, "absence": "unheard", "position": "p"}
+		{"entity": "h", "document": null, "absence": "expired", "position": "p"}`,
+		`403 {"error": {"reason": "Forbidden"}}`, `404 {"error": {"reason": "NotFound"}, "absence": "expired"}`)
+	var seen []string
+	_ = client.FollowWithUnheard(t.Context(), Filter{}, func(table map[string]Entity) {
+		seen = append(seen, fmt.Sprintf("%d%s%s", len(table), table["h"].Document, table["h"].Absence))
+	})
+	equal(t, fmt.Sprint(seen), "[1{} 1{}unheard 0]")
+	_, err := client.Get(t.Context(), "h", ReadOptions{})
+	equal(t, AbsenceOf(err), AbsenceExpired)
+}
+
 func TestFollowResumesAndStartsOverWhenItMust(t *testing.T) {
 	caughtUpWith := func(id string) string {
 		return fmt.Sprintf(`200 {"entity": %q, "document": {}, "position": "p"} {"caught_up": true, "position": %[1]q}`, id)

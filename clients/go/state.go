@@ -3,6 +3,7 @@ package dwcp
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -35,9 +36,32 @@ type Entity struct {
 	ETag             string          `json:"etag,omitempty"`          // for [Unchanged]; only from Get
 	TTLSeconds       float64         `json:"ttl_s,omitempty"`         // its lifetime, if any; not from watches
 	ExpiresMs        int64           `json:"expires_at_ms,omitempty"` // Unix time; only from Get
+	Absence          Absence         `json:"absence,omitempty"`       // why a watch saw it go
 }
 
-// Deleted reports whether a watch saw the entity go: deleted, expired, or no longer matching.
+// Absence says why an entity has no document. It is empty if an older node does not say.
+type Absence string
+
+// The reasons for an absence.
+const (
+	AbsenceDeleted   Absence = "deleted"
+	AbsenceExpired   Absence = "expired"   // and every region was heard past its deadline
+	AbsenceUnheard   Absence = "unheard"   // a silent region may have renewed it; the outcome follows
+	AbsenceUnmatched Absence = "unmatched" // it exists outside the watch's filter
+)
+
+// AbsenceOf tells why [Client.Get] has found no entity. It is empty for an unknown entity, and for
+// any other error.
+func AbsenceOf(err error) Absence {
+	var refusal *Error
+	var answer struct{ Absence Absence }
+	if !errors.As(err, &refusal) || json.Unmarshal(refusal.body, &answer) != nil {
+		return ""
+	}
+	return answer.Absence
+}
+
+// Deleted reports whether a watch saw the entity go, for any [Absence].
 func (e Entity) Deleted() bool { return string(e.Document) == "null" }
 
 // ReadOptions say how fresh a read must be. The zero value takes what the region has.

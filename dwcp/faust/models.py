@@ -7,6 +7,7 @@ import faust
 from faust.exceptions import ValueDecodeError
 from faust.serializers import codecs
 
+from schemas.absence import absence_in
 from schemas.changes import check_integers, dump_text
 from schemas.errors import DwcpError, InvalidChangeError, MalformedEventError
 from schemas.field_writes import field_deltas, needs_seen
@@ -25,12 +26,15 @@ class MergedEntity(faust.Record, serializer="json"):  # type: ignore[misc,call-a
         entity_type: Empty after a delete.
         document: None after a delete.
         version: Rises with each change, deletes too; not comparable between regions.
+        absence: Why `merged_topic` gives no document: "deleted", "expired", or "unheard" while a
+            silent region may have renewed it. It is no field, so it is not stored or forwarded.
     """
 
     entity_id: str
     entity_type: str
     document: Any
     version: int
+    absence = ""
 
 
 class Change(faust.Record, serializer=CODEC, include_metadata=False):  # type: ignore[misc,call-arg] # faust is untyped
@@ -97,7 +101,9 @@ def _tombstone(message: Any) -> MergedEntity:
     version = version_of(message.headers or ())
     if version is None or not message.key:
         raise MalformedEventError("a tombstone without a key or a version")
-    return MergedEntity(message.key.decode(), "", None, version)
+    entity = MergedEntity(message.key.decode(), "", None, version)
+    entity.absence = str(absence_in(message.headers) or "")
+    return entity
 
 
 def _entity(value: bytes) -> MergedEntity:

@@ -47,6 +47,16 @@ async def test_a_tombstone_has_its_version(app):
     assert (await decoded(app, None)).value == MergedEntity("vm-ü", "", None, 7)
 
 
+async def test_a_tombstone_tells_why_and_is_stored_as_before(app):
+    entity = (
+        await decoded(app, None, [("dwcp.version", b"7"), ("dwcp.absence", b"unheard")])
+    ).value
+    older = (await decoded(app, None)).value
+
+    assert (entity.absence, older.absence) == ("unheard", "")
+    assert (entity, entity.dumps()) == (older, older.dumps())
+
+
 @pytest.mark.parametrize("value", [None, b"", b"\0", b"{}", EVENT[:-1], batch(1, "1")])
 async def test_a_foreign_record_is_named(app, value):
     with pytest.raises(ValueDecodeError, match="partition 1, offset 5"):

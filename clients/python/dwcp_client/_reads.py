@@ -27,6 +27,7 @@ class Reads:
         max_staleness_s: float | None = None,
         on_stale: OnStale = "wait",
         versions: int = 0,
+        with_absence: bool = False,
     ) -> Entity | None:
         """Return an entity, or None if there is none.
 
@@ -36,6 +37,7 @@ class Reads:
             max_staleness_s: How old the answer may be.
             on_stale: What to do if it is older: serve it, wait, ask another region, or fail.
             versions: How many of the last writes to return as well, at most 5.
+            with_absence: Return a deleted or expired entity too, with `absence` and no document.
 
         Raises:
             DwcpError: The node cannot answer, or not as asked.
@@ -46,9 +48,11 @@ class Reads:
         try:
             found = await self._nodes.ask(Request(f"/state/{segment(entity)}", params=params))
         except DwcpError as error:
-            if error.reason == "NotFound":
+            if error.reason != "NotFound":
+                raise
+            if not with_absence or "absence" not in error.details:
                 return None
-            raise
+            found = error.details | {"document": None, "type": ""}
         return Entity(
             entity,
             found["document"],
@@ -59,6 +63,7 @@ class Reads:
             etag=found.get("etag", ""),
             ttl_s=found.get("ttl_s"),
             expires_at_ms=found.get("expires_at_ms"),
+            absence=found.get("absence", ""),
         )
 
     async def entities(self, prefix: str = "") -> AsyncIterator[Entity]:
@@ -143,16 +148,20 @@ class Reads:
         *,
         type: str | None = None,
         where: Mapping[str, Any] | None = None,
+        keep_unheard: bool = False,
     ) -> AsyncIterator[Mapping[str, Entity]]:
         """Keep a table of the entities that match as in `query`, by id.
 
         It is yielded when it has caught up with the region, and after each later change. It is
         always the same mapping. A broken watch is resumed, at another node if there is one.
 
+        With `keep_unheard`, an entity that a silent region may have renewed stays in the table,
+        with its last document and the `absence` "unheard".
+
         Raises:
             DwcpError: The query is refused, or no node has served it for `retry_s`.
         """
-        params, table = filter_params(prefix, type, where), Table()
+        params, table = filter_params(prefix, type, where), Table(keep_unheard=keep_unheard)
         backoff = Backoff(self._nodes.retry_s)
         while True:
             failure = DwcpError("Unreachable", "the node has ended the watch")
@@ -191,7 +200,8 @@ class Reads:
 class Table:
     """The result of a live query, and where its watch continues."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, keep_unheard: bool = False) -> None:
+        self._keep_unheard = keep_unheard
         self._entities: dict[str, Entity] = {}
         self.view = MappingProxyType(self._entities)
         self.position = "start"
@@ -209,6 +219,8 @@ class Table:
             is_news = event.caught_up and not self.is_caught_up
             self.is_caught_up |= event.caught_up
             return is_news
+        if self._keep_unheard and event.absence == "unheard" and event.entity in self._entities:
+            event = replace(self._entities[event.entity], absence=event.absence)
         if event.document is None:
             return self._entities.pop(event.entity, None) is not None and self.is_caught_up
         self._entities[event.entity] = replace(event, position="")
@@ -236,4 +248,5 @@ def _entity(line: Json) -> Entity:
         version=line.get("version"),
         position=line.get("position", ""),
         ttl_s=line.get("ttl_s"),
+        absence=line.get("absence", ""),
     )

@@ -63,6 +63,8 @@ class Entity:
         etag: For a write's `if_match`; only from `get`.
         ttl_s: Its lifetime, if it has one; not from a watch.
         expires_at_ms: The Unix time at which that ends; only from `get`.
+        absence: Why there is no document: `deleted`, `expired`, `unmatched` by a watch's filter, or
+            `unheard` while a silent region may have renewed it. Empty from an older node.
     """
 
     entity: str
@@ -76,6 +78,7 @@ class Entity:
     etag: str = field(default="", compare=False)
     ttl_s: float | None = None
     expires_at_ms: int | None = None
+    absence: str = field(default="", compare=False)
 
 
 class Progress(NamedTuple):

@@ -83,12 +83,16 @@ class FakeClient(Writes):
         max_staleness_s: float | None = None,
         on_stale: OnStale = "wait",
         versions: int = 0,
+        with_absence: bool = False,
     ) -> Entity | None:
         """See `Client.get`; the answer is never stale, and has no older versions."""
         del token, max_staleness_s, on_stale, versions
         found = self.state.get(entity)
         if found is None or found.document is None:
-            return None
+            absent = found and Entity(
+                entity, None, "", 0.0, str(len(self._changes)), absence=found.absence
+            )
+            return absent if with_absence else None
         lifetime = self._lifetimes.get(entity)
         return Entity(
             entity,
@@ -134,9 +138,10 @@ class FakeClient(Writes):
         *,
         type: str | None = None,
         where: Mapping[str, Any] | None = None,
+        keep_unheard: bool = False,
     ) -> AsyncIterator[Mapping[str, Entity]]:
         """See `Client.follow`."""
-        table = Table()
+        table = Table(keep_unheard=keep_unheard)
         async for event in self._events(prefix, _matcher(type, where), "start"):
             if table.apply(event):
                 yield table.view
@@ -169,7 +174,7 @@ class FakeClient(Writes):
                 had_matched = did_match.get(change.entity)
                 is_match = did_match[change.entity] = matches(change)
                 if not is_match:
-                    change = replace(change, document=None)
+                    change = replace(change, document=None, absence=change.absence or "unmatched")
                 if start is not None:
                     kind = "" if change.document is None else change.type
                     change = replace(change, type=kind, version=at, position=f"fake.{at}")
@@ -253,6 +258,8 @@ class FakeClient(Writes):
         known, lifetime = self.state.get(entity), self._lifetimes.get(entity)
         document = None if self._has_expired(entity) else self._entities[entity].read()
         shown = Entity(entity, document, kind or (known.type if known else ""))
+        if document is None:
+            shown = replace(shown, absence="expired" if self._has_expired(entity) else "deleted")
         self.state[entity] = replace(shown, ttl_s=lifetime.ttl_s if lifetime else None)
         self._changes.append(shown)
         self._etags[entity] = f'"{len(self._changes):x}"'
