@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 @click.command(
     epilog="""\b
 Each line is {"entity", "type", "document"}; type is optional, document null deletes.
+A line with "typed_fields", as in a dump, also ends the counters, sets and lifetime that it lacks.
 Examples:
   dwcp produce --input vms.jsonl --bootstrap kafka.eu:9092
   generate | dwcp produce --region eu-west --input - --json
@@ -110,6 +111,12 @@ async def _produce(
             await asyncio.gather(*outcome.pending, return_exceptions=True)
     finally:
         await log.close()
+    if restorer.read_error is not None:
+        progress_console.print(
+            f"Entities may have kept counters, sets or lifetimes that the dump lacks, because the "
+            f"region's state cannot be read ({restorer.read_error}). Give a node's --config.",
+            markup=False,
+        )
     return outcome.to_json(time.monotonic() - began)
 
 
@@ -125,8 +132,9 @@ async def _write(
         if item.document is None:
             return await producer.delete(item.entity, entity_type=item.entity_type)
         fields = () if plain_values else item.typed_fields
+        replaces = item.is_dumped and not plain_values
         return await restorer.restore(
-            item.entity, item.entity_type, item.document, fields, item.ttl_s
+            item.entity, item.entity_type, item.document, fields, item.ttl_s, replaces=replaces
         )
     except InvalidChangeError as error:
         raise InvalidChangeError("entity", item.entity, str(error)) from error

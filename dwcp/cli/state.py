@@ -166,7 +166,18 @@ def dump(
         from dwcp.client.dumps import complete_dump  # noqa: PLC0415 - `dwcp --help` stays fast
 
         lines = complete_dump(url, access)
-    progress_console.print(f"{asyncio.run(_lines(lines, None)):,} entities")
+    progress_console.print(f"{asyncio.run(_lines(_dumped(lines), None)):,} entities")
+
+
+async def _dumped(
+    lines: AsyncGenerator[dict[str, Any], None],
+) -> AsyncGenerator[dict[str, Any], None]:
+    """Give each document `typed_fields`, by which `dwcp produce` tells a restore from a put."""
+    async with aclosing(lines):
+        async for line in lines:
+            if line.get("document") is not None:
+                line.setdefault("typed_fields", [])
+            yield line
 
 
 @state.command()

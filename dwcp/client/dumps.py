@@ -112,6 +112,7 @@ async def _digests(url: str, access: NodeAccess) -> dict[str, int]:
             line["type"],
             line["document"],
             [TypedField(**field) for field in line.get("typed_fields", ())],
+            line.get("ttl_s"),
         )
         async for line in complete_dump(url, access)
     }
@@ -122,7 +123,8 @@ def _is_held(item: EntityDocument, held: Mapping[str, int]) -> bool:
         return True
     if has_ciphertext(item.document):  # the region that could read it has encrypted it anew
         return held.get(item.entity, DELETED) != DELETED
-    return held.get(item.entity) == digest_of(item.entity_type, item.document, item.typed_fields)
+    digest = digest_of(item.entity_type, item.document, item.typed_fields, item.ttl_s)
+    return held.get(item.entity) == digest
 
 
 async def _write(items: Iterator[EntityDocument], config: RegionConfig, log: Log) -> None:

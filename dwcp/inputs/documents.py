@@ -56,6 +56,8 @@ class EntityDocument:
     """Counters, sets and concurrent fields, as `dwcp state dump` writes them."""
     ttl_s: float | None = None
     """Its lifetime, likewise."""
+    is_dumped: bool = False
+    """The line has `typed_fields`, if only an empty list, so it describes the whole entity."""
 
 
 def read_jsonl(source: str | os.PathLike[str] | Iterable[str | bytes]) -> Iterator[EntityDocument]:
@@ -158,7 +160,15 @@ def _change_of(line: str, line_number: int) -> EntityDocument:
         _refuse("region", region, line_number, "give a region's name, or leave the field out")
     typed = _typed_fields(fields.get("typed_fields", []), line_number)
     return EntityDocument(
-        time_ms, fields["entity"], fields["type"], document, region, None, typed, _ttl_s(fields)
+        time_ms,
+        fields["entity"],
+        fields["type"],
+        document,
+        region,
+        None,
+        typed,
+        _ttl_s(fields),
+        is_dumped="typed_fields" in fields,
     )
 
 

@@ -338,6 +338,25 @@ async def test_a_dump_restores_counters_and_sets_however_often_it_is_loaded(site
     assert await sync(sites) == dumped
 
 
+@pytest.mark.parametrize("typed", [{}, {"add": {"/a/kept": 1}, "concurrent": {"/c": 1}}])
+async def test_a_restore_leaves_nothing_that_the_dump_lacks(sites, typed):
+    ams, iad = sites
+    await ams.produce({"patch": {"/a": {}, "/n": 1}} | typed, entity_type="vm")
+    await sync(sites)
+    line = entity_json(ams.partition.state.entities["vm"], ams.manager.view)
+    later = {"add": {"/n": 5, "/a/n": 1}, "insert": {"/b/s": [1]}, "concurrent": {"/c": 2}}
+    await iad.produce(later | {"ttl_s": 600}, entity_type="pod")
+    await sync(sites)
+
+    async with StateProducer(ams.log, region=ams.name, name="restore") as producer:
+        restorer, (item,) = DumpRestorer(ams.log, producer), read_jsonl([line])
+        await (await restorer.restore("vm", "vm", item.document, item.typed_fields))
+    await sync(sites)
+
+    restored = entity_json(iad.partition.state.entities["vm"], iad.manager.view)
+    assert [*read_jsonl([restored])] == [item]
+
+
 async def test_changes_that_replace_reviewed_ones_in_a_truncated_log_are_reviewed(sites):
     ams = sites[0]
     await ams.produce({"document": {"ips": []}})

@@ -84,6 +84,32 @@ async def test_a_restore_undoes_later_writes_of_any_region(has_snapshot):
     assert await region.dump() == dump
 
 
+async def test_a_restore_ends_the_counters_and_sets_that_the_dump_lacks():
+    region = await Dumped.holding("eu", {"patch": {"/tags": "none"}})
+    dump = await region.dump()
+    await region.write(*WRITES, {"concurrent": {"/a/owner": "ann"}})
+
+    await region.load(dump, dump)
+    assert await region.document() == {"tags": "none"}
+    await region.write({"add": {"/n": 1}})
+    assert await region.document() == {"tags": "none", "n": 1}
+
+
+async def test_plain_documents_are_restored_without_read_permission(monkeypatch):
+    async def refuse(topic, *partitions):
+        if topic == topics.SNAPSHOTS:
+            raise LogError("not authorised")
+        return await start_offsets(topic, *partitions)
+
+    region = await Dumped.holding("eu", {"patch": {"/later": 1}})
+    start_offsets = region.log.start_offsets
+    with monkeypatch.context() as patched:
+        patched.setattr(region.log, "start_offsets", refuse)
+        await region.load(json.dumps({"entity": "vm", "document": {"a": 1}}))
+
+    assert await region.document() == {"a": 1}
+
+
 async def test_unusual_fields_survive():
     source = await Dumped.holding(
         "eu",

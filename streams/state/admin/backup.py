@@ -7,11 +7,12 @@ from typing import Any, Final, NamedTuple
 
 from schemas.changes import AMOUNT_MAX, DEPTH_MAX, dump_text, is_too_deep, remove_field
 from schemas.errors import InvalidChangeError
-from schemas.patching import pointer, segments, value_at
+from schemas.patching import Missing, pointer, segments, value_at
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, FieldKey
 from streams.state.crdt.paths import parents_of
 from streams.state.crdt.reading import contributions, layers, shown_type
+from streams.state.rules.excerpts import extent
 
 PATCH_BYTES: Final = 128 << 10
 _TOTAL_MAX: Final = AMOUNT_MAX << 20  # a counter is restored in steps
@@ -135,6 +136,24 @@ def _members(
             yield from _members(names, value, skipped)
         else:
             yield size_bytes, path, value
+
+
+def ending_writes(
+    surplus: TypedField, document: dict[str, Any], merge_rules: int
+) -> Iterator[dict[str, Any]]:
+    """Yield the changes that end a field which a dump lacks, after the put of its document."""
+    if merge_rules == 1 and surplus.type != "concurrent" and surplus.value:
+        yield from restoring_writes(emptied(surplus), surplus.value)
+    path = extent(document, surplus.path)
+    if (value := value_at(document, path)) is Missing.ABSENT:
+        yield {"remove": [path]}
+    elif merge_rules == 1:
+        yield {"patch": {path: value}}
+
+
+def emptied(field: TypedField) -> TypedField:
+    """Return a field with a total of 0, or without members."""
+    return field._replace(value=0 if field.type == "counter" else [])
 
 
 def replacing_writes(field: TypedField) -> Iterator[dict[str, Any]]:

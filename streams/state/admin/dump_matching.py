@@ -19,12 +19,14 @@ DELETED: Final = 0
 """The digest of a deleted entity."""
 
 
-def digest_of(entity_type: str, document: Any, fields: Sequence[TypedField]) -> int:
-    """Hash what readers see, and which of it merges as a counter, set or concurrent field."""
+def digest_of(
+    entity_type: str, document: Any, fields: Sequence[TypedField], ttl_s: float | None
+) -> int:
+    """Hash what readers see, the lifetime, and which fields are counters, sets or concurrent."""
     if document is None:
         return DELETED
     merging = {field.path: field.type for field in shown_fields(fields)}
-    text = json.dumps([entity_type, document, merging], sort_keys=True)
+    text = json.dumps([entity_type, document, merging, float(ttl_s or 0)], sort_keys=True)
     return xxhash.xxh3_128_intdigest(text.encode())
 
 

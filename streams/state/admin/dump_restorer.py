@@ -2,7 +2,8 @@
 
 Under merge rules 1 a counter can only be added to, so its current total is read first: otherwise
 restoring twice, or into a region that still has the entity, would double it. The rules and the
-total come from Kafka, because a node may be down or behind.
+total come from Kafka, because a node may be down or behind. So do the lifetime and the typed fields
+that a put would keep, although the dump lacks them.
 """
 
 import asyncio
@@ -15,7 +16,7 @@ from connectors.producer import StateProducer
 from connectors.records import records_until
 from connectors.regions import region_of, state_partition_count
 from schemas.changes import dump_text, is_too_deep
-from schemas.errors import EventError, LogError, RecordTooLargeError
+from schemas.errors import DwcpError, EventError, LogError, RecordTooLargeError
 from schemas.ids import Dot
 from schemas.lifetimes import TTL
 from schemas.log_trouble import RetentionOverrunError
@@ -26,11 +27,14 @@ from streams.state.admin.backup import (
     PATCH_BYTES,
     TypedField,
     document_patches,
+    emptied,
+    ending_writes,
     replacing_writes,
     restoring_writes,
     shown_fields,
     typed_fields,
 )
+from streams.state.crdt.field_types import FieldKey
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import PartitionState
 from streams.state.records.replication import read_origin
@@ -38,12 +42,15 @@ from streams.state.snapshots.format import SnapshotReader
 
 
 class DumpRestorer:
-    """Restores entities. It reads each partition once, when a typed field first needs it.
+    """Restores entities. It reads each partition once, when an entity first needs it.
 
     Args:
         log: The region's log.
         producer: Writes to that log.
         region: The log's region; empty: ask the log.
+
+    Attributes:
+        read_error: Why plain documents were only put, and may have kept what their dump lacks.
     """
 
     def __init__(self, log: Log, producer: StateProducer, region: str = "") -> None:
@@ -53,7 +60,9 @@ class DumpRestorer:
         self._partition_count = 0
         self._seen: dict[int, dict[str, int]] = {}  # other regions' offsets, by partition
         self._switched: set[int] = set()  # partitions under merge rules 2
-        self._values: dict[tuple[str, str, str], Any] = {}  # by entity, path and type
+        self._held: dict[str, dict[FieldKey, TypedField]] = {}  # by entity
+        self._expiring: set[str] = set()
+        self.read_error: DwcpError | None = None
 
     async def restore(
         self,
@@ -62,8 +71,12 @@ class DumpRestorer:
         document: dict[str, Any],
         fields: Sequence[TypedField] = (),
         ttl_s: float | None = None,
+        *,
+        replaces: bool = True,
     ) -> "asyncio.Future[Any]":
         """Write an entity; the future is done when all of it is durable, or has a `LogError`.
+
+        Unless it `replaces` the entity, that keeps what a put keeps.
 
         Raises:
             LogError: The current values of typed fields cannot be read.
@@ -71,15 +84,24 @@ class DumpRestorer:
         """
         if fields and await self._partition_of(entity_id) in self._switched:
             fields = shown_fields(fields)  # under these rules, a hidden one would replace the rest
+        if replaces and self.read_error is None:
+            try:
+                await self._partition_of(entity_id)
+            except DwcpError as error:  # a login that may only write can restore plain documents
+                self.read_error = error
         try:
             stored = await self._write_document(entity_id, entity_type, document, fields)
         except LogError as error:
             failed = asyncio.get_running_loop().create_future()
             failed.set_exception(LogError(f"{entity_id}: {error}"))
             return failed
+        if replaces and entity_id in self._held:
+            stored += await self._end_surplus(entity_id, document, fields)
         if fields:
             stored += await self._write_fields(entity_id, fields)
-        if ttl_s:  # on its own, so that merge rules 1 reject no more than the lifetime
+        if ttl_s or (replaces and entity_id in self._expiring):
+            self._expiring.add(entity_id)
+            # On its own, so that merge rules 1 reject no more than the lifetime.
             stored.append(await self._producer.write_fields(entity_id, {TTL: ttl_s}))
         return stored[0] if len(stored) == 1 else asyncio.gather(*stored)
 
@@ -117,30 +139,51 @@ class DumpRestorer:
             self._remember(await self._read(partition))
         return partition
 
+    async def _end_surplus(
+        self, entity_id: str, document: dict[str, Any], fields: Sequence[TypedField]
+    ) -> "list[asyncio.Future[Dot]]":
+        partition = await self._partition_of(entity_id)
+        token = write_token({partition: self._seen[partition]})
+        merge_rules = 2 if partition in self._switched else 1
+        held = self._held[entity_id]
+        stored = []
+        for key in sorted(held.keys() - {(field.path, field.type) for field in fields}):
+            stored += [
+                await self._producer.write_fields(entity_id, change, token=token)
+                for change in ending_writes(held[key], document, merge_rules)
+            ]
+            held[key] = emptied(held[key])
+        return stored
+
     async def _write_fields(
         self, entity_id: str, fields: Sequence[TypedField]
     ) -> "list[asyncio.Future[Dot]]":
         partition, stored = await self._partition_of(entity_id), []
         for field in fields:
-            key = (entity_id, field.path, field.type)
+            held = self._held.get(entity_id, {}).get((field.path, field.type))
             token = write_token({partition: self._seen[partition]})
-            changes = restoring_writes(field, self._values.get(key))
+            changes = restoring_writes(field, held and held.value)
             for change in replacing_writes(field) if partition in self._switched else changes:
                 stored.append(await self._producer.write_fields(entity_id, change, token=token))
                 if field.type == "concurrent":  # further values must not replace the first
                     token = write_token({partition: {self._region: 0}})
-            self._values[key] = field.value
+            self._hold(entity_id, field)
         return stored
+
+    def _hold(self, entity_id: str, field: TypedField) -> None:
+        if field.type not in ("register", "removed"):
+            self._held.setdefault(entity_id, {})[field.path, field.type] = field
 
     def _remember(self, state: PartitionState) -> None:
         others = state.vector.keys() - {self._region}
         self._seen[state.partition] = {region: state.vector[region] for region in others}
         if state.merge_rules(self._region) > 1:
             self._switched.add(state.partition)
-            return
         for entity_id, entity in state.entities.items():
-            for path, kind, value in typed_fields(entity):
-                self._values[entity_id, path, kind] = value
+            for field in typed_fields(entity):
+                self._hold(entity_id, field)
+            if entity.lifetime and entity.lifetime.read():
+                self._expiring.add(entity_id)
 
     async def _read(self, partition: int) -> PartitionState:
         """Rebuild a partition as a node does, without taking it over or writing anything."""
