@@ -3,7 +3,7 @@
 import json
 from collections.abc import Mapping
 from decimal import Decimal, InvalidOperation
-from typing import Any, Final, Literal, TypedDict
+from typing import Any, Final, Literal, NamedTuple, TypedDict
 
 from schemas.changes import LATE, FieldDelta, JsonValue, Scalar, StateChange, check_change
 from schemas.clocks import STAMP_MAX
@@ -34,6 +34,18 @@ class Step(TypedDict):
     region: str
     offset: int
     index: int
+
+
+class Undo(NamedTuple):
+    """What other regions need to know about the amendment of a refused change.
+
+    Attributes:
+        change_index: Of that change in its record.
+        seen: By region, the offset from which its origin had none of the entity's writes.
+    """
+
+    change_index: int
+    seen: Mapping[str, int]
 
 
 def step(operation: StepOperation, path: str, value: Scalar | JsonValue = None) -> Step:

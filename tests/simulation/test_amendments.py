@@ -8,7 +8,6 @@ import pytest
 
 from connectors.ciphertext.jwe import Key
 from connectors.encryption import Encryption
-from connectors.log import NewRecord, RecordRange
 from connectors.memory import MemoryWriter
 from connectors.producer import StateProducer
 from connectors.regions import claim_region
@@ -25,88 +24,20 @@ from streams.state.admin.operators import dead_letters, replay_letter, skip_reco
 from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.snapshots.format import encode_bucket
 from streams.web.state.documents import entity_json
-from tests.harness.clocks import Clock
 from tests.harness.conversions import faust_json
-from tests.harness.memory_region import MemoryRegion, in_background, new_cluster
+from tests.harness.memory_region import in_background
 from tests.harness.oracles.json_document import JsonDocument, operations
 from tests.harness.random_changes import any_change
-from tests.harness.reviewed_regions import DAY_MS, avro_change
+from tests.harness.reviewed_regions import DAY_MS
+from tests.harness.stepped_sites import Site, switched_sites, sync
 
 DISKS = {"disks": [{"gb": 10}, {"gb": 20}]}
 
 
-class Site(MemoryRegion):
-    """One partition, whose node applies records only when it is told to."""
-
-    def __init__(self, name):
-        self.clock = Clock()
-        super().__init__(name, new_cluster(1, clock=self.clock))
-        self.options = {}
-
-    @property
-    def partition(self):
-        return self.manager.get(0)
-
-    async def restart(self):
-        """As after a kill: the node does nothing more."""
-        await self.manager.release(0)
-        self.replace_node(**self.options)
-        self.manager.view.set_regions({"ams", "iad"}, set())
-        await self.manager.recover_all()
-        return self
-
-    async def produce(self, change, entity="vm", **fields):
-        value = encode_event(
-            "StateChange", avro_change(self.name, {"entity": entity, **change}, **fields)
-        )
-        await self.append(value)
-
-    async def append(self, value):
-        await self.log.append(topics.STATE, 0, [NewRecord(None, value)])
-
-    async def settle(self):
-        await self.partition.catch_up()
-        await self.partition.amend()
-        await self.partition.catch_up()
-
-    async def receive(self, origin, residency=None):
-        start, end = self.partition.cursor(origin.name), origin.cluster.offsets(topics.STATE)[0][1]
-        part = RecordRange(0, start, end, origin.cluster.read(topics.STATE, 0, start, end).records)
-        (part,), _ = (residency or Residency()).withhold([part], self.name)
-        await self.partition.append_replica(origin.name, part)
-        position, end = (
-            self.partition.positions[topics.REPLICA],
-            self.cluster.offsets(topics.REPLICA)[0][1],
-        )
-        await self.manager.apply(
-            topics.REPLICA, 0, self.cluster.read(topics.REPLICA, 0, position, end).records
-        )
-
-    async def reasons(self):
-        return [letter["reason"] for letter in (await dead_letters(self.log)).values()]
-
-
 @pytest.fixture
 async def sites():
-    sites = [await Site(name).restart() for name in ("ams", "iad")]
-    for site in sites:
-        await site.partition.switch_rules()
-    await sync(sites)
-    yield sites
-    for site in sites:
-        await site.manager.release(0)
-
-
-async def sync(sites, entity="vm"):
-    """Return the entity as all regions show it once they have applied everything."""
-    ams, iad = sites
-    for site in sites:
-        await site.settle()
-    await ams.receive(iad)
-    await iad.receive(ams)
-    assert ams.partition.state.fingerprint == iad.partition.state.fingerprint
-    assert ams.shown(entity) == iad.shown(entity)
-    return ams.shown(entity)
+    async with switched_sites() as sites:
+        yield sites
 
 
 @pytest.mark.parametrize("seed", range(8))

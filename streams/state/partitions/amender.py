@@ -288,5 +288,5 @@ def _correction_record(change: StateChange) -> NewRecord:
 
 
 def _record(amendment: Amendment) -> NewRecord:
-    headers = reviewed_header(amendment.change_offset)
+    headers = reviewed_header(amendment.change_offset, amendment.undo)
     return NewRecord(amendment.entity_id.encode(), amendment.encode(), headers)

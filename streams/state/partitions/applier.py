@@ -290,7 +290,9 @@ class RecordApplier:
             self._note_unapplied(origin, first)
             return 1
         run = chain([(first, origin.offset)], with_origin_offsets(records, origin))
-        return await self._apply_run(REPLICA, origin.region, run)
+        count = await self._apply_run(REPLICA, origin.region, run)
+        await self._amender.write_soon()
+        return count
 
     async def _apply_run(self, topic: str, region: str, run: Iterable[_Placed]) -> int:
         """Apply records up to one that is rejected or pauses the topic, and return their number."""

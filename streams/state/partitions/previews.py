@@ -1,13 +1,17 @@
 """Applies other regions' records together with their previews. Pure."""
 
+from collections import defaultdict
 from collections.abc import Callable
 
 from connectors.log import LogRecord
+from schemas.amendments import Undo
+from schemas.changes import StateChange
 from schemas.errors import EventError
+from schemas.ids import Version
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.outcomes import Outcome, Position
 from streams.state.crdt.partition import PartitionState, bucket_of
-from streams.state.records.previews import PREVIEW_OFFSET, preview_offsets
+from streams.state.records.previews import PREVIEW_OFFSET, preview_offsets, undo_of
 from streams.state.rules.amending import Amending
 from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.previews import PreviewKey, StoredPreviews
@@ -19,6 +23,7 @@ class Previews:
     def __init__(self, region: str, state: PartitionState, amending: Amending) -> None:
         self._region = region
         self._state = state
+        self._amending = amending
         self._overlay = amending.overlay
 
     def load(self, stored: StoredPreviews) -> None:
@@ -30,14 +35,19 @@ class Previews:
     def apply(self, copy: LogRecord, position: Position) -> Outcome:
         """As `PartitionState.apply`, for a record of the replica topic."""
         origin = position.region
-        if position.offset == PREVIEW_OFFSET and (offsets := preview_offsets(copy)):
-            self.add(PreviewKey(origin, *offsets), copy.value or b"")
-        outcome = self._state.apply(copy.value, position)
-        if origin in self._overlay.waiting:
-            outcome.touched.extend(self._overlay.activate(origin))
+        if position.offset == PREVIEW_OFFSET:
+            if offsets := preview_offsets(copy):
+                self.add(PreviewKey(origin, *offsets), copy.value or b"", undo_of(copy))
+            return self._state.apply(None, position)  # a duplicate
+        if origin not in self._overlay.waiting:
+            return self._state.apply(copy.value, position)
+        can_amend = self._state.merge_rules(self._region) > 1
+        refusals = _Refusals(self._amending, position) if can_amend else None
+        outcome = self._state.apply(copy.value, position, refusals)
+        outcome.touched.extend(self._overlay.activate(origin))
         return outcome
 
-    def add(self, key: PreviewKey, event: bytes) -> list[Entity]:
+    def add(self, key: PreviewKey, event: bytes, undo: Undo | None = None) -> list[Entity]:
         """Take another region's amendment, and return its entity if that reads differently now."""
         if key.origin == self._region:
             return []
@@ -45,6 +55,7 @@ class Previews:
             amendment = Amendment.decode(event, key.origin, key.offset, key.change_offset)
         except EventError:  # the amendment itself gets the dead letter
             return []
+        amendment.undo = undo
         return self._overlay.add_preview(key.origin, amendment)
 
     def of_bucket(self, bucket: int) -> list[tuple[str, Amendment]]:
@@ -63,3 +74,25 @@ class Previews:
             for origin, amendment in self._overlay.amendments()
             if origin != self._region
         }
+
+
+class _Refusals:
+    """The `Reviewer` of another region's record, for the changes that its origin has refused."""
+
+    def __init__(self, amending: Amending, position: Position) -> None:
+        self._amending = amending
+        self._by_index: defaultdict[int, list[tuple[Amendment, Undo]]] = defaultdict(list)
+        for amendment in amending.overlay.waiting[position.region]:
+            if amendment.change_offset > position.offset:
+                break
+            if amendment.undo is not None:
+                self._by_index[amendment.undo.change_index].append((amendment, amendment.undo))
+
+    def review(
+        self, entity: Entity, _: StateChange, version: Version, apply: Callable[[], int | None]
+    ) -> int | None:
+        """See `Reviewer`."""
+        for amendment, undo in self._by_index.get(version.change_index, ()):
+            if amendment.entity_id == entity.entity_id:
+                self._amending.reinstate(entity, version.region, amendment, undo)
+        return apply()

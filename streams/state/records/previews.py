@@ -9,6 +9,8 @@ header                  meaning, in decimal text
 ``dwcp-reviewed-end``   On the owner's marks and amendments in `dwcp.state`: the amendments of all
                         records before this offset stand before this record. An amendment belongs
                         to the record at the offset. The header is not shipped.
+``dwcp-undo``           Follows it on the amendment of a refused change, and is shipped only with
+                        the preview: the `Undo`, written like a token, as ``0.ams.8.iad.5``.
 ``dwcp-preview``        On a preview: the offsets of the change and the amendment, as ``7/12``.
 ======================  =========================================================================
 
@@ -16,15 +18,23 @@ A preview is a copy of its amendment with the origin's offset -1. Earlier releas
 duplicate, so they neither apply nor forward it.
 """
 
+import contextlib
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from connectors.log import Headers, LogRecord, RecordRange
+from schemas.amendments import Undo
+from schemas.errors import InvalidChangeError
+from schemas.registry import event_header
+from schemas.state_records import MARK
+from schemas.tokens import read_token, write_token
 
 REVIEWED_HEADER: Final = "dwcp-reviewed-end"
+UNDO_HEADER: Final = "dwcp-undo"
 PREVIEW_HEADER: Final = "dwcp-preview"
 PREVIEW_OFFSET: Final = -1
+_OWNERS_EVENTS: Final = (MARK, event_header("Amendment"))
 _OFFSET: Final = re.compile(rb"\d{1,18}")
 _OFFSETS: Final = re.compile(rb"(\d{1,18})/(\d{1,18})")
 
@@ -43,16 +53,28 @@ class PreviewOffsets(NamedTuple):
     amendment: int
 
 
-def reviewed_header(end: int) -> Headers:
+def reviewed_header(end: int, undo: Undo | None = None) -> Headers:
     """Return the headers of a mark or amendment."""
-    return ((REVIEWED_HEADER, b"%d" % end),)
+    header = (REVIEWED_HEADER, b"%d" % end)
+    if undo is None:
+        return (header,)
+    return header, (UNDO_HEADER, write_token({undo.change_index: undo.seen}).encode())
+
+
+def undo_of(preview: LogRecord) -> Undo | None:
+    """Return the `Undo` of a preview, if its change was refused."""
+    text = dict(preview.headers).get(UNDO_HEADER, b"").decode(errors="replace")
+    with contextlib.suppress(InvalidChangeError):  # any producer can write headers
+        for change_index, seen in read_token(text).items():
+            return Undo(change_index, seen)
+    return None
 
 
 def reviewed_end_of(record: LogRecord) -> int | None:
-    """Return the offset of `reviewed_header`, if a record has that."""
-    if len(record.headers) != 1:
+    """Return the offset of `reviewed_header`, if a record is a mark or amendment with that."""
+    if not record.headers or not (record.value or b"").startswith(_OWNERS_EVENTS):
         return None
-    ((name, text),) = record.headers
+    name, text = record.headers[0]
     if name != REVIEWED_HEADER or not _OFFSET.fullmatch(text) or int(text) > record.offset:
         return None
     return int(text)
@@ -60,8 +82,8 @@ def reviewed_end_of(record: LogRecord) -> int | None:
 
 def as_preview(amendment: LogRecord, change_offset: int) -> LogRecord:
     """Return the preview of an amendment."""
-    headers = ((PREVIEW_HEADER, b"%d/%d" % (change_offset, amendment.offset)),)
-    return amendment._replace(offset=PREVIEW_OFFSET, headers=headers)
+    header = (PREVIEW_HEADER, b"%d/%d" % (change_offset, amendment.offset))
+    return amendment._replace(offset=PREVIEW_OFFSET, headers=(header, *amendment.headers[1:]))
 
 
 def preview_offsets(preview: LogRecord) -> PreviewOffsets | None:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
-from schemas.amendments import CORRECTION_ID, Step, step
+from schemas.amendments import CORRECTION_ID, Step, Undo, step
 from schemas.changes import LATE, StateChange
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import ConflictError, EventError
@@ -21,13 +21,14 @@ from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum
 from streams.state.rules.corrections import Corrections
-from streams.state.rules.excerpts import Cipher
+from streams.state.rules.excerpts import Cipher, Excerpts
 from streams.state.rules.overlay import Overlay
 from streams.state.rules.patch_review import PatchReview
+from streams.state.rules.reinstating import Reinstatement
 from streams.state.rules.review import DocumentReview
 from streams.state.rules.scopes import WHOLE, Scope
 from streams.state.rules.screening import is_self_sufficient
-from streams.state.rules.steps import Draft, clearing_leftovers, orphan_resets, reset
+from streams.state.rules.steps import UNWRITTEN, Draft, clearing_leftovers, orphan_resets, reset
 from streams.state.rules.unapplied import Amendment
 
 SEARCHED_FIELDS_MAX: Final = 256  # after each merge; a larger entity waits for the sweep
@@ -111,7 +112,9 @@ class Amending:
         else:
             added = self.corrections.apply_refused(entity, version, apply)
         if draft := review.amendment(view(review.scope)):
-            self._queue_all(entity.entity_id, [draft])
+            is_refused = review.refusal is not None
+            undo = Undo(version.change_index, self.overlay.seen(entity)) if is_refused else None
+            self._queue_all(entity.entity_id, [draft], undo)
         if review.refusal is not None:
             self._refusals.append(Refusal(change, version, review.refusal))
         return added
@@ -140,6 +143,15 @@ class Amending:
                 if entity.fields.may_have_garbage and (steps := [*self._ended_runs(entity)]):
                     self._queue_all(entity.entity_id, [Draft(0, steps)])
 
+    def reinstate(self, entity: Entity, origin: str, amendment: Amendment, undo: Undo) -> None:
+        """Save our values from another region's refused change, before that is applied."""
+        version = Version(amendment.draft.stamp, origin, amendment.offset, 0)
+        reinstatement = Reinstatement(self._region, undo.seen.get(self._region, 0), version)
+        view = partial(self.overlay.view, entity)
+        excerpts = Excerpts(entity.entity_id, self._cipher)
+        if draft := reinstatement.amendment(view, amendment.draft.steps, excerpts):
+            self._queue_all(entity.entity_id, [draft])
+
     def take(self) -> list[Amendment]:
         """Return what is to be written. Set each one's offset afterwards, to -1 if it is lost."""
         amendments, self._unwritten, self.unwritten_bytes = self._unwritten, [], 0
@@ -159,12 +171,12 @@ class Amending:
         """Free the amendments that their logs are applied past."""
         self.overlay.forget_applied()
 
-    def _queue_all(self, entity_id: str, drafts: list[Draft]) -> None:
+    def _queue_all(self, entity_id: str, drafts: list[Draft], undo: Undo | None = None) -> None:
         # The record under review, or for a sweep the last one.
         change_offset = max(0, self._state.vector.get(self._region, 0) - 1)
         for draft in drafts:
             for part, size_bytes in draft.split():
-                self._unwritten.append(Amendment(entity_id, part, change_offset=change_offset))
+                self._unwritten.append(Amendment(entity_id, part, UNWRITTEN, change_offset, undo))
                 self.overlay.add(self._region, self._unwritten[-1])
                 self.unwritten_bytes += size_bytes
 

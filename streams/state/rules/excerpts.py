@@ -40,15 +40,15 @@ class Excerpts:
         self.has_decrypted = False
         self.is_opaque = False
         self.widened: set[str] = set()
-        self._entity_id = entity_id
-        self._cipher = cipher
+        self.entity_id = entity_id
+        self.cipher = cipher
         self._opened: dict[str, SharedValue] = {}  # by JSON text or ciphertext
 
     def decrypt(self, value: Any) -> Any:
         """Return a value in clear text, if possible."""
         if not token_of(value):
             return value
-        opened = value if self._cipher is None else self._cipher.open_value(self._entity_id, value)
+        opened = value if self.cipher is None else self.cipher.open_value(self.entity_id, value)
         self.is_opaque |= opened is value
         self.has_decrypted |= opened is not value
         return opened

@@ -15,6 +15,7 @@ from typing import Final
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState, bucket_of
 from streams.state.rules.scopes import WHOLE, Scope, part_of
+from streams.state.rules.steps import UNWRITTEN
 from streams.state.rules.unapplied import Amendment, UnappliedSteps
 
 _LOG_ORDER: Final = attrgetter("change_offset", "offset")
@@ -57,6 +58,14 @@ class Overlay:
             if steps := by_entity.get(entity_id):
                 amendments = steps.amendments(self._state.vector.get(origin, 0))
                 yield from (amendment.draft.stamp for amendment in amendments)
+
+    def seen(self, entity: Entity) -> dict[str, int]:
+        """Return the version vector of `view`, without amendments that have no offset yet."""
+        vector = self._state.bucket_vector(entity.bucket)
+        for origin, by_entity in self._steps.items():
+            if (steps := by_entity.get(entity.entity_id)) and steps.last_offset < UNWRITTEN:
+                vector[origin] = max(vector.get(origin, 0), steps.last_offset + 1)
+        return vector
 
     def add(self, origin: str, amendment: Amendment) -> None:
         """Take the next amendment of a change that is applied."""

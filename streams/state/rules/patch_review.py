@@ -49,10 +49,10 @@ class PatchReview(Review):
         entity = view(scope if self._deltas else WHOLE)
         super().__init__(entity, change, version, is_late=is_late)
         self.scope = scope
-        self._cipher = cipher
         self._is_blind = is_blind  # its discards and concurrent writes name no other region
         self._paths = list(dict.fromkeys(delta["path"] for delta in self._deltas))
         self._excerpts = Excerpts(entity.entity_id, cipher)
+        self._write = partial(write_step, self._excerpts)
         self._editor = Editor({})
         self._arrays: list[Step] = []
         self._previous: dict[str, Any] | None = None  # for undoing a refused change
@@ -122,27 +122,6 @@ class PatchReview(Review):
             self._write(path, value_at(document, path)) for path in sorted(editor.arrays)
         ]
         self._editor = editor
-
-    def _write(self, path: str, value: Any) -> Step:
-        """Return the step that gives a path a value that was derived from the entity."""
-        if isinstance(value, Missing):
-            return step("remove", path)
-        try:
-            delta = set_field(path, value)
-            if not self._excerpts.has_decrypted:
-                check_integers(None, [delta])
-        except InvalidChangeError as error:
-            raise ConflictError(str(error)) from error
-        if self._cipher is not None and self._excerpts.has_decrypted:
-            content = self._cipher.encrypt_content(self._change["entity_id"], {"deltas": [delta]})
-            delta = content["deltas"][0]
-            if not is_ciphertext(delta["value"]):
-                remedy = "add its key-space to encryption.key_spaces, or write the whole array"
-                raise ConflictError(f"path = {path!r:.200}: it is encrypted; {remedy}")
-        if len(dump_text(delta["value"]).encode()) > VALUE_BYTES_MAX:
-            remedy = f"it would have over {VALUE_BYTES_MAX:,} bytes; use an object or a set"
-            raise ConflictError(f"path = {path!r:.200}: {remedy}")
-        return step("set", path, delta["value"])
 
     def _replaced_contributions(self, entity: Entity, deltas: Iterable[Any]) -> list[Step]:
         replaced: set[tuple[str, str]] = set()  # path, and the type that is spared there
@@ -300,6 +279,28 @@ class PatchReview(Review):
         amount = amounts[0] if isinstance(amounts[0], int) else repr(amounts[0])
         add = json.dumps([run.name, run.add_count, amount])
         return [{**step("retract", key[0], add), "region": region}]
+
+
+def write_step(excerpts: Excerpts, path: str, value: Any) -> Step:
+    """Return the step that gives a path a value that was derived from the entity."""
+    if isinstance(value, Missing):
+        return step("remove", path)
+    try:
+        delta = set_field(path, value)
+        if not excerpts.has_decrypted:
+            check_integers(None, [delta])
+    except InvalidChangeError as error:
+        raise ConflictError(str(error)) from error
+    if excerpts.cipher is not None and excerpts.has_decrypted:
+        content = excerpts.cipher.encrypt_content(excerpts.entity_id, {"deltas": [delta]})
+        delta = content["deltas"][0]
+        if not is_ciphertext(delta["value"]):
+            remedy = "add its key-space to encryption.key_spaces, or write the whole array"
+            raise ConflictError(f"path = {path!r:.200}: it is encrypted; {remedy}")
+    if len(dump_text(delta["value"]).encode()) > VALUE_BYTES_MAX:
+        remedy = f"it would have over {VALUE_BYTES_MAX:,} bytes; use an object or a set"
+        raise ConflictError(f"path = {path!r:.200}: {remedy}")
+    return step("set", path, delta["value"])
 
 
 def _text(value: Any) -> str:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Self
 
-from schemas.amendments import Step, as_change, check_amendment
+from schemas.amendments import Step, Undo, as_change, check_amendment
 from schemas.errors import WrongEventTypeError
 from schemas.ids import Version
 from schemas.patching import plain_value
@@ -30,12 +30,14 @@ class Amendment:
     Attributes:
         offset: In its origin's log, once that is known.
         change_offset: It counts for readers once that log is applied past this offset.
+        undo: Given if its change was refused.
     """
 
     entity_id: str
     draft: Draft
     offset: int = UNWRITTEN
     change_offset: int = 0
+    undo: Undo | None = None
 
     def encode(self) -> bytes:
         """Return its record's value."""
@@ -73,9 +75,14 @@ class UnappliedSteps:
     def __bool__(self) -> bool:
         return bool(self._entries)
 
+    @property
+    def last_offset(self) -> int:
+        """Of the last amendment; -1 without one."""
+        return -1 if self._last is None else self._last.offset
+
     def add(self, amendment: Amendment) -> None:
         """Take the steps of the next amendment, unless it is a duplicate."""
-        if self._last is not None and amendment.offset <= self._last.offset < UNWRITTEN:
+        if amendment.offset <= self.last_offset < UNWRITTEN:
             return
         for step in amendment.draft.steps:
             self._add_step(amendment, step)

@@ -1,0 +1,227 @@
+"""Another region gets a change together with its verdict, and loses nothing to a refused one."""
+
+import asyncio
+import contextlib
+
+import pytest
+
+from connectors.ciphertext.jwe import Key
+from connectors.encryption import Encryption
+from connectors.log import LogRecord, NewRecord, RecordRange
+from connectors.memory import MemoryLog
+from connectors.producer import StateProducer
+from schemas.state_records import MARK
+from streams import topics
+from streams.state.crdt.partition import BUCKET_COUNT
+from streams.state.gossip import review_queue, reviewed_tail
+from streams.state.gossip.review_queue import ReviewQueue
+from streams.state.gossip.reviewed_tail import ReviewedTail
+from streams.state.partitions.progress import Progress
+from streams.state.records.conversion import without_originals
+from streams.state.records.previews import PREVIEW_OFFSET, Reviewed, reviewed_header
+from streams.state.rules.rehearsal import plain_end
+from tests.harness.events import batch
+from tests.harness.memory_region import new_cluster
+from tests.harness.reviewed_regions import DAY_MS, avro_change
+from tests.harness.stepped_sites import switched_sites, sync
+
+VM = {"power": "on", "net": {"ip": 1, "mtu": 1}, "disks": []}
+IMPOSSIBLE = {"/disks/7/gb": 1}
+
+
+@pytest.fixture
+async def sites():
+    async with switched_sites() as sites:
+        await sites[0].produce({"document": VM})
+        await sync(sites)
+        yield sites
+
+
+async def ship(origin, peer, end=None, entity="vm"):
+    """Let a peer apply record by record what a link sends, and return each document shown."""
+    await origin.settle()
+    end = end or origin.stored(topics.STATE)[-1].offset + 1
+    cursor = peer.partition.cursor(origin.name)
+    tail = ReviewedTail(origin.log, {0: cursor}, lambda _: origin.partition.reviewed, Progress())
+    documents = []
+    async with contextlib.aclosing(tail.follow()) as fetches:
+        while cursor < end:
+            for record in without_originals(*await anext(fetches)).records:
+                if cursor < end:
+                    part = RecordRange(0, cursor, max(cursor, record.offset + 1), [record])
+                    await peer.take(origin, part)
+                    cursor = part.to_offset
+                    documents.append(peer.shown(entity))
+    return documents
+
+
+async def lose_origin_after(change, origin, peer):
+    await origin.produce(change)
+    await ship(origin, peer, origin.stored(topics.STATE)[-1].offset + 1)
+
+
+def stored_previews(site):
+    last_values = {record.key: record.value for record in site.stored(topics.SNAPSHOTS)}
+    return [key for key, value in last_values.items() if key.startswith(b"preview/") and value]
+
+
+async def test_a_preview_outlasts_restarts_until_its_amendment_arrives(sites):
+    ams, iad = sites
+    await iad.produce({"add": {"/n": 30}})
+    await sync(sites)
+    await lose_origin_after({"document": {"n": 50}}, ams, iad)
+    for _ in range(2):
+        await iad.restart()
+        await iad.partition.snapshot()
+        assert iad.shown("vm") == {"n": 50}
+    assert stored_previews(iad)
+
+    await iad.produce({"add": {"/n": 1}})
+    await iad.settle()
+    assert iad.shown("vm") == {"n": 51}
+    assert await sync(sites) == {"n": 51}
+    await iad.partition.snapshot()
+    assert not stored_previews(iad)
+
+
+async def test_the_preview_of_an_evicted_region_revives_nothing(sites):
+    ams, iad = sites
+    await ams.produce({"patch": {"/tags": []}})
+    await lose_origin_after({"patch": {"/tags/-": "old"}}, ams, iad)
+    iad.manager.view.set_regions(set(), set())
+    iad.clock.ahead_ms += 1_000
+    await iad.produce({"document": None})
+    iad.clock.ahead_ms += 30 * DAY_MS
+    await iad.append(MARK)
+    await iad.settle()
+    for bucket in range(BUCKET_COUNT):
+        iad.partition.collect(bucket)
+    await iad.produce({"patch": {"/new": 1}})
+    await iad.settle()
+
+    assert iad.shown("vm") == {"new": 1}
+
+
+async def test_a_backlog_beyond_the_memory_limit_is_read_again(sites, monkeypatch):
+    ams, iad = sites
+    monkeypatch.setattr(review_queue, "HELD_BYTES_MAX", 2_000)
+    tail = ams.log.tail
+    monkeypatch.setattr(ams.log, "tail", lambda *where: tail(*where, bytes_max=200))
+    for number in range(60):
+        await ams.produce({"patch": {"/disks/-": number, "/count": number + 1}})
+
+    documents = await ship(ams, iad)
+
+    assert all(one["disks"] == list(range(one.get("count", 0))) for one in documents)
+    assert {len(one["disks"]) for one in documents} == set(range(61))
+
+
+async def test_a_partition_that_waits_for_its_review_holds_up_no_other(monkeypatch):
+    monkeypatch.setattr(review_queue, "HELD_BYTES_MAX", 1)
+    monkeypatch.setattr(reviewed_tail, "CATCH_UP_S", 0.01)
+    log = MemoryLog(new_cluster(2))
+    reviewed = {0: Reviewed(0, 0), 1: Reviewed(3, 0)}
+    tail = ReviewedTail(log, {0: 0, 1: 0}, lambda held: reviewed[held.partition], Progress())
+    async with contextlib.aclosing(tail.follow()) as fetches, asyncio.timeout(30):
+        for offset in range(3):
+            for partition in reviewed:
+                await log.append(topics.STATE, partition, [NewRecord(None, b"change")])
+            assert [part[:3] for part in await anext(fetches)] == [(1, offset, offset + 1)]
+        reviewed[0] = Reviewed(3, 0)
+        offsets = []
+        while len(offsets) < 3:
+            offsets += [record.offset for part in await anext(fetches) for record in part.records]
+    assert offsets == [0, 1, 2]
+
+
+def test_a_change_that_copies_the_owners_header_still_waits():
+    queue = ReviewQueue(0)
+    queue.add(RecordRange(0, 5, 6, [LogRecord(5, 0, None, b"{}", reviewed_header(5))]))
+    queue.note_reviewed(Reviewed(5, 0))
+    assert not queue.is_ready
+
+    queue.note_reviewed(Reviewed(6, 0))
+    assert PREVIEW_OFFSET not in [record.offset for record in queue.take().records]
+
+
+async def test_without_its_owner_a_log_is_copied_up_to_the_first_record_that_needs_it(sites):
+    ams, iad = sites
+    for change in ({"add": {"/n": 1}}, {"patch": {"/list": []}}, {"patch": {"/list/0": 1}}):
+        await ams.produce(change)
+    records = ams.stored(topics.STATE)[-3:]
+
+    assert plain_end(iad.partition.state, "ams", records, None) == records[-1].offset
+    assert iad.shown("vm") == VM
+
+
+@pytest.mark.parametrize("refuser", [0, 1])
+@pytest.mark.parametrize("is_patched", [False, True])
+@pytest.mark.parametrize("attempts", ["one", "three", "a batch"])
+@pytest.mark.parametrize(
+    ("accepted", "refused"),
+    [
+        ({"patch": {"/power": "off"}}, {"/power": "broken"}),
+        ({"remove": ["/power"]}, {"/power": "broken"}),
+        ({"patch": {"/new": 2}}, {"/new": 9}),
+        ({"patch": {"/net/ip": 2}}, {"/net": 9}),
+        ({"patch": {"/net": {"ip": 2}}}, {"/net/ip": 9}),
+        ({"patch": {"/disks/-": 2}}, {"/disks": []}),
+        ({"document": {"power": "off"}}, {"/power": "broken", "/net/ip": 9}),
+        ({"document": None}, {"/power": "broken"}),
+    ],
+)
+async def test_a_refused_change_erases_no_concurrent_write(
+    sites, refuser, is_patched, attempts, accepted, refused
+):
+    origin, peer = sites[refuser], sites[1 - refuser]
+    if is_patched:
+        await origin.produce({"patch": {"/power": "idle", "/net/ip": 5}})
+        await sync(sites)
+    peer.clock.ahead_ms += 1_000
+    await peer.produce(accepted)
+    await peer.settle()
+    expected = peer.shown("vm")
+    change = avro_change(origin.name, {"entity": "vm", "patch": refused | IMPOSSIBLE})
+    for size in {"one": [1], "three": [1, 1, 1], "a batch": [3]}[attempts]:
+        origin.clock.ahead_ms += 2_000
+        await origin.append(batch(*[change] * size))
+
+    assert all(document == expected for document in await ship(origin, peer))
+    await peer.restart()
+    assert await sync(sites) == expected
+
+
+async def test_the_write_after_a_refused_change_still_wins(sites):
+    ams, iad = sites
+    await iad.produce({"patch": {"/power": "off"}})
+    ams.clock.ahead_ms += 1_000
+    patches = ({"/power": "broken"} | IMPOSSIBLE, {"/power": "last"})
+    await ams.append(batch(*(avro_change("ams", {"entity": "vm", "patch": p}) for p in patches)))
+    await ship(ams, iad)
+
+    assert (await sync(sites))["power"] == "last"
+
+
+async def test_an_encrypted_value_is_written_again_in_ciphertext(sites):
+    ams, iad = sites
+    async with Encryption(ams.log, lambda: [Key("m", bytes(32))], ["patients"]) as keys:
+
+        async def write(site, method, content):
+            site.clock.ahead_ms = max(ams.clock.ahead_ms, iad.clock.ahead_ms) + 1_000
+            async with StateProducer(
+                site.log, region=site.name, name="s", encryption=keys
+            ) as states:
+                await getattr(states, method)("patients/1", content)
+
+        for site in sites:
+            site.options = {"encryption": keys}
+            await site.restart()
+        await write(ams, "patch", {"/ward": "Surgery", "/disks": []})
+        await sync(sites)
+        await write(iad, "put", {"ward": "Oncology"})
+        await write(ams, "patch", {"/ward": "Refused"} | IMPOSSIBLE)
+        await ship(ams, iad)
+        await sync(sites)
+
+        assert ams.manager.view.document(ams.partition.entity("patients/1")) == {"ward": "Oncology"}
+    assert not any(b"Oncology" in record.value for record in iad.stored(topics.STATE))
