@@ -5,7 +5,7 @@ other region has passed it too, and only then *expired*.
 """
 
 import math
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 
 from schemas.absence import Absence
 from streams.state.crdt.deadlines import Deadlines
@@ -13,25 +13,31 @@ from streams.state.crdt.entity import Entity
 
 
 class Expiry:
-    """The hidden entities of one partition.
+    """The deadlines of one partition.
 
     Args:
-        heard_ms: The partition's own mapping: each region's last append time that is applied.
+        entities: The partition's own mapping, as the next.
+        heard_ms: Each region's last append time that is applied.
 
     Attributes:
         peers: Returns the other regions whose writes may still come.
+        deadlines: Of the entities that are still visible.
+        now_ms: Of the last `advance`.
     """
 
-    def __init__(self, heard_ms: Mapping[str, int]) -> None:
+    def __init__(self, entities: Mapping[str, Entity], heard_ms: Mapping[str, int]) -> None:
         self.peers: Callable[[], Collection[str]] = frozenset
+        self.deadlines = Deadlines()
+        self.now_ms = 0
+        self._entities = entities
         self._heard_ms = heard_ms
         self._unheard = Deadlines()
         self._confirmed_ms = 0.0  # never goes back, not even when a region joins
 
     @property
     def is_due(self) -> bool:
-        """Whether `confirm` has stopped before its end."""
-        return self._unheard.next_ms <= self._confirmed_ms
+        """Whether `advance` or `hide_due` has run out of steps."""
+        return self.deadlines.next_ms <= self.now_ms or self._unheard.next_ms <= self._confirmed_ms
 
     def silent_since(self, time_ms: float) -> list[str]:
         """Return the other regions that were not heard up to a time."""
@@ -45,13 +51,41 @@ class Expiry:
         is_unheard = deadline_ms > self._confirmed_ms and self.silent_since(deadline_ms)
         return Absence.UNHEARD if is_unheard else Absence.EXPIRED
 
-    def track(self, entity: Entity) -> None:
-        """Note that an entity with a lifetime was written or hidden."""
-        is_unheard = self.absence(entity) is Absence.UNHEARD
-        self._unheard.set(entity.entity_id, entity.deadline_ms if is_unheard else math.inf)
+    def note_written(self, entity: Entity) -> None:
+        """Hide or show an entity with a lifetime, whose deadline may have changed."""
+        deadline_ms = entity.deadline_ms if entity.exists else math.inf
+        is_expired = entity.fields.is_expired = deadline_ms <= self.now_ms
+        is_unheard = is_expired and self.absence(entity) is Absence.UNHEARD
+        self.deadlines.set(entity.entity_id, math.inf if is_expired else deadline_ms)
+        self._unheard.set(entity.entity_id, deadline_ms if is_unheard else math.inf)
 
-    def confirm(self, now_ms: int, steps: int) -> list[str]:
-        """Return up to `steps` entities that were unheard, and have expired now."""
+    def advance(self, now_ms: int, amended: Iterable[Entity], steps: int) -> list[Entity]:
+        """Set the time, and return up to `steps` entities that were unheard and have expired.
+
+        Args:
+            now_ms: Of our log.
+            amended: Entities as readers see them, whose deadlines may differ from the stored ones.
+                Those that become unheard or expired are returned too.
+            steps: Bounds the work.
+        """
         heard_ms = min([now_ms, *(self._heard_ms.get(peer, 0) for peer in self.peers())])
+        passed = ((self.now_ms, now_ms), (self._confirmed_ms, heard_ms))
+        self.now_ms = now_ms
         self._confirmed_ms = max(self._confirmed_ms, heard_ms)
-        return [*self._unheard.take_due(self._confirmed_ms, steps)]
+        entity_ids = [
+            entity.entity_id
+            for entity in amended
+            if entity.exists and any(start < entity.deadline_ms <= end for start, end in passed)
+        ]
+        entity_ids += self._unheard.take_due(self._confirmed_ms, steps)
+        return [*filter(None, map(self._entities.get, entity_ids))]
+
+    def hide_due(self, steps: int) -> list[Entity]:
+        """Hide and return up to `steps` entities whose deadline has passed."""
+        hidden = []
+        for entity_id in self.deadlines.take_due(self.now_ms, steps):
+            entity = self._entities.get(entity_id)  # a repair may have replaced it
+            if entity is not None and entity.is_visible and entity.deadline_ms <= self.now_ms:
+                self.note_written(entity)
+                hidden.append(entity)
+        return hidden

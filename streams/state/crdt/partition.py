@@ -30,7 +30,6 @@ from schemas.patching import patched_text
 from schemas.tokens import join_positions
 from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
-from streams.state.crdt.deadlines import Deadlines
 from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
 from streams.state.crdt.expiry import Expiry
 from streams.state.crdt.field_types import shared
@@ -74,6 +73,10 @@ class Amended(Protocol):
         """Return a copy of such an entity with them applied."""
         ...
 
+    def entities(self) -> list[Entity]:
+        """Return those entities, as they are stored."""
+        ...
+
     def stamps(self, entity_id: str) -> Iterable[int]:
         """Return their hybrid timestamps."""
         ...
@@ -99,8 +102,7 @@ class PartitionState:
         merges: How often state came from a peer's entities, which no replay would bring back.
         skipped: Records that an operator lets all regions pass over, by region and offset.
         listeners: Told the id of each entity that readers may see differently now.
-        deadlines: Of the entities that have yet to expire.
-        expiry: Of those whose deadline has passed.
+        expiry: Of the entities that have a lifetime.
         overlay: What `shown` applies; set by the partition's owner.
     """
 
@@ -122,10 +124,8 @@ class PartitionState:
         self.merges = 0
         self.skipped: set[tuple[str, int]] = set()
         self.listeners: list[Callable[[str], None]] = []
-        self.deadlines = Deadlines()
-        self.expiry = Expiry(self.heard_ms)
+        self.expiry = Expiry(self.entities, self.heard_ms)
         self.overlay: Amended | None = None
-        self._now_ms = 0  # of the last `expire`
 
     def apply(
         self, event: bytes | None, position: Position, reviewer: Reviewer | None = None
@@ -285,7 +285,7 @@ class PartitionState:
             return entity
         amended = self.overlay.view(entity)
         if LIFETIME in amended.fields:
-            amended.fields.is_expired = amended.exists and amended.deadline_ms <= self._now_ms
+            amended.fields.is_expired = amended.exists and amended.deadline_ms <= self.expiry.now_ms
         return amended
 
     def read(self, entity_id: str) -> Entity | None:
@@ -366,38 +366,24 @@ class PartitionState:
         if not (self._resident and self.is_resident(entity)):
             self.fingerprint = (self.fingerprint + added) & FINGERPRINT_MASK
         if entity.fields and LIFETIME in entity.fields:
-            self._check_deadline(entity, has_changed=bool(added))
+            was_expired = entity.fields.is_expired
+            self.expiry.note_written(entity)
+            if added and (was_expired or entity.fields.is_expired):  # its absence may be another
+                self.announce(entity, was_visible=True)
         self.visible_count += entity.is_visible - was_visible
         self.dirty.add(entity.bucket)
 
     def expire(self, now_ms: int, steps: int) -> list[Entity]:
-        """Hide up to `steps` entities whose deadline has passed, and confirm as many expiries.
-
-        Returns:
-            The entities of both kinds.
-        """
-        self._now_ms = now_ms
-        expired = [*filter(None, map(self.entities.get, self.expiry.confirm(now_ms, steps)))]
-        for entity_id in self.deadlines.take_due(now_ms, steps):
-            entity = self.entities.get(entity_id)  # a repair may have replaced it
-            if entity is not None and entity.is_visible and entity.deadline_ms <= now_ms:
-                entity.fields.is_expired = True
-                self.visible_count -= 1
-                self.expiry.track(entity)
-                expired.append(entity)
-        for entity in expired:
+        """Return the entities that become unheard or expired; call again while `expiry.is_due`."""
+        amended = self.overlay.entities() if self.overlay is not None else []
+        shown = [self.shown(entity) for entity in amended if LIFETIME in entity.fields]
+        changed = self.expiry.advance(now_ms, shown, steps)
+        hidden = self.expiry.hide_due(steps)
+        self.visible_count -= len(hidden)
+        changed = [*dict.fromkeys(changed + hidden)]
+        for entity in changed:
             self.announce(entity, was_visible=True)
-        return expired
-
-    def _check_deadline(self, entity: Entity, *, has_changed: bool) -> None:
-        deadline_ms = entity.deadline_ms if entity.exists else math.inf
-        was_expired = entity.fields.is_expired
-        is_expired = entity.fields.is_expired = deadline_ms <= self._now_ms
-        self.deadlines.set(entity.entity_id, math.inf if is_expired else deadline_ms)
-        if was_expired or is_expired:
-            self.expiry.track(entity)
-            if has_changed:  # it may be absent for another reason now
-                self.announce(entity, was_visible=True)
+        return changed
 
     def announce(self, entity: Entity, *, was_visible: bool) -> None:
         """Tell the listeners of an entity that changed, unless it was hidden and still is."""

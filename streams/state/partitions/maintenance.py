@@ -54,7 +54,7 @@ class Maintenance:
         for partition in self._manager.active.values():
             await partition.expire()
             now = self._view.staleness.clock(partition.number).now()
-            if partition.state.deadlines.next_ms <= now.earliest_ms:
+            if partition.state.expiry.deadlines.next_ms <= now.earliest_ms:
                 due.append(partition)
         if due and not self._manager.is_leaving and not self._marks_failed:
             await asyncio.gather(*map(self._mark_and_expire, due))

@@ -365,13 +365,14 @@ class OwnedPartition:
             expired = self.state.expire(now_ms, _EXPIRY_STEPS)
             if self.phase is not Phase.RECOVERING:
                 self._context.view.notify(expired)
-            if self.state.deadlines.next_ms > now_ms and not self.state.expiry.is_due:
+            if not self.state.expiry.is_due:
                 return
             await asyncio.sleep(0)
 
     async def _expire_recovered(self) -> None:
         """Hide what has expired before anyone reads; a snapshot has neither that nor the time."""
-        if self.state.deadlines.next_ms < math.inf:
+        is_amended = any(entity.lifetime for entity in self._amender.amending.overlay.entities())
+        if is_amended or self.state.expiry.deadlines.next_ms < math.inf:
             marked_ms = await self._context.view.staleness.clock(self.number).mark()
             await self._applier.replay(STATE, await self._context.log_ends.now(self.number))
             await self._expire(self.state.heard_ms.get(self._region, marked_ms))

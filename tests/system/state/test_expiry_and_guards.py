@@ -12,6 +12,7 @@ from dwcp.client.writes import write_changes
 from schemas.errors import NodeError
 from streams.topics import STATE
 from tests.harness.asking import WAIT_S, eventually, increment, shown, until_document
+from tests.harness.cli import dwcp
 from tests.harness.memory_region import in_background
 from tests.harness.regions import running_regions
 from tests.harness.servers import call
@@ -56,9 +57,11 @@ async def test_a_cut_hides_a_live_host_for_a_while_and_a_dead_one_stays_hidden(c
             await produce(producer, {"entity": "h", "ttl_s": 2})
             await pause_s(0.2)
 
-    async def until_watched(document):
-        while (await anext(lines)).get("document", "progress") != document:
-            pass
+    async def until_watched(expected):
+        async for line in lines:
+            if expected in (line.get("document"), line.get("absence")):
+                return
+        pytest.fail("the watch has ended")
 
     async with contextlib.aclosing(lines), asyncio.timeout(WAIT_S):
         await until_watched(whole)
@@ -66,20 +69,35 @@ async def test_a_cut_hides_a_live_host_for_a_while_and_a_dead_one_stays_hidden(c
             await shown(west.url, "/state/h", lambda read: read["ttl_s"] == 2, refusals=NodeError)
             for link in cluster.links_of("east"):
                 link.cut()
-            await until_watched(None)
+            await until_watched("unheard")
             await until_document(east, "h", whole)
             with pytest.raises(NodeError, match="have not all arrived"):
                 await get_json(west.url, "/state/h?max_staleness_s=1&on_stale=fail")
+            await post_json(west.url, "/state", {"entity": "h", "document": {"rack": 7}})
             for link in cluster.links_of("east"):
                 link.heal()
             await until_watched(whole)
-        await until_watched(None)
+        await until_watched("expired")
 
     async def is_gone():
         return await rack_of(east) == await rack_of(west) == []
 
     await eventually(is_gone, "the expiry in both regions")
     assert (await post_json(west.url, "/state/verify", {}))["peers"][0]["repaired"] == 0
+
+
+async def test_a_dump_replaces_an_entity_and_another_line_only_puts_it(east, tmp_path):
+    path = tmp_path / "lines.jsonl"
+    await post_json(east.url, "/state", {"entity": "kept", "document": {"a": 1}})
+    await until_document(east, "kept", {"a": 1})
+    _, dump = await dwcp("state", "dump", "--prefix", "kept", "--url", east.url)
+    await post_json(east.url, "/state", {"entity": "kept", "add": {"/n": 1}, "ttl_s": 600})
+
+    for text, expected in (('{"entity": "kept", "document": {}}', {"n": 1}), (dump, {"a": 1})):
+        path.write_text(text)
+        await dwcp("produce", "--input", path, "--bootstrap", east.broker.bootstrap)
+        await until_document(east, "kept", expected)
+    await shown(east.url, "/state/kept", lambda read: "ttl_s" not in read)
 
 
 async def test_a_condition_does_not_overlook_a_write_behind_an_open_transaction(east):

@@ -96,6 +96,23 @@ def test_a_put_starts_afresh_only_once_every_region_was_heard(home_is, slow_ms):
     assert far.state.entities[ENTITY].lifetime.read() == (30 if home_is == "silent" else None)
 
 
+def test_listeners_hear_of_a_deadline_that_an_unapplied_amendment_restores():
+    region, _ = world = World("a", "lost")
+    state, told = region.state, []
+    state.overlay = region.amending.overlay
+    region.write(HOST)
+    region.write({"insert": {"/cpus": [1]}, "ttl_s": None})  # refused
+    region.receive(region)
+    state.listeners.append(lambda name: told.append(state.expiry.absence(state.read(name))))
+    for _ in range(3):
+        pass_time(world, 20)
+    del world.regions["lost"]
+    for _ in range(2):
+        pass_time(world, 1)
+
+    assert told == ["unheard", "expired"]
+
+
 def test_a_snapshot_keeps_a_renewal_that_left_no_field():
     restarted, _ = world = World("a", "b")
     restarted.write(HOST)
