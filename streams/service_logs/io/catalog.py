@@ -10,11 +10,12 @@ from weakref import WeakValueDictionary
 
 from connectors.log import Log
 from schemas.errors import InvalidChangeError, LogError
+from streams.mirror.model.timing import now_s
 from streams.security.residency import Residency
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import LogNotFoundError
 from streams.service_logs.history import History
-from streams.service_logs.io.changes import Changes, now_s
+from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.settings import LogSettings
 from streams.service_logs.io.stored_log import IDLE_S, StoredLog
 from streams.service_logs.summary import (

@@ -5,11 +5,6 @@ import contextlib
 from collections.abc import Callable
 
 
-def now_s() -> float:
-    """Return the time of the event loop."""
-    return asyncio.get_running_loop().time()
-
-
 class Changes:
     """`next` is set at the next change. Take it before looking, and none is missed."""
 

@@ -4,9 +4,9 @@ import asyncio
 import contextlib
 from typing import Final
 
+from streams.mirror.model.timing import Wakeup, now_s
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import NotOriginError
-from streams.service_logs.io.changes import now_s
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.regions import Tunnels
 from streams.service_logs.io.replica import Replica
@@ -24,7 +24,7 @@ class Replicas:
         self._member = member
         self._catalog = member.catalog
         self._replicas: dict[tuple[StoredLog, Epoch, str], Replica] = {}
-        self._has_new = asyncio.Event()
+        self._has_new = Wakeup()
         self._linked_s = 0.0
 
     def of(self, stored: StoredLog) -> list[Replica]:
@@ -55,10 +55,7 @@ class Replicas:
                         running.pop(replica).cancel()
                     elif replica not in running:
                         running[replica] = tasks.create_task(replica.run(tunnels))
-                self._has_new.clear()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(CHECK_S):
-                        await self._has_new.wait()
+                await self._has_new.sleep(CHECK_S)
 
     async def hear_of_takeovers(self, stored: StoredLog) -> None:
         """Give the targets a moment to tell a returning origin that it was replaced."""

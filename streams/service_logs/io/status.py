@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from schemas.errors import LogError
+from streams.mirror.model.timing import now_s
 from streams.service_logs.errors import StaleTermError
 from streams.service_logs.io.catalog import LogCatalog
-from streams.service_logs.io.changes import now_s
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.io.upkeep import Upkeep

@@ -19,9 +19,10 @@ from schemas.errors import (
     OutcomeUnknownError,
 )
 from streams.mirror.inspection.purges import trim
+from streams.mirror.model.timing import now_s
 from streams.service_logs.errors import RecordsDeletedError
 from streams.service_logs.history import Cut, History
-from streams.service_logs.io.changes import Changes, now_s
+from streams.service_logs.io.changes import Changes
 from streams.service_logs.records import Body, Stamp, encode, parse
 from streams.service_logs.topic_reader import Gap, TopicReader
 

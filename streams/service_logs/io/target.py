@@ -11,12 +11,11 @@ from typing import Final
 
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.queries import Json
 from streams.mirror.protocol.tunnel import Tunnel
 from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import FRESH_S, LOGS_MAX, topic_of
-from streams.service_logs.io.changes import now_s
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Membership

@@ -9,6 +9,7 @@ import structlog
 
 from connectors.log import PartitionOffsets, TopicDescription
 from schemas.errors import DwcpError, LogError
+from streams.mirror.model.timing import Wakeup
 from streams.service_logs.io import appends
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
@@ -35,7 +36,7 @@ class Upkeep:
 
     def __init__(self, member: Member, target: Target) -> None:
         self.topics: dict[str, TopicDescription | LogError] = {}
-        self.wakeup = asyncio.Event()
+        self.wakeup = Wakeup()
         self._member = member
         self._target = target
         self._catalog = member.catalog
@@ -50,7 +51,6 @@ class Upkeep:
         busy: dict[StoredLog, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
             for number in itertools.count():
-                self.wakeup.clear()
                 busy = {stored: task for stored, task in busy.items() if not task.done()}
                 self._is_slow_round = number % SLOW_ROUNDS == 0
                 with contextlib.suppress(LogError):  # the node's health shows Kafka's outage
@@ -58,9 +58,7 @@ class Upkeep:
                         if stored.is_loaded and stored not in busy:
                             work = self._maintain(stored, bounds)
                             busy[stored] = tasks.create_task(work)
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(ROUND_S):
-                        await self.wakeup.wait()
+                await self.wakeup.sleep(ROUND_S)
 
     async def _look(self) -> dict[StoredLog, PartitionOffsets]:
         """Wake the readers that have something to read, and return the bounds of all topics."""

@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
 from schemas.errors import LogError
+from streams.mirror.model.timing import now_s
 from streams.service_logs.errors import RegionUnreachableError
 from streams.service_logs.io.catalog import LogCatalog
-from streams.service_logs.io.changes import now_s
 
 RETRY_S: Final = 0.25
 LISTING_S: Final = 2.0  # an outage of Kafka must not delay its own error
