@@ -11,7 +11,7 @@ import (
 const (
 	logHeader       = "\xc3\x01\x4a\xfd\x28\x25\xb6\xa2\x32\x5f" // ServiceLogBatch.1
 	sparseLogHeader = "\xc3\x01\xb0\x0c\x79\x18\xed\x05\xd2\x6a" // ServiceLogSparseBatch.1
-	logRecordHeader = "\xc3\x01\x75\x7b\x17\x6b\x19\xd8\x9b\x60" // ServiceLogRecord.1
+	logRecordHeader = "\xc3\x01\x86\x36\xdc\x7a\xb3\xc5\xdf\xa2" // ServiceLogRecord.1
 )
 
 type logRecord struct {
@@ -99,7 +99,7 @@ func (in *logDecoder) body() any {
 		in.chunk,
 		func() any { return in.seal() },
 		func() any { return logOptIn(in.epoch()) },
-		func() any { return logBegin{in.lineage(), in.point(), in.long()} },
+		in.begin,
 		func() any { return logOpen(in.point()) },
 		func() any { return logFence(in.epoch()) },
 		in.checkpoint,
@@ -171,7 +171,22 @@ func (in *logDecoder) checkpoint() any {
 		checkpoint.refused = append(checkpoint.refused, in.long())
 	}
 	in.boolean() // trims
+	in.skipOverwrites()
 	return checkpoint
+}
+
+func (in *logDecoder) begin() any {
+	begin := logBegin{in.lineage(), in.point(), in.long()}
+	in.skipOverwrites()
+	return begin
+}
+
+func (in *logDecoder) skipOverwrites() {
+	for range in.items {
+		in.long()
+		in.long()
+		in.long()
+	}
 }
 
 func (in *logDecoder) epoch() LogEpoch { return LogEpoch{uint64(max(0, in.long())), in.text()} }

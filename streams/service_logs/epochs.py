@@ -1,10 +1,12 @@
 """Epochs of a log, and how their histories descend from each other. Pure."""
 
-from collections.abc import Iterable
-from dataclasses import dataclass
+import itertools
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
 from typing import Final
 
 LINEAGE_MAX: Final = 64
+OVERWRITES_MAX: Final = 2 * LINEAGE_MAX
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -55,13 +57,6 @@ class Lineage:
         is_forgotten = len(self.ancestors) == LINEAGE_MAX and earlier < self.ancestors[0].epoch
         return not is_forgotten and self.ancestor(earlier) is None
 
-    def last_shared_index(self, other: "Lineage") -> int:
-        """Return the last index that two conflicting histories have both inherited."""
-        for ours in reversed(self.ancestors):
-            if theirs := other.ancestor(ours.epoch):
-                return min(ours.last_index, theirs.last_index)
-        return -1
-
     def successor(self, epoch: Epoch, taken: Ancestor, others: Iterable["Lineage"]) -> "Lineage":
         """Return the lineage of a takeover that continues this history, and gives up the others."""
         discarded = set(self.discarded)
@@ -70,3 +65,39 @@ class Lineage:
             discarded.update(filter(self.conflicts_with, epochs))
         ancestors = (*self.ancestors, taken)
         return Lineage(epoch, ancestors[-LINEAGE_MAX:], tuple(sorted(discarded)[-LINEAGE_MAX:]))
+
+
+@dataclass(frozen=True, slots=True)
+class Overwrite:
+    """The record at a position of an epoch replaced the entries from `index` on."""
+
+    epoch: int
+    position: int
+    index: int
+
+
+def with_overwrite(earlier: Iterable[Overwrite], latest: Overwrite) -> tuple[Overwrite, ...]:
+    """Keep what tells the lowest index that was replaced since any position.
+
+    Beyond `OVERWRITES_MAX`, two of one epoch are merged. That can only make the index too low.
+    """
+    kept = [*(each for each in earlier if each.index < latest.index), latest]
+    if len(kept) > OVERWRITES_MAX:
+        for place, (first, second) in enumerate(itertools.pairwise(kept)):
+            if first.epoch == second.epoch:
+                return (*kept[:place], replace(second, index=first.index), *kept[place + 2 :])
+    return tuple(kept[-OVERWRITES_MAX:])
+
+
+def last_inherited_index(
+    ours: Sequence[Ancestor], theirs: Sequence[Ancestor], overwrites: Iterable[Overwrite]
+) -> int:
+    """Return the last index that two histories had when they parted, and neither has replaced."""
+    their_parts = {ancestor.epoch: ancestor for ancestor in theirs}
+    common = [ancestor for ancestor in ours if ancestor.epoch in their_parts]
+    if not common:
+        return -1
+    fork = min(common[-1], their_parts[common[-1].epoch], key=lambda part: part.position)
+    since = (fork.epoch.number, fork.position)
+    kept = [each.index - 1 for each in overwrites if (each.epoch, each.position) >= since]
+    return min([fork.last_index, *kept])

@@ -7,6 +7,9 @@ and knows where it is.
 
 The entries above a snapshot were judged against records that a trim deletes. A checkpoint lists
 those verdicts, so that such a reader replays the records instead of judging them.
+
+A trim in a later epoch retires a history. It loses its own snapshot, and the entries that the later
+snapshot includes. What is left can be read, but no longer stands for the log.
 """
 
 import re
@@ -17,7 +20,14 @@ from typing import NamedTuple
 
 from schemas.errors import InvalidChangeError, MalformedEventError
 from schemas.registry import Record
-from streams.service_logs.epochs import Epoch, Lineage
+from streams.service_logs.epochs import (
+    Ancestor,
+    Epoch,
+    Lineage,
+    Overwrite,
+    last_inherited_index,
+    with_overwrite,
+)
 from streams.service_logs.errors import AppendRefusedError, NotOptedInError, NotOriginError
 from streams.service_logs.index import ENTRIES_MAX, LogIndex, Point
 from streams.service_logs.records import (
@@ -59,11 +69,26 @@ class Replay:
         return position >= self.checkpoint.tail_position and not is_refused
 
 
+@dataclass(frozen=True, slots=True)
+class Remnant(Replay):
+    """A retired history from `offset` on. The checkpoint names the later epoch's snapshot."""
+
+    offset: int
+    fenced_by: Epoch | None
+
+    @property
+    def cut(self) -> Cut:
+        """Where it begins."""
+        return Cut(self.offset, self.checkpoint.floor)
+
+
 class History:
     """One epoch in one topic.
 
     Attributes:
         is_whole: False until a takeover has written all that it inherits, or a replay has ended.
+        is_retired: Whether only a remnant is left.
+        overwrites: Its own and its ancestors'.
         fenced_by: The later epoch that has ended it.
         chunk_offsets: Of the snapshot's chunks.
         part_offsets: Of the parts of each large batch, by the offset of its last one.
@@ -76,6 +101,8 @@ class History:
         self.index = index
         self.replay = replay
         self.is_whole = not lineage.epoch
+        self.is_retired = False
+        self.overwrites = replay.checkpoint.overwrites if replay else ()
         self.fenced_by: Epoch | None = None
         self.snapshot: Snapshot | None = None
         self.chunk_offsets: list[int] = []
@@ -83,6 +110,7 @@ class History:
         self.cut: Cut | None = None
         self.trim: Cut | None = None
         self._uploads = Uploads()
+        self._has_unjudged_record = False
         # Of each record from `_first_position` on:
         self._first_position = replay.checkpoint.cut_position if replay else 0
         self._offsets = array("q")
@@ -125,10 +153,12 @@ class History:
             return self._apply(record, offset)
         except REFUSALS:
             self._is_refused[-1] = True
+            # Its origin may have accepted it, by entries that a remnant lacks.
+            self._has_unjudged_record |= self.is_retired and self.fenced_by is None
             raise
         finally:
             if self.replay and self.position == self.replay.end_position:
-                self._end_replay(self.replay.checkpoint)
+                self._end_replay(self.replay)
 
     def fence(self, epoch: Epoch) -> None:
         """Accept nothing more if this epoch is later."""
@@ -145,22 +175,37 @@ class History:
         sealed = self.index.sealed
         if self.snapshot is None or sealed is None:
             return None
-        tail_place = self._tail_place(sealed)
-        cut_place = self._cut_place(tail_place)
-        if cut_place < 0:
+        return self._checkpoint(self.snapshot, sealed, self.chunk_offsets[0], trims=trims)
+
+    def remnant(self, successor: "History") -> Remnant | None:
+        """Return what the trim of a later history leaves of this one; None if all must stay.
+
+        The last stamped record always stays. It tells any reader that earlier ones are missing.
+        """
+        if successor.trim is None or successor.snapshot is None or self._has_unjudged_record:
             return None
-        runs = re.compile(b"\x01+").finditer(self._is_refused, tail_place)
-        return Checkpoint(
-            self.lineage,
-            self.snapshot,
-            sealed,
-            self.index.end,
-            self.index.leader_term,
-            cut_position=self._first_position + cut_place,
-            tail_position=self._first_position + tail_place,
-            refused=tuple(self._first_position + edge for run in runs for edge in run.span()),
-            trims=trims,
-        )
+        is_earlier = self.epoch and self.epoch < successor.epoch
+        if not is_earlier or successor.lineage.conflicts_with(self.epoch):
+            return None
+        covered_index = min(self._last_shared_index(successor), successor.trim.floor.index)
+        floor = self.index.predecessor(covered_index + 1)
+        if floor.index > covered_index:  # its own snapshot is stranded, or later
+            return None
+        checkpoint = self._checkpoint(successor.snapshot, floor, self._offsets[-1], trims=True)
+        if checkpoint is None:
+            return None
+        offset = self._offsets[checkpoint.cut_position - self._first_position]
+        return Remnant(checkpoint, self.position, offset, self.fenced_by)
+
+    def retire(self, remnant: Remnant) -> None:
+        """Keep only a remnant, and what has arrived since."""
+        self.is_retired = True
+        self.snapshot = None
+        self.chunk_offsets = []
+        self.cut = remnant.cut
+        self._uploads.abort_before(remnant.offset)
+        self.fence(remnant.fenced_by or self.epoch)
+        self.forget(remnant.cut)
 
     def forget(self, cut: Cut) -> None:
         """Free the memory of all before `cut` or `trim`."""
@@ -173,26 +218,41 @@ class History:
 
     def stranded(self, successor: "History") -> range:
         """Return the indexes at its end that a later history lacks."""
-        shared = self.index.last_shared_index(successor.index)
-        if shared is None:  # a snapshot has replaced the entries that would tell
-            shared = self._last_inherited_index(successor.lineage)
-            floor = self.index.floor
-            if successor.index.term(floor.index) not in (None, floor.term):
-                shared = min(shared, floor.index - 1)
+        shared = self._last_shared_index(successor)
         first = shared + 1
         if not self.index.is_gone(first):
             first = self.index.index_after(shared) or first
         return range(first, self.index.last_index + 1)
 
-    def _last_inherited_index(self, successor: Lineage) -> int:
-        taken = successor.ancestor(self.epoch)
-        if taken is None:
-            return successor.last_shared_index(self.lineage)
-        if taken.position < self.position:  # later records may have overwritten entries
-            offset = self._offsets[max(0, taken.position - self._first_position)]
-            if (written := self.index.first_written_from(offset)) is not None:
-                return min(taken.last_index, written - 1)
-        return taken.last_index
+    def _last_shared_index(self, successor: "History") -> int:
+        shared = self.index.last_shared_index(successor.index)
+        if shared is not None:
+            return shared
+        # A snapshot has replaced the entries that would tell.
+        ours = (*self.lineage.ancestors, Ancestor(self.epoch, self.position, self.index.last_index))
+        overwrites = (*self.overwrites, *successor.overwrites)
+        return last_inherited_index(ours, successor.lineage.ancestors, overwrites)
+
+    def _checkpoint(
+        self, snapshot: Snapshot, floor: Point, kept_offset: int, *, trims: bool
+    ) -> Checkpoint | None:
+        tail_place = self._tail_place(floor)
+        cut_place = self._cut_place(tail_place, kept_offset)
+        if cut_place < 0:
+            return None
+        runs = re.compile(b"\x01+").finditer(self._is_refused, tail_place)
+        return Checkpoint(
+            self.lineage,
+            snapshot,
+            floor,
+            self.index.end,
+            self.index.leader_term,
+            cut_position=self._first_position + cut_place,
+            tail_position=self._first_position + tail_place,
+            refused=tuple(self._first_position + edge for run in runs for edge in run.span()),
+            trims=trims,
+            overwrites=self.overwrites,
+        )
 
     def _apply(self, record: Parsed, offset: int) -> list[Record]:
         body = record.body
@@ -241,7 +301,11 @@ class History:
 
     def _append(self, batch: Record, offset: int) -> list[Record]:
         if self.replay is None:
-            return self.index.apply(batch, offset)
+            end = self.index.end
+            entries = self.index.apply(batch, offset)
+            if entries:
+                self._note_overwrite(entries[0]["index"], end)
+            return entries
         if self.replay.was_accepted(self.position - 1):
             return self.index.replay(batch, offset)
         self._is_refused[-1] = True
@@ -250,6 +314,8 @@ class History:
     def _store(self, snapshot: Snapshot) -> None:
         upload = self._uploads.finish(snapshot.upload, snapshot.size_bytes)
         if self.replay is None:
+            if not self.index.keeps_entries(snapshot.index, snapshot.term):
+                self._note_overwrite(snapshot.index, self.index.end)
             self.index.seal(snapshot.index, snapshot.term, snapshot.sha256)
         elif snapshot != self.replay.checkpoint.snapshot:
             return
@@ -257,9 +323,18 @@ class History:
         self.chunk_offsets = upload.offsets
         self._uploads.abort_before(upload.offsets[0])
 
-    def _end_replay(self, checkpoint: Checkpoint) -> None:
+    def _note_overwrite(self, index: int, end: Point) -> None:
+        if end.term is not None and index <= end.index:
+            number = self.epoch.number or 1  # the opt-in makes the log so far its first epoch
+            overwrite = Overwrite(number, self.position - 1, index)
+            self.overwrites = with_overwrite(self.overwrites, overwrite)
+
+    def _end_replay(self, replay: Replay) -> None:
         self.replay = None
-        self.is_whole = self.snapshot is not None and self.index.end == checkpoint.end
+        if isinstance(replay, Remnant):
+            self.retire(replay)
+        has_start = self.is_retired or self.snapshot is not None
+        self.is_whole = has_start and self.index.end == replay.checkpoint.end
 
     def _note_checkpoint(self, checkpoint: Checkpoint) -> None:
         """Each reader checks the cut against the snapshot and entries that it holds itself."""
@@ -267,7 +342,7 @@ class History:
         if self.snapshot is None or sealed is None or sealed.index < checkpoint.floor.index:
             return
         place = checkpoint.cut_position - self._first_position
-        if not 0 <= place <= self._cut_place(self._tail_place(sealed)):
+        if not 0 <= place <= self._cut_place(self._tail_place(sealed), self.chunk_offsets[0]):
             return
         cut = Cut(self._offsets[place], checkpoint.floor)
         self.cut = _later(self.cut, cut)
@@ -282,8 +357,8 @@ class History:
             return len(self._offsets)
         return bisect_left(self._offsets, self.index.offset(first_index))
 
-    def _cut_place(self, tail_place: int) -> int:
-        needed = [self.chunk_offsets[0]]
+    def _cut_place(self, tail_place: int, kept_offset: int) -> int:
+        needed = [kept_offset]
         if tail_place < len(self._offsets):
             tail_offset = self._offsets[tail_place]
             needed.append(tail_offset)

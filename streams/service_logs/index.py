@@ -146,6 +146,11 @@ class LogIndex:
             return self.floor
         return Point(self._indexes[place], self._terms[place], self._checksums[place].to_bytes(8))
 
+    def predecessor(self, index: int) -> Point:
+        """Return the entry or snapshot that an entry at this index would follow."""
+        point = self.point_up_to(index - 1)
+        return self.sealed if self.sealed and point.index <= self.sealed.index else point
+
     def checksum_up_to(self, index: int) -> bytes | None:
         """Like `checksum`, but also in a gap and at the floor."""
         if index > self.last_index or self.is_gone(index + 1):
@@ -262,13 +267,15 @@ class LogIndex:
         self.leader_term = max(self.leader_term, term)
 
     def forget(self, floor: Point) -> None:
-        """Drop the entries up to a place that is or was `sealed`."""
+        """Drop the entries up to a place that a snapshot covers."""
         if floor.index > self.floor.index:
             self._delete(slice(bisect_right(self._indexes, floor.index)))
             self.floor = floor
+            if self.sealed is None or self.sealed.index < floor.index:
+                self.sealed = floor
 
     def _may_have_term(self, index: int, term: int) -> bool:
-        before = self._predecessor(index + 1)
+        before = self.predecessor(index + 1)
         if before.index == index and before.term is not None:
             return term == before.term
         return (before.term or 0) <= term <= self._terms[bisect_right(self._indexes, index)]
@@ -291,7 +298,7 @@ class LogIndex:
             raise StaleTermError(f"entry {index} is superseded by term {self.leader_term}")
 
     def _check_predecessor(self, entry: Record, index: int, term: int | None) -> None:
-        stored = self._predecessor(entry["index"])
+        stored = self.predecessor(entry["index"])
         adjoins = index == stored.index or (stored is self.sealed and index < stored.index)
         is_in_gap = entry["index"] < self.last_index and entry["index"] not in self
         if not adjoins or is_in_gap:
@@ -304,10 +311,6 @@ class LogIndex:
         if stored.term is not None and (stored.term > entry["term"] or is_other_term):
             text = f"entry {stored.index} has term {stored.term}: send from an earlier index"
             raise EntryMismatchError(text)
-
-    def _predecessor(self, index: int) -> Point:
-        point = self.point_up_to(index - 1)
-        return self.sealed if self.sealed and point.index <= self.sealed.index else point
 
     def _write(self, entries: list[Record], offset: int) -> None:
         self._delete(slice(bisect_left(self._indexes, entries[0]["index"]), None))

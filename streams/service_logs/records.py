@@ -12,7 +12,7 @@ from pydantic import TypeAdapter, ValidationError
 
 from schemas.errors import InvalidChangeError, MalformedEventError
 from schemas.registry import Record, decode_bare, decode_event, encode_bare, encode_event
-from streams.service_logs.epochs import Epoch, Lineage
+from streams.service_logs.epochs import Epoch, Lineage, Overwrite
 from streams.service_logs.index import Point, check_batch
 
 BATCH: Final = "ServiceLogBatch"
@@ -80,6 +80,7 @@ class Begin:
     lineage: Lineage
     floor: Point
     leader_term: int
+    overwrites: tuple[Overwrite, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +110,7 @@ class Checkpoint:
     tail_position: int
     refused: tuple[int, ...]
     trims: bool
+    overwrites: tuple[Overwrite, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

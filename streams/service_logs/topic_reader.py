@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from schemas.errors import DwcpError
 from schemas.registry import Record
 from streams.service_logs.epochs import Lineage
-from streams.service_logs.history import REFUSALS, History, Replay
+from streams.service_logs.history import REFUSALS, History, Remnant, Replay
 from streams.service_logs.index import LogIndex
 from streams.service_logs.records import Begin, Checkpoint, Parsed, Stamp
 
@@ -40,10 +40,12 @@ class TopicReader:
         refusal: Why the last record was ignored, if it was.
     """
 
-    def __init__(self, start_offset: int = 0) -> None:
+    def __init__(self, start_offset: int = 0, remnant: Remnant | None = None) -> None:
         self.history = History(Lineage(), LogIndex())
         self.earlier: History | None = None
         self.latest: History | Gap = Gap(Stamp(0, 0)) if start_offset else self.history
+        if remnant is not None:
+            self.latest = _replaying(remnant)
         self.next_offset = start_offset
         self.ignored_records = 0
         self.refusal: DwcpError | None = None
@@ -57,12 +59,20 @@ class TopicReader:
         if isinstance(body, Begin) and body.lineage.epoch.number > self.latest.stamp.epoch:
             self.history.fence(body.lineage.epoch)
             self.latest = History(body.lineage, LogIndex(body.floor, body.leader_term))
+            self.latest.overwrites = body.overwrites
         elif record.stamp is not None and record.stamp > self.latest.stamp:
             self.latest = Gap(record.stamp)
         if isinstance(self.latest, Gap):
             self._seek_checkpoint(self.latest, record, offset)
             return []
         return self._extend(self.latest, record, offset)
+
+    def retire(self, remnant: Remnant) -> None:
+        """Follow the deletion of the records before a remnant."""
+        for history in filter(None, (self.history, self.earlier)):
+            is_its_own = history.lineage == remnant.checkpoint.lineage
+            if is_its_own and history.first_needed_offset <= remnant.offset:
+                history.retire(remnant)
 
     def _extend(self, history: History, record: Parsed, offset: int) -> list[Record]:
         was_replaying = history.replay is not None
@@ -88,7 +98,11 @@ class TopicReader:
         if stamp is None or stamp.epoch != gap.start.epoch:
             return
         if gap.start.position <= checkpoint.cut_position < stamp.position:
-            index = LogIndex(checkpoint.floor, checkpoint.leader_term)
-            self.latest = History(checkpoint.lineage, index, Replay(checkpoint, stamp.position))
+            self.latest = _replaying(Replay(checkpoint, stamp.position))
             self.next_offset = gap.offsets[checkpoint.cut_position - gap.start.position]
             self._replayed_offset = offset
+
+
+def _replaying(replay: Replay) -> History:
+    checkpoint = replay.checkpoint
+    return History(checkpoint.lineage, LogIndex(checkpoint.floor, checkpoint.leader_term), replay)

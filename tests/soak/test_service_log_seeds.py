@@ -45,6 +45,18 @@ MUTANTS = (
         "self.index.last_index",
     ),
     Mutant(
+        "a trim deletes a stranded tail",
+        "streams.service_logs.history:History.remnant",
+        "self._last_shared_index(successor)",
+        "self.index.last_index",
+    ),
+    Mutant(
+        "a former origin's topic is not trimmed",
+        "streams.service_logs.history:History.remnant",
+        "self.epoch < successor.epoch",
+        "False",
+    ),
+    Mutant(
         "two takeovers merge silently",
         "streams.service_logs.epochs:Lineage.conflicts_with",
         "earlier >= self.epoch",

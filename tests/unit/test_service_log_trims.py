@@ -7,7 +7,14 @@ import pytest
 
 from schemas.registry import encode_event
 from streams.service_logs import records
-from streams.service_logs.epochs import Epoch
+from streams.service_logs.epochs import (
+    OVERWRITES_MAX,
+    Ancestor,
+    Epoch,
+    Overwrite,
+    last_inherited_index,
+    with_overwrite,
+)
 from streams.service_logs.index import Point
 from streams.service_logs.records import Append, Chunk, Mark, OptIn, Snapshot, encode, parse
 from streams.service_logs.topic_reader import TopicReader
@@ -24,7 +31,7 @@ def state(reader):
     history = reader.history
     index = history.index
     tail, _ = index.locate(index.sealed.index + 1, 10_000)
-    return history.stamp, history.snapshot, index.leader_term, index.end, tail
+    return history.stamp, history.snapshot, index.leader_term, index.end, tail, history.overwrites
 
 
 class RacingWriters:
@@ -122,3 +129,13 @@ def test_a_checksum_of_another_length_makes_a_record_unreadable():
     value = encode(records.Open(Point(1, 1, bytes(9))), records.Stamp(1, 0))
 
     assert isinstance(parse(value).body, records.Unreadable)
+
+
+def test_years_of_elections_do_not_move_the_place_where_histories_parted():
+    overwrites = (Overwrite(1, 5, 3), Overwrite(2, 4, 9))
+    for position in range(20, 1_000):
+        overwrites = with_overwrite(overwrites, Overwrite(2, position, position))
+    taken = [Ancestor(Epoch(1, "east"), position=12, last_index=10)]
+
+    assert len(overwrites) == OVERWRITES_MAX
+    assert last_inherited_index(taken, taken, overwrites) == 8

@@ -47,13 +47,17 @@ async def append(stored: StoredLog, batch: Record) -> int:
         return len(entries)
 
 
-async def check_epoch(stored: StoredLog, expected: int | None) -> None:
+def check_epoch(number: int, expected: int | None) -> None:
     """Refuse a writer that has slept through a takeover and a failback."""
-    if expected in (None, stored.history.epoch.number):
-        return
-    await stored.refresh()
-    if (number := stored.history.epoch.number) != expected:
+    if expected not in (None, number):
         raise NotOriginError(f"the log is in epoch {number}, not {expected}: restore from it first")
+
+
+async def check_stored_epoch(stored: StoredLog, expected: int | None) -> None:
+    """As `check_epoch`; the topic is read to its end before a refusal."""
+    if expected not in (None, stored.history.epoch.number):
+        await stored.refresh()
+    check_epoch(stored.history.epoch.number, expected)
 
 
 def entry_bytes_max(entry: Record) -> int:

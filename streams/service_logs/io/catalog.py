@@ -16,6 +16,7 @@ from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import LogNotFoundError
 from streams.service_logs.history import History
 from streams.service_logs.io.changes import Changes
+from streams.service_logs.io.remnants import Remnants
 from streams.service_logs.io.settings import LogSettings
 from streams.service_logs.io.stored_log import IDLE_S, StoredLog
 from streams.service_logs.summary import (
@@ -50,6 +51,7 @@ class LogCatalog:
         self.log = log_
         self.residency = residency
         self.settings = LogSettings(region, log_, residency, lambda n: self.changes(n).notify())
+        self._remnants = Remnants(self.settings.view)
         self._replication_factor = replication_factor
         self._logs: dict[str, dict[str, StoredLog]] = {}  # by name and origin
         self._changes: WeakValueDictionary[str, Changes] = WeakValueDictionary()
@@ -121,7 +123,7 @@ class LogCatalog:
         is_followed = any(stored.is_following for stored in known.values())
         await self.list_topics(FRESH_S if is_known and is_followed else 0)
         stored = await self._select(name, origin)
-        if stored is None:
+        if stored is None or (stored.history.is_retired and not origin):
             raise LogNotFoundError(
                 f"{self.region} holds no log {name!r} of {origin or 'any region'}: "
                 "it has not arrived yet, or no append has named this region"
@@ -136,10 +138,14 @@ class LogCatalog:
         """Return the epoch of a topic's history; none if it is a log without failover."""
         return self.settings.membership(stored.name).epoch_of(stored.origin, stored.history)
 
+    def copies(self, name: str) -> list[StoredLog]:
+        """Return the topics that hold a whole history of a log with failover."""
+        with_epochs = filter(self.epoch_of, self.named(name).values())
+        return [stored for stored in with_epochs if not stored.history.is_retired]
+
     def latest(self, name: str) -> StoredLog | None:
         """Return the topic that has the latest epoch, if any has one."""
-        with_epochs = filter(self.epoch_of, self.named(name).values())
-        return max(with_epochs, key=self.epoch_of, default=None)
+        return max(self.copies(name), key=self.epoch_of, default=None)
 
     def successor(self, name: str, history: History) -> Epoch | None:
         """Return the takeover that has ended a history, if one is known."""
@@ -218,7 +224,9 @@ class LogCatalog:
     def _add(self, topic: str, origin: str, name: str) -> StoredLog:
         origins = self._logs.setdefault(name, {})
         if origin not in origins:
-            origins[origin] = StoredLog(self.log, topic, origin, name, self.changes(name))
+            origins[origin] = StoredLog(
+                self.log, topic, origin, name, self.changes(name), self._remnants
+            )
             origins[origin].changes.notify()
         return origins[origin]
 

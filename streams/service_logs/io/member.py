@@ -71,7 +71,7 @@ class Member:
             is_supported=self.is_supported,
             has_plain_log=own is not None and is_written_here and not catalog.epoch_of(own),
             membership=self._settings.membership(name),
-            copies=tuple(map(self.copy_of, filter(catalog.epoch_of, catalog.named(name).values()))),
+            copies=tuple(map(self.copy_of, catalog.copies(name))),
         )
 
     async def fence(self, name: str) -> None:

@@ -68,6 +68,19 @@ class Origin:
             await self._enlist(name, epoch, regions)
         return stored
 
+    async def check(self, name: str, regions: Collection[str], *, opts_in: bool) -> Epoch:
+        """Raise what `open` would, or return the epoch that an append would be in."""
+        stored = await self._own(name)
+        if stored is not None:
+            await stored.refresh()
+        epoch = stored.history.epoch if stored else Epoch()
+        if opts_in and not epoch:
+            return await self._check_opt_in(name, {*regions, *self._settings.targets(name)})
+        self._check_origin(name)
+        if epoch and not self._settings.membership(name).members.issuperset(regions):
+            await self._ask_all(name, regions, Membership())
+        return epoch
+
     async def open_with_failover(self, name: str, feature: str) -> StoredLog:
         """As `open`, for a feature that a log must have opted in to."""
         stored = await self._own(name)
@@ -120,11 +133,10 @@ class Origin:
             f"or take the log over with {promote}"
         )
 
-    async def _opt_in(self, name: str, regions: Collection[str]) -> StoredLog:
+    async def _check_opt_in(self, name: str, regions: Collection[str]) -> Epoch:
         copy = self._catalog.latest(name)
         if copy is not None and copy.origin != self._region:
             self._check_origin(name)
-        regions = {*regions, *self._settings.targets(name)}
         survey = await self._ask_all(name, regions, Membership())
         epoch = survey.membership.epoch
         own = self._catalog.own(name)
@@ -137,6 +149,11 @@ class Origin:
             raise self._not_origin(name, epoch)
         if epoch.origin != self._region:
             epoch = Epoch(epoch.number + 1, self._region)
+        return epoch
+
+    async def _opt_in(self, name: str, regions: Collection[str]) -> StoredLog:
+        regions = {*regions, *self._settings.targets(name)}
+        epoch = await self._check_opt_in(name, regions)
         await self._settings.make_explicit([name])
         stored = await self._catalog.create(name)
         await self._enlist(name, epoch, regions)

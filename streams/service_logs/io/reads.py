@@ -108,7 +108,7 @@ async def _values(stored: StoredLog, offsets: Iterable[int]) -> AsyncGenerator[b
     except TimeoutError:
         raise LogUnavailableError(f"Kafka does not deliver {stored.topic}") from None
     except OffsetOutOfRangeError:
-        await stored.note_start((await stored.log.start_offsets(stored.topic, [0]))[0])
+        await stored.check_start()
         if stored.lacks_start:
             raise stored.records_deleted() from None
         raise LogUnavailableError(f"{stored.topic} was trimmed meanwhile: read again") from None

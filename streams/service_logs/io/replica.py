@@ -1,7 +1,7 @@
 """What an origin's node knows about one target's copy of one log.
 
 The target pushes its progress through a tunnel. It is asked only to add its mirror rule, to say why
-it is stuck, or because its release cannot push.
+it is stuck, to confirm a repeated write, or because its release cannot push.
 """
 
 import asyncio
@@ -59,7 +59,7 @@ class Replica:
 
     def reason(self) -> str:
         """Say why it has not confirmed the whole log."""
-        if self.trouble or self.progress is None:
+        if self.trouble or self.progress is None or self.holds_all:
             return self.trouble or "it has not answered"
         last_index = self.progress.last_index
         if any(self.progress.checksum) and self.progress.is_overwritten(self._stored.history):
@@ -83,7 +83,7 @@ class Replica:
     @contextlib.contextmanager
     def awaited(self, goal: Progress) -> Iterator[None]:
         """Have it report without delay during a block."""
-        if self._tunnel is None:
+        if self._tunnel is None or self.holds(goal):
             self._is_needed.set()
         elif now_s() - self._heard_s > IDLE_S / 2:
             self._send_notice(self._tunnel)  # wakes its reader
@@ -166,10 +166,10 @@ class Replica:
                 await self._rest(CAUGHT_UP_POLL_S if self.holds_all else RETRY_S)
 
     async def _wait_until_stuck(self) -> None:
-        while self._tunnel is not None:
+        while self._tunnel is not None and not self._is_needed.is_set():
             was_fine = self.holds_all and not self.trouble
             known = self.progress
-            await asyncio.sleep(RETRY_S if self.trouble else STUCK_S)
+            await self._rest(RETRY_S if self.trouble else STUCK_S)
             if not was_fine and self.progress is known:
                 return
 

@@ -76,6 +76,11 @@ class Replicas:
         """
         history = stored.history
         pending = [self._replica(stored, region) for region in regions]
+        # A repeated write needs a new answer: the copy may have been deleted since the last one.
+        earlier = {replica: replica.progress for replica in pending}
+
+        def is_pending(replica: Replica) -> bool:
+            return replica.progress is earlier[replica] or not replica.holds(goal)
 
         def is_confirmed() -> bool:
             return len(regions) - len(pending) >= count
@@ -83,7 +88,7 @@ class Replicas:
         def is_decided() -> bool:
             if self._catalog.successor(stored.name, history) or goal.is_overwritten(stored.history):
                 return True
-            pending[:] = [replica for replica in pending if not replica.holds(goal)]
+            pending[:] = filter(is_pending, pending)
             return is_confirmed()
 
         with contextlib.ExitStack() as stack:

@@ -5,8 +5,9 @@ from typing import Final
 
 from schemas.errors import LogError
 from streams.mirror.model.timing import now_s
+from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import StaleTermError
-from streams.service_logs.io.catalog import LogCatalog
+from streams.service_logs.io.catalog import LogCatalog, topic_of
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.io.upkeep import Upkeep
@@ -27,8 +28,10 @@ class StatusRows:
     def rows(self) -> list[LogStatus]:
         """Return them by name and origin."""
         rows = []
-        for name in sorted({stored.name for stored in self._catalog.all()}):
+        for name in sorted({stored.name for stored in self._catalog.all()} | self._upkeep.deleted):
             logs = self._logs(name)
+            if not logs:
+                rows.append(self._deleted_row(name))
             origins = " and ".join(sorted(logs))
             for _, topics in sorted(logs.items()):
                 row = self._row(topics)
@@ -86,6 +89,32 @@ class StatusRows:
             regions={replica.region: replica.lag() for replica in replicas},
         )
 
+    def _deleted_row(self, name: str) -> LogStatus:
+        trouble = (
+            f"{topic_of(name)} was deleted: restore it with POST /logs/{name}/promote, "
+            "or delete its copies too"
+        )
+        return LogStatus(
+            log=name,
+            origin=self._catalog.region,
+            topic=topic_of(name),
+            failover=True,
+            epoch=None,
+            last_index=None,
+            snapshot=None,
+            superseded_by=None,
+            stranded=None,
+            ignored_records=None,
+            troubles=[trouble],
+            regions={},
+        )
+
+    def _is_superseded(self, stored: StoredLog) -> bool:
+        """Tell whether a topic ends in an earlier epoch than the region holds in another."""
+        present = self._catalog.latest(stored.name)
+        epoch = Epoch(stored.reader.latest.stamp.epoch, stored.origin)
+        return present is not None and epoch < present.history.epoch
+
     def _log_troubles(self, stored: StoredLog) -> Iterator[str]:
         catalog = self._catalog
         if later := catalog.successor(stored.name, stored.history):
@@ -101,7 +130,7 @@ class StatusRows:
             yield f"{stored.topic} cannot be read: {stored.error}"
         elif stored.lacks_start or (is_in_gap and is_damaged):
             yield str(stored.records_deleted())
-        elif is_in_gap:
+        elif is_in_gap and not self._is_superseded(stored):
             yield f"{stored.topic} lacks records that its origin trimmed, and waits for a snapshot"
         if stored.trim_error:
             yield stored.trim_error

@@ -21,8 +21,9 @@ from schemas.errors import (
 from streams.mirror.inspection.purges import trim
 from streams.mirror.model.timing import now_s
 from streams.service_logs.errors import RecordsDeletedError
-from streams.service_logs.history import Cut, History
+from streams.service_logs.history import Cut, History, Remnant
 from streams.service_logs.io.changes import Changes
+from streams.service_logs.io.remnants import Remnants
 from streams.service_logs.records import Body, Stamp, encode, parse
 from streams.service_logs.topic_reader import Gap, TopicReader
 
@@ -48,7 +49,15 @@ class StoredLog:
     _topic_id: str | None
     _trimmed: Cut | None
 
-    def __init__(self, log_: Log, topic: str, origin: str, name: str, changes: Changes) -> None:
+    def __init__(
+        self,
+        log_: Log,
+        topic: str,
+        origin: str,
+        name: str,
+        changes: Changes,
+        remnants: Remnants | None = None,
+    ) -> None:
         self.log = log_
         self.topic = topic
         self.origin = origin
@@ -60,6 +69,7 @@ class StoredLog:
         self.is_loaded = False
         self.trim_error = ""
         self.last_record_s = 0.0
+        self._remnants = remnants
         self._task: asyncio.Task[None] | None = None
         self._used_s = 0.0
         self._refusals: dict[int, DwcpError] | None = None  # by offset, while a writer waits
@@ -157,21 +167,44 @@ class StoredLog:
             history = self.history
             if (cut := history.trim) is None or self._topic_id is None or not self.is_trim_due:
                 return
-            try:
-                await trim(self.log, self.topic, cut.offset, topic_id=self._topic_id)
-            except LogError as error:
-                self.trim_error = f"{self.topic} is not trimmed: {error}"
-                return
-            self.trim_error = ""
-            self._trimmed = cut
-            history.forget(cut)
+            if await self._delete_before(cut.offset, self._topic_id):
+                self._trimmed = cut
+                history.forget(cut)
+
+    async def trim_behind(self, present: "StoredLog") -> None:
+        """Delete what the trim of a later epoch has replaced, or set `trim_error`."""
+        successor = present.history
+        remnant = self.history.remnant(successor)
+        topic_id = self._topic_id
+        if remnant is None or remnant.offset <= self.start_offset:
+            if not self.is_trim_due:
+                self.trim_error = ""  # another node has done it, or a failback came first
+            return
+        if topic_id is None or self._remnants is None:
+            return
+        await present.refresh()
+        await present.check_start()
+        if present.history is not successor:  # its topic may have lost the snapshot
+            return
+        await self._remnants.save(self.topic, topic_id, self.start_offset, remnant)
+        if await self._delete_before(remnant.offset, topic_id):
+            await self.note_start(remnant.offset)
+
+    async def check_start(self) -> None:
+        """Ask Kafka where the topic starts; see `note_start`."""
+        await self.note_start((await self.log.start_offsets(self.topic, [0]))[0])
 
     async def note_start(self, start_offset: int) -> None:
         """Follow a deletion of records, by a trim or by anybody else."""
         if start_offset <= self.start_offset:
             return
+        remnant = await self._remnant_at(self._topic_id, start_offset)
         await self.refresh()
+        if start_offset <= self.start_offset:
+            return
         self.start_offset = start_offset
+        if remnant is not None:
+            self.reader.retire(remnant)
         history = self.history
         if self.reader.earlier and start_offset > self.reader.earlier.first_needed_offset:
             self.reader.earlier = None
@@ -185,6 +218,20 @@ class StoredLog:
         for cut in filter(None, (history.trim, history.cut)):
             if history.index.first_written_from(start_offset) != history.index.first_index:
                 history.forget(cut)
+
+    async def _delete_before(self, offset: int, topic_id: str) -> bool:
+        try:
+            await trim(self.log, self.topic, offset, topic_id=topic_id)
+        except LogError as error:
+            self.trim_error = f"{self.topic} is not trimmed: {error}"
+            return False
+        self.trim_error = ""
+        return True
+
+    async def _remnant_at(self, topic_id: str | None, start_offset: int) -> Remnant | None:
+        if self._remnants is None or not start_offset:
+            return None
+        return await self._remnants.find(self.topic, topic_id, start_offset)
 
     async def _check_readable(self) -> None:
         """Behind an open transaction, each queued writer would wait `STALL_S` for its verdict."""
@@ -232,7 +279,7 @@ class StoredLog:
         start = (await self.log.start_offsets(self.topic, [0]))[0]
         end = (await self.log.end_offsets(self.topic, [0]))[0]
         if topic_id != self._topic_id or not start <= self.reader.next_offset <= end:
-            self._reset(topic_id, start)
+            self._reset(topic_id, start, await self._remnant_at(topic_id, start))
         return end
 
     async def _tail(self, loaded_offset: int) -> None:
@@ -270,8 +317,10 @@ class StoredLog:
         self.error = None if task.cancelled() else task.exception()
         self.changes.notify()
 
-    def _reset(self, topic_id: str | None, start_offset: int) -> None:
-        self.reader = TopicReader(start_offset)
+    def _reset(
+        self, topic_id: str | None, start_offset: int, remnant: Remnant | None = None
+    ) -> None:
+        self.reader = TopicReader(start_offset, remnant)
         self.start_offset = start_offset
         self.recent: dict[int, bytes] = {}
         self.is_loaded = False

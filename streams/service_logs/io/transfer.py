@@ -47,7 +47,7 @@ async def export(catalog: LogCatalog, name: str) -> Exported:
     snapshot = history.snapshot
     end = Open(index.end)
     lineage = replace(history.lineage, epoch=catalog.epoch_of(stored))
-    begin = Begin(lineage, index.inherited_floor, index.leader_term)
+    begin = Begin(lineage, index.inherited_floor, index.leader_term, history.overwrites)
     appended = read_entries(stored, history, begin.floor.index + 1, index.entry_count)
     chunks = read_chunks(stored, history)
     async with contextlib.aclosing(appended), contextlib.aclosing(chunks):

@@ -14,6 +14,7 @@ from streams.service_logs.io import appends
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.io.target import Target
+from streams.service_logs.membership import Membership
 from streams.service_logs.records import Mark
 
 log = structlog.get_logger(__name__)
@@ -31,11 +32,13 @@ class Upkeep:
 
     Attributes:
         topics: The settings of the logs' topics.
+        deleted: The logs with failover whose topic is gone here, at their origin.
         wakeup: Starts a round at once.
     """
 
     def __init__(self, member: Member, target: Target) -> None:
         self.topics: dict[str, TopicDescription | LogError] = {}
+        self.deleted: set[str] = set()
         self.wakeup = Wakeup()
         self._member = member
         self._target = target
@@ -50,6 +53,7 @@ class Upkeep:
         await self._settings.view.load()
         busy: dict[StoredLog, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._watch_deleted())
             for number in itertools.count():
                 busy = {stored: task for stored, task in busy.items() if not task.done()}
                 self._is_slow_round = number % SLOW_ROUNDS == 0
@@ -59,6 +63,27 @@ class Upkeep:
                             work = self._maintain(stored, bounds)
                             busy[stored] = tasks.create_task(work)
                 await self.wakeup.sleep(ROUND_S)
+
+    async def _watch_deleted(self) -> None:
+        """A log whose copies are deleted too was removed on purpose."""
+        removed: set[str] = set()
+        while True:
+            await asyncio.sleep(LISTING_S)
+            missing = set(filter(self._lacks_topic, self._settings.memberships))
+            removed &= missing
+            self.deleted &= missing
+            for name in sorted(missing - removed):
+                with contextlib.suppress(DwcpError):  # the node's health shows Kafka's outage
+                    survey = await self._member.survey(name, (), Membership())
+                    if survey.copies or survey.unreachable:
+                        self.deleted.add(name)
+                    else:
+                        self.deleted.discard(name)
+                        removed.add(name)
+
+    def _lacks_topic(self, name: str) -> bool:
+        is_origin = self._settings.membership(name).epoch.origin == self._catalog.region
+        return is_origin and not self._catalog.named(name)
 
     async def _look(self) -> dict[StoredLog, PartitionOffsets]:
         """Wake the readers that have something to read, and return the bounds of all topics."""
@@ -97,7 +122,8 @@ class Upkeep:
 
     async def _maintain(self, stored: StoredLog, bounds: PartitionOffsets) -> None:
         try:
-            if self._is_slow_round or not stored.trim_error:
+            may_trim = self._is_slow_round or not stored.trim_error
+            if may_trim:
                 await stored.trim()
             await stored.note_start(bounds.start_offset)
             if stored.origin == self._catalog.region:
@@ -106,6 +132,8 @@ class Upkeep:
                 await self._mark(stored)
             else:
                 await self._target.resume_after_takeover(stored)
+            if may_trim and (present := self._catalog.latest(stored.name)):
+                await stored.trim_behind(present)
         except DwcpError as error:
             log.warning("service_log.upkeep_failed", topic=stored.topic, error=str(error))
 

@@ -126,7 +126,7 @@ class Exchange:
         self.agreed_rules: int | None = None
         self.notes_reviews = False
         self.linked: list[str] = []
-        self.legacy: set[str] = set()
+        self.legacy = self.tunnels.legacy
         self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
         self._offers: dict[OriginPartition, list[Offer]] = {}
         self._live: set[str] = set()

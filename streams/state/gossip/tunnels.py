@@ -125,6 +125,7 @@ class Tunnels:
     Attributes:
         services: What answers here, by name.
         tables: Of the inbound sessions.
+        legacy: Neighbours whose newest session has no tunnels.
     """
 
     def __init__(
@@ -135,6 +136,7 @@ class Tunnels:
     ) -> None:
         self.services: dict[str, Service] = {}
         self.tables: list[TunnelTable] = []
+        self.legacy: set[str] = set()
         self._region = region
         self._trusts = trusts
         self._path_to = path_to
@@ -193,9 +195,8 @@ class Tunnels:
         for table in self.tables:
             if table.port.peer == neighbour and partition in (None, *table.port.partitions):
                 return table.open({"service": service, "path": [*path], "partition": partition})
-        raise LinkClosedError(
-            f"{self._region} has no link from {neighbour}, or {neighbour} needs an upgrade"
-        )
+        hint = f", or {neighbour} needs an upgrade" if neighbour in self.legacy else ""
+        raise LinkClosedError(f"{self._region} has no link from {neighbour}{hint}")
 
     def _check_trust(self, neighbour: str) -> None:
         if not self._trusts(neighbour):

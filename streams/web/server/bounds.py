@@ -96,7 +96,7 @@ def _key_space(request: web.Request) -> str | None:
     return None
 
 
-async def refused_body(request: web.Request) -> web.Response | None:
+async def refused_body(request: web.Request, too_large: str = "") -> web.Response | None:
     """Read the whole body, unpacked, and keep it in the request; or say what is wrong with it."""
     try:
         async with asyncio.timeout(BODY_S):
@@ -104,7 +104,7 @@ async def refused_body(request: web.Request) -> web.Response | None:
     except TimeoutError:
         response = json_error(408, "BodyTooSlow", f"the body took more than {BODY_S:g} s")
     except web.HTTPRequestEntityTooLarge as error:
-        response = json_error(413, "BodyTooLarge", str(error.text))
+        response = json_error(413, "BodyTooLarge", too_large or str(error.text))
     except web.RequestPayloadError as error:
         response = json_error(400, "BadBody", f"the body cannot be read: {error}")
     else:

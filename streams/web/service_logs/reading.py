@@ -39,7 +39,8 @@ class LogReads:
         """Answer with the logs that this region holds; one with failover has one origin."""
         catalog = self._catalog
         await catalog.list_topics()
-        keys = sorted((row["origin"], row["log"]) for row in self._logs.status())
+        rows = [row for row in self._logs.status() if catalog.named(row["log"])]
+        keys = sorted((row["origin"], row["log"]) for row in rows)
         return web.json_response(Logs(logs=[LogName(origin=key[0], log=key[1]) for key in keys]))
 
     async def entries(self, request: web.Request) -> web.Response:
@@ -65,8 +66,8 @@ class LogReads:
     async def _answer(
         self, stored: StoredLog, history: History, from_index: int, limit: int
     ) -> web.Response:
-        if from_index and history.index.is_gone(from_index) and history.snapshot:
-            snapshot_index = history.snapshot.index
+        if from_index and history.index.is_gone(from_index):
+            snapshot_index = (history.snapshot or history.index.floor).index
             error = EntriesGoneError(
                 f"entry {from_index} is gone: load GET /logs/{stored.name}/snapshot, "
                 f"and read from {snapshot_index + 1}"

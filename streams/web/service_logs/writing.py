@@ -15,6 +15,7 @@ from streams.service_logs.io.replicas import LINKING_S
 from streams.service_logs.io.service import ServiceLogs
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.progress import Progress
+from streams.service_logs.records import BATCH_BYTES_MAX
 from streams.web.answers.logs import AppendDryRun, Promoted, PromoteDryRun
 from streams.web.server.body import is_dry_run, read_json
 from streams.web.server.bounds import BODY_S, LOG_BODY_BYTES_MAX, refused_body
@@ -35,6 +36,10 @@ _FIELDS: Final = (
     "previous_index",
     "failover",
     "epoch",
+)
+_TOO_LARGE: Final = (
+    f"the entries are too large: append at most {appends.PLAIN_BYTES_MAX:,} bytes at once, "
+    f'or {BATCH_BYTES_MAX:,} with "failover": true'
 )
 _FLAGS: Final = {"true": True, "false": False}
 
@@ -64,7 +69,7 @@ class LogWrites:
     async def _read_and_append(self, request: web.Request) -> _Written | web.Response:
         """A request keeps its body, so a clone reads it and is dropped before the wait."""
         clone = request.clone(client_max_size=LOG_BODY_BYTES_MAX)
-        if refusal := await refused_body(clone):
+        if refusal := await refused_body(clone, _TOO_LARGE):
             return refusal
         name = request.match_info["log"]
         return await again_if_deleted(self._catalog, name, partial(self._append, name, clone))
@@ -77,15 +82,17 @@ class LogWrites:
         epoch = None if body.get("epoch") is None else integer("epoch", body["epoch"])
         regions = await origin.choose(name, requests.regions_of(body))
         wait = requests.wait_of(body.get("wait", "none"), body.get("wait_s", WAIT_S), regions)
-        if is_dry_run(request):
-            return web.json_response(AppendDryRun(log=name, regions=regions, dry_run=True))
         if batch and "previous_index" in batch and not opts_in:
             await origin.open_with_failover(name, "previous_index")
+        if is_dry_run(request):
+            planned = await origin.check(name, regions, opts_in=opts_in)
+            appends.check_epoch(planned.number, epoch)
+            return web.json_response(AppendDryRun(log=name, regions=regions, dry_run=True))
         open_log = partial(origin.open, name, regions, opts_in=opts_in)
         stored = await until_reachable(
             open_log, min(wait.seconds, LINKING_S) if wait.required else 0
         )
-        await appends.check_epoch(stored, epoch)
+        await appends.check_stored_epoch(stored, epoch)
         if batch is None:
             await stored.refresh()
         appended = await appends.append(stored, batch) if batch else 0
@@ -110,7 +117,7 @@ class LogWrites:
         appends.check_snapshot_size(request.content_length or 0)
         stored = await self._logs.origin.open_with_failover(name, "a snapshot")
         if "epoch" in query:
-            await appends.check_epoch(stored, whole_number(request, "epoch", 0, INTEGER_MAX))
+            await appends.check_stored_epoch(stored, whole_number(request, "epoch", 0, INTEGER_MAX))
         has_targets = self._catalog.settings.targets(name)
         regions = await self._logs.origin.choose(name, None if has_targets else [])
         wait_s = requests.wait_s_in_query(request, WAIT_S)

@@ -50,6 +50,7 @@ class LogModel:
         self._sent = defaultdict(set)  # entries, by epoch
         self._fenced = {}  # by entry: the regions that had left its epoch when it was created
         self._committed = set()
+        self._trimmed = defaultdict(set)  # the entries in snapshots that ask for a trim, by epoch
 
     def create(self, epoch, entry, parent):
         self._parents[entry] = parent
@@ -61,6 +62,22 @@ class LogModel:
 
     def commit(self, epoch, entries):
         self._committed.update((epoch, entry) for entry in entries)
+
+    def trim(self, epoch, entries):
+        self._trimmed[epoch].update(entries)
+
+    def deleted_before(self, epoch, kept, last):
+        """Return what a history without a snapshot lacks; `last` is its last term and index."""
+        by_place = {entry[:2]: entry for entry in self._parents}
+        entry = self._parents.get(kept[0]) if kept else by_place.get(last)
+        deleted = []
+        while entry:
+            deleted.insert(0, entry)
+            entry = self._parents[entry]
+        trims = [set(), *(entries for later, entries in self._trimmed.items() if later > epoch)]
+        is_covered = any(entries.issuperset(deleted) for entries in trims)
+        require(is_covered, "only what a later snapshot includes is deleted", epoch, deleted)
+        return deleted
 
     def confirm(self, epoch, history, regions):
         """Note that an answer named regions as holding a history."""
@@ -113,9 +130,6 @@ def check_stranded(shown, own, present, snapshot_index):
         firsts = [lacking[0]]
         if lacking[0] <= snapshot_index:  # nobody knows which indexes a snapshot has skipped
             shared = max((entry.index for entry in own if entry in present), default=-1)
-            # Nor which of them a later leader had overwritten, once the topic is trimmed.
-            ours = next(entry for entry in own if entry.index == lacking[0])
-            overwrote = any(e.index == ours.index and e.term < ours.term for e in present)
-            firsts = range(shared + 1, (snapshot_index if overwrote else lacking[0]) + 1)
+            firsts = range(shared + 1, lacking[0] + 1)
         is_exact = shown["first_index"] in firsts and shown["last_index"] == lacking[-1]
         require(is_exact, promise, shown, own, present)

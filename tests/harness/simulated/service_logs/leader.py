@@ -61,6 +61,8 @@ class Leader:
         if self._owes_snapshot:
             included = self.history[: self.compacted]
             self._model.send(self.epoch, included)
+            if trims:
+                self._model.trim(self.epoch, included)
             padding = LARGE_BYTES * (self.compacted % 5 == 0)
             trim = str(trims).lower()
             answer = await self.region.store_snapshot(included, padding, trim=trim, **options)

@@ -13,6 +13,7 @@ from collections import Counter, defaultdict
 from structlog.testing import capture_logs
 
 from schemas.errors import first_error
+from streams.service_logs.records import parse
 from tests.harness.loopback import on_loopback
 from tests.harness.oracles.service_log import (
     BrokenPromiseError,
@@ -93,6 +94,11 @@ class Schedule:
         if restored := await region.restore(**query):
             epoch = restored.page.epoch
             self.counts["reads"] += 1
+            if "origin" in query and not restored.page["snapshot"]:
+                last = (restored.page["last_term"], restored.page["last_index"])
+                deleted = self.model.deleted_before(epoch, restored.history, last)
+                self.counts["remnants"] += bool(deleted)
+                restored.history[:0] = deleted
             self.model.check_read(epoch, restored.history)
             lacking = held[epoch].difference(restored.history)
             require(not lacking, "a region holds what it confirmed", region, epoch, lacking)
@@ -266,8 +272,8 @@ class Schedule:
         leader.write(1)
         answer = await region.append(leader.history[-1:])
         require(answer.reason == "NotOrigin", "an old origin refuses appends", answer)
-        own = await self._read(region, origin=region.name, epoch=leader.epoch.number)
-        is_kept = own and own.history[: leader.shipped] == leader.history[: leader.shipped]
+        own = await self._read_own(region, leader.epoch.number)
+        is_kept = own.history[: leader.shipped] == leader.history[: leader.shipped]
         require(is_kept, "an old origin keeps what it acknowledged", leader.epoch, own)
         page = await region.read(limit=1)
         require("stranded" in page, "a healed region answers", page)
@@ -275,9 +281,17 @@ class Schedule:
         self.counts["stranded"] += bool(shown)
         if shown and shown["epoch"] < leader.epoch.number:
             check_stranded(None, own.history, self.leader.history, 0)
-            own = await self._read(region, origin=region.name, epoch=shown["epoch"])
+            own = await self._read_own(region, shown["epoch"])
         self.note("stranded", region, own.page)
-        check_stranded(shown, own.history, self.leader.history, own.page.snapshot_index)
+        gone = [entry.index for entry in own.history if entry.index < own.page["first_index"]]
+        check_stranded(shown, own.history, self.leader.history, max(gone, default=0))
+
+    async def _read_own(self, region, epoch):
+        """A trim may delete the snapshot between two requests."""
+        async for _ in self._attempts("an old origin reads its history"):
+            if own := await self._read(region, origin=region.name, epoch=epoch):
+                break
+        return own
 
     async def _check_trim(self):
         """A snapshot below the last entries deletes older records, and new nodes read the rest."""
@@ -288,10 +302,16 @@ class Schedule:
         included = list(leader.history)
         leader.write(2)
         await leader.ship("none")
+        self.model.trim(leader.epoch, included)
         (await leader.region.store_snapshot(included, trim="true", wait="all", wait_s=50)).ok()
         async for _ in self._attempts("all regions trim"):
             if all(old_records.isdisjoint(region.records(leader.region)) for region in self.world):
                 break
+        deposed = [old for old in self._leaders.values() if old is not leader]
+        for old, region in itertools.product(deposed, self.world):
+            async for _ in self._attempts("former origins' topics are trimmed"):
+                if await self._is_trimmed(region, old.region, set(included)):
+                    break
         for region in self.world:
             stored = b"".join(region.records(leader.region))
             is_kept = all(entry.data in stored for entry in leader.history[-2:])
@@ -299,6 +319,23 @@ class Schedule:
             region.stop()
         await self.world.heal()
         await self._check_copies()
+        for old in deposed:
+            await self._check_deposed(old)
+        async for _ in self._attempts("no trim is reported as damage"):
+            if not any(" records " in region.troubles() for region in self.world):
+                break
+
+    async def _is_trimmed(self, region, origin, included):
+        """Only a stranded snapshot or an open conflict keeps more than a record of such entries."""
+        held = await self._read(region, origin=origin.name)
+        if held is None or not held.page["failover"] or "force" in region.troubles():
+            return True
+        if any(e not in included for e in held.history if e.index <= held.page.snapshot_index):
+            return True
+        served = included.intersection((await region.read(origin=origin.name)).ok().entries)
+        stamped = [value for value in region.records(origin) if parse(value).stamp]
+        self.note("former", region, origin, served, held.page)
+        return sum(any(entry.data in value for entry in served) for value in stamped) <= 1
 
     async def _attempts(self, promise):
         for attempt in range(PATIENCE_S):

@@ -1,6 +1,7 @@
 """How a service log gets its targets and failover, and what status says about them."""
 
 import asyncio
+import json
 
 import pytest
 
@@ -171,3 +172,54 @@ async def test_requests_behind_a_hanging_broker_fail_together(world):
         answers = await asyncio.gather(*(a.read() for _ in range(5)))
 
     assert {answer.status for answer in answers} == {503}
+
+
+async def test_a_dry_run_is_refused_as_the_append_would_be(world):
+    a, b, c = world
+
+    async def refusal(region, **fields):
+        body = json.dumps({"entries": [{"term": 1, "index": 2}], **fields}).encode()
+        return (await region.call("POST", body=body, dry_run="true")).reason
+
+    assert await refusal(a, previous_index=0) == "NotOptedIn"
+    assert not await refusal(a, previous_index=0, failover=True, epoch=1)
+    c.stop()
+    assert await refusal(a, failover=True) == "RegionUnreachable"
+    assert TOPIC not in a.cluster.topics()
+    (await a.append(entries(1, 1), failover=True, regions=["b"], wait="all")).ok()
+    assert await refusal(a, regions=["c"]) == "RegionUnreachable"
+    assert await refusal(b) == await refusal(a, epoch=2) == "NotOrigin"
+    assert not await refusal(a, epoch=1)
+
+
+async def test_a_deleted_origin_topic_is_shown_while_it_has_a_copy(opted_in):
+    a, b, c = opted_in
+
+    a.cluster.delete(TOPIC)
+
+    await until(lambda: f"{TOPIC} was deleted" in a.troubles(), 60, "the trouble")
+    for region in (b, c):
+        region.cluster.delete(f"a.{TOPIC}")
+    await until(lambda: not a.nodes[0].logs.status(), 60, "the end of the log")
+
+
+@pytest.mark.parametrize("failover", [False, True])
+async def test_a_repeated_append_is_not_confirmed_by_a_deleted_copy(world, failover):
+    a, b, _ = world
+    (await a.append(entries(1, 3), failover=failover, wait="all")).ok()
+
+    b.cluster.delete(f"a.{TOPIC}")
+
+    assert (await a.append(entries(1, 3), wait="all", wait_s=0.2))["held_by"] == ["c"]
+    (await a.append(entries(1, 3), wait="all", wait_s=50)).ok()
+
+
+async def test_errors_name_the_cause(opted_in):
+    a, *_ = opted_in
+    await opted_in.cut(a)
+
+    too_large = await a.append([entries(11, 11)[0]._replace(data=bytes(11 << 20))])
+    cut_off = await a.append(entries(11, 11), wait="one", wait_s=3)
+
+    assert "10,000,000" in too_large["error"]["message"]
+    assert cut_off["pending"]["b"].endswith("a has no link from b")
