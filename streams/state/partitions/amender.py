@@ -284,7 +284,7 @@ async def _finished(write: "asyncio.Task[None]") -> None:
 
 
 def _correction_record(change: StateChange) -> NewRecord:
-    return NewRecord(change["entity_id"].encode(), encode_event("StateChange", change))
+    return NewRecord(change["entity_id"].encode(), encode_event("StateChange", dict(change)))
 
 
 def _record(amendment: Amendment) -> NewRecord:
