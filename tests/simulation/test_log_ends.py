@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from functools import partial
 
 import pytest
 
@@ -33,15 +34,14 @@ async def regions():
 
 
 def slow_down(log, leaderless=None):
-    ask = log.end_offsets
-
-    async def end_offsets(topic, partitions):
+    async def slowly(ask, topic, partitions):
         await asyncio.sleep(10 if leaderless in partitions else ROUND_TRIP_S)
         if leaderless in partitions:
             raise NoLeaderError(f"{topic}/{leaderless}")
         return await ask(topic, partitions)
 
-    log.end_offsets = end_offsets
+    log.end_offsets = partial(slowly, log.end_offsets)
+    log.high_watermarks = partial(slowly, log.high_watermarks)
 
 
 async def produce(region, number, **change):

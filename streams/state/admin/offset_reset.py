@@ -58,7 +58,7 @@ async def accept(
         if stored := notes.get(REVIEW_KEY):
             note = ReviewNote.decode(stored)  # records that have replaced reviewed ones are new
             note = note._replace(reviewed_end=min(note.reviewed_end, bounds[topics.STATE].end))
-            records.append(NewRecord(REVIEW_KEY, note.encode()))
+            records.append(NewRecord(REVIEW_KEY, note._replace(unseen=None).encode()))
         await writer.append(topics.SNAPSHOTS, partition, records)
     finally:
         await writer.close()

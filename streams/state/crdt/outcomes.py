@@ -1,15 +1,19 @@
 """What goes into a partition's machine, and what comes out. Pure."""
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import NamedTuple
 
 from schemas import state_records
 from schemas.changes import StateChange
 from schemas.errors import EventError, UnknownBaseError
+from schemas.ids import Version
 from schemas.input_forms import form_of
 from schemas.lifetimes import NEEDS_RULES_2, join_lifetime
 from schemas.registry import Record, encode_event
 from streams.state.crdt.entity import Entity
+
+Tracker = Callable[[Entity, StateChange, Version, int], int | None]
+"""Applies a change under some merge rules as `Entity.apply` does, and keeps track of it."""
 
 
 class Position(NamedTuple):
@@ -26,6 +30,20 @@ class Position(NamedTuple):
     offset: int
     time_ms: int
     copy: int | None = None
+
+
+class UnseenBeyond(NamedTuple):
+    """The records of our log before `end` may have seen nothing beyond a version vector."""
+
+    end: int
+    vector: Mapping[str, int]
+
+    def widened(self, other: "UnseenBeyond | None") -> "UnseenBeyond":
+        """Return one that covers another, too."""
+        if other is None:
+            return self
+        vector = {r: min(offset, other.vector.get(r, 0)) for r, offset in self.vector.items()}
+        return UnseenBeyond(max(self.end, other.end), vector)
 
 
 class Rejected(NamedTuple):

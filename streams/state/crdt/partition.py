@@ -39,6 +39,7 @@ from streams.state.crdt.outcomes import (
     Outcome,
     Position,
     Rejected,
+    Tracker,
     changes_of,
     rejection,
     wanted,
@@ -104,6 +105,7 @@ class PartitionState:
         listeners: Told the id of each entity that readers may see differently now.
         expiry: Of the entities that have a lifetime.
         overlay: What `shown` applies; set by the partition's owner.
+        tracker: Applies all changes while our log has hidden records: `rules.unseen`.
     """
 
     def __init__(
@@ -126,6 +128,7 @@ class PartitionState:
         self.listeners: list[Callable[[str], None]] = []
         self.expiry = Expiry(self.entities, self.heard_ms)
         self.overlay: Amended | None = None
+        self.tracker: Tracker | None = None
 
     def apply(
         self, event: bytes | None, position: Position, reviewer: Reviewer | None = None
@@ -429,15 +432,15 @@ class PartitionState:
         was_visible = entity.is_visible
         is_ahead = rules > 1 and self.buckets_ahead
         vector = self.bucket_vector(entity.bucket) if is_ahead else self.vector
-        if TTL in change:
+        if self.tracker is not None:
+            apply = partial(self.tracker, entity, change, version, rules)
+        elif TTL in change:
             time_ms = self.heard_ms[version.region]
-            renew = partial(entity.apply_with_lifetime, change, version, vector, time_ms)
-            added = reviewer.review(entity, change, version, renew) if reviewer else renew()
-        elif reviewer is None or "steps" in change:
-            added = entity.apply(change, version, vector, rules)
+            apply = partial(entity.apply_with_lifetime, change, version, vector, time_ms)
         else:
             apply = partial(entity.apply, change, version, vector, rules)
-            added = reviewer.review(entity, change, version, apply)
+        reviewer = None if "steps" in change else reviewer
+        added = reviewer.review(entity, change, version, apply) if reviewer else apply()
         if change["operation"] != "patch" and (is_base or entity.bases):
             document = change["document"] if is_base else None
             stamp = change["hybrid_timestamp"] or version.stamp  # as its producer knows it

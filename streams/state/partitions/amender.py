@@ -101,6 +101,7 @@ class Amender:
         note = self._snapshots.review_note
         # Without a note there was no switch, or the snapshots are lost and nobody can tell.
         self._reviewed_end = end if note is None else note.reviewed_end
+        self.amending.unseen.uncopied = None if note is None else note.unseen
         if note is None or not note.has_unapplied:
             return
         partition = self._state.partition
@@ -119,8 +120,9 @@ class Amender:
             return self._state.apply(record.value, position, self._context.surprises)
         if not self.is_on or record.offset < self._reviewed_end:
             return self._state.apply(record.value, position)
-        is_converted = bool(record.headers) and original_offset(record) is not None
-        self.amending.converted_ms = record.record_time_ms if is_converted else None
+        original = original_offset(record) if record.headers else None
+        self.amending.original_offset = original
+        self.amending.converted_ms = None if original is None else record.record_time_ms
         outcome = self._state.apply(record.value, position, self.amending)
         if outcome.stamps:
             self._has_news = True
@@ -217,11 +219,15 @@ class Amender:
             self.amending.forget_applied()
             note = ReviewNote(
                 max(self._reviewed_end, self._state.vector.get(self._region, 0)),
-                self._positions[REPLICA],
+                self.amending.unseen.seen_replica_offset(self._positions[REPLICA]),
                 self.amending.has_unapplied,
+                self.amending.unseen.beyond,
             )
             stored = self._snapshots.review_note
-            is_outdated = self._has_news or (stored and stored.has_unapplied != note.has_unapplied)
+            is_outdated = self._has_news or (
+                stored
+                and (stored.has_unapplied, stored.unseen) != (note.has_unapplied, note.unseen)
+            )
             if not (first or amendments or letters or is_outdated):
                 return
             self._has_news = False

@@ -35,6 +35,7 @@ from streams.state.partitions.amender import Amender
 from streams.state.partitions.appender import ReplicaAppender
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.converter import Converter
+from streams.state.partitions.hidden_records import HiddenRecords
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.dead_letters import Place
 from streams.state.records.pauses import Pause
@@ -60,6 +61,7 @@ class RecordApplier:
     Attributes:
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
+        hidden: The records of our log that are appended, but cannot be reviewed yet.
     """
 
     def __init__(  # noqa: PLR0913, PLR0917 - the parts of one partition
@@ -74,6 +76,7 @@ class RecordApplier:
     ) -> None:
         self.positions = dict.fromkeys(APPLIED, 0)
         self.pauses: dict[str, Pause] = {}
+        self.hidden = HiddenRecords(state, amender, self.positions)
         self._context = context
         self._region = context.view.region
         self._state = state
@@ -246,6 +249,7 @@ class RecordApplier:
             return 1
         run = chain((first,), takewhile(_is_ordinary, records))
         count = await self._apply_run(STATE, self._region, ((r, r.offset) for r in run))
+        self.hidden.note_applied()
         await self._amender.write_soon()
         return count
 
@@ -262,8 +266,12 @@ class RecordApplier:
     async def _apply_own_first(self, fetched_s: float) -> None:
         """Review our changes before the other regions' later ones, which they had not seen."""
         self._unchecked.add(REPLICA)  # in case this is cancelled
+        log_ends = self._context.log_ends
         try:
-            await self.catch_up(await self._context.log_ends.after(self._partition, fetched_s))
+            end = await log_ends.high_watermark_after(self._partition, fetched_s)
+            if not self.has_reached(end):
+                await self.catch_up(await log_ends.after(self._partition, fetched_s))
+            self.hidden.note_high_watermark(end)
         except LogError as error:  # our log has no leader, so it takes no changes either
             log.warning("partition.unordered", partition=self._partition, error=str(error))
         self._unchecked.discard(REPLICA)
@@ -351,7 +359,7 @@ class RecordApplier:
 
     async def _convert(self, origin: Origin, record: LogRecord) -> Pause | None:
         try:
-            return await self._converter.settle(record)
+            pause = await self._converter.settle(record)
         except asyncio.CancelledError:
             self._unchecked.add(STATE)  # else the gap would pass for a marker
             raise
@@ -360,6 +368,8 @@ class RecordApplier:
                 raise
             self._lifecycle.lose(error)  # only the next writer can tell what was appended
             return Pause(origin, error)
+        self.hidden.note_original(record.offset, self._converter.converted_end)
+        return pause
 
     async def _write_dead_letters(
         self, topic: str, region: str, record: LogRecord, outcome: Outcome

@@ -58,9 +58,14 @@ class _Wait(Pause):
 
 
 class Converter:
-    """Settles the originals of one partition, for as long as one writer is ours."""
+    """Settles the originals of one partition, for as long as one writer is ours.
+
+    Attributes:
+        converted_end: The offset after the last converted record that is known.
+    """
 
     def __init__(self, context: PartitionContext, partition: int, writer: FencedWriter) -> None:
+        self.converted_end = 0
         self._context = context
         self._region = context.view.region
         self._partition = partition
@@ -127,6 +132,7 @@ class Converter:
         async for _, record in records_until(self._context.log, topics.STATE, start, ends):
             if (offset := original_offset(record)) is not None:
                 self._settled_end = max(self._settled_end, offset + 1)
+                self.converted_end = max(self.converted_end, record.offset + 1)
                 with contextlib.suppress(EventError):
                     self._rewriter.note_stored(record)
             elif record.key is None and (offset := skipped_by(record.value or b"")) is not None:
@@ -189,6 +195,7 @@ class Converter:
             conversions.append((record, converted))
         if conversions and (offsets := await self._append(conversions)):
             self._rewriter.note_appended(offsets[-1], end)
+            self.converted_end = offsets[-1] + 1
         self._settled_end, self._is_in_doubt = end, False
         if failure is not None:
             raise failure

@@ -9,6 +9,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Collection
+from dataclasses import dataclass
 from typing import Final
 
 from connectors.log import Log
@@ -26,8 +27,9 @@ class LogEnds:
 
     def __init__(self, log_: Log, partitions: Collection[int]) -> None:
         self._log = log_
-        self._stable = _SharedOffsets(lambda some: log_.end_offsets(STATE, some), partitions)
-        self._high = _SharedOffsets(lambda some: log_.high_watermarks(STATE, some), partitions)
+        sharing = _Sharing(partitions)
+        self._stable = _SharedOffsets(lambda some: log_.end_offsets(STATE, some), sharing)
+        self._high = _SharedOffsets(lambda some: log_.high_watermarks(STATE, some), sharing)
 
     async def now(self, partition: int) -> int:
         """Ask for one partition's end offset; raises `LogError`."""
@@ -55,18 +57,22 @@ class LogEnds:
         return await self._high.after(partition, moment_s)
 
 
+@dataclass(slots=True)
+class _Sharing:
+    partitions: Collection[int]
+    separate_until_s: float = -math.inf
+
+
 class _SharedOffsets:
     """One request is under way at a time; all who wait meanwhile share the next."""
 
     def __init__(
-        self,
-        ask: Callable[[Collection[int]], Awaitable[dict[int, int]]],
-        partitions: Collection[int],
+        self, ask: Callable[[Collection[int]], Awaitable[dict[int, int]]], sharing: _Sharing
     ) -> None:
         self._ask = ask
-        self._partitions = partitions
+        self._sharing = sharing
         self._offsets: dict[int, int] = {}
-        self._asked_s = self._separate_until_s = -math.inf
+        self._asked_s = -math.inf
         self._request: asyncio.Task[None] | None = None
 
     async def after(self, partition: int, moment_s: float) -> int:
@@ -74,7 +80,7 @@ class _SharedOffsets:
             await asyncio.shield(self._request)  # it may have been sent before that moment
         if self._is_known(partition, moment_s):
             return self._offsets[partition]
-        if time.monotonic() >= self._separate_until_s:
+        if time.monotonic() >= self._sharing.separate_until_s:
             self._request = self._request or asyncio.ensure_future(self._ask_for_all())
             await asyncio.shield(self._request)
             if partition in self._offsets:
@@ -88,10 +94,10 @@ class _SharedOffsets:
         now_s = time.monotonic()
         try:
             async with asyncio.timeout(SHARED_TIMEOUT_S):
-                self._offsets = await self._ask(set(self._partitions))
+                self._offsets = await self._ask(set(self._sharing.partitions))
             self._asked_s = now_s
         except (LogError, TimeoutError):
             self._offsets = {}
-            self._separate_until_s = now_s + SEPARATE_S
+            self._sharing.separate_until_s = now_s + SEPARATE_S
         finally:
             self._request = None

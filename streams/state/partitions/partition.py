@@ -101,6 +101,11 @@ class OwnedPartition:
         return self._amender.is_on
 
     @property
+    def is_converting(self) -> bool:
+        """Whether some applied records have yet to take effect, by their conversions."""
+        return self.positions[STATE] < self._applier.hidden.converted_end
+
+    @property
     def written_end(self) -> int:
         """See `Amender`."""
         return self._amender.written_end
@@ -175,6 +180,8 @@ class OwnedPartition:
     async def settle(self, *, with_amendments: bool) -> None:
         """Apply all that Kafka has acknowledged, also behind a transaction that is open now."""
         await self.catch_up(await self._context.log_ends.decided(self.number))
+        if self.is_converting:
+            await self.catch_up(await self._context.log_ends.decided(self.number))
         if with_amendments and not self.has_applied(await self.amend() - 1):
             await self.catch_up(await self._context.log_ends.decided(self.number))
         if pause := self.pauses.get(STATE):
@@ -279,7 +286,9 @@ class OwnedPartition:
             PartitionNotHeldError: The partition is no longer active.
         """
         if self._amender.is_on:  # a change that the bucket has is not applied, nor reviewed
+            high_watermark = await self._high_watermark()
             await self.catch_up()
+            self._applier.hidden.note_transfer(high_watermark)
         end = await self._context.log_ends.now(self.number)
         self._lifecycle.require_active()
         if vector.get(self._region, 0) > end:
@@ -299,6 +308,11 @@ class OwnedPartition:
 
         A snapshot that is not yet worth its bytes is put off for up to `max_delay_s`.
         """
+        is_optional = not (self.has_unsaved_merges or self.state.buckets_ahead)
+        if is_optional and not await self._applier.hidden.allows_snapshot(
+            self._context.view.progress
+        ):
+            return 0
         must_wait = self._applier.has_pending_writes
         if self.phase is not Phase.ACTIVE or must_wait():
             return 0
@@ -384,6 +398,9 @@ class OwnedPartition:
         except LogTroubleError as error:
             await self.stop(error)
 
+    async def _high_watermark(self) -> int:
+        return (await self._context.log.high_watermarks(STATE, [self.number]))[self.number]
+
     def _on_caught_up(self, task: "asyncio.Task[None]") -> None:
         self._catch_ups.discard(task)
         if not task.cancelled():
@@ -406,6 +423,8 @@ class OwnedPartition:
             for topic, end in ((STATE, note.reviewed_end), (REPLICA, note.replica_offset)):
                 count += await self._applier.replay(topic, min(end, ends[topic]))
             count += await self._applier.replay_by_time(ends)
+            count += await self._applier.replay(STATE, ends[STATE])
+            self._applier.hidden.note_high_watermark(await self._high_watermark(), is_replay=True)
         for topic in APPLIED:
             count += await self._applier.replay(topic, ends[topic])
         return {"entities": entity_count, "records_replayed": count, "snapshot_s": snapshot_s}

@@ -26,10 +26,11 @@ from streams.state.rules.overlay import Overlay
 from streams.state.rules.patch_review import PatchReview
 from streams.state.rules.reinstating import Reinstatement
 from streams.state.rules.review import DocumentReview
-from streams.state.rules.scopes import WHOLE, Scope
+from streams.state.rules.scopes import WHOLE, Scope, View
 from streams.state.rules.screening import is_self_sufficient
 from streams.state.rules.steps import UNWRITTEN, Draft, clearing_leftovers, orphan_resets, reset
 from streams.state.rules.unapplied import Amendment
+from streams.state.rules.unseen import Unseen
 
 SEARCHED_FIELDS_MAX: Final = 256  # after each merge; a larger entity waits for the sweep
 
@@ -47,14 +48,18 @@ class Amending:
 
     Attributes:
         converted_ms: While a converted record is applied, its append time; else None.
+        original_offset: Likewise, the offset of its original.
         unwritten_bytes: About the size of what `take` would return.
         overlay: Has our amendments until they are applied. Reviews see all that it has.
+        unseen: Keeps from a review what has arrived after its change was appended.
     """
 
     def __init__(self, region: str, state: PartitionState, cipher: Cipher | None = None) -> None:
         self.converted_ms: int | None = None
+        self.original_offset: int | None = None
         self.unwritten_bytes = 0
         self.overlay = Overlay(state)
+        self.unseen = Unseen(region, state, self.overlay)
         self.corrections = Corrections(region)
         self._region = region
         self._state = state
@@ -81,28 +86,27 @@ class Amending:
         if change["change_id"] == CORRECTION_ID:
             return self.corrections.apply_correction(entity, change, version, apply)
         before = entity
-        if entity.entity_id in self.overlay:
+        offset = version.offset if self.original_offset is None else self.original_offset
+        earlier = self.unseen.earlier(entity.entity_id, offset)
+        view = earlier.view if earlier else partial(self.overlay.view, entity)
+        if earlier or entity.entity_id in self.overlay:
             deltas = in_order(change["deltas"])
-            before = self.overlay.view(entity, Scope.of(deltas) if deltas else WHOLE)
+            before = view(Scope.of(deltas) if deltas else WHOLE)
         is_put = change["operation"] == "put"
         if is_put and before.document is None and TTL not in change:
             self._end_unseen_lifetimes(before, version)
         has_expired = (
-            is_put and LIFETIME in before.fields and self._has_expired(before, change, version)
+            is_put
+            and LIFETIME in before.fields
+            and self._has_expired(self.view(entity), change, version)
         )
         if not has_expired and is_self_sufficient(before, change, version):
             return apply()
         is_late = self._is_late(before, change, version)
-        view = partial(self.overlay.view, entity)
+        is_late |= self.unseen.may_have_missed(offset, before.newest)
         review: DocumentReview | PatchReview
         if change["operation"] == "patch":
-            if before.hidden_until >= 0 and version.stamp > before.hidden_until:
-                self._queue_all(entity.entity_id, clearing_leftovers(self.view(entity)))
-            seen = {position["region"] for position in change.get("seen") or ()}
-            is_blind = not (seen if self.converted_ms is None else seen - {self._region})
-            review = PatchReview(
-                view, change, version, self._cipher, is_late=is_late, is_blind=is_blind
-            )
+            review = self._begin_patch(before, view, change, version, is_late=is_late)
         else:
             review = DocumentReview(
                 before, change, version, is_late=is_late, has_expired=has_expired
@@ -113,10 +117,13 @@ class Amending:
             added = self.corrections.apply_refused(entity, version, apply)
         if draft := review.amendment(view(review.scope)):
             is_refused = review.refusal is not None
-            undo = Undo(version.change_index, self.overlay.seen(entity)) if is_refused else None
+            seen = earlier.seen if earlier else partial(self.overlay.seen, entity)
+            undo = Undo(version.change_index, seen()) if is_refused else None
             self._queue_all(entity.entity_id, [draft], undo)
         if review.refusal is not None:
             self._refusals.append(Refusal(change, version, review.refusal))
+        if earlier:
+            self.note_merged([entity])
         return added
 
     def view(self, entity: Entity) -> Entity:
@@ -170,6 +177,15 @@ class Amending:
     def forget_applied(self) -> None:
         """Free the amendments that their logs are applied past."""
         self.overlay.forget_applied()
+
+    def _begin_patch(
+        self, before: Entity, view: View, change: StateChange, version: Version, *, is_late: bool
+    ) -> PatchReview:
+        if before.hidden_until >= 0 and version.stamp > before.hidden_until:
+            self._queue_all(before.entity_id, clearing_leftovers(view(WHOLE)))
+        seen = {position["region"] for position in change.get("seen") or ()}
+        is_blind = not (seen if self.converted_ms is None else seen - {self._region})
+        return PatchReview(view, change, version, self._cipher, is_late=is_late, is_blind=is_blind)
 
     def _queue_all(self, entity_id: str, drafts: list[Draft], undo: Undo | None = None) -> None:
         # The record under review, or for a sweep the last one.

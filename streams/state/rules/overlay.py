@@ -8,10 +8,11 @@ Our own amendments come from the review, and other regions' as previews: `record
 """
 
 import bisect
-from collections.abc import Iterator
+from collections.abc import Callable, Collection, Iterator, Mapping
 from operator import attrgetter
 from typing import Final
 
+from schemas.tokens import join_positions
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState, bucket_of
 from streams.state.rules.scopes import WHOLE, Scope, part_of
@@ -26,10 +27,12 @@ class Overlay:
 
     Attributes:
         waiting: Previews whose changes are not applied yet, by origin, in order.
+        on_added: Told each amendment that begins to count, with its origin.
     """
 
     def __init__(self, state: PartitionState) -> None:
         self.waiting: dict[str, list[Amendment]] = {}
+        self.on_added: Callable[[str, Amendment], None] | None = None
         self._state = state
         self._steps: dict[str, dict[str, UnappliedSteps]] = {}  # by origin and entity
 
@@ -42,15 +45,17 @@ class Overlay:
 
     def view(self, entity: Entity, scope: Scope = WHOLE) -> Entity:
         """Return a part of an entity as it will be; see `part_of`."""
-        origins = [steps for steps in self._steps.values() if entity.entity_id in steps]
-        if not origins:
-            return entity if scope is WHOLE else part_of(entity, scope)
-        if len(origins) > 1:  # one origin's delete would need the members that another left out
-            scope = Scope(scope.paths)
-        vector = self._state.bucket_vector(entity.bucket)
-        for steps in origins:
-            entity = steps[entity.entity_id].applied_to(entity, scope, vector)
-        return entity
+        origins = self.steps_of(entity.entity_id).values()
+        vector = self._state.bucket_vector(entity.bucket) if origins else {}
+        return amended_part(entity, scope, origins, vector)
+
+    def steps_of(self, entity_id: str) -> dict[str, UnappliedSteps]:
+        """Return an entity's unapplied steps, by origin."""
+        return {
+            origin: by_entity[entity_id]
+            for origin, by_entity in self._steps.items()
+            if entity_id in by_entity
+        }
 
     def stamps(self, entity_id: str) -> Iterator[int]:
         """Yield the hybrid timestamps of an entity's amendments."""
@@ -61,11 +66,9 @@ class Overlay:
 
     def seen(self, entity: Entity) -> dict[str, int]:
         """Return the version vector of `view`, without amendments that have no offset yet."""
-        vector = self._state.bucket_vector(entity.bucket)
-        for origin, by_entity in self._steps.items():
-            if (steps := by_entity.get(entity.entity_id)) and steps.last_offset < UNWRITTEN:
-                vector[origin] = max(vector.get(origin, 0), steps.last_offset + 1)
-        return vector
+        return amended_vector(
+            self._state.bucket_vector(entity.bucket), self.steps_of(entity.entity_id)
+        )
 
     def add(self, origin: str, amendment: Amendment) -> None:
         """Take the next amendment of a change that is applied."""
@@ -73,6 +76,8 @@ class Overlay:
         if amendment.entity_id not in by_entity:
             by_entity[amendment.entity_id] = UnappliedSteps(origin)
         by_entity[amendment.entity_id].add(amendment)
+        if self.on_added is not None:
+            self.on_added(origin, amendment)
 
     def add_preview(self, origin: str, amendment: Amendment) -> list[Entity]:
         """Take another region's amendment, and return its entity if that reads differently now."""
@@ -125,3 +130,28 @@ class Overlay:
             }
             if not self._steps[origin]:
                 del self._steps[origin]
+
+
+def amended_part(
+    entity: Entity, scope: Scope, origins: Collection[UnappliedSteps], vector: Mapping[str, int]
+) -> Entity:
+    """Return a part of an entity after each origin's steps beyond a version vector."""
+    if not origins:
+        return entity if scope is WHOLE else part_of(entity, scope)
+    if len(origins) > 1:  # one origin's delete would need the members that another left out
+        scope = Scope(scope.paths)
+    for steps in origins:
+        entity = steps.applied_to(entity, scope, vector)
+    return entity
+
+
+def amended_vector(
+    vector: Mapping[str, int], origins: Mapping[str, UnappliedSteps]
+) -> dict[str, int]:
+    """Return a version vector that also covers each origin's steps, if their offsets are known."""
+    ends = {
+        origin: steps.last_offset + 1
+        for origin, steps in origins.items()
+        if steps and steps.last_offset < UNWRITTEN
+    }
+    return join_positions(vector, ends)

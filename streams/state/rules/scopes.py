@@ -3,13 +3,14 @@
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from schemas.changes import FieldDelta
+from schemas.changes import FieldDelta, StateChange
 from schemas.patching import plain_value
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, member_text
 from streams.state.crdt.fields import Fields
 from streams.state.crdt.paths import parents_of
 from streams.state.crdt.rules1 import AddWinsSet
+from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Excluded, Members
 
 SET_OPERATIONS: Final = frozenset({"insert", "discard"})
@@ -73,3 +74,12 @@ def part_of(entity: Entity, scope: Scope) -> Entity:
             field = field.with_slots(field.slots_of(["", *scope.members[path]]))
         fields[key] = field
     return entity.with_fields(fields)
+
+
+def unshare_written(copy: Entity, original: Entity, change: StateChange) -> None:
+    """Let a copy share no field with its original that a change or an amendment may write."""
+    fields = copy.fields
+    writes = (*change["deltas"], *in_order(change["deltas"]), *change.get("steps", ()))
+    paths = {write["path"] for write in writes}
+    keys = fields.overlapping(paths) if change["operation"] == "patch" else set(fields)
+    fields.unshare([*keys, *fields.at([""])], original.fields)

@@ -13,9 +13,9 @@ from schemas.lifetimes import NEEDS_RULES_2, TTL
 from schemas.tokens import read_token
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
-from streams.state.crdt.rules2 import in_order
 from streams.state.rules.amending import Amending
 from streams.state.rules.excerpts import Cipher
+from streams.state.rules.scopes import unshare_written
 from streams.state.rules.steps import UNWRITTEN
 from streams.state.rules.translation import Written, translate
 
@@ -110,13 +110,9 @@ class Trial:
 
     def _writable(self, change: StateChange) -> Entity:
         """Return our copy of the entity, which shares no field that a change may write."""
-        original = self._original.fields
         if self._entity is self._original:
-            self._entity = self._original.with_fields(original.fork())
-        fields = self._entity.fields
-        paths = {delta["path"] for delta in (*change["deltas"], *in_order(change["deltas"]))}
-        keys = fields.overlapping(paths) if change["operation"] == "patch" else set(fields)
-        fields.unshare([*keys, *fields.at([""])], original)
+            self._entity = self._original.with_fields(self._original.fields.fork())
+        unshare_written(self._entity, self._original, change)
         return self._entity
 
     def _apply(self, change: StateChange) -> None:

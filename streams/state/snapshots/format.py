@@ -35,6 +35,7 @@ from schemas.registry import Record, decode_event, encode_event
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record, load_entity, positions, vector_of
 from streams.state.crdt.field_types import CausalField
+from streams.state.crdt.outcomes import UnseenBeyond
 from streams.state.crdt.packing import pack_plain, unpack_plain
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
 from streams.state.snapshots.previews import StoredPreviews
@@ -87,11 +88,13 @@ class ReviewNote(NamedTuple):
         reviewed_end: The changes of our log before this offset have their amendments.
         replica_offset: The replica topic had been applied up to here by then.
         has_unapplied: Some of those amendments stand after `reviewed_end`.
+        unseen: Of later records that were hidden then. They had seen up to `replica_offset`.
     """
 
     reviewed_end: int
     replica_offset: int
     has_unapplied: bool
+    unseen: UnseenBeyond | None = None
 
     def encode(self) -> bytes:
         """Write it as JSON."""
@@ -101,6 +104,7 @@ class ReviewNote(NamedTuple):
     def decode(cls, data: bytes) -> "ReviewNote":
         """Read what `encode` wrote, in this release or a later one."""
         fields = json.loads(data)
+        fields["unseen"] = UnseenBeyond(*fields["unseen"]) if fields.get("unseen") else None
         return cls(*(fields[name] for name in cls._fields))
 
 

@@ -48,17 +48,11 @@ class OwnLog:
             with contextlib.suppress(DwcpError):
                 async with self._briefly(partition):
                     await partition.catch_up()
+                    if partition.is_converting:
+                        await partition.catch_up()
             return
         async with self._briefly(partition):
-            began_s = time.monotonic()
-            end = await self._log_ends.high_watermark_after(partition.number, began_s)
-            is_reached = partial(partition.has_reached, end)
-            if is_reached():
-                return
-            if await self._log_ends.after(partition.number, began_s) >= end:
-                await partition.catch_up(end)
-            # The open transaction is usually our own, which ends in a moment.
-            if not await self._view.progress.until(is_reached, CONSUMER_S):
+            if not await self._reaches_high_watermark(partition) or partition.is_converting:
                 await partition.settle(with_amendments=False)
 
     async def settle(self, partition: OwnedPartition, *, with_amendments: bool = False) -> None:
@@ -86,6 +80,17 @@ class OwnLog:
         except DwcpError:
             return None
         return max(offset + 1, partition.written_end)
+
+    async def _reaches_high_watermark(self, partition: OwnedPartition) -> bool:
+        """Unlike `settle`, this shares its requests to Kafka with the node's other writes."""
+        began_s = time.monotonic()
+        end = await self._log_ends.high_watermark_after(partition.number, began_s)
+        if partition.has_reached(end):
+            return True
+        if await self._log_ends.after(partition.number, began_s) >= end:
+            await partition.catch_up(end)
+        # An open transaction is usually our own, which ends in a moment.
+        return await self._view.progress.until(partial(partition.has_reached, end), CONSUMER_S)
 
     @contextlib.asynccontextmanager
     async def _briefly(self, partition: OwnedPartition) -> AsyncIterator[None]:

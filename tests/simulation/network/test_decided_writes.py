@@ -6,9 +6,11 @@ from random import Random
 import pytest
 from dwcp_client import Client, UnreviewedToken
 
+from connectors.log import NewRecord
 from schemas.field_writes import insert_member
 from streams import topics
 from streams.state.rules import patch_review
+from tests.harness.conversions import faust_json
 from tests.harness.events import patch
 from tests.harness.events import put as put_event
 from tests.harness.random_changes import any_change
@@ -104,6 +106,16 @@ async def test_a_patch_waits_for_what_an_open_transaction_hides(region, open_s, 
 
     assert (await adding)[1]["error"]["reason"] == reason
     assert await dead_letter_count(region) == 0
+
+
+@pytest.mark.parametrize("headers", [{}, {"If-Match": "*"}])
+async def test_a_patch_sees_an_acknowledged_record_that_is_converted(region, monkeypatch, headers):
+    node = owner(region)
+    monkeypatch.setattr(node.manager, "apply", lambda *_: asyncio.sleep(0))  # a slow consumer
+    original = NewRecord(b"e", faust_json(document={}))
+    await node.log.append(topics.STATE, region.partition_of("e"), [original])
+
+    assert (await node.post("/state", {"entity": "e", "ttl_s": 9}, headers))[0] == 200
 
 
 async def test_a_put_waits_neither_for_an_open_transaction_nor_for_the_patches_that_do(region):
