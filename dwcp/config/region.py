@@ -7,7 +7,7 @@ import hashlib
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Final, Literal
 
 from pydantic import (
     AfterValidator,
@@ -63,6 +63,10 @@ Peer = Annotated[str | list[str], PlainValidator(_check_peer)]
 
 # What should be equal in all regions.
 SHARED = ("cluster", "state.partition_count", "state.retention_hours")
+RULES_UNSET: Final = (
+    "state.merge_rules is not set, so shared state follows merge rules 1, under which adding -1 "
+    "to 100 can give -1"
+)
 
 
 class KafkaConfig(Section):
@@ -137,7 +141,7 @@ class StateConfig(Section):
         1,
         ge=1,
         le=2,
-        description="2: switch to merge rules 2, for good, once all nodes of all regions have it",
+        description="set it to 2; an existing region switches, for good, once all regions have it",
     )
     merged_topic: bool = Field(
         default=False, description="true: write every merged entity to the topic dwcp.merged"
@@ -160,6 +164,16 @@ class StateConfig(Section):
         "single-object",
         description="format of the values in dwcp.merged; confluent needs state.schema_registry",
     )
+
+    @property
+    def chosen_rules(self) -> int | None:
+        """`merge_rules`, or None if the setting is absent."""
+        return self.merge_rules if "merge_rules" in self.model_fields_set else None
+
+    def warnings(self) -> Iterator[str]:
+        """See `Section`."""
+        if self.enabled and self.chosen_rules is None:
+            yield f"{RULES_UNSET}: add `state: {{merge_rules: 2}}`, or write 1 to keep them"
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""

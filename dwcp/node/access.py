@@ -118,6 +118,7 @@ def neighbours_of(
         config.region,
         config.residency.rules(config.encryption.withheld),
         nodes,
+        config.web_url,
     )
 
 

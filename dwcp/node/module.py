@@ -84,6 +84,9 @@ class Module:
         """Add to what the node tells its consumer group. Faust's consumer thread calls this."""
         return member
 
+    def rename(self, name: str) -> None:
+        """Go by another name where it has to be unique; see `streams.ownership.namesakes`."""
+
     @property
     def is_ready(self) -> bool:
         """Whether it has taken up the work that the group assigned."""

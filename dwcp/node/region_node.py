@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import socket
 import time
 from collections.abc import AsyncIterator, Iterable
 from dataclasses import replace
@@ -31,14 +32,15 @@ from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
 from streams.federation.peers import Peers
 from streams.monitoring.health import module_health
-from streams.ownership.assignment import CAPABILITIES, Member
+from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
+from streams.ownership.namesakes import describe, distinct_name
 from streams.web import faust_pages, routes
 from streams.web.console import Console, Sources
 from streams.web.metrics import StatusCollector
 from streams.web.modules import add_config_route, add_off_routes
 from streams.web.server.audit import add_audit
 from streams.web.server.forwarding import Forwarder
-from streams.worker.app import build_app, nodes, owners, watch_for_crash
+from streams.worker.app import build_app, follow_assignment, nodes, owners, watch_for_crash
 from streams.worker.faust_credentials import use_credentials
 
 log = structlog.get_logger(__name__)
@@ -64,6 +66,7 @@ class RegionNode:
         self._config = config
         self._began = time.monotonic()
         self._is_assigned = False
+        self._namesakes: tuple[Owner, ...] = ()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         client = kafka_client(config.kafka)
         self._bootstrap: str = client["bootstrap_servers"]
@@ -144,6 +147,7 @@ class RegionNode:
         status = {
             "region": config.region,
             "node": config.node_name,
+            "namesakes": [owner._asdict() for owner in self._namesakes],
             "version": dwcp.__version__,
             "batch_kernel": kernel_name().value,
             "is_ready": self.is_ready,
@@ -153,7 +157,10 @@ class RegionNode:
             "refused_requests": dict(self._guard.access.refused),
             **idle_status(),
         }
-        troubles = {"kafka_trouble": self._probe.trouble}
+        troubles = {
+            "kafka_trouble": self._probe.trouble,
+            "name_troubles": describe(self._namesakes),
+        }
         for module in modules:
             status |= module.status()
             troubles |= module.troubles()
@@ -168,6 +175,17 @@ class RegionNode:
         for module in self._modules:
             member = module.announce(member)
         return member
+
+    def _note_namesakes(self, assignment: Assignment) -> None:
+        before = self._namesakes
+        self._namesakes = assignment.namesakes
+        if self._namesakes != before:
+            for text in describe(self._namesakes):
+                log.warning("node.name_shared", text=text)
+        own = Owner(self._config.node_name, self._config.web_url)
+        if (own in before) != (own in self._namesakes):
+            for module in self._modules:
+                module.rename(distinct_name(own, socket.gethostname(), self._namesakes))
 
     def _build_server(self) -> Server:
         config = self._config
@@ -185,6 +203,7 @@ class RegionNode:
         )
         add_config_route(server.web, config.model_dump(mode="json"))
         faust_pages.add_routes(server.web, app)
+        follow_assignment(app, self._note_namesakes)
         add_task(app, self._probe.run, self._fail)
         for module in self._modules:
             module.routes(server)

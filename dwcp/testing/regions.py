@@ -7,12 +7,14 @@ pytest loads this module in every run, so the rest of DWCP is imported only when
 import asyncio
 import contextlib
 import threading
+import warnings
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple, Self
 
 LINKED_S: Final = 120.0
 _POLL_S: Final = 0.1
+_RULES_OPTION: Final = '`"config": {"state": {"merge_rules": 2}}`'
 
 
 class Region(NamedTuple):
@@ -49,6 +51,7 @@ class Regions(Mapping[str, Region]):
         delay_ms: float = 5.0,
         node_count: int = 1,
     ) -> None:
+        from dwcp.config.region import RULES_UNSET
         from dwcp.demo.cluster import ClusterSettings
         from dwcp.testing.containers import choose_backend
         from schemas.ids import check_region
@@ -56,6 +59,12 @@ class Regions(Mapping[str, Region]):
         if isinstance(names, str) or not names or len(set(names)) != len(names):
             raise ValueError(f"names = {names!r}: give a list of different names")
         config = config or {}
+        state = config.get("state", {})
+        if "merge_rules" not in state and state.get("enabled", True):
+            text = f"{RULES_UNSET}: add {_RULES_OPTION} to dwcp_options"
+            with warnings.catch_warnings():  # a suite that makes warnings errors must still run
+                warnings.simplefilter("always")
+                warnings.warn(text, stacklevel=2)
         self.folder = Path(folder).resolve()
         self.backend, self.backend_reason = choose_backend(backend)
         self._settings = ClusterSettings(
@@ -64,7 +73,7 @@ class Regions(Mapping[str, Region]):
             delay_ms,
             rate_bytes_per_s=None,
             node_count=node_count,
-            node_config={**config, "state": {"merged_topic": True, **config.get("state", {})}},
+            node_config={**config, "state": {"merged_topic": True, **state}},
         )
         self._regions: dict[str, Region] = {}
 

@@ -63,7 +63,7 @@ class LinkForecasts:
         self.model = model
         self.make_expert: ExpertFactory | None = None
         self._region = region
-        self._node = node
+        self.node = node
         self._peers = peers
         self._links: dict[str, _Link] = defaultdict(_Link)
 
@@ -74,7 +74,7 @@ class LinkForecasts:
             Why a record was passed over: another version wrote it, and the link is learnt anew.
         """
         refused = []
-        for record in sorted(records, key=lambda one: (one["node"] == self._node, one["at_ms"])):
+        for record in sorted(records, key=lambda one: (one["node"] == self.node, one["at_ms"])):
             if record["region"] != self._region:
                 continue
             link = self._links[record["peer"]]
@@ -93,7 +93,7 @@ class LinkForecasts:
             A `Forecast`, or None when the sample is another node's or says nothing of what the link
             can carry: it waited for work, or nothing arrived because it was cut.
         """
-        is_ours = (sample["region"], sample["node"]) == (self._region, self._node)
+        is_ours = (sample["region"], sample["node"]) == (self._region, self.node)
         is_ours = is_ours and sample["peer"] in self._peers
         observation = observation_of(sample)
         if not is_ours or observation is None:
@@ -134,7 +134,7 @@ class LinkForecasts:
             known = link.newest or {"at_ms": None, "sample_count": 0, "horizons": []}
             shown: dict[str, Any] = {
                 "region": self._region,
-                "node": self._node,
+                "node": self.node,
                 "peer": peer,
             } | known
             shown.pop("state", None)
@@ -157,7 +157,7 @@ class LinkForecasts:
             horizons.append(forecaster.predict(horizon_s)._asdict() | scores)
         return {
             "region": self._region,
-            "node": self._node,
+            "node": self.node,
             "peer": peer,
             "at_ms": at_ms,
             "sample_count": forecaster.sample_count,

@@ -20,11 +20,12 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
 
     Args:
         status: The node's status, with `groups` of consensus, `placement_troubles` by graph,
-            the mirror's `unwritten_topics` and `unverified_sources`, `key_troubles` and
-            `kafka_trouble`.
+            the mirror's `unwritten_topics` and `unverified_sources`, `key_troubles`,
+            `name_troubles` and `kafka_trouble`.
         enabled: The modules, and whether they are on.
     """
     kafka_troubles = [status.get("kafka_trouble"), *status.get("key_troubles", ())]
+    kafka_troubles += status.get("name_troubles", ())
     causes = {
         "links": _links(
             status["links_out"],

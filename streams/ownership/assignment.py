@@ -12,6 +12,7 @@ release 0.1.0 know no shares, so while one is a member, mirror work follows the 
 
 import hashlib
 import json
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -29,6 +30,7 @@ CAPABILITIES: Final = frozenset(
     {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS}
 )  # what this release announces
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
+NEW_LOGS: Final = "new-logs"  # can begin a new log under merge rules 2
 # By `state.merge_rules`; release 0.3.0 announces none.
 MERGE_RULES: Final = {1: "merge-rules-1", 2: "merge-rules-2"}
 
@@ -104,11 +106,12 @@ class Assignment(NamedTuple):
         partitions: Its partitions of `dwcp.mirror`: the same numbers as its state partitions,
             unless some of those are on no node that runs the mirror.
         share: Its part of the mirror's work; None if that follows `partitions`.
-        capabilities: What all members announced; `MERGED_TOPIC` if all that hold state did, and
-            the lowest of their `MERGE_RULES`.
+        capabilities: What all members announced; `MERGED_TOPIC` and `NEW_LOGS` if all that hold
+            state did, and the lowest of their `MERGE_RULES`.
         colleagues: The members that have shares, in their order; known once it is decoded.
         confirm: Added for the node's own use; without it, the assignment always holds.
         unready: Nodes that do not ask for merge rules 2, each with the rules that it announced.
+        namesakes: The members whose name another one has too; known once it is decoded.
     """
 
     partitions: frozenset[int]
@@ -117,6 +120,7 @@ class Assignment(NamedTuple):
     colleagues: tuple[Colleague, ...] = ()
     confirm: Confirm | None = None
     unready: tuple[tuple[str, int], ...] = ()
+    namesakes: tuple[Owner, ...] = ()
 
 
 _NONE: frozenset[int] = frozenset()
@@ -177,8 +181,8 @@ def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Ass
     """Return the assignment of each member, by member id."""
     capabilities = CAPABILITIES.intersection(*(m.capabilities for m in members.values()))
     holders = [member for member in members.values() if STATE in member.roles]
-    if holders and all(MERGED_TOPIC in member.capabilities for member in holders):
-        capabilities |= {MERGED_TOPIC}
+    if holders:
+        capabilities |= {MERGED_TOPIC, NEW_LOGS}.intersection(*(m.capabilities for m in holders))
     # Without a holder the others count: the region's state nodes may only be down.
     asked = sorted((member.node, _merge_rules(member)) for member in holders or members.values())
     if lowest := min((rules for _, rules in asked), default=0):
@@ -225,7 +229,7 @@ def encode_owners(
     document: dict[str, Any] = {"owners": rows}
     if assignment is not None:
         document |= assignment._asdict()
-        del document["colleagues"], document["confirm"]
+        del document["colleagues"], document["confirm"], document["namesakes"]
         if not assignment.unready:
             del document["unready"]
     return json.dumps(document, default=sorted).encode()
@@ -243,7 +247,15 @@ def decode_assignment(data: bytes, state_partitions: Iterable[int]) -> Assignmen
         _names(document.get("capabilities"), frozenset()),
         tuple(Colleague(row["node"], frozenset(row["roles"])) for row in workers),
         unready=tuple((node, rules) for node, rules in document.get("unready", ())),
+        namesakes=_namesakes(
+            [Owner(row["node"], row["url"]) for row in document.get("owners", [])]
+        ),
     )
+
+
+def _namesakes(members: list[Owner]) -> tuple[Owner, ...]:
+    counts = Counter(member.node for member in members)
+    return tuple(sorted(member for member in members if counts[member.node] > 1))
 
 
 def decode_nodes(data: bytes, role: str) -> list[Owner]:

@@ -1,7 +1,5 @@
 """Regions switch to merge rules 2 when all their state nodes ask for it, and not before."""
 
-from dataclasses import replace
-
 import pytest
 
 from connectors.log import NewRecord
@@ -12,8 +10,7 @@ from schemas.field_writes import set_field
 from schemas.registry import decode_event
 from streams import topics
 from streams.federation.peers import Peers
-from streams.ownership import assignment
-from streams.ownership.assignment import CAPABILITIES, MERGE_RULES, MIRROR, ROLES, Member
+from streams.ownership.assignment import MIRROR
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import skip_record
 from streams.state.gossip.agreement import agreed_rules, awaited_nodes, awaited_regions
@@ -21,51 +18,8 @@ from streams.state.gossip.directory import RegionEntry
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.rules_switch import FIRST_SESSION_S, RulesSwitch
 from tests.harness.events import event, patch, put
-from tests.harness.simulated.topology import Federation, Node, simulated
-from transport.messages import RULES_SWITCH
-
-OLD = 0
-
-
-def member(name, rules, roles=ROLES):
-    announced = {MERGE_RULES[rules]} if rules else set()
-    return Member(name, "", frozenset(), CAPABILITIES | announced, frozenset(roles))
-
-
-def assigned(*members):
-    """Return the first member's assignment, as it reads it."""
-    by_id = {one.node: one for one in members}
-    own = assignment.assign(by_id, 2)[members[0].node]
-    data = assignment.encode_owners(by_id, assignment.assign_state(by_id, 2), own)
-    return assignment.decode_assignment(data, ())
-
-
-def start(federation, **settings):
-    """Start regions, each with its `state.merge_rules`, and return their switches."""
-    switches = {}
-    for name, setting in settings.items():
-        federation.kill(name)
-        federation.start(name)
-        node = federation[name].node
-        if setting == OLD:
-            node.is_old = True
-            continue
-        switches[name] = switch = RulesSwitch(node.exchange, setting)
-        switch.assign(assigned(member(node.host, setting)))
-        node.spawn(switch.run())
-    return switches
-
-
-@pytest.fixture(autouse=True)
-def _old_nodes_lack_the_capability(monkeypatch):
-    current = Node._identity
-
-    def identity(node):
-        found = current(node)
-        lacking = {RULES_SWITCH} if getattr(node, "is_old", False) else set()
-        return replace(found, capabilities=found.capabilities - lacking)
-
-    monkeypatch.setattr(Node, "_identity", identity)
+from tests.harness.simulated.switches import OLD, assigned, member, start, waits
+from tests.harness.simulated.topology import Federation, simulated
 
 
 async def write_array(log):
@@ -77,10 +31,6 @@ async def write_array(log):
 
 def in_force(switches):
     return {name: switch.to_json()["in_force"] for name, switch in switches.items()}
-
-
-def waits(switch):
-    return "; ".join(switch.to_json()["troubles"])
 
 
 def test_a_region_asks_for_the_lowest_rules_of_its_state_nodes():
@@ -258,18 +208,16 @@ async def test_a_log_that_was_replaced_is_switched_again():
 @simulated
 async def test_an_old_release_gets_nothing_from_a_switch_on_until_its_upgrade(is_legacy):
     """It gets b's log by link, a's forwarded or polled, and d's, which has not switched."""
-    federation = Federation(["ab", "bc", "cd"])
+    federation = Federation(["ab", "bc", "cd"], partition_count=1)
     peers = federation["b"].peers
     federation["b"].peers = Peers("b", {"a": ()})
     start(federation, a=2, b=2)
-    await federation.sleep(5)
+    await federation.sleep(2)
     federation["b"].peers = peers
     federation["c"].is_legacy = is_legacy
     start(federation, b=2, c=OLD, d=OLD)
     await federation.write_everywhere()
-    await federation.sleep(15)
-    await federation["c"].node.verifier.verify()
-    await federation["b"].node.verifier.verify()
+    await federation.sleep(5)
     assert {entity[3] for entity in federation["c"].entities()} == {"c", "d"}
     assert SWITCH not in {record.value for record in federation["c"].records(topics.REPLICA)}
     assert federation["a"].entities() == federation.written

@@ -2,12 +2,14 @@
 
 import json
 from pathlib import Path
+from warnings import catch_warnings
 
 import pytest
 from click.testing import CliRunner
 
 from dwcp.cli import main
 from dwcp.config.region import config_problems, flat_settings, load_config
+from dwcp.testing import Regions
 
 
 @pytest.fixture(autouse=True)
@@ -126,9 +128,22 @@ def test_keys_without_effect_and_doubtful_patterns_are_warnings():
 
     assert [text.split()[0] for text in warnings] == [
         "group.exactly_once",
+        "state.merge_rules",
         "mirror:",
         "dwcp.max_retries",
     ]
+
+
+@pytest.mark.parametrize("state", [{}, {"merge_rules": 1}, {"merge_rules": 2}, {"enabled": False}])
+@pytest.mark.filterwarnings("error")
+def test_the_check_and_the_fixture_warn_of_absent_merge_rules(state):
+    texts = dwcp("config", "check", saved(f"state: {json.dumps(state)}"))["warnings"]
+    with catch_warnings(record=True) as caught:
+        Regions(".", config={"state": state}, backend="embedded")
+
+    expected = [] if state else [True]
+    assert ["add `state: {merge_rules: 2}`" in text for text in texts] == expected
+    assert ['{"merge_rules": 2}' in str(one.message) for one in caught] == expected
 
 
 def test_certificates_and_keys_are_opened():

@@ -6,7 +6,7 @@ from schemas.errors import MalformedMessageError, PeerRefusedError, UnexpectedMe
 from schemas.registry import Record
 from transport.frame import Frame, FrameDecoder, FrameType, encode_frame
 from transport.messages import PROTOCOL_MAX, PROTOCOL_MIN, message_frame, read_message
-from transport.session.events import CertifiedPeer, Identity
+from transport.session.events import NAME_SUFFIX, CertifiedPeer, Identity
 
 UNKNOWN_SESSION: Final = "unknown_session"
 PROTOCOL: Final = "protocol"  # refusal of a peer with which we share no version
@@ -94,7 +94,8 @@ def broken_rule(
 
 
 def _covers(certified: CertifiedPeer, said: CertifiedPeer) -> bool:
-    return certified[:2] == said[:2] and certified.node in ("", said.node)
+    names = ("", said.node, said.node.rpartition(NAME_SUFFIX)[0])
+    return certified[:2] == said[:2] and certified.node in names
 
 
 def attached(stream: int) -> bytes:

@@ -22,6 +22,10 @@ class ForecastModule(Module):
         self._forecasts.make_expert = config.forecast.lstm()
         links.forecast = self._forecasts.capacity
 
+    def rename(self, name: str) -> None:
+        """See `Module`."""
+        self._forecasts.node = name
+
     def routes(self, server: Server) -> None:
         """See `Module`."""
         node = self._node

@@ -2,9 +2,11 @@
 
 from collections.abc import Callable
 from contextlib import AsyncExitStack
+from dataclasses import replace
 from functools import partial
 
 import structlog
+from aiohttp import web
 
 from dwcp.node.baselines import add_baselines, make_baselines
 from dwcp.node.fallbacks import Fallbacks
@@ -37,6 +39,7 @@ from streams.state.gossip.status import directory_json, origins_json
 from streams.state.repair.digests import Gossip
 from streams.state.repair.verifier import Verifier
 from streams.web import federation, shaping
+from streams.web.server.access import Handler
 from streams.web.state import verify
 from streams.web.state.synchronising import SyncRoutes
 from streams.worker.app import follow_assignment
@@ -61,6 +64,7 @@ class LinksModule(Module):
         self.regions = [config.region]
         self.forecast: Callable[[str], Capacity | None] = lambda _: None
         self._node = node
+        self._name = config.node_name
         self._state = state
         self._steerings: list[LinkSteering] = []
         self._gossip = Gossip(view.store)
@@ -87,7 +91,7 @@ class LinksModule(Module):
             state.encryption.evicted = exchange.evicted
         if mirror is not None:
             mirror.federation = exchange.residencies
-        self._switch = RulesSwitch(exchange, config.state.merge_rules)
+        self._switch = RulesSwitch(exchange, config.state.chosen_rules)
         self._remote = RemoteState(exchange, self._verifier)
         self._channels = link_channels(exchange, self._verifier, mover, mirror)
         self._listener = LinkListener(
@@ -104,9 +108,11 @@ class LinksModule(Module):
         self._fallbacks = Fallbacks(config, exchange, mirror)
 
     async def load(self) -> None:
-        """Learn who the peers are, and the directory of regions."""
+        """Learn who the peers are, the directory of regions, and whether our log is new."""
         await self.senders.load()
         await self.exchange.load()
+        if self._node.config.state.enabled:
+            await self._switch.load()
 
     async def start(self, stack: AsyncExitStack) -> None:
         """See `Module`."""
@@ -120,6 +126,8 @@ class LinksModule(Module):
         add_task(server.app, self.senders.run, node.fail)
         follow_assignment(server.app, self._switch.assign)
         add_task(server.app, self._switch.run, node.fail)
+        if self._switch.is_beginning:
+            server.web.middlewares.append(self._hold_first_writes)
         add_baselines(node, server, self._baselines)
         shaping.add_samples_route(server.web, self._steerings)
         shaping.add_routes(server.web, self.senders.links)
@@ -139,6 +147,19 @@ class LinksModule(Module):
         verify.add_routes(server.web, view, self._verifier, forwarder, self._remote)
         server.console.digests = self._gossip.peers
         server.console.steerings = self._steerings
+
+    @property
+    def is_ready(self) -> bool:
+        """See `Module`."""
+        return not self._switch.is_beginning
+
+    def rename(self, name: str) -> None:
+        """See `Module`. All sessions begin anew under that name."""
+        self._name = name
+        for steering in self._steerings:
+            steering.node = name
+        self._node.rebalances.happened()
+        self.exchange.restart("the node goes by another name")
 
     def status(self) -> Json:
         """See `Module`."""
@@ -166,6 +187,15 @@ class LinksModule(Module):
         links = (sender.status for sender in self.senders.senders if sender.status.state == "up")
         return {link.peer: link.control.capacity for link in links if link.control.capacity}
 
+    @web.middleware
+    async def _hold_first_writes(
+        self, request: web.Request, handler: Handler
+    ) -> web.StreamResponse:
+        """A writer that does not wait for readiness must not meet rules 1 either."""
+        if self._switch.is_beginning and (request.method, request.path) == ("POST", "/state"):
+            await self._switch.begun()
+        return await handler(request)
+
     async def _listen(self) -> None:
         config = self._node.config
         if not config.is_linked:
@@ -183,13 +213,14 @@ class LinksModule(Module):
     def _make_sender(self, peer: str, address: str, links: PeerLinks) -> OutboundSettings:
         node, config = self._node, self._node.config
         limits = stream_limits(config.link)
-        steered = Steered(config.region, config.node_name, peer, node.log, limits, self.forecast)
+        steered = Steered(config.region, self._name, peer, node.log, limits, self.forecast)
         self._steerings.append(steering := LinkSteering(steered))
+        status = SenderStatus(peer, address)
         return OutboundSettings(
-            self._identity,
+            partial(self._identity_towards, status),
             self._limits,
             self._channels.outbound,
-            SenderStatus(peer, address),
+            status,
             self._tls,
             stream_settings(config.link),
             links,
@@ -199,12 +230,17 @@ class LinksModule(Module):
             residency=self.exchange.settings.residency,
         )
 
+    def _identity_towards(self, link: SenderStatus) -> Identity:
+        """A peer up to 0.4.0 refuses a name's suffix if our certificate names the node."""
+        name = self._node.config.node_name if link.state == "refused" else self._name
+        return replace(self._identity(), node=name)
+
     def _identity(self) -> Identity:
         config = self._node.config
         return Identity(
             config.cluster,
             config.region,
-            config.node_name,
+            self._name,
             config.shared_hash,
             config.state.partition_count,
             partitions=tuple(sorted(self._state.partitions.announced)),

@@ -15,7 +15,7 @@ from dwcp.node.registry_login import registry_of
 from dwcp.node.tasks import add_task
 from streams import topics
 from streams.clear_text.io.monitor import ClearTextMonitor
-from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, STATE, Member, Owner
+from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, NEW_LOGS, STATE, Member, Owner
 from streams.state.agents import SnapshotTimes, add_agents
 from streams.state.merged.records import encode_value
 from streams.state.merged.topic import MergedTopic
@@ -127,7 +127,7 @@ class StateModule(Module):
             member = member._replace(roles=member.roles | {STATE})
         if state.merged_topic:
             member = member._replace(capabilities=member.capabilities | {MERGED_TOPIC})
-        capabilities = member.capabilities | {MERGE_RULES[state.merge_rules]}
+        capabilities = member.capabilities | {MERGE_RULES[state.merge_rules], NEW_LOGS}
         return member._replace(holds=self.partitions.announced, capabilities=capabilities)
 
     @property

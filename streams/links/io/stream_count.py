@@ -66,6 +66,7 @@ class LinkSteering:
     Attributes:
         samples: Last seconds, oldest first.
         counting: How many streams the link wants.
+        node: Our name in the samples.
         peer_node: Who answered last.
     """
 
@@ -74,6 +75,7 @@ class LinkSteering:
         self._every_ns = every_ns
         self.samples: deque[LinkSample] = deque(maxlen=SAMPLES_MAX)
         self.counting = StreamCount(steered.limits)
+        self.node = steered.node
         self.peer_node = ""
         self._class_bytes = dict.fromkeys(Traffic, 0)
         self._limited: deque[bool] = deque(maxlen=_MINUTE)
@@ -164,7 +166,7 @@ class LinkSteering:
         steered = self._steered
         record = _sample_json(sample) | {
             "region": steered.region,
-            "node": steered.node,
+            "node": self.node,
             "peer": steered.peer,
             "at_ms": time.time_ns() // 1_000_000,
             "duration_us": sample.duration_ns // 1_000,

@@ -23,6 +23,7 @@ from streams.move.io.guests import SendingGuest
 from streams.move.io.receiving import Halves, MoveReceiver
 from streams.move.io.sending import MoveLink, SendingMove
 from streams.move.status import MoveOrder, MoveStatus
+from transport.session.events import NAME_SUFFIX
 
 MOVES_MAX: Final = 100  # that wait, and that are remembered
 
@@ -188,7 +189,11 @@ class Mover:
         region, node = move.order.to, move.order.node
         while True:
             there = [link for (to, _), link in self._links.items() if to == region]
-            found = [link for link in there if node in ("", link.node)]
+            found = [
+                link
+                for link in there
+                if node in ("", link.node) or link.node.startswith(node + NAME_SUFFIX)
+            ]
             if len(found) > 1:
                 names = ", ".join(sorted(link.node for link in found))
                 raise MoveError(f"{region} has several nodes, choose one: {names}")

@@ -2,6 +2,8 @@
 
 Each region announces in the directory the rules that all its state nodes ask for. A region switches
 when it and all regions that are not evicted announce 2. Unknown is not yes.
+
+A new log has no results to preserve. It begins under rules 2 unless a peer is known to be on 1.
 """
 
 from collections.abc import Iterator, Mapping
@@ -34,6 +36,15 @@ def agreed_rules(assignment: Assignment) -> int:
     """Return the rules that all state nodes of a region ask for; 0 with an earlier release."""
     known = (rules for rules, name in MERGE_RULES.items() if name in assignment.capabilities)
     return max(known, default=0)
+
+
+def rules_of_peer(region: str, entry: RegionEntry | None, *, is_outdated: bool) -> int | None:
+    """Return the rules that a peer is on, or will be once `region` is; None if that is unknown."""
+    if is_outdated:
+        return 1
+    if entry is None or not entry.merge_rules:  # also 0 until a new region's group has formed
+        return None
+    return 1 if set(entry.rules_awaited) - {region} else entry.merge_rules
 
 
 def awaited_nodes(region: str, assignment: Assignment | None) -> Iterator[Awaited]:

@@ -28,6 +28,7 @@ class RegionEntry(BaseModel):
         key_spaces: Its residency rules; likewise `topics` and `clear_text`.
         merge_rules: The lowest `state.merge_rules` of its state nodes; 0 with an earlier release.
         notes_reviews: All its nodes say in their log how far that is reviewed.
+        rules_awaited: The regions that keep it under merge rules 1 although it asks for 2.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -41,6 +42,7 @@ class RegionEntry(BaseModel):
     clear_text: tuple[str, ...] = ()
     merge_rules: int = 0
     notes_reviews: bool = False
+    rules_awaited: tuple[str, ...] = ()
 
     @property
     def residency(self) -> Residency:

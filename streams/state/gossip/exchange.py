@@ -92,6 +92,7 @@ class Exchange:
         reads_switches: By peer, whether its newest session for state can read merge rules 2.
         agreed_rules: `RegionEntry.merge_rules` of our region; None until its group has said so.
         notes_reviews: Likewise, once `agreed_rules` is known.
+        rules_awaited: `RegionEntry.rules_awaited` of our region.
         announcers: Called when the directory or `advertised` has changed.
     """
 
@@ -125,6 +126,7 @@ class Exchange:
         self.reads_switches: dict[str, bool] = {}
         self.agreed_rules: int | None = None
         self.notes_reviews = False
+        self.rules_awaited: tuple[str, ...] = ()
         self.linked: list[str] = []
         self.legacy = self.tunnels.legacy
         self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
@@ -303,6 +305,7 @@ class Exchange:
                 "clear_text": sorted(self.settings.residency.clear_text),
                 "merge_rules": rules,
                 "notes_reviews": notes_reviews,
+                "rules_awaited": self.rules_awaited,
                 **self.settings.residency.to_json(),
             }
         )

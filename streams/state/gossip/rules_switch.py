@@ -1,13 +1,25 @@
-"""Switches a node's partitions to merge rules 2 once nobody is waited for, and says who is."""
+"""Switches a node's partitions to merge rules 2 once nobody is waited for, and says who is.
+
+A new log waits only a moment, for the peers that answer. Its nodes are not ready until then.
+"""
 
 import asyncio
+from collections.abc import Iterator
 from typing import Any, Final
 
 import structlog
 
-from schemas.errors import DwcpError
-from streams.ownership.assignment import NOTES_REVIEWS, Assignment
-from streams.state.gossip.agreement import Awaited, agreed_rules, awaited_nodes, awaited_regions
+from schemas.errors import DwcpError, LogError, NotYetError
+from schemas.log_trouble import LogTroubleError
+from streams.ownership.assignment import NEW_LOGS, NOTES_REVIEWS, Assignment
+from streams.state.gossip.agreement import (
+    Awaited,
+    agreed_rules,
+    awaited_nodes,
+    awaited_regions,
+    rules_of_peer,
+)
+from streams.state.gossip.beginning import Beginning
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.origins import PRESENT
 from streams.state.partitions.lifecycle import Phase
@@ -18,18 +30,41 @@ log = structlog.get_logger(__name__)
 NEW_RULES: Final = 2
 CHECK_S: Final = 0.25
 FIRST_SESSION_S: Final = 30.0  # then a peer that has not linked is judged by its entry alone
+REACH_S: Final = 5.0  # then a new log begins without the peers that have not answered
+BEGUN_S: Final = 20.0
+_BEGINNING: Final = "the log is new, and its merge rules are being set"
 
 
 class RulesSwitch:
-    """One node's part in the switch; `setting` is its `state.merge_rules`."""
+    """One node's part in the switch; `setting` is its `state.merge_rules`, None if absent."""
 
-    def __init__(self, exchange: Exchange, setting: int) -> None:
+    def __init__(self, exchange: Exchange, setting: int | None) -> None:
         self._exchange = exchange
         self._partitions = exchange.partitions
         self._region = exchange.region
-        self._setting = setting
+        self._setting = setting or 1
+        self._is_set = setting is not None
+        self._beginning = Beginning(exchange.log, exchange.view.store.partition_count)
+        self._linkable_s: float | None = None
         self._assignment: Assignment | None = None
         self._assigned_s: float | None = None
+
+    @property
+    def is_beginning(self) -> bool:
+        """Whether writers should wait, because some partition is about to begin under rules 2."""
+        return self._setting == NEW_RULES and self._beginning.is_open and self._can_begin()
+
+    async def load(self) -> None:
+        """Find out whether the log is new, before this node writes to it; raises `LogError`."""
+        await self._beginning.load(self._setting)
+
+    async def begun(self) -> None:
+        """Wait while `is_beginning`; raises `NotYetError` if that takes long."""
+        deadline_s = asyncio.get_running_loop().time() + BEGUN_S
+        while self.is_beginning:
+            if asyncio.get_running_loop().time() > deadline_s:
+                raise NotYetError(f"{_BEGINNING}: try again once /ready answers 200")
+            await asyncio.sleep(CHECK_S)
 
     def assign(self, assignment: Assignment) -> None:
         """Learn what the region's nodes ask for, and let the directory say so."""
@@ -44,9 +79,14 @@ class RulesSwitch:
 
     async def run(self) -> None:
         """Switch each partition that is or becomes active here, until cancelled."""
-        while self._setting == NEW_RULES:
-            if (pending := self._pending()) and not self._awaited():
-                await asyncio.gather(*map(self._switch, pending))
+        while self._setting == NEW_RULES or self._beginning.is_open:
+            if self._beginning.is_open and self._assignment is not None:
+                try:
+                    await self._begin()
+                except LogError as error:
+                    log.warning("rules.not_begun", error=str(error))
+            if self._setting == NEW_RULES and not self.is_beginning:
+                await self._switch_if_agreed()
             await asyncio.sleep(CHECK_S)
 
     def to_json(self) -> dict[str, Any]:
@@ -59,6 +99,9 @@ class RulesSwitch:
         is_waiting = self._setting == NEW_RULES and bool(pending)
         texts = [f"merge rules 2 wait: {one}" for one in awaited] if is_waiting else []
         notes = [] if is_waiting else [str(one) for one in awaited]
+        if self.is_beginning:
+            texts = [_BEGINNING]
+        texts += self._mismatches(present)
         if self._setting < NEW_RULES and len(pending) < len(states):
             notes.insert(0, "`state.merge_rules: 1` does not switch back: rules 2 stay in force")
         return {
@@ -72,6 +115,82 @@ class RulesSwitch:
             "notes": notes + self._partitions.context.surprises.describe(),
             "troubles": texts,
         }
+
+    def _mismatches(self, present: list[str]) -> Iterator[str]:
+        """Yield who misses state under rules 2, and whether we stay under rules 1 by accident."""
+        active = self._partitions.active.values()
+        switched = ", ".join(sorted({name for owned in active for name in owned.state.switches}))
+        if not switched:
+            return
+        for name in filter(self._is_outdated, present):
+            yield (
+                f"region {name} runs a release that cannot read merge rules 2, so it gets no state "
+                f"of {switched}: upgrade it"
+            )
+        if not self._is_set and self._pending():
+            yield (
+                f"this region is under merge rules 1, but rules 2 are in force in {switched}: "
+                "add `state: {merge_rules: 2}` to each node's file"
+            )
+
+    def _is_outdated(self, region: str) -> bool:
+        if region in self._exchange.reads_switches:
+            return not self._exchange.reads_switches[region]
+        entry = self._exchange.directory.entries.get(region)
+        return entry is not None and not entry.merge_rules
+
+    def _can_begin(self) -> bool:
+        """Tell whether no state node of our region is known to be unable or unwilling."""
+        assignment = self._assignment
+        return assignment is None or (
+            NEW_LOGS in assignment.capabilities and agreed_rules(assignment) == NEW_RULES
+        )
+
+    async def _begin(self) -> None:
+        beginning = self._beginning
+        await beginning.catch_up()
+        if beginning.rules is None and (rules := self._first_rules()):
+            await beginning.vote(rules)
+            log.info("rules.first", merge_rules=beginning.rules)
+        if beginning.rules == NEW_RULES and self._can_begin():
+            await asyncio.gather(*map(self._switch, self._pending()))
+            switched = self._partitions.active.keys() - {one.number for one in self._pending()}
+            # An operator has to reach the nodes to mend these.
+            troubles = self._partitions.troubles.items()
+            stopped = {number for number, error in troubles if isinstance(error, LogTroubleError)}
+            await beginning.finish(switched | stopped | self._partitions.pauses.keys())
+        elif beginning.rules == NEW_RULES:  # the rest switches as any log with records does
+            await beginning.finish(range(self._exchange.view.store.partition_count))
+
+    def _first_rules(self) -> int | None:
+        """Return the rules that a new log should begin under; None while peers may still answer."""
+        if not self._can_begin():
+            return 1
+        if not (self._partitions.is_settled and self._partitions.active):
+            self._linkable_s = None  # only a session that carries state shows a peer's rules
+            return None
+        exchange = self._exchange
+        now_s = asyncio.get_running_loop().time()
+        if self._linkable_s is None:
+            self._linkable_s = now_s
+        found = {
+            rules_of_peer(
+                self._region,
+                exchange.directory.entries.get(peer),
+                is_outdated=not exchange.reads_switches.get(peer, True),
+            )
+            for peer in exchange.peers.linked.keys() | exchange.reads_switches.keys()
+        }
+        if 1 in found:
+            return 1
+        return None if None in found and now_s < self._linkable_s + REACH_S else NEW_RULES
+
+    async def _switch_if_agreed(self) -> None:
+        pending = self._pending()
+        awaited = self._awaited() if pending else []
+        self._exchange.rules_awaited = tuple(sorted({one.region for one in awaited}))
+        if not awaited:
+            await asyncio.gather(*map(self._switch, pending))
 
     def _pending(self) -> list[OwnedPartition]:
         active = self._partitions.active.values()

@@ -46,7 +46,7 @@ class Federation:
         """Return the addresses of the region's other nodes, also of those without state."""
         ours = self._neighbours
         nodes = {*ours.owners().values()}.union(*ours.nodes().values())
-        return {node.url for node in nodes if node.node != ours.node and node.url}
+        return {node.url for node in nodes if ours.is_other(node)}
 
     async def others(self, path: str, among: Collection[str] = (), **query: Any) -> list[Json]:
         """Return what the other regions answer, likewise; only those `among` some, if given."""

@@ -55,6 +55,7 @@ class Neighbours:
         region: Our own.
         residency: What the others must not have.
         nodes: The region's nodes by role, also those without a partition.
+        url: Where they reach us; empty if that is not known.
     """
 
     node: str = ""
@@ -67,6 +68,12 @@ class Neighbours:
     region: str = ""
     residency: Residency = field(default_factory=Residency)
     nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
+    url: str = ""
+
+    def is_other(self, owner: Owner) -> bool:
+        """Tell whether a node can be asked and is not this one, whose name it may have."""
+        is_own = owner.node == self.node and self.url in ("", owner.url)
+        return bool(owner.url) and not is_own
 
 
 class Forwarder:
@@ -99,8 +106,11 @@ class Forwarder:
             owner = owners.get(partition)
             if owner is None and self.lacks_state_nodes:
                 raise PartitionNotHeldError("no running node of this region has state.enabled")
-            is_other = owner is not None and owner.url and owner.node != self._neighbours.node
-            if owner is None or not is_other or FORWARDED in request.headers:
+            if (
+                owner is None
+                or not self._neighbours.is_other(owner)
+                or FORWARDED in request.headers
+            ):
                 raise PartitionNotHeldError(
                     f"partition {partition} is being reassigned or restored: try again"
                 )
@@ -188,7 +198,7 @@ class Forwarder:
     def owner_of(self, partition: int) -> str:
         """Return the address of the node that holds a partition; empty when we know no other."""
         owner = self._neighbours.owners().get(partition)
-        return owner.url if owner is not None and owner.node != self._neighbours.node else ""
+        return owner.url if owner is not None and self._neighbours.is_other(owner) else ""
 
     async def post(
         self, url: str, body: dict[str, Any], headers: Mapping[str, str] | None = None
@@ -213,7 +223,7 @@ class Forwarder:
     ) -> list[dict[str, Any]]:
         """Return what every other node answers in time; one that does not is left out."""
         owners = self._neighbours.owners().values()
-        urls = {one.url for one in owners if one.url and one.node != self._neighbours.node}
+        urls = {one.url for one in owners if self._neighbours.is_other(one)}
         answers = await asyncio.gather(
             *(self._answer(f"{url}{path}", method, within_s) for url in sorted(urls))
         )
@@ -225,7 +235,7 @@ class Forwarder:
         """Ask the other nodes that run the mirror; return the answers and who gave none."""
         ours = self._neighbours
         nodes = ours.nodes().get(MIRROR, ours.owners().values())
-        others = sorted({owner for owner in nodes if owner.url and owner.node != ours.node})
+        others = sorted({owner for owner in nodes if ours.is_other(owner)})
         answers = await asyncio.gather(
             *(self._answer(f"{owner.url}{path}", method, within_s) for owner in others)
         )

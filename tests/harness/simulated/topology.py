@@ -111,6 +111,7 @@ class Node:
         self.log = MemoryLog(region.cluster)
         self.manager = DrivenManager(region.name, federation.partition_count, self.log)
         self.losses = []
+        self.lacking = set()  # capabilities
         self.manager.loss_listeners.append(lambda _, error: self.losses.append(str(error)))
         self.digests = Gossip(self.manager.view.store)
         self.exchange = Exchange(
@@ -167,7 +168,8 @@ class Node:
             left=self.region.peers.left,
             log_id=self.manager.log_id,
         )
-        return replace(identity, capabilities=frozenset()) if self.region.is_legacy else identity
+        lacking = identity.capabilities if self.region.is_legacy else self.lacking
+        return replace(identity, capabilities=identity.capabilities - lacking)
 
     def _sender(self, peer, target):
         channels = [

@@ -31,14 +31,13 @@ async def roll_back_and_upgrade(region, peer, writer, environment):
         await until_verified(peer)
 
 
-async def test_an_old_node_pauses_goes_on_mirroring_and_continues_when_upgraded(tmp_path):
-    """Of partition 0 it would need a state transfer; in partition 1 it meets the switch."""
+async def test_an_old_node_gets_no_state_goes_on_mirroring_and_continues_when_upgraded(tmp_path):
+    """Of partition 0 it would need a state transfer; in partition 1 it would meet the switch."""
     old, state = unpack_release(FOURTH, tmp_path).env, {"merge_rules": 2}
     cluster = Regions(tmp_path, ("east",), partition_count=2, node_config={"state": state})
     east = cluster.regions["east"]
     async with contextlib.AsyncExitStack() as stack:
         stack.enter_context(running(cluster))
-        await cluster.wait_for_rules()
         await (writer := Writer(east)).connect(stack)
         for entity in IDS.values():
             await writer.produce(entity, document={"n": 100})
@@ -49,14 +48,13 @@ async def test_an_old_node_pauses_goes_on_mirroring_and_continues_when_upgraded(
         del state["merge_rules"]
         with patch.dict(os.environ, old):
             west = await cluster.join("west")
-        status = await shown(west.url, "/status", lambda s: "1" in s["ownership"]["troubles"])
-        assert "newer schema" in status["modules"]["state"]["cause"]
         status = await shown(
             east.url, "/status", lambda s: "needs the state" in str(s["links_out"])
         )
         assert "region west has a node that runs an earlier" in status["merge_rules"]["notes"][0]
+        assert "gets no state of east" in status["modules"]["state"]["cause"]
         await (mirrored := TopicLoad(east, west, {"orders": 1})).start(stack)
-        await mirrored.check("beside paused state")
+        await mirrored.check("beside withheld state")
         (verdict,) = (await post_json(east.url, "/state/verify", {}))["peers"]
         assert (verdict["repaired"], verdict["unsettled"]) == (0, 2)
         assert await documents(west) == {}
@@ -70,7 +68,9 @@ async def test_an_old_node_pauses_goes_on_mirroring_and_continues_when_upgraded(
         for entity in IDS.values():
             await until_document(west, entity, {"n": 99})
         await until_verified(west)
-        assert (await get_json(west.url, "/status"))["merge_rules"]["in_force"] == 1
+        status = await get_json(west.url, "/status")
+        assert status["merge_rules"]["in_force"] == 1
+        assert "add `state: {merge_rules: 2}`" in status["modules"]["state"]["cause"]
 
         await restart_west(old)  # its snapshots now name the switches of east
         status = await shown(west.url, "/status", lambda s: len(s["ownership"]["troubles"]) == 2)

@@ -18,7 +18,8 @@ export const module = "state";
 const ms = (seconds) =>
   seconds == null ? "–" : seconds < 0.001 ? "< 1 ms" : `${count(seconds * 1000)} ms`;
 
-/** Growth a second between two answers, by "node/agent"; none for a new or restarted agent. */
+/** Growth a second between two answers, by "row/node/agent"; two nodes may have one name.
+ * There is none for a new or restarted agent. */
 function useRates(data) {
   const last = useRef({ atMs: 0, counts: {} });
   return useMemo(() => {
@@ -26,9 +27,9 @@ function useRates(data) {
     const before = last.current;
     const counts = {};
     const rates = {};
-    for (const node of data?.nodes ?? []) {
+    for (const [row, node] of (data?.nodes ?? []).entries()) {
       for (const { agent, received } of node.agents) {
-        const name = `${node.node}/${agent}`;
+        const name = `${row}/${node.node}/${agent}`;
         const grown = received - before.counts[name];
         counts[name] = received;
         if (grown >= 0) rates[name] = (1000 * grown) / (atMs - before.atMs);
@@ -39,7 +40,7 @@ function useRates(data) {
   }, [data]);
 }
 
-function Node({ node, rates }) {
+function Node({ row, node, rates }) {
   const errors = html`<span class="bad"><${Mark} state="alarm" />${count(node.send_errors)}</span>`;
   const each = node.rebalance_s ? `, ${span(node.rebalance_s)} each` : "";
   return html`<section class="group">
@@ -56,7 +57,7 @@ function Node({ node, rates }) {
               <td><b>${agent}</b></td>
               <td class="below">${topics.join(", ")}</td>
               <td class="number">
-                ${count(rates[`${node.node}/${agent}`])}<span class="phone"> a second</span>
+                ${count(rates[`${row}/${node.node}/${agent}`])}<span class="phone"> a second</span>
               </td>
               <td class="number less">${count(waiting)}</td>
               <td class="number less">${count(received)}</td>
@@ -96,7 +97,7 @@ export default function Agents() {
         ${waiting ? plural(waiting, "record") : "none"} queued.
       </p>
     </div></div>
-    ${data.nodes.map((node) => html`<${Node} key=${node.node} node=${node} rates=${rates} />`)}
+    ${data.nodes.map((node, row) => html`<${Node} key=${row} row=${row} node=${node} rates=${rates} />`)}
     <p class="note">
       Faust's raw data: <a href="/stats">counters</a> and <a href="/assignment/">partitions</a> as JSON, and${" "}
       <a href="/graph/">its service graph</a>, which is DOT text unless the node has Graphviz.

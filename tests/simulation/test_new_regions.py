@@ -1,0 +1,133 @@
+"""A new log begins under merge rules 2 before its nodes are ready, unless a peer is on rules 1."""
+
+import asyncio
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryLog
+from schemas.errors import NotYetError
+from schemas.state_records import MARK
+from streams import topics
+from streams.federation.peers import Peers
+from streams.ownership.assignment import NEW_LOGS
+from streams.state.gossip.beginning import Beginning
+from streams.state.gossip.rules_switch import REACH_S, RulesSwitch
+from tests.harness.simulated.switches import OLD, assigned, member, start, waits
+from tests.harness.simulated.topology import Federation, simulated
+
+
+async def start_new(federation, name, colleagues=()):
+    """Start a region's nodes with `merge_rules: 2`, and return their switches."""
+    region = federation[name]
+    federation.kill(name)
+    await Beginning(MemoryLog(region.cluster), federation.partition_count).load(2)
+    federation.start(name)
+    switches = [RulesSwitch(node.exchange, 2) for node in region.nodes]
+    for node, switch in zip(region.nodes, switches, strict=True):
+        await switch.load()
+        switch.assign(assigned(member(node.host, 2), *colleagues))
+        node.spawn(switch.run())
+    return switches
+
+
+async def rules_when_ready(federation, switches, within_s=REACH_S + 2):
+    """Return the rules of all nodes at the moment when the first is ready."""
+    await federation.until(lambda: not all(s.is_beginning for s in switches), within_s, "readiness")
+    return {switch.to_json()["in_force"] for switch in switches}
+
+
+@simulated
+async def test_it_begins_without_its_peer_and_names_one_that_turns_out_old():
+    federation = Federation(["ab"])
+    federation["a"].shares = [(0,), (1,), ()]
+    *holders, idle = await start_new(federation, "a")
+    assert "the log is new" in waits(idle)
+    await idle.begun()
+    assert await rules_when_ready(federation, holders) == {2}
+    start(federation, b=OLD)
+    await federation.until(lambda: "no state of a: upgrade it" in waits(holders[0]), 5, "trouble")
+
+
+@simulated
+async def test_regions_that_start_together_do_not_wait():
+    federation = Federation(["ab"])
+    for switches in [await start_new(federation, name) for name in "ab"]:
+        assert await rules_when_ready(federation, switches, REACH_S / 2) == {2}
+
+
+@pytest.mark.parametrize(
+    ("setting", "peers", "expected"),
+    [(OLD, "", 1), (1, "", 1), (1, "a", 1), (2, "ac", 1), (2, "a", 2), (2, "", 2)],
+)
+@simulated
+async def test_it_follows_a_peer_that_it_reaches(setting, peers, expected):
+    """The peer may not dial it yet, and may be waiting for it or for a third region."""
+    federation = Federation(["ab", "bc"], partition_count=1)
+    federation["b"].peers = Peers("b", dict.fromkeys(peers, ()))
+    start(federation, b=setting)
+    await federation.sleep(2)
+    switches = await start_new(federation, "a")
+    assert await rules_when_ready(federation, switches, REACH_S / 2) == {expected}
+    federation.kill("b")
+    (restarted,) = await start_new(federation, "a")
+    assert not restarted.is_beginning
+
+
+@pytest.mark.parametrize("setting", [OLD, 1, 2])
+@simulated
+async def test_a_node_that_cannot_begin_blocks_nobody(setting):
+    federation = Federation(["ab"])
+    other = member("other", setting)
+    if setting != 1:
+        other = other._replace(capabilities=other.capabilities - {NEW_LOGS})
+    (switch,) = await start_new(federation, "a", [other])
+    assert not switch.is_beginning
+    await federation.sleep(REACH_S + 2)
+    assert switch.to_json()["in_force"] == 1
+
+
+@simulated
+async def test_it_goes_on_after_crashes_before_and_between_its_partitions():
+    federation = Federation(["ab"])
+    await start_new(federation, "a")
+    await federation.sleep(2)
+    assert federation["a"].records(topics.STATE)
+    federation["a"].shares = [(0,)]
+    (switch,) = await start_new(federation, "a")
+    with pytest.raises(NotYetError, match="/ready"):
+        await switch.begun()
+    assert switch.to_json()["in_force"] == 2
+    start(federation, b=1)
+    federation["a"].shares = [(0, 1)]
+    assert await rules_when_ready(federation, await start_new(federation, "a")) == {2}
+
+
+@pytest.mark.parametrize("topic", [topics.STATE, topics.SNAPSHOTS])
+@simulated
+async def test_a_log_that_had_records_is_not_new(topic):
+    cluster = Federation(["ab"])["a"].cluster
+    log = MemoryLog(cluster)
+    await log.append(topic, 1, [NewRecord(b"key", MARK)])
+    cluster.truncate(topic, 1, 1)
+    await (beginning := Beginning(log, 2)).load(2)
+    assert not beginning.is_open
+
+
+@simulated
+async def test_nodes_that_vote_at_once_agree():
+    log = MemoryLog(Federation(["ab"])["a"].cluster)
+    nodes = [Beginning(log, 2), Beginning(log, 2)]
+    await asyncio.gather(*(node.load(2) for node in nodes))
+    await asyncio.gather(nodes[0].vote(1), nodes[1].vote(2))
+    assert nodes[0].rules == nodes[1].rules
+
+
+@pytest.mark.parametrize("setting", [None, 1])
+@simulated
+async def test_only_an_absent_setting_is_a_trouble_among_peers_on_rules_2(setting):
+    federation = Federation(["ab"], partition_count=1)
+    await rules_when_ready(federation, await start_new(federation, "a"))
+    switch = start(federation, b=setting)["b"]
+    await federation.sleep(3)
+    assert ("add `state: {merge_rules: 2}`" in waits(switch)) is (setting is None)

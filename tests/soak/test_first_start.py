@@ -1,0 +1,142 @@
+"""Real nodes at their first start: without their peers, with one name, and before an old peer."""
+
+import asyncio
+import contextlib
+import json
+import os
+from unittest.mock import AsyncMock, patch
+
+import aiohttp
+import pytest
+
+from dwcp.certs.authority import Authority
+from dwcp.client.http import get_json, post_json
+from dwcp.demo.node import NodeProcess
+from schemas.errors import NodeError
+from tests.harness.asking import shown, until_document
+from tests.harness.regions import Regions, running
+from tests.harness.releases import FIFTH, FOURTH, unpack_release
+from tests.harness.upgrade.load import TopicLoad
+from tests.harness.upgrade.rules_switch import Writer, documents, until_verified
+
+HOSTS = {f"host-{number}": {"free": 99, "disks": [50, 20]} for number in range(20)}
+RULES_2 = {"merge_rules": 2, "merged_topic": True}
+
+
+def start_brokers(stack, cluster):
+    with contextlib.ExitStack() as patches:
+        for region in cluster.regions.values():
+            patches.enter_context(patch.object(region, "start_nodes", AsyncMock(return_value=None)))
+        stack.enter_context(running(cluster))
+
+
+async def write_hosts(writer):
+    for host in HOSTS:
+        await writer.produce(host, document={"free": 100, "disks": [10, 20]})
+        await writer.produce(host, add={"/free": -1})
+        await writer.produce(host, patch={"/disks/0": 50})
+
+
+async def until_hosts(*places):
+    for place in places:
+        for host, document in HOSTS.items():
+            await until_document(place, host, document)
+
+
+class Namesake(NodeProcess):
+    """Has no `node` in its file."""
+
+    def _with_our_own(self, config):
+        return super()._with_our_own(config) | {"node": ""}
+
+
+async def use_everything(node, number):
+    for host in HOSTS:
+        await post_json(node.url, "/state", {"entity": host, "patch": {"/disks/1": 20}})
+    assert (await documents(node)).items() >= HOSTS.items()
+    entries = [{"term": 1, "index": number, "data": ""}]
+    await post_json(node.url, "/logs/raft", {"entries": entries, "wait": "all", "wait_s": 50})
+    assert (await post_json(node.url, "/kv/jobs/next", {"add": 1}))["value"] == number
+    unseen = set(HOSTS)
+    async with aiohttp.request("GET", f"{node.url}/watch") as watch:
+        while unseen:
+            await post_json(node.url, "/state", {"entity": min(unseen), "add": {"/free": 0}})
+            unseen.discard(json.loads(await watch.content.readline())["entity"])
+
+
+@pytest.mark.parametrize("release", [None, FIFTH])
+async def test_two_nodes_of_one_name_begin_before_their_peer(tmp_path, release):
+    cluster = Regions(tmp_path, node_count=2, node_class=Namesake, node_config={"state": RULES_2})
+    east, west = cluster.regions.values()
+    async with contextlib.AsyncExitStack() as stack:
+        start_brokers(stack, cluster)
+        if not release:
+            Authority(certs := tmp_path / "certs").issue("east", "east-1")
+            for path in certs.glob("*east-1.*"):
+                path.replace(certs / f"east{path.suffix}")
+        await (writer := Writer(east)).connect(stack)
+        starts = [asyncio.ensure_future(east.start_node(number)) for number in range(2)]
+        await asyncio.wait(starts, return_when=asyncio.FIRST_COMPLETED)
+        await write_hosts(writer)
+        await asyncio.gather(*starts)
+        with patch.dict(os.environ, unpack_release(release, tmp_path).env if release else {}):
+            await west.start_node()
+        await until_hosts(*east.nodes, west)
+
+        def sessions(status):
+            return {one["node"]: one["sessions"] for one in status["links_in"]}
+
+        before = sessions(await get_json(west.url, "/status"))
+        await (mirrored := TopicLoad(east, west, {"orders": 4})).start(stack)
+        await (returned := TopicLoad(west, east, {"bills": 4})).start(stack)
+        for number, node in enumerate(east.nodes, 1):
+            await use_everything(node, number)
+            status = await get_json(node.url, "/status")
+            assert "have the name east-1" in status["modules"]["kafka"]["cause"]
+            assert "node.name_shared" in (node.folder / "node.log").read_text()
+        await mirrored.check("from namesakes")
+        await returned.check("to namesakes")
+        assert sessions(await get_json(west.url, "/status")) == before
+        assert len(before) == 2
+
+        await east.nodes[1].stop()
+        await shown(east.url, "/status", lambda status: not status["namesakes"])
+        await until_hosts(east)
+        await mirrored.check("from the one that is left")
+
+
+async def test_an_old_peer_gets_no_state_by_forwarding_or_from_kafka(tmp_path):
+    config = {"state": RULES_2}
+    names = ("east", "west", "south")
+    cluster = Regions(tmp_path, names, gossip=True, node_config=config)
+    east, west, south = cluster.regions.values()
+    async with contextlib.AsyncExitStack() as stack:
+        start_brokers(stack, cluster)
+        for ends in (("east", "south"), ("south", "east")):
+            cluster.links[ends][0].cut()
+        starting = asyncio.gather(east.start_node(), west.start_node())
+        await shown(east.url, "/status", lambda s: s["ownership"]["holds"], refusals=NodeError)
+        await (writer := Writer(east)).post("early", document={}, ttl_s=3_600)
+        await starting
+        await writer.connect(stack)
+        await write_hosts(writer)
+        await until_hosts(west)
+
+        config["state"] = {}
+        with patch.dict(os.environ, unpack_release(FOURTH, tmp_path).env):
+            await south.start_node()
+            await shown(south.url, "/status", lambda s: "west holds back" in str(s["origins"]))
+            for url in (east.url, west.url):
+                await shown(url, "/status", lambda s: "gets no state" in str(s["modules"]["state"]))
+            await south.stop_node()
+            kafka = {"east": {"bootstrap": east.broker.bootstrap}}
+            config["fallback"] = {"after_s": 1, "kafka": kafka}
+            await south.start_node()
+        await shown(south.url, "/status", lambda s: len(s["ownership"]["troubles"]) == 4)
+        assert await documents(south) == {}
+
+        await south.stop_node()
+        await south.start_node()
+        await until_hosts(south)
+        await until_verified(west)
+        assert "merge_rules is not set" in (south.nodes[0].folder / "node.log").read_text()
