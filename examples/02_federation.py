@@ -163,12 +163,11 @@ async def resources(urls: dict[str, str], east: Client) -> None:
 async def main() -> None:
     """Start three regions, make all calls, and stop them."""
     with tempfile.TemporaryDirectory(prefix="dwcp-federation-") as folder:
-        config = {"state": {"merge_rules": 2}}
+        config = {"state": {"merge_rules": 2, "merged_topic": True}}
         names = ("east", "west", "south")
         cluster = DemoCluster(ClusterSettings(names, Path(folder), node_config=config))
         try:
             await cluster.start()
-            await cluster.wait_for_rules()
             async with Client(cluster.urls["east"], timeout_s=90) as east:
                 await calls(cluster, east)
         finally:
