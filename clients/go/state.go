@@ -37,6 +37,7 @@ type Entity struct {
 	TTLSeconds       float64         `json:"ttl_s,omitempty"`         // its lifetime, if any; not from watches
 	ExpiresMs        int64           `json:"expires_at_ms,omitempty"` // Unix time; only from Get
 	Absence          Absence         `json:"absence,omitempty"`       // why a watch saw it go
+	ContentETag      string          `json:"content_etag,omitempty"`  // for [SameContent]; only with a lifetime
 }
 
 // Absence says why an entity has no document. It is empty if an older node does not say.

@@ -1,6 +1,7 @@
 package dwcp
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/json"
@@ -42,6 +43,11 @@ func Absent() Condition { return Condition{"If-None-Match", "*"} }
 
 // Unchanged holds if the entity is still as [Client.Get] returned it.
 func Unchanged(entity Entity) Condition { return Condition{"If-Match", entity.ETag} }
+
+// SameContent is [Unchanged], but also holds after heartbeats, except at a node before 0.5.0.
+func SameContent(entity Entity) Condition {
+	return Condition{"If-Match", cmp.Or(entity.ContentETag, entity.ETag)}
+}
 
 // WriteOptions are all optional.
 type WriteOptions struct {

@@ -61,6 +61,7 @@ class Reads:
             found["token"],
             found.get("versions", ()),
             etag=found.get("etag", ""),
+            content_etag=found.get("content_etag") or found.get("etag", ""),
             ttl_s=found.get("ttl_s"),
             expires_at_ms=found.get("expires_at_ms"),
             absence=found.get("absence", ""),

@@ -65,6 +65,7 @@ class Entity:
         expires_at_ms: The Unix time at which that ends; only from `get`.
         absence: Why there is no document: `deleted`, `expired`, `unmatched` by a watch's filter, or
             `unheard` while a silent region may have renewed it. Empty from an older node.
+        content_etag: Like `etag`, but heartbeats leave it unchanged, except at an older node.
     """
 
     entity: str
@@ -79,6 +80,7 @@ class Entity:
     ttl_s: float | None = None
     expires_at_ms: int | None = None
     absence: str = field(default="", compare=False)
+    content_etag: str = field(default="", compare=False)
 
 
 class Progress(NamedTuple):

@@ -19,7 +19,7 @@ class WriteOptions(TypedDict, total=False):
         ttl_s: Gives the entity a lifetime, which every later write renews; `math.inf` removes it.
             Needs merge rules 2.
         if_absent: Only if the entity does not exist, was deleted, or has expired.
-        if_match: Only if the entity still has this `etag`.
+        if_match: Only if the entity still has this `etag`, or `content_etag`.
         idempotency_key: Replaces the automatic key. With it you may repeat the call yourself, in
             the same region and within ten minutes.
     """

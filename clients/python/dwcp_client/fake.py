@@ -53,6 +53,7 @@ class FakeClient(Writes):
         self._changed = asyncio.Event()
         self._now_s: float = int(time.time())
         self._etags: dict[str, str] = {}
+        self._content_etags: dict[str, str] = {}  # of entities whose last write was a heartbeat
         self._lifetimes: dict[str, _Lifetime] = {}
         self._keyed_writes: dict[tuple[str, str], _KeyedWrite] = {}
 
@@ -94,13 +95,15 @@ class FakeClient(Writes):
             )
             return absent if with_absence else None
         lifetime = self._lifetimes.get(entity)
+        etag = self._etags.get(entity, '"0"')
         return Entity(
             entity,
             copy.deepcopy(found.document),
             found.type,
             0.0,
             str(len(self._changes)),
-            etag=self._etags.get(entity, '"0"'),
+            etag=etag,
+            content_etag=self._content_etags.get(entity, f'"c{etag[1:]}'),
             ttl_s=found.ttl_s,
             expires_at_ms=round(lifetime.deadline_s * 1_000) if lifetime else None,
         )
@@ -204,13 +207,15 @@ class FakeClient(Writes):
                 raise DwcpError("IdempotencyKeyReused", f"{key!r} was for another change", 422)
             return earlier.token
         current = await self.get(entity)
-        etags = (None, "*", current.etag) if current else (None,)
+        etags = (None, "*", current.etag, current.content_etag) if current else (None,)
         if headers.get("If-Match") not in etags or (current and "If-None-Match" in headers):
             raise DwcpError("PreconditionFailed", f"{entity!r} is not as expected", 412)
         token = str(len(self._changes))
         if self._has_effect(entity, change, deltas):
             self._apply(entity, change, deltas)
             token = self._show(entity, change.get("type", ""))
+            if current and change == {"entity": entity, "ttl_s": current.ttl_s}:
+                self._content_etags[entity] = current.content_etag
         if key:
             self._keyed_writes[entity, key] = _KeyedWrite(text, token, self._now_s)
         return token
@@ -262,6 +267,7 @@ class FakeClient(Writes):
             shown = replace(shown, absence="expired" if self._has_expired(entity) else "deleted")
         self.state[entity] = replace(shown, ttl_s=lifetime.ttl_s if lifetime else None)
         self._changes.append(shown)
+        self._content_etags.pop(entity, None)
         self._etags[entity] = f'"{len(self._changes):x}"'
         self._changed.set()
         return str(len(self._changes))
