@@ -1,8 +1,9 @@
 """Decides a request against the entities and receipts as they are now. It never waits."""
 
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
 
 from schemas.clocks import pack_stamp
 from schemas.errors import PartitionNotHeldError
@@ -10,13 +11,21 @@ from schemas.field_writes import needs_seen
 from schemas.ids import Dot
 from schemas.lifetimes import TTL
 from schemas.tokens import write_token
+from streams.state.crdt.field_types import member_text
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
+from streams.state.rules.steps import UNWRITTEN
 from streams.state.rules.translation import Written
 from streams.state.rules.trial import Trial
 from streams.state.writes.conditions import check_condition
 from streams.state.writes.repeats import KeyedChanges, RecordPlan
 from streams.state.writes.requests import Change, Failed, Outcomes, WriteRequest
+
+
+class _Slot(NamedTuple):
+    entity_id: str
+    path: str
+    member: str
 
 
 @dataclass(slots=True)
@@ -98,6 +107,8 @@ class Decider:
             decision.fenced.setdefault(partition, [RecordPlan([0])])
         new = {index: one for index, one in enumerate(changes) if index not in decision.repeated}
         self._try_all(decision, new, may_omit=may_omit)
+        if len(new) > 1:
+            self._widen_tokens(decision.effective)
         return decision
 
     def _find_repeats(
@@ -139,6 +150,16 @@ class Decider:
             if partition.is_reviewed and (change.is_patch or trial.amendment_bytes):
                 decision.awaited.add(partition)
 
+    def _widen_tokens(self, effective: dict[int, Written]) -> None:
+        """Let a change replace what its own request has written before it, after the token."""
+        contributed: set[_Slot] = set()
+        for index, written in effective.items():
+            change = self._request.changes[index]
+            if change.seen and not contributed.isdisjoint(_slots(written, "discard")):
+                seen = {**change.seen, self._view.region: UNWRITTEN}
+                effective[index] = written | {"token": write_token({change.partition: seen})}
+            contributed.update(_slots(written, "insert"))
+
     def _trial(self, partition: OwnedPartition, entity_id: str) -> Trial:
         stamp = pack_stamp(int(self._view.staleness.now_ms(partition.number)))
         entity = partition.entity(entity_id)
@@ -151,6 +172,14 @@ class Decider:
         others = dict(partition.state.vector)
         others.pop(self._view.region, None)  # which stands for all that was written here
         return written | {"token": write_token({partition.number: others})}
+
+
+def _slots(written: Written, set_operation: Literal["insert", "discard"]) -> Iterator[_Slot]:
+    """Yield the concurrent fields that a change writes, and the members of one operation."""
+    for path in written.get("concurrent", ()):
+        yield _Slot(written["entity"], path, "")
+    for path, members in written.get(set_operation, {}).items():
+        yield from (_Slot(written["entity"], path, member_text(member)) for member in members)
 
 
 def _check_without_owner(change: Change) -> None:

@@ -4,7 +4,7 @@ import asyncio
 from random import Random
 
 import pytest
-from dwcp_client import Client, UnreviewedToken
+from dwcp_client import Client, DwcpError, FakeClient, UnreviewedToken
 
 from connectors.log import NewRecord
 from schemas.field_writes import insert_member
@@ -152,6 +152,25 @@ async def test_every_operation_waits_for_its_token(rules, change, expected):
         assert await region.document("e") == expected
 
 
+@pytest.mark.parametrize("rules", [1, 2])
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        ({"insert": {"/s": [3]}}, {"discard": {"/s": [3]}}, [1, 2]),
+        ({"discard": {"/s": [1]}}, {"discard": {"/s": [2]}}, []),
+        ({"concurrent": {"/s": 3}}, {"concurrent": {"/s": 4}}, [4]),
+    ],
+)
+async def test_a_change_has_seen_the_earlier_ones_of_its_request(rules, first, second, expected):
+    async with WebRegion(rules) as region:
+        _, answer = await post(region, {"document": {"s": [1, 2]}})
+        changes = [{"entity": "e", **change} for change in (first, second)]
+
+        await owner(region).post("/state", {"changes": changes, "token": answer["token"]})
+
+        assert await region.document("e") == {"s": expected}
+
+
 async def test_a_batch_whose_token_is_not_met_stores_nothing_at_any_node(region):
     body = {"changes": [{"entity": name, **ADD} for name in "abcdefgh"]}
 
@@ -196,18 +215,24 @@ async def test_the_python_client_tells_an_unreviewed_write(region):
         assert isinstance(await client.add("e", {"/n": 1}), UnreviewedToken)
 
 
-async def test_a_heartbeat_changes_the_etag_but_not_the_content_etag(region):
-    node = owner(region)
-    await post(region, ADD | {"ttl_s": 9})
-    for change, name, status in (
-        ({"ttl_s": 9}, "etag", 412),
-        ({"ttl_s": 9}, "content_etag", 200),
-        ({"ttl_s": 8}, "content_etag", 412),
-        (ADD, "content_etag", 412),
-    ):
-        condition = {"If-Match": (await node.read("/state/e"))[name]}
-        await post(region, change)
-        assert (await node.post("/state", {"entity": "e", **ADD}, condition))[0] == status
+@pytest.mark.parametrize("is_fake", [False, True])
+async def test_a_heartbeat_changes_the_etag_but_not_the_content_etag(region, is_fake):
+    async with FakeClient(merge_rules=2) if is_fake else Client(owner(region).url) as client:
+
+        async def assert_outdated(etag):
+            with pytest.raises(DwcpError) as refusal:
+                await client.delete("e", if_match=etag)
+            assert refusal.value.reason == "PreconditionFailed"
+
+        await client.put("e", {}, ttl_s=9)
+        read = await client.get("e")
+        await client.renew("e", 9)
+        await assert_outdated(read.etag)
+        await client.add("e", {"/n": 1}, if_match=read.content_etag)
+        await assert_outdated(read.content_etag)
+        read = await client.get("e")
+        await client.renew("e", 8)
+        await assert_outdated(read.content_etag)
 
 
 @pytest.mark.parametrize("route", ["/state", "/watch"])
