@@ -124,7 +124,7 @@ async def test_a_watch_tells_of_changes_as_they_come(node: WebNode) -> None:
         put("vm-1", {"n": 1}),
         put("vm-2", {"n": 2}),
     ]
-    assert last == put("vm-1", None)
+    assert last == put("vm-1", None) | {"absence": "deleted"}
 
 
 async def test_a_client_that_leaves_a_streamed_answer_is_no_error(node, monkeypatch, caplog):
