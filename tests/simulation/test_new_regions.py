@@ -119,7 +119,7 @@ async def test_nodes_that_vote_at_once_agree():
     log = MemoryLog(Federation(["ab"])["a"].cluster)
     nodes = [Beginning(log, 2), Beginning(log, 2)]
     await asyncio.gather(*(node.load(2) for node in nodes))
-    await asyncio.gather(nodes[0].vote(1), nodes[1].vote(2))
+    await asyncio.gather(nodes[0].vote(1, "x"), nodes[1].vote(2, "y"))
     assert nodes[0].rules == nodes[1].rules
 
 

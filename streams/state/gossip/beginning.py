@@ -5,12 +5,11 @@ A log does not stay empty: nodes mark the time in it at once. So the first node 
 one after a crash, go on from these settings, under `beginning/<topic id>/`:
 
 ``empty``           no record had ever been appended
-``vote/<random>``   the rules to begin under. The first vote counts. Each has its own key, so that
+``vote/<id>``       the rules to begin under. The first vote counts. Each has its own key, so that
                     compaction keeps their order
 ``partition/<n>``   nobody has to wait for that partition any longer
 """
 
-import os
 from collections.abc import Iterable, Mapping
 from typing import Final
 
@@ -61,9 +60,9 @@ class Beginning:
         """Read what the region's other nodes have saved."""
         await self._view.catch_up()
 
-    async def vote(self, rules: int) -> None:
-        """Propose rules; `rules` then tells which have won."""
-        await self._view.save({f"{self._prefix}{_VOTE}{os.urandom(8).hex()}": rules})
+    async def vote(self, rules: int, vote_id: str) -> None:
+        """Propose rules under a unique id; `rules` then tells which have won."""
+        await self._view.save({f"{self._prefix}{_VOTE}{vote_id}": rules})
 
     async def finish(self, partitions: Iterable[int]) -> None:
         """Tell all nodes not to wait for these partitions."""

@@ -4,6 +4,7 @@ A new log waits only a moment, for the peers that answer. Its nodes are not read
 """
 
 import asyncio
+import os
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -150,7 +151,7 @@ class RulesSwitch:
         beginning = self._beginning
         await beginning.catch_up()
         if beginning.rules is None and (rules := self._first_rules()):
-            await beginning.vote(rules)
+            await beginning.vote(rules, os.urandom(8).hex())
             log.info("rules.first", merge_rules=beginning.rules)
         if beginning.rules == NEW_RULES and self._can_begin():
             await asyncio.gather(*map(self._switch, self._pending()))
