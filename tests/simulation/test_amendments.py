@@ -23,6 +23,7 @@ from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import dead_letters, replay_letter, skip_record
 from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.snapshots.format import encode_bucket
+from streams.state.writes.conditions import etag_of
 from streams.web.state.documents import entity_json
 from tests.harness.conversions import faust_json
 from tests.harness.memory_region import in_background
@@ -400,3 +401,14 @@ async def test_a_fleet_that_replaces_its_vms_for_a_year_stays_the_same_size(site
     assert json.dumps(await sync(sites, "vm-52-0")) == json.dumps(
         DISKS | {"restarts": 1, "keys": ["vm-52-0"]}
     )
+
+
+async def test_the_etag_of_an_entity_that_was_put_again_outlasts_its_correction(sites):
+    ams, _ = sites
+    for document in ({"holder": 1}, None, {"holder": 2}):
+        await ams.produce({"document": document})
+    await ams.partition.catch_up()
+    etag = etag_of(ams.partition.entity("vm"))
+    await ams.settle()
+
+    assert etag_of(ams.partition.entity("vm")) == etag

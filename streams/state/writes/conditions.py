@@ -17,12 +17,16 @@ def etag_of(entity: Entity) -> str:
     The newest version would not do: another region's older write can change the document too.
     A heartbeat changes it, so that a conditional delete spares a lease that was just renewed.
     """
-    return _etag(entity, str(entity.fingerprint))
+    fingerprint = entity.fingerprint
+    # The owner itself ends the lifetime a moment after some puts: `rules.corrections`.
+    if (lifetime := entity.lifetime) is not None and lifetime.read() is None:
+        fingerprint = (fingerprint - lifetime.hash) & FINGERPRINT_MASK
+    return _etag(entity, str(fingerprint))
 
 
 def content_etag_of(entity: Entity) -> str:
     """Return an ETag that stays the same when a heartbeat only renews the lifetime."""
-    if (lifetime := entity.lifetime) is None:
+    if (lifetime := entity.lifetime) is None or lifetime.read() is None:
         return etag_of(entity)
     fingerprint = (entity.fingerprint - lifetime.hash) & FINGERPRINT_MASK
     return _etag(entity, f"{fingerprint}/{lifetime.member_of(lifetime.read())}")
@@ -43,7 +47,13 @@ def check_condition(guards: Guards, entity: Entity, change: Change) -> None:
 
 
 def _matches(entity: Entity, if_match: str) -> bool:
-    return if_match == _ANY or etag_of(entity) in if_match or content_etag_of(entity) in if_match
+    forms = (etag_of, content_etag_of, _earlier_etag_of)
+    return if_match == _ANY or any(form(entity) in if_match for form in forms)
+
+
+def _earlier_etag_of(entity: Entity) -> str:
+    """Return the ETag of release 0.4.0, which also covers a lifetime that has been ended."""
+    return _etag(entity, str(entity.fingerprint))
 
 
 def _etag(entity: Entity, fingerprint: str) -> str:
