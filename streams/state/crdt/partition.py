@@ -74,10 +74,6 @@ class Amended(Protocol):
         """Return a copy of such an entity with them applied."""
         ...
 
-    def entities(self) -> list[Entity]:
-        """Return those entities, as they are stored."""
-        ...
-
     def stamps(self, entity_id: str) -> Iterable[int]:
         """Return their hybrid timestamps."""
         ...
@@ -371,6 +367,8 @@ class PartitionState:
         if entity.fields and LIFETIME in entity.fields:
             was_expired = entity.fields.is_expired
             self.expiry.note_written(entity)
+            if self.is_amended(entity):
+                self.expiry.amended.add(entity.entity_id)
             if added and (was_expired or entity.fields.is_expired):  # its absence may be another
                 self.announce(entity, was_visible=True)
         self.visible_count += entity.is_visible - was_visible
@@ -378,9 +376,11 @@ class PartitionState:
 
     def expire(self, now_ms: int, steps: int) -> list[Entity]:
         """Return the entities that become unheard or expired; call again while `expiry.is_due`."""
-        amended = self.overlay.entities() if self.overlay is not None else []
-        shown = [self.shown(entity) for entity in amended if LIFETIME in entity.fields]
-        changed = self.expiry.advance(now_ms, shown, steps)
+        for entity in filter(None, map(self.entities.get, self.expiry.amended)):
+            if LIFETIME in entity.fields:
+                self.expiry.note_shown(entity, self.shown(entity))
+        self.expiry.amended.clear()
+        changed = self.expiry.advance(now_ms, steps)
         hidden = self.expiry.hide_due(steps)
         self.visible_count -= len(hidden)
         changed = [*dict.fromkeys(changed + hidden)]

@@ -76,6 +76,7 @@ class Overlay:
         if amendment.entity_id not in by_entity:
             by_entity[amendment.entity_id] = UnappliedSteps(origin)
         by_entity[amendment.entity_id].add(amendment)
+        self._state.expiry.amended.add(amendment.entity_id)
         if self.on_added is not None:
             self.on_added(origin, amendment)
 

@@ -113,6 +113,18 @@ def test_listeners_hear_of_a_deadline_that_an_unapplied_amendment_restores():
     assert told == ["unheard", "expired"]
 
 
+def test_passing_time_copies_no_entity_with_an_unapplied_amendment(monkeypatch):
+    region, _ = world = World("a", "lost")
+    region.state.overlay = region.amending.overlay
+    region.write(HOST)
+    region.write({"insert": {"/cpus": [1]}, "ttl_s": None})  # refused
+    region.receive(region)
+    pass_time(world, 1)
+
+    monkeypatch.setattr(region.state.overlay, "view", lambda _: pytest.fail("copied again"))
+    pass_time(world, 1)
+
+
 def test_a_snapshot_keeps_a_renewal_that_left_no_field():
     restarted, _ = world = World("a", "b")
     restarted.write(HOST)
