@@ -42,10 +42,12 @@ class Undo(NamedTuple):
     Attributes:
         change_index: Of that change in its record.
         seen: By region, the offset from which its origin had none of the entity's writes.
+        entity_type: The type that the change has replaced, until its correction; or empty.
     """
 
     change_index: int
     seen: Mapping[str, int]
+    entity_type: str = ""
 
 
 def step(operation: StepOperation, path: str, value: Scalar | JsonValue = None) -> Step:

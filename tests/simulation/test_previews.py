@@ -225,3 +225,18 @@ async def test_an_encrypted_value_is_written_again_in_ciphertext(sites):
 
         assert ams.manager.view.document(ams.partition.entity("patients/1")) == {"ward": "Oncology"}
     assert not any(b"Oncology" in record.value for record in iad.stored(topics.STATE))
+
+
+async def test_the_type_of_a_refused_change_is_never_shown(sites):
+    ams, iad = sites
+    await ams.produce({"document": VM}, entity_type="vm")
+    await sync(sites)
+    for wrong_type in ("host", "disk"):
+        await ams.produce({"patch": IMPOSSIBLE}, entity_type=wrong_type)
+    refused = ams.stored(topics.STATE)[-2:]
+    await ams.manager.apply(topics.STATE, 0, refused)
+    assert ams.partition.entity("vm").entity_type == "vm"
+
+    for record in refused:
+        await ship(ams, iad, record.offset + 1)
+        assert iad.partition.entity("vm").entity_type == "vm"

@@ -4,13 +4,13 @@ An amendment can stand far behind its change, and its origin may be lost in betw
 leaves its region only once its amendments are durable, and a *preview* of each goes ahead of it.
 
 ======================  =========================================================================
-header                  meaning, in decimal text
+header                  meaning, as text
 ======================  =========================================================================
 ``dwcp-reviewed-end``   On the owner's marks and amendments in `dwcp.state`: the amendments of all
                         records before this offset stand before this record. An amendment belongs
                         to the record at the offset. The header is not shipped.
 ``dwcp-undo``           Follows it on the amendment of a refused change, and is shipped only with
-                        the preview: the `Undo`, written like a token, as ``0.ams.8.iad.5``.
+                        the preview: the `Undo`, as a token and a type: ``0.ams.8.iad.5 vm``.
 ``dwcp-preview``        On a preview: the offsets of the change and the amendment, as ``7/12``.
 ======================  =========================================================================
 
@@ -58,15 +58,17 @@ def reviewed_header(end: int, undo: Undo | None = None) -> Headers:
     header = (REVIEWED_HEADER, b"%d" % end)
     if undo is None:
         return (header,)
-    return header, (UNDO_HEADER, write_token({undo.change_index: undo.seen}).encode())
+    token = write_token({undo.change_index: undo.seen})
+    return header, (UNDO_HEADER, f"{token} {undo.entity_type}".encode())
 
 
 def undo_of(preview: LogRecord) -> Undo | None:
     """Return the `Undo` of a preview, if its change was refused."""
     text = dict(preview.headers).get(UNDO_HEADER, b"").decode(errors="replace")
+    token, _, entity_type = text.partition(" ")
     with contextlib.suppress(InvalidChangeError):  # any producer can write headers
-        for change_index, seen in read_token(text).items():
-            return Undo(change_index, seen)
+        for change_index, seen in read_token(token).items():
+            return Undo(change_index, seen, entity_type)
     return None
 
 

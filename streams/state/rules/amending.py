@@ -20,7 +20,7 @@ from streams.state.crdt.fields import LIFETIME
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum
-from streams.state.rules.corrections import Corrections
+from streams.state.rules.corrections import UNUSED_PATH, Corrections
 from streams.state.rules.excerpts import Cipher, Excerpts
 from streams.state.rules.overlay import Overlay
 from streams.state.rules.patch_review import PatchReview
@@ -115,13 +115,12 @@ class Amending:
             added = apply()
         else:
             added = self.corrections.apply_refused(entity, version, apply)
-        if draft := review.amendment(view(review.scope)):
-            is_refused = review.refusal is not None
-            seen = earlier.seen if earlier else partial(self.overlay.seen, entity)
-            undo = Undo(version.change_index, seen()) if is_refused else None
-            self._queue_all(entity.entity_id, [draft], undo)
+        draft = review.amendment(view(review.scope))
         if review.refusal is not None:
-            self._refusals.append(Refusal(change, version, review.refusal))
+            seen = earlier.seen() if earlier else self.overlay.seen(entity)
+            self._refuse(Refusal(change, version, review.refusal), draft, seen)
+        elif draft:
+            self._queue_all(entity.entity_id, [draft])
         if earlier:
             self.note_merged([entity])
         return added
@@ -186,6 +185,15 @@ class Amending:
         seen = {position["region"] for position in change.get("seen") or ()}
         is_blind = not (seen if self.converted_ms is None else seen - {self._region})
         return PatchReview(view, change, version, self._cipher, is_late=is_late, is_blind=is_blind)
+
+    def _refuse(self, refusal: Refusal, draft: Draft | None, seen: dict[str, int]) -> None:
+        self._refusals.append(refusal)
+        entity_id = refusal.change["entity_id"]
+        version = refusal.version
+        if entity_type := self.corrections.replaced_type(entity_id, version):
+            draft = draft or Draft(version.stamp, [step("void", UNUSED_PATH)])  # carries the type
+        if draft:
+            self._queue_all(entity_id, [draft], Undo(version.change_index, seen, entity_type))
 
     def _queue_all(self, entity_id: str, drafts: list[Draft], undo: Undo | None = None) -> None:
         # The record under review, or for a sweep the last one.

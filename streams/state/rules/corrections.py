@@ -13,7 +13,8 @@ from schemas.ids import Version
 from schemas.lifetimes import TTL, lifetime_deltas
 from streams.state.crdt.entity import Entity
 
-_NO_EFFECT: Final = remove_field("/dwcp.nothing")  # a patch needs a delta
+UNUSED_PATH: Final = "/dwcp.nothing"
+_NO_EFFECT: Final = remove_field(UNUSED_PATH)  # a patch needs a delta
 
 
 class _WrongType(NamedTuple):
@@ -57,6 +58,11 @@ class Corrections:
             if entity.type_version == version:
                 self._queue(entity.entity_id, right_type, version.stamp, [_NO_EFFECT])
         return added
+
+    def replaced_type(self, entity_id: str, version: Version) -> str:
+        """Return the type that a refused change has just replaced, or an empty text."""
+        wrong = self._wrong_types.get(entity_id)
+        return wrong.right_type if wrong is not None and wrong.version == version else ""
 
     def apply_correction(
         self, entity: Entity, change: StateChange, version: Version, apply: Callable[[], int | None]

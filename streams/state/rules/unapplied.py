@@ -60,6 +60,11 @@ class _Entry(NamedTuple):
     step: Step
 
 
+class _ReplacedType(NamedTuple):
+    by: tuple[str, int, int]  # the refused change's region, offset and index
+    entity_type: str
+
+
 class UnappliedSteps:
     """The last step that writes each target of one entity."""
 
@@ -71,6 +76,7 @@ class UnappliedSteps:
         self._first: Amendment | None = None  # in the log
         self._last: Amendment | None = None
         self._newest: Amendment | None = None  # by its stamp
+        self._replaced_type: _ReplacedType | None = None
 
     def __bool__(self) -> bool:
         return bool(self._entries)
@@ -84,6 +90,9 @@ class UnappliedSteps:
         """Take the steps of the next amendment, unless it is a duplicate."""
         if amendment.offset <= self.last_offset < UNWRITTEN:
             return
+        if (undo := amendment.undo) and undo.entity_type:
+            refused = (self._region, amendment.change_offset, undo.change_index)
+            self._replaced_type = _ReplacedType(refused, undo.entity_type)
         for step in amendment.draft.steps:
             self._add_step(amendment, step)
 
@@ -92,6 +101,7 @@ class UnappliedSteps:
         if self._first is not None and self._first.offset >= offset:
             return self
         rest = UnappliedSteps(self._region)
+        rest._replaced_type = self._replaced_type
         for _, amendment, step in self._select(WHOLE, offset):
             rest._add_step(amendment, step)
         return rest
@@ -117,6 +127,9 @@ class UnappliedSteps:
             return self.applied_to(entity, Scope(scope.paths), vector)
         if self._newest is not None and self._newest.offset >= offset:
             part.note("", self._version(self._newest))
+        replaced = self._replaced_type
+        if replaced and part.type_version and part.type_version[1:] == replaced.by:
+            part.entity_type = replaced.entity_type
         return part
 
     def _version(self, amendment: Amendment) -> Version:
