@@ -6,9 +6,9 @@ from streams.web.server.forwarding import Forwarder, Neighbours
 from transport.session.events import CertifiedPeer, Identity
 from transport.session.handshake import broken_rule
 
-FIRST = Owner("a-1", "http://first.example.com")
-SECOND = Owner("a-1", "http://second.example.com")
-OTHER = Owner("a-2", "http://other.example.com")
+FIRST = Owner("a-1", "http://127.0.0.1:6066")
+SECOND = Owner("a-1", "http://127.0.0.1:6067")
+OTHER = Owner("a-2", "http://127.0.0.1:6068")
 
 
 def namesakes(*owners):
