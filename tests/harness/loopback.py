@@ -128,9 +128,9 @@ async def loopback():
 
 
 @contextlib.asynccontextmanager
-async def on_loopback():
+async def on_loopback(network_class=Loopback):
     loop = asyncio.get_running_loop()
-    network = Loopback(loop)
+    network = network_class(loop)
     with (
         virtual_process(loop),
         virtual_sockets(_Socket),

@@ -52,3 +52,28 @@ def any_change(dice):
             }.get(operation) or any_value(dice)
             change.setdefault(operation, {})[path] = value
     return change
+
+
+def vm_change(dice):
+    """Return a change of a VM; most need an amendment, and many do not fit the entity."""
+    number = dice.randrange(1, 1_000)
+    power = dice.choice(("on", "off"))
+    disk = f"/disks/{dice.randrange(3)}"
+    tags = dice.sample("wxyz", 2)
+    return dice.choice(
+        (
+            {"document": None},
+            {"document": {"power": power, "n": number, "disks": [{"gb": 1}], "tags": tags}},
+            {"document": {"power": power, "disks": [{"gb": number}, {"gb": 2}]}},
+            {"add": {"/n": number}},
+            {"add": {"/n": -number, f"{disk}/gb": 1}},
+            {"add": {"/n": number, "/power": 1}},
+            {"patch": {"/n": number}},
+            {"patch": {"/power": power, f"{disk}/gb": number}},
+            {"patch": {"/disks/-": {"gb": number}}},
+            {"patch": {"/tags": tags, "/power": power}},
+            {"remove": [dice.choice((disk, "/n", "/tags"))]},
+            {"insert": {"/tags": tags}},
+            {"discard": {"/tags": tags}},
+        )
+    )

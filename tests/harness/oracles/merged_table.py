@@ -17,6 +17,15 @@ HEADER_BYTES = 10
 TOPIC = "dwcp.merged"
 
 
+def document_of(value: bytes | None) -> Any:
+    """Return the document of a record's value; None for a tombstone."""
+    return None if value is None else json.loads(_decoded(value)["document"])
+
+
+def _decoded(value: bytes) -> Any:
+    return fastavro.schemaless_reader(io.BytesIO(value[HEADER_BYTES:]), SCHEMA)
+
+
 class MergedTable(threading.Thread):
     """Follows the topic from its beginning.
 
@@ -56,7 +65,7 @@ class MergedTable(threading.Thread):
         if message.value() is None:
             self.documents.pop(entity, None)
             return
-        merged: Any = fastavro.schemaless_reader(io.BytesIO(message.value()[HEADER_BYTES:]), SCHEMA)
+        merged = _decoded(message.value())
         document, before = json.loads(merged["document"]), self.documents.get(entity, {})
         self.wrong["version differs"] += merged["version"] != version
         self.wrong["counter fell"] += document.get("n", 0) < before.get("n", 0)

@@ -108,8 +108,10 @@ class Node:
     def __init__(self, federation, region, host, partitions):
         self.federation, self.region, self.host = federation, region, host
         self.partitions = partitions
-        self.log = MemoryLog(region.cluster)
-        self.manager = DrivenManager(region.name, federation.partition_count, self.log)
+        self.log = self._open_log()
+        self.manager = DrivenManager(
+            region.name, federation.partition_count, self.log, self._on_moved
+        )
         self.losses = []
         self.lacking = set()  # capabilities
         self.manager.loss_listeners.append(lambda _, error: self.losses.append(str(error)))
@@ -145,6 +147,16 @@ class Node:
         token = OWNER.set(self)
         self.federation.tasks.append(asyncio.ensure_future(work))
         OWNER.reset(token)
+
+    def die(self):
+        self.federation.network.kill(self.host)
+        self.federation.loop.cancel_all_of(self)
+
+    def _open_log(self):
+        return MemoryLog(self.region.cluster)
+
+    def _on_moved(self):
+        """Its partitions are recovered once, and never move."""
 
     def _mirror(self):
         region, count = self.region, self.federation.partition_count
@@ -186,19 +198,22 @@ class Node:
         await claim_region(self.log, self.region.name)
         await self.exchange.load()
         await self.manager.recover_all(self.partitions)
-        await self.listener.start(f"{self.host}:{PORT}")
-        self.spawn(self._apply(topics.STATE))
-        self.spawn(self._apply(topics.REPLICA))
-        for part in (self.exchange, *self.fallbacks):
-            self.spawn(part.run())
-        for sender in self.senders:
-            self.spawn(run_sender(sender))
+        for topic in topics.APPLIED:
+            positions = {p: self.manager.get(p).positions[topic] for p in self.partitions}
+            self.spawn(self._apply(topic, positions))
+        await self._start_links()
         while True:
             await self.manager.maintenance.mark_time()
             await asyncio.sleep(1)
 
-    async def _apply(self, topic):
-        positions = {p: self.manager.get(p).positions[topic] for p in self.partitions}
+    async def _start_links(self):
+        await self.listener.start(f"{self.host}:{PORT}")
+        for part in (self.exchange, *self.fallbacks):
+            self.spawn(part.run())
+        for sender in self.senders:
+            self.spawn(run_sender(sender))
+
+    async def _apply(self, topic, positions):
         async with contextlib.aclosing(self.log.tail(topic, positions)) as tail:
             async for ranges in tail:
                 for part in ranges:
@@ -209,6 +224,7 @@ class Federation:
     """Regions and their links. Configure regions, then `start` them."""
 
     NODES_MAX = 3
+    node_class = Node
 
     def __init__(self, edges, partition_count=2, seed=0):
         self.graph = nx.Graph([tuple(edge) for edge in edges])
@@ -218,9 +234,13 @@ class Federation:
         self.tasks = []
         self.loop = asyncio.get_running_loop()
         hosts = [f"{name}-{n}" for name in self.regions for n in range(self.NODES_MAX)]
-        self.network = self.loop.network = Network(self.loop, Random(seed), hosts)
-        for path in self.network.paths.values():
+        self.network = self._open_network(hosts, Random(seed))
+
+    def _open_network(self, hosts, dice):
+        self.loop.network = Network(self.loop, dice, hosts)
+        for path in self.loop.network.paths.values():
             path.delay_ms_min, path.split_share = 30, 0
+        return self.loop.network
 
     def __getitem__(self, name):
         return self.regions[name]
@@ -235,12 +255,11 @@ class Federation:
     def start(self, *names):
         for region in map(self.regions.get, names or self.regions):
             shares = zip(region.hosts, region.shares, strict=True)
-            region.nodes = [Node(self, region, host, share) for host, share in shares]
+            region.nodes = [self.node_class(self, region, host, share) for host, share in shares]
 
     def kill(self, name):
         for node in self[name].nodes:
-            self.network.kill(node.host)
-            self.loop.cancel_all_of(node)
+            node.die()
         self[name].nodes = []
 
     def cut(self, left, right):
@@ -309,8 +328,9 @@ async def converged(edges):
     return federation
 
 
-def simulate(scenario):
-    """Run a coroutine that builds a `Federation`; an exception that a node only logs fails it."""
+@contextlib.contextmanager
+def no_logged_crash():
+    """Fail on an exception that a node only logs."""
     crashes = []
 
     def note_crash(_logger, _level, entry):
@@ -320,7 +340,16 @@ def simulate(scenario):
 
     logs = structlog.get_config()
     structlog.configure([note_crash], structlog.make_filtering_bound_logger(logging.WARNING))
-    with asyncio.Runner(loop_factory=NetworkLoop) as runner:
+    try:
+        yield
+    finally:
+        structlog.configure(**logs)
+        assert not crashes, crashes
+
+
+def simulate(scenario):
+    """Run a coroutine that builds a `Federation`."""
+    with no_logged_crash(), asyncio.Runner(loop_factory=NetworkLoop) as runner:
         loop = runner.get_loop()
         with virtual_process(loop), virtual_sockets():
             try:
@@ -330,9 +359,7 @@ def simulate(scenario):
                     for task in sorted(tasks, key=hash):
                         task.cancel()
                     loop.run_until_complete(asyncio.wait(tasks))
-                structlog.configure(**logs)
                 gc.unfreeze()  # what restores froze is garbage now
-                assert not crashes
 
 
 def simulated(test):
