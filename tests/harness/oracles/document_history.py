@@ -19,7 +19,7 @@ STEPS_SHOWN = 12
 class Fault(enum.StrEnum):
     NEVER_WRITTEN = "never written"
     WENT_BACK = "went back"
-    BEFORE_TOKEN = "older than its token"
+    TOO_OLD = "older than its token"
     WRONG_VERDICT = "wrong verdict"
     BEHIND = "stays behind"
 
@@ -95,7 +95,7 @@ class DocumentJudge:
         if (step := history.find(reader, text, max(reached, token_step))) is not None:
             self.reached[reader, entity] = step
         elif history.find(reader, text, reached) is not None:
-            self.note(Fault.BEFORE_TOKEN, reader, entity, f"{text} for step {token_step}")
+            self.note(Fault.TOO_OLD, reader, entity, f"{text} for step {token_step}")
         elif history.find(reader, text, 0) is not None:
             self.note(Fault.WENT_BACK, reader, entity, text)
         else:

@@ -4,6 +4,7 @@ import io
 import json
 import threading
 from collections import Counter
+from collections.abc import Callable
 from typing import Any
 
 import fastavro
@@ -15,6 +16,7 @@ from tests.harness.stock import StockKafka
 SCHEMA = fastavro.schema.load_schema(ROOT / "schemas" / "avro" / "dwcp.MergedEntity.avsc")
 HEADER_BYTES = 10
 TOPIC = "dwcp.merged"
+COUNTED = "counted-"
 
 
 def document_of(value: bytes | None) -> Any:
@@ -31,7 +33,8 @@ class MergedTable(threading.Thread):
 
     Attributes:
         documents: By entity.
-        wrong: How often a version did not rise, or the counter `n` fell.
+        wrong: How often a version did not rise, or the counter `n` of a `COUNTED` entity fell.
+        on_document: Told each record's entity and document, on this thread.
     """
 
     def __init__(self, bootstrap: str, isolation: str) -> None:
@@ -39,6 +42,7 @@ class MergedTable(threading.Thread):
         self.documents: dict[str, Any] = {}
         self.wrong: Counter[str] = Counter()
         self.record_count = 0
+        self.on_document: Callable[[str, Any], object] = lambda _entity, _document: None
         self._versions: dict[str, int] = {}
         self._stopping = threading.Event()
         self._kafka = StockKafka(bootstrap)
@@ -62,11 +66,13 @@ class MergedTable(threading.Thread):
         self.record_count += 1
         self.wrong["version fell"] += version <= self._versions.get(entity, 0)
         self._versions[entity] = version
+        self.on_document(entity, document_of(message.value()))
         if message.value() is None:
             self.documents.pop(entity, None)
             return
         merged = _decoded(message.value())
         document, before = json.loads(merged["document"]), self.documents.get(entity, {})
         self.wrong["version differs"] += merged["version"] != version
-        self.wrong["counter fell"] += document.get("n", 0) < before.get("n", 0)
+        if entity.startswith(COUNTED):
+            self.wrong["counter fell"] += document.get("n", 0) < before.get("n", 0)
         self.documents[entity] = document

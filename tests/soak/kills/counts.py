@@ -5,6 +5,8 @@ the end the counter has to equal the number of members, and both all that was ac
 
 Other entities are put and deleted meanwhile. Stock consumers follow `dwcp.merged` in each region,
 at both isolation levels: their tables have to equal what HTTP shows there.
+
+Under merge rules 2, `SequentialWrites` runs too, and every document of its entities is judged.
 """
 
 import asyncio
@@ -14,8 +16,9 @@ import sys
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,20 +30,22 @@ from dwcp.demo.cluster import DemoCluster
 from dwcp.topology import MESH, TOPOLOGIES
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.faults.schedule import Strike, schedule
-from tests.harness.oracles.merged_table import MergedTable
+from tests.harness.oracles.merged_table import COUNTED, MergedTable
 from tests.harness.regions import running_regions
+from tests.harness.sequential_writes import INDEXES, MERGED, SequentialWrites
 from tests.harness.waiting import pause_s
 from tests.soak.kills.run import REGIONS
 from tests.soak.kills.victims import Victims
+from tests.soak.kills.writers import StockEndpoints
 
-ENTITIES: Final = tuple(f"counted-{number}" for number in range(20))
+ENTITIES: Final = tuple(f"{COUNTED}{number}" for number in range(20))
 BRIEF: Final = tuple(f"brief-{number}" for number in range(10))
-ISOLATIONS: Final = ("read_committed", "read_uncommitted")
+ISOLATIONS: Final = {"read_committed": MERGED, "read_uncommitted": f"uncommitted {MERGED}"}
 WRITERS: Final = 2  # in each region
 TIMEOUT: Final = aiohttp.ClientTimeout(total=20)
 CALM_S: Final = 10.0  # before the first fault: delays of reads are measured then
 SETTLE_S: Final = 120.0
-NODE_CONFIG: Final = {"web": {"diff_mib": 0}, "state": {"merged_topic": True}}
+PACE_S: Final = 0.2
 
 Tables = Mapping[str, Sequence[MergedTable]]  # by region
 
@@ -60,6 +65,12 @@ class Tally:
     unknown: dict[str, set[str]] = field(default_factory=lambda: {e: set() for e in ENTITIES})
     late_reads: int = 0
     read_ms: list[float] = field(default_factory=list)
+
+
+def node_config(merge_rules: int = 2) -> dict[str, Any]:
+    """Return the settings that `run` needs."""
+    state = {"merged_topic": True, "merge_rules": merge_rules, "indexes": INDEXES}
+    return {"web": {"diff_mib": 0}, "state": state}
 
 
 async def write(
@@ -140,7 +151,7 @@ async def judge(cluster: DemoCluster, tally: Tally, tables: Tables) -> Counter[s
 
 
 def _ours(documents: Mapping[str, Any]) -> dict[str, Any]:
-    ours = ("counted-", "brief-")  # the regions may hold entities of others, too
+    ours = (COUNTED, "brief-")  # the regions may hold entities of others, too
     return {name: value for name, value in dict(documents).items() if name.startswith(ours)}
 
 
@@ -152,20 +163,40 @@ async def look(cluster: DemoCluster, tally: Tally, tables: Tables) -> Counter[st
         return Counter(unreachable=1)
 
 
+@contextlib.asynccontextmanager
+async def following(cluster: DemoCluster, load: SequentialWrites) -> AsyncIterator[Tables]:
+    """Let stock consumers read `dwcp.merged`, and pass each record to the load's judge."""
+    loop = asyncio.get_running_loop()
+    tables: dict[str, list[MergedTable]] = {name: [] for name in cluster.regions}
+    async with contextlib.AsyncExitStack() as stack:
+        for name, bootstrap in cluster.bootstraps.items():
+            for isolation, route in ISOLATIONS.items():
+                table = MergedTable(bootstrap, isolation)
+                see = partial(load.see_merged, name, route=route)
+                table.on_document = partial(loop.call_soon_threadsafe, see)
+                table.start()
+                stack.push_async_callback(asyncio.to_thread, table.stop)
+                tables[name].append(table)
+        yield tables
+
+
 async def run(
-    cluster: DemoCluster, faults: int | Sequence[Strike], seed: int, before_s: float = CALM_S
+    cluster: DemoCluster,
+    faults: int | Sequence[Strike],
+    seed: int,
+    before_s: float = CALM_S,
+    merge_rules: int = 2,
 ) -> dict[str, Any]:
-    """Strike regions with `NODE_CONFIG`, heal, and compare until all is well or the time is over.
+    """Strike regions with `node_config`, heal, and compare until all is well or the time is over.
 
     `faults` are drawn, if only their number is given.
     """
     tally, stop = Tally(), asyncio.Event()
-    tables: dict[str, list[MergedTable]] = {}
-    try:
-        for name, bootstrap in cluster.bootstraps.items():
-            tables[name] = [MergedTable(bootstrap, isolation) for isolation in ISOLATIONS]
-            for table in tables[name]:
-                table.start()
+    load = SequentialWrites(StockEndpoints(cluster), cluster.regions, seed, PACE_S)
+    async with load, following(cluster, load) as tables:
+        if merge_rules == 2:
+            await cluster.wait_for_rules()
+            load.start_writing(map(load.add_writer, [*cluster.regions] * WRITERS))
         urls, victims = list(cluster.urls.values()), Victims(cluster, seed)
         calm_s = time.monotonic() + before_s
         writers = [
@@ -190,10 +221,10 @@ async def run(
         while (wrong := await look(cluster, tally, tables)) and time.monotonic() < deadline_s:
             await pause_s(0.2)
         equal_s = round(time.monotonic() - healed_s, 2)
-    finally:
-        followers = [table for some in tables.values() for table in some]
-        await asyncio.gather(*(asyncio.to_thread(table.stop) for table in followers))
-    wrong = sum((table.wrong for table in followers), wrong)
+        await load.settle()
+    console.print(load.judge.describe(), markup=False, soft_wrap=True)
+    followers = [table for some in tables.values() for table in some]
+    wrong = sum((table.wrong for table in followers), wrong + load.judge.wrong)
     reads = sorted(tally.read_ms)
     return {
         "regions": len(cluster.regions),
@@ -202,6 +233,7 @@ async def run(
         "acknowledged": sum(map(len, tally.acknowledged.values())),
         "unknown": sum(map(len, tally.unknown.values())),
         "merged_records": min(table.record_count for table in followers),
+        "judged": dict(load.judge.judged),
         "wrong": dict(wrong),
         "equal_s": equal_s,
         "token_read_ms": {
@@ -217,8 +249,9 @@ async def run(
 @click.option("--kills", type=click.IntRange(0), default=20, help="How many faults.")
 @click.option("--seed", type=click.IntRange(0), default=1, help="The same seed, the same faults.")
 @click.option("--topology", type=click.Choice(TOPOLOGIES), default=MESH)
+@click.option("--merge-rules", type=click.IntRange(1, 2), default=2)
 @json_option
-def main(*, kills: int, seed: int, topology: str, as_json: bool) -> None:
+def main(*, kills: int, seed: int, topology: str, merge_rules: int, as_json: bool) -> None:
     """Count in three regions under kills and cuts: all that was acknowledged, and none twice."""
     with (
         tempfile.TemporaryDirectory(prefix="dwcp-counts-") as folder,
@@ -226,12 +259,12 @@ def main(*, kills: int, seed: int, topology: str, as_json: bool) -> None:
             Path(folder).resolve(),
             REGIONS,
             make_link=lambda port: FaultyLink("127.0.0.1", port, delay_ms=40.0),
-            node_config=NODE_CONFIG,
+            node_config=node_config(merge_rules),
             topology=topology,
             gossip=topology != MESH,
         ) as cluster,
     ):
-        report = asyncio.run(run(cluster, kills, seed))
+        report = asyncio.run(run(cluster, kills, seed, merge_rules=merge_rules))
     for name, value in report.items():
         console.print(f"{name}: {value}")
     if as_json:

@@ -16,6 +16,7 @@ from typing import Any, Final
 import aiohttp
 from confluent_kafka import KafkaError, Message, Producer
 
+from dwcp.demo.cluster import DemoCluster
 from tests.harness.oracles.history import Operation, Write
 from tests.soak.kills import topics
 
@@ -90,19 +91,7 @@ class KafkaWriter(threading.Thread):
 
     def run(self) -> None:
         """Write until asked to stop, then wait for the answers."""
-        producer = Producer(
-            {
-                "bootstrap.servers": self._address,
-                "enable.idempotence": True,
-                "max.in.flight.requests.per.connection": 1,  # see `strangers.Writer`
-                "acks": "all",
-                "partitioner": "murmur2_random",
-                "linger.ms": 5,
-                "delivery.timeout.ms": _DELIVERY_MS,
-                "reconnect.backoff.max.ms": 1_000,
-                "log_level": 0,
-            }
-        )
+        producer = _producer(self._address, _DELIVERY_MS)
         while not self._stop_asked.wait(self._pause_s):
             self._send(producer, next(self._drafts))
             producer.poll(0)
@@ -126,6 +115,45 @@ class KafkaWriter(threading.Thread):
             producer.produce(topics.STATE, value, write.entity, on_delivery=told)
         except BufferError:  # its queue is full: never sent
             write.outcome = "refused"
+
+
+class StockEndpoints:
+    """The `Endpoints` of real regions, with a stock producer for each."""
+
+    def __init__(self, cluster: DemoCluster) -> None:
+        self._cluster = cluster
+        # Without a timeout, so that no outcome is unknown.
+        self._producers = {name: _producer(one, 0) for name, one in cluster.bootstraps.items()}
+
+    def urls(self, region: str) -> list[str]:
+        return [node.url for node in self._cluster.regions[region].nodes]
+
+    async def produce(self, region: str, entity: str, value: bytes) -> tuple[int, int]:
+        producer = self._producers[region]
+        delivered: list[Message] = []
+        producer.produce(topics.STATE, value, entity, on_delivery=lambda _, m: delivered.append(m))
+        while not delivered:
+            await asyncio.sleep(0.01)
+            producer.poll(0)
+        (message,) = delivered
+        assert message.error() is None, message.error()
+        return message.partition(), message.offset()
+
+
+def _producer(bootstrap: str, delivery_ms: int) -> Producer:
+    return Producer(
+        {
+            "bootstrap.servers": bootstrap,
+            "enable.idempotence": True,
+            "max.in.flight.requests.per.connection": 1,  # see `strangers.Writer`
+            "acks": "all",
+            "partitioner": "murmur2_random",
+            "linger.ms": 5,
+            "delivery.timeout.ms": delivery_ms,
+            "reconnect.backoff.max.ms": 1_000,
+            "log_level": 0,
+        }
+    )
 
 
 def _state_change(draft: Draft) -> dict[str, Any]:

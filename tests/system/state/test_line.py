@@ -30,7 +30,7 @@ def line(tmp_path_factory):
     folder = tmp_path_factory.mktemp("line")
     add_master_key(folder / "keys.json")
     encryption = {"key_spaces": ["staff"], "keys": str(folder / "keys.json")}
-    config = counts.NODE_CONFIG | {"encryption": encryption}
+    config = counts.node_config() | {"encryption": encryption}
     with running_regions(
         folder,
         "abc",
@@ -41,6 +41,7 @@ def line(tmp_path_factory):
         gossip=True,
     ) as line:
         call(route_becomes(line.urls["a"], "cba"))
+        call(line.wait_for_rules())
         yield line
 
 
@@ -137,6 +138,7 @@ async def test_a_stock_consumer_s_table_equals_http_in_each_region(line):
     assert report["wrong"] == {}
     assert report["acknowledged"] > 0
     assert report["merged_records"] > 0
+    assert {"read", "list", "watch", "dwcp.merged"} <= report["judged"].keys()
 
 
 async def check_rejoined(url):
