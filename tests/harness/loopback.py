@@ -29,6 +29,7 @@ class Loopback(Network):
         self.path = Path(delay_ms_min=0.05, delay_ms_mean=0.01, jitter_ms=0, split_share=0.1)
         self.paths = defaultdict(lambda: self.path)
         self.ports = itertools.count(40_000)
+        self.stirred = set()  # the sockets that may be readable, so that a select asks no others
 
     def cut(self):
         super().cut("", "")
@@ -55,6 +56,10 @@ class _Socket(VirtualSocket):
 
     def _find_network(self):
         return self.network  # also for fixtures that run while the loop does not
+
+    def _tell(self):
+        self.network.stirred.add(self)
+        super()._tell()
 
     def bind(self, address):
         if address[:2] in self.network.doors:
@@ -89,14 +94,19 @@ class _Selector(selectors._BaseSelectorImpl):
 
     def __init__(self, network, clock):
         super().__init__()
-        self._sockets, self._clock = network.sockets, clock
+        self._network = network
+        self._clock = clock
 
     def select(self, timeout=None):
+        network = self._network
+        network.stirred = {one for one in network.stirred if one.is_readable and one.fileno() >= 0}
+        readable = {one.fileno() for one in network.stirred}
         ready = []
         for descriptor, key in self._fd_to_key.items():
-            is_readable = descriptor in self._sockets and self._sockets[descriptor].is_readable
-            if events := key.events & (selectors.EVENT_WRITE | selectors.EVENT_READ * is_readable):
-                ready.append((key, events))
+            if descriptor in readable:
+                ready.append((key, key.events))
+            elif key.events != selectors.EVENT_READ:
+                ready.append((key, selectors.EVENT_WRITE))
         self._clock.select(0 if ready else timeout)
         return ready
 
