@@ -17,8 +17,9 @@ from connectors.regions import claim_region
 from schemas.errors import LogError, LogUnavailableError
 from schemas.partitioning import partition_of
 from streams import topics
-from streams.ownership.assignment import Owner
+from streams.ownership.assignment import CAPABILITIES, MERGE_RULES, MERGED_TOPIC, Assignment, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.state.gossip.rules_switch import RulesSwitch
 from streams.state.merged.topic import MergedTopic
 from streams.web.server.forwarding import Neighbours
 from tests.harness.loopback import Loopback, on_loopback
@@ -26,10 +27,10 @@ from tests.harness.network import PORT, Network, Path
 from tests.harness.oracles.merged_table import document_of
 from tests.harness.sequential_writes import INDEXES, SequentialWrites
 from tests.harness.simulated.logs import DelayedLog
-from tests.harness.simulated.merged import AGREED
 from tests.harness.simulated.topology import Federation, Node, no_logged_crash
 from tests.harness.web_node import WebNode
 
+AGREED = Assignment(frozenset(), capabilities=CAPABILITIES | {MERGED_TOPIC, MERGE_RULES[2]})
 PACE_S = 0.08
 SETTLE_S = 30
 
@@ -112,6 +113,7 @@ class ServingNode(Node):
             await self.exchange.load()
             await self.merged.start(self.federation.merged_spec)
             self.merged.assign(AGREED)
+            RulesSwitch(self.exchange, 2).assign(AGREED)
             for topic in topics.APPLIED:
                 self.spawn(self._apply(topic, await self.log.end_offsets(topic, self.partitions)))
             self.manager.assign(self.partitions)

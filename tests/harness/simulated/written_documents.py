@@ -2,6 +2,7 @@
 
 import asyncio
 import copy
+from unittest.mock import patch
 
 from streams import topics
 from streams.security.residency import Residency
@@ -79,8 +80,12 @@ async def kafka_fallback(seed):
             await federation.sleep(2)
 
 
+@patch("streams.state.gossip.review_queue.HELD_BYTES_MAX", 4_000)
 async def backlog(seed):
-    """Producers go on while the origin has no node, whose successor is killed too."""
+    """Producers go on while the origin has no node, and its successor is killed too.
+
+    The backlog is more than a sender keeps in memory.
+    """
     async with serving(LINE, seed) as federation:
         federation["b"].reads_kafka_of = ("a",) if seed % 2 else ()
         async with federation.judged("abc") as load:
@@ -88,7 +93,7 @@ async def backlog(seed):
             federation.kill("a")
             for writer in writers * 20:
                 await writer.write(Via.KAFKA)
-                await federation.sleep(0.04)
+                await federation.sleep(0.1 if seed % 2 else 0.01)  # a fallback needs time
             federation.start("a")
             await federation.sleep(federation.dice.uniform(0, 40 * federation.lag_s))
             federation.kill("a")
@@ -110,7 +115,7 @@ async def hidden_amendments(seed):
     """Others restart and write the entities while a transaction hides only the amendments."""
     async with serving(LINE, seed) as federation, federation.judged("abc") as load:
         writers = await _written_vms(load)
-        await _produce_amended(writers)
+        await _produce_amended(federation, load, writers, seed)
         with federation.open_transaction("a"):
             await federation.sleep(1)
             await _restart(federation, "bca"[seed % 3])
@@ -125,7 +130,7 @@ async def state_transfer(seed):
     async with serving((LINE, MESH)[seed % 2], seed) as federation, federation.judged("ab") as load:
         writers = await _written_vms(load)
         await _expire_logs(federation, "ab")
-        await _produce_amended(writers)
+        await _produce_amended(federation, load, writers, seed)
         with federation.open_transaction("a"):
             await federation.sleep(0.5)
             load.move_share = 0
@@ -148,7 +153,7 @@ async def lost_origin(seed):
         writers = await _written_vms(load)
         histories = copy.deepcopy(load.judge.histories)
         acknowledged = [writer.acknowledged for writer in writers]
-        await _produce_amended(writers)
+        await _produce_amended(federation, load, writers, seed)
         with federation.open_transaction("a"):
             await federation.sleep(federation.dice.choice((1, 1, 4 * federation.lag_s)))
             federation.kill("a")
@@ -200,10 +205,25 @@ async def _written_vms(load):
     return writers
 
 
-async def _produce_amended(writers):
-    """No node gets a turn meanwhile."""
+async def _produce_amended(federation, load, writers, seed):
+    """Return at a moment when a transaction in `a` would keep the amendments from its peers.
+
+    Mostly they are in the log by then, behind a change whose own amendment is not. So peers get
+    their previews alone. With every fifth seed, no node has had a turn yet.
+    """
     for writer, change in zip(writers, AMENDED, strict=True):
         await writer.produce([change])
+    if seed % 5 == 4:
+        return
+    origin = federation["a"]
+    partition = origin.node.manager.get(0)
+    end = origin.cluster.offsets(topics.STATE)[0][1]
+    await origin.node.manager.view.progress.until(lambda: partition.state.vector["a"] >= end, 5)
+    await asyncio.sleep(1e-6)  # their transaction begins
+    blocker = load.add_writer("a")
+    blocker.is_in_doubt = True  # it may be lost with its origin
+    await blocker.produce([{"document": VM}, AMENDED[1]])
+    await origin.node.manager.view.progress.until(lambda: partition.reviewed.end >= end, 5)
 
 
 async def _restart(federation, name):
