@@ -24,6 +24,7 @@ from tests.harness.waiting import pause_s, until
 INDEXES = ["/power"]
 WHERE = ("power", "on")
 MERGED = "dwcp.merged"
+MOVE_SHARE = 0.2  # of the writes, before which a writer tries to change region
 RETRY_S = 0.3
 SETTLE_S = 120
 _UNANSWERED = (aiohttp.ClientError, TimeoutError)
@@ -182,8 +183,7 @@ class SequentialWrites(contextlib.AsyncExitStack):
         self.dice = Random(seed)
         self.judge = DocumentJudge()
         self.writers = []
-        self.vias = [Via.KAFKA, *Via]
-        self.move_share = 0.2
+        self.writing_regions = self.regions
         self._pace_s = pace_s
         self._prefix = prefix
         self._is_writing = False
@@ -280,11 +280,11 @@ class SequentialWrites(contextlib.AsyncExitStack):
         while self._is_writing:
             if writer.is_in_doubt:
                 writer = self.add_writer(writer.region)
-            elif self.dice.random() < self.move_share:
-                await writer.move(self.dice.choice(self.regions))
+            elif self.dice.random() < MOVE_SHARE:
+                await writer.move(self.dice.choice(self.writing_regions))
             else:
                 await self._pause(self.dice.choice((0.02, 2)))
-            await writer.write(self.dice.choice(self.vias))
+            await writer.write(self.dice.choice((Via.KAFKA, *Via)))
 
     async def _keep_reading(self, reader):
         while True:

@@ -66,16 +66,14 @@ async def kafka_fallback(seed):
         federation.cut("a", "b")
         await federation.start_switched(*"abc")
         await federation.sleep(4)
-        async with federation.judged("ab") as load:
-            load.add_region("c")
-            load.move_share = 0
+        async with federation.judged("abc") as load:
+            load.writing_regions = "ab"  # nothing brings the log of `c` to `a`
             load.start_writing(map(load.add_writer, "aab"))
             await federation.sleep(1)
-            load.move_share = 0.2
             await _restart(federation, federation.dice.choice("aab"))
             await load.settle(30)
             assert federation["b"].node.fallbacks[0].status.state == "copying"
-            load.start_writing(load.writers[-3:])
+            load.start_writing(writer for writer in load.writers if not writer.is_in_doubt)
             federation.heal("a", "b")
             await federation.sleep(2)
 
@@ -133,13 +131,13 @@ async def state_transfer(seed):
         await _produce_amended(federation, load, writers, seed)
         with federation.open_transaction("a"):
             await federation.sleep(0.5)
-            load.move_share = 0
+            load.writing_regions = "b"
             load.start_writing([load.add_writer("b")])
             await federation.start_switched("c")
             load.add_region("c")
             await federation.sleep(2)
             await _restart(federation, "c")
-        load.move_share = 0.2
+        load.writing_regions = "abc"
         load.start_writing(writers)
         await federation.sleep(1)
 
