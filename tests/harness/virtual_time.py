@@ -46,6 +46,15 @@ class _Task(asyncio.Task[Any]):
         return self.number
 
 
+class _Future(asyncio.Future[Any]):
+    """Likewise."""
+
+    number = 0
+
+    def __hash__(self) -> int:
+        return self.number
+
+
 class VirtualTimeLoop(asyncio.SelectorEventLoop):
     """Code under it takes the time from `loop.time()`, or runs within `virtual_process`.
 
@@ -58,10 +67,16 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         self._clock = _Selector()
         self.thread_delay_s: Callable[[], float] = lambda: 0.0
         super().__init__(self._clock)
+        self._future_numbers = itertools.count()
         numbers = itertools.count()
         self.set_task_factory(
             lambda loop, work, **settings: _Task(work, number=next(numbers), loop=loop, **settings)
         )
+
+    def create_future(self) -> asyncio.Future[Any]:
+        future = _Future(loop=self)
+        future.number = next(self._future_numbers)
+        return future
 
     def time(self) -> float:
         return self._clock.now_s

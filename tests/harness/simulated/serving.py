@@ -8,6 +8,7 @@ import contextlib
 from dataclasses import replace
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import patch
 
 from yarl import URL
 
@@ -60,6 +61,15 @@ class _Hosts(Loopback):
         super().kill((host, port))
 
 
+class _OrderedWatchers(dict):
+    """In a set, their addresses would decide their order, and a seed would not repeat a run."""
+
+    add = dict.setdefault
+
+    def discard(self, watcher):
+        self.pop(watcher, None)
+
+
 class ServingNode(Node):
     """Its partitions are assigned, so it recovers them again after a failure."""
 
@@ -67,6 +77,7 @@ class ServingNode(Node):
         self._is_dead = False
         self._moves = RebalanceSignal()
         super().__init__(federation, region, host, partitions)
+        self.manager.view.watchers = _OrderedWatchers()
         self.merged = MergedTopic(self.manager, federation.failures.append)
         owners = federation.owners[region.name]
         self.web = WebNode(
@@ -219,7 +230,7 @@ async def serving(edges, seed, partition_count=1):
     async with on_loopback(_Hosts) as network:
         federation = ServingFederation(network, edges, partition_count, seed)
         try:
-            with no_logged_crash():
+            with no_logged_crash(), patch("os.urandom", Random(seed).randbytes):
                 yield federation
         finally:
             for name in federation.regions:
