@@ -13,6 +13,7 @@ from dwcp.client.http import get_json, post_json
 from dwcp.client.keys import Keys
 from dwcp.config.encryption import add_master_key
 from streams import topics
+from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import read_origin
 from tests.harness.asking import eventually, shown, until_document
 from tests.harness.cli import dwcp
@@ -192,5 +193,6 @@ async def test_a_broken_ring_loses_and_repeats_nothing(line):
     await counts_reach(line, "rounds", 5)
     await route_becomes(b, "acb")
     for region in line.regions.values():
-        copies = Counter(read_origin(record.headers) for record in records(region, topics.REPLICA))
+        origins = (read_origin(record.headers) for record in records(region, topics.REPLICA))
+        copies = Counter(origin for origin in origins if origin.offset != PREVIEW_OFFSET)
         assert set(copies.values()) == {1}
