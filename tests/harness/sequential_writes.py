@@ -88,6 +88,8 @@ class Writer:
         change = self._draw(self._dice)
         while model.value is None and not change.get("document") and self._dice.random() < 0.9:
             change = self._draw(self._dice)
+        if model.value is None and change.keys() <= {"remove", "discard"}:
+            return self.next_change()  # over HTTP it creates no entity, from Kafka it may
         if self._was_undone and change.get("document") is not None:
             # An undo may write counters and sets back as plain values, which a put does not leave.
             change["document"] |= {names[0]: 0 for names in sorted(model.typed)}
