@@ -13,10 +13,10 @@ from typing import NamedTuple, Protocol
 
 import aiohttp
 
+from schemas.tokens import join_all, read_token, write_token
 from tests.harness.events import batch, event
 from tests.harness.memory_region import cancel
 from tests.harness.oracles.document_history import DocumentJudge, Fault, Reader
-from tests.harness.oracles.json_document import operations
 from tests.harness.random_changes import any_change, vm_change
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.waiting import pause_s, until
@@ -66,7 +66,6 @@ class Writer:
         self._load = load
         self._dice = Random(load.dice.random())
         self._draw = self._dice.choice((vm_change, vm_change, any_change))
-        self._was_undone = False
 
     @property
     def history(self):
@@ -90,18 +89,11 @@ class Writer:
             change = self._draw(self._dice)
         if model.value is None and change.keys() <= {"remove", "discard"}:
             return self.next_change()  # over HTTP it creates no entity, from Kafka it may
-        if self._was_undone and change.get("document") is not None:
-            # An undo may write counters and sets back as plain values, which a put does not leave.
-            change["document"] |= {names[0]: 0 for names in sorted(model.typed)}
         return change
 
     def record(self, change, via):
         """Tell the judge of a change, and return it with its entity."""
-        is_accepted = self.history.write(f"{self.region} by {via}", change)
-        if "document" in change:
-            self._was_undone = False
-        elif not is_accepted and len(operations(change)) > 1:
-            self._was_undone = True
+        self.history.write(f"{self.region} by {via}", change)
         return {"entity": self.entity, **change}
 
     async def produce(self, changes):
@@ -114,8 +106,7 @@ class Writer:
         else:
             value = json.dumps(changes[0]).encode()
         partition, offset = await self._load.endpoints.produce(self.region, self.entity, value)
-        token = f"{partition}.{self.region}.{offset + 1}"
-        self.acknowledged = Acknowledged(self.history.last, token)
+        self._acknowledge({partition: {self.region: offset + 1}})
 
     async def post(self, changes, via):
         body = {"changes": []}
@@ -127,7 +118,7 @@ class Writer:
             return
         status, answer = await self._send(body, via)
         if status == 200:
-            self.acknowledged = Acknowledged(self.history.last, answer["token"])
+            self._acknowledge(read_token(answer["token"]))
         if status is None:
             self.is_in_doubt = True
         elif status != expected and not answer.get("unreviewed"):
@@ -144,6 +135,10 @@ class Writer:
         """Read with the last write's token, and tell whether there was an answer."""
         reader = Reader(region, "read with a token")
         return await self._load.read(reader, self.entity, self.acknowledged)
+
+    def _acknowledge(self, positions):
+        token = write_token(join_all(read_token(self.acknowledged.token), positions))
+        self.acknowledged = Acknowledged(self.history.last, token)
 
     def _fits(self, change):
         return copy.deepcopy(self.history.model).write(change)

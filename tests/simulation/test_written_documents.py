@@ -1,10 +1,18 @@
-"""Readers see only documents that were written, in order; `tests/soak` has more seeds."""
+"""Readers see only written documents, in order; `tests/soak` has more scenarios and seeds."""
 
 import pytest
 
-from tests.harness.simulated.written_documents import SCENARIOS
+from tests.harness.simulated.written_documents import (
+    backlog,
+    hot_entity,
+    kafka_fallback,
+    kills_and_cuts,
+    lost_origin,
+)
 
 
-@pytest.mark.parametrize("scenario", SCENARIOS)
+@pytest.mark.parametrize(
+    "scenario", [kills_and_cuts, hot_entity, kafka_fallback, backlog, lost_origin]
+)
 async def test_every_document_is_a_state_of_the_plain_json_document(scenario):
     await scenario(seed=0)

@@ -1,4 +1,4 @@
-"""More seeds of the scenarios that judge every document: `DWCP_SEEDS=1:100` chooses others."""
+"""All scenarios that judge every document; `DWCP_SEEDS=12:100` chooses other seeds."""
 
 import os
 
@@ -7,7 +7,7 @@ import pytest
 from tests.harness import virtual_time
 from tests.harness.simulated.written_documents import SCENARIOS
 
-SEEDS = range(*map(int, os.environ.get("DWCP_SEEDS", "1:13").split(":")))
+SEEDS = range(*map(int, os.environ.get("DWCP_SEEDS", "0:12").split(":")))
 
 
 @pytest.mark.parametrize("scenario", SCENARIOS)

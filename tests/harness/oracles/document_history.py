@@ -57,11 +57,10 @@ class DocumentHistory:
         return len(self.steps) - 1
 
     def write(self, writer, change):
-        """Add a change before it is sent, and tell whether it must be accepted."""
-        is_accepted = self.model.write(change)
+        """Add a change before it is sent."""
+        self.model.write(change)
         document = copy.deepcopy(self.model.value)
         self.steps.append(Step(writer, change, document, _text(document)))
-        return is_accepted
 
     def find(self, reader, text, start):
         """Return the first step from `start` on at which a reader gets this document."""

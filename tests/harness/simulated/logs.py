@@ -126,6 +126,9 @@ class DelayedLog(MemoryLog):
     async def end_offsets(self, topic, partitions=None):
         return await self.delayed(super().end_offsets, topic, partitions)
 
+    async def high_watermarks(self, topic, partitions):
+        return await self.delayed(super().high_watermarks, topic, partitions)
+
     async def open_writer(self, name, *_spare_names):
         await self.pause()
         writer = MemoryWriter(MemoryLog(self._cluster), self._cluster, name)
