@@ -71,9 +71,16 @@ def part_of(entity: Entity, scope: Scope) -> Entity:
         field = entity.fields[key]
         path, name = key
         if name in _SET_TYPES and path in scope.members and isinstance(field, CausalField):
-            field = field.with_slots(field.slots_of(["", *scope.members[path]]))
+            field = _with_members(field, {"", *scope.members[path]})
         fields[key] = field
     return entity.with_fields(fields)
+
+
+def _with_members(field: CausalField, members: set[str]) -> CausalField:
+    narrowed = field.with_slots(field.slots_of(members))
+    # A preview's steps are applied to the copy, and a later write may have reset them already.
+    narrowed.set_removals(item for item in field.pending_removals.items() if item[0][0] in members)
+    return narrowed
 
 
 def unshare_written(copy: Entity, original: Entity, change: StateChange) -> None:
