@@ -41,13 +41,15 @@ class Undo(NamedTuple):
 
     Attributes:
         change_index: Of that change in its record.
-        seen: By region, the offset from which its origin had none of the entity's writes.
+        seen: By region, the offset from which its origin had applied nothing of the entity.
         entity_type: The type that the change has replaced, until its correction; or empty.
+        previewed: The regions and offsets of the later amendments that its origin had as previews.
     """
 
     change_index: int
     seen: Mapping[str, int]
     entity_type: str = ""
+    previewed: frozenset[tuple[str, int]] = frozenset()
 
 
 def step(operation: StepOperation, path: str, value: Scalar | JsonValue = None) -> Step:

@@ -18,12 +18,12 @@ from streams.state.gossip.review_queue import ReviewQueue
 from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.partitions.progress import Progress
 from streams.state.records.conversion import without_originals
-from streams.state.records.previews import PREVIEW_OFFSET, Reviewed, reviewed_header
+from streams.state.records.previews import PREVIEW_OFFSET, Reviewed, as_preview, reviewed_header
 from streams.state.rules.rehearsal import plain_end
 from tests.harness.events import batch
 from tests.harness.memory_region import new_cluster
 from tests.harness.reviewed_regions import DAY_MS, avro_change
-from tests.harness.stepped_sites import switched_sites, sync
+from tests.harness.stepped_sites import Site, switched_sites, sync
 
 VM = {"power": "on", "net": {"ip": 1, "mtu": 1}, "disks": []}
 IMPOSSIBLE = {"/disks/7/gb": 1}
@@ -240,3 +240,51 @@ async def test_the_type_of_a_refused_change_is_never_shown(sites):
     for record in refused:
         await ship(ams, iad, record.offset + 1)
         assert iad.partition.entity("vm").entity_type == "vm"
+
+
+@pytest.mark.parametrize("path", ["/power", "/disks"])
+async def test_a_write_between_a_change_and_its_previewed_amendment_is_not_erased(sites, path):
+    ams, iad = sites
+    await iad.produce({"patch": {"/disks/-": 1}})
+    iad.clock.ahead_ms += 1_000
+    await iad.produce({"patch": {path: ["new"]}})
+    await ship(iad, ams, iad.stored(topics.STATE)[-1].offset)
+    expected = iad.shown("vm")
+    ams.clock.ahead_ms += 2_000
+    await ams.produce({"patch": {path: []} | IMPOSSIBLE})
+    await ship(ams, iad)
+
+    assert await sync(sites) == expected
+
+
+async def test_a_previewed_value_that_a_third_region_has_replaced_is_not_written_again(sites):
+    ams, iad = sites
+    sin = await Site("sin").restart()
+    await lose_origin_after({"patch": {"/disks/-": 1}}, iad, ams)
+    await sin.partition.switch_rules()
+    sin.clock.ahead_ms += 1_000
+    await sin.produce({"patch": {"/disks": [2]}})
+    await ship(sin, ams)
+    await sin.manager.release(0)
+    ams.clock.ahead_ms += 2_000
+    await ams.produce({"patch": {"/disks": []} | IMPOSSIBLE})
+    await ship(ams, iad)
+    await ship(iad, ams)
+
+    assert ams.shown("vm")["disks"] == [2]
+
+
+async def test_a_preview_from_a_snapshot_still_saves_a_concurrent_write(sites):
+    ams, iad = sites
+    await iad.produce({"patch": {"/power": "off"}})
+    ams.clock.ahead_ms += 1_000
+    await ams.produce({"patch": {"/power": "broken"} | IMPOSSIBLE})
+    await ams.settle()
+    change, amendment = ams.stored(topics.STATE)[-2:]
+    cursor = iad.partition.cursor("ams")
+    await iad.take(ams, RecordRange(0, cursor, cursor, [as_preview(amendment, change.offset)]))
+    await iad.partition.snapshot()
+    await iad.partition.append_replica("ams", RecordRange(0, cursor, change.offset + 1, [change]))
+    await iad.restart()
+
+    assert (await sync(sites))["power"] == "off"

@@ -2,8 +2,9 @@
 
 from collections import defaultdict
 from collections.abc import Callable
+from functools import partial
 
-from connectors.log import LogRecord
+from connectors.log import LogRecord, NewRecord
 from schemas.amendments import Undo
 from schemas.changes import StateChange
 from schemas.errors import EventError
@@ -11,7 +12,7 @@ from schemas.ids import Version
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.outcomes import Outcome, Position
 from streams.state.crdt.partition import PartitionState, bucket_of
-from streams.state.records.previews import PREVIEW_OFFSET, preview_offsets, undo_of
+from streams.state.records.previews import PREVIEW_OFFSET, preview_offsets, undo_headers, undo_of
 from streams.state.rules.amending import Amending
 from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.previews import PreviewKey, StoredPreviews
@@ -29,15 +30,15 @@ class Previews:
     def load(self, stored: StoredPreviews) -> None:
         """Take those of a snapshot, and let the next snapshots have ours."""
         stored.needed = self._needed
-        for key, event in stored.take_loaded():
-            self.add(key, event)
+        for key, record in stored.take_loaded():
+            self.add(key, record.value or b"", undo_of(record.headers))
 
     def apply(self, copy: LogRecord, position: Position) -> Outcome:
         """As `PartitionState.apply`, for a record of the replica topic."""
         origin = position.region
         if position.offset == PREVIEW_OFFSET:
             if offsets := preview_offsets(copy):
-                self.add(PreviewKey(origin, *offsets), copy.value or b"", undo_of(copy))
+                self.add(PreviewKey(origin, *offsets), copy.value or b"", undo_of(copy.headers))
             return self._state.apply(None, position)  # a duplicate
         if origin not in self._overlay.waiting:
             return self._state.apply(copy.value, position)
@@ -68,12 +69,17 @@ class Previews:
             and amendment.change_offset < vector.get(origin, 0)
         ]
 
-    def _needed(self) -> dict[PreviewKey, Callable[[], bytes]]:
-        return {
-            PreviewKey(origin, amendment.change_offset, amendment.offset): amendment.encode
+    def _needed(self) -> dict[PreviewKey, Callable[[], NewRecord]]:
+        needed = {
+            PreviewKey(origin, amendment.change_offset, amendment.offset): amendment
             for origin, amendment in self._overlay.amendments()
             if origin != self._region
         }
+        return {key: partial(_snapshot_record, key, amendment) for key, amendment in needed.items()}
+
+
+def _snapshot_record(key: PreviewKey, amendment: Amendment) -> NewRecord:
+    return NewRecord(key.encode(), amendment.encode(), undo_headers(amendment.undo))
 
 
 class _Refusals:

@@ -11,6 +11,7 @@ header                  meaning, as text
                         to the record at the offset. The header is not shipped.
 ``dwcp-undo``           Follows it on the amendment of a refused change, and is shipped only with
                         the preview: the `Undo`, as a token and a type: ``0.ams.8.iad.5 vm``.
+``dwcp-undo-previewed`` Likewise: `Undo.previewed`, if there are any, as ``iad.7 iad.9``.
 ``dwcp-preview``        On a preview: the offsets of the change and the amendment, as ``7/12``.
 ======================  =========================================================================
 
@@ -32,10 +33,12 @@ from schemas.tokens import read_token, write_token
 
 REVIEWED_HEADER: Final = "dwcp-reviewed-end"
 UNDO_HEADER: Final = "dwcp-undo"
+PREVIEWED_HEADER: Final = "dwcp-undo-previewed"
 PREVIEW_HEADER: Final = "dwcp-preview"
 PREVIEW_OFFSET: Final = -1
 _OWNERS_EVENTS: Final = (MARK, event_header("Amendment"))
 _OFFSET: Final = re.compile(rb"\d{1,18}")
+_PREVIEWED: Final = re.compile(rb"([\w-]+)\.(\d{1,18})")
 _OFFSETS: Final = re.compile(rb"(\d{1,18})/(\d{1,18})")
 
 
@@ -55,20 +58,29 @@ class PreviewOffsets(NamedTuple):
 
 def reviewed_header(end: int, undo: Undo | None = None) -> Headers:
     """Return the headers of a mark or amendment."""
-    header = (REVIEWED_HEADER, b"%d" % end)
+    return ((REVIEWED_HEADER, b"%d" % end), *undo_headers(undo))
+
+
+def undo_headers(undo: Undo | None) -> Headers:
+    """Return the headers that `undo_of` reads."""
     if undo is None:
-        return (header,)
+        return ()
     token = write_token({undo.change_index: undo.seen})
-    return header, (UNDO_HEADER, f"{token} {undo.entity_type}".encode())
+    header = (UNDO_HEADER, f"{token} {undo.entity_type}".encode())
+    previewed = " ".join(f"{region}.{offset}" for region, offset in sorted(undo.previewed))
+    return (header, (PREVIEWED_HEADER, previewed.encode())) if previewed else (header,)
 
 
-def undo_of(preview: LogRecord) -> Undo | None:
+def undo_of(headers: Headers) -> Undo | None:
     """Return the `Undo` of a preview, if its change was refused."""
-    text = dict(preview.headers).get(UNDO_HEADER, b"").decode(errors="replace")
+    by_name = dict(headers)
+    places = map(_PREVIEWED.fullmatch, by_name.get(PREVIEWED_HEADER, b"").split())
+    previewed = frozenset((place[1].decode(), int(place[2])) for place in places if place)
+    text = by_name.get(UNDO_HEADER, b"").decode(errors="replace")
     token, _, entity_type = text.partition(" ")
     with contextlib.suppress(InvalidChangeError):  # any producer can write headers
         for change_index, seen in read_token(token).items():
-            return Undo(change_index, seen, entity_type)
+            return Undo(change_index, seen, entity_type, previewed)
     return None
 
 

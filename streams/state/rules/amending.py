@@ -22,7 +22,7 @@ from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Sum
 from streams.state.rules.corrections import UNUSED_PATH, Corrections
 from streams.state.rules.excerpts import Cipher, Excerpts
-from streams.state.rules.overlay import Overlay
+from streams.state.rules.overlay import Overlay, Seen
 from streams.state.rules.patch_review import PatchReview
 from streams.state.rules.reinstating import Reinstatement
 from streams.state.rules.review import DocumentReview
@@ -117,8 +117,8 @@ class Amending:
             added = self.corrections.apply_refused(entity, version, apply)
         draft = review.amendment(view(review.scope))
         if review.refusal is not None:
-            seen = earlier.seen() if earlier else self.overlay.seen(entity)
-            self._refuse(Refusal(change, version, review.refusal), draft, seen)
+            seen = earlier.seen if earlier else partial(self.overlay.seen, entity, self._region)
+            self._refuse(Refusal(change, version, review.refusal), draft, seen(review.scope))
         elif draft:
             self._queue_all(entity.entity_id, [draft])
         if earlier:
@@ -152,7 +152,7 @@ class Amending:
     def reinstate(self, entity: Entity, origin: str, amendment: Amendment, undo: Undo) -> None:
         """Save our values from another region's refused change, before that is applied."""
         version = Version(amendment.draft.stamp, origin, amendment.offset, 0)
-        reinstatement = Reinstatement(self._region, undo.seen.get(self._region, 0), version)
+        reinstatement = Reinstatement(self._region, Seen(undo.seen, undo.previewed), version)
         view = partial(self.overlay.view, entity)
         excerpts = Excerpts(entity.entity_id, self._cipher)
         if draft := reinstatement.amendment(view, amendment.draft.steps, excerpts):
@@ -186,14 +186,15 @@ class Amending:
         is_blind = not (seen if self.converted_ms is None else seen - {self._region})
         return PatchReview(view, change, version, self._cipher, is_late=is_late, is_blind=is_blind)
 
-    def _refuse(self, refusal: Refusal, draft: Draft | None, seen: dict[str, int]) -> None:
+    def _refuse(self, refusal: Refusal, draft: Draft | None, seen: Seen) -> None:
         self._refusals.append(refusal)
         entity_id = refusal.change["entity_id"]
         version = refusal.version
         if entity_type := self.corrections.replaced_type(entity_id, version):
             draft = draft or Draft(version.stamp, [step("void", UNUSED_PATH)])  # carries the type
         if draft:
-            self._queue_all(entity_id, [draft], Undo(version.change_index, seen, entity_type))
+            undo = Undo(version.change_index, seen.vector, entity_type, seen.previewed)
+            self._queue_all(entity_id, [draft], undo)
 
     def _queue_all(self, entity_id: str, drafts: list[Draft], undo: Undo | None = None) -> None:
         # The record under review, or for a sweep the last one.

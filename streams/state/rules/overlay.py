@@ -10,16 +10,22 @@ Our own amendments come from the review, and other regions' as previews: `record
 import bisect
 from collections.abc import Callable, Collection, Iterator, Mapping
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
-from schemas.tokens import join_positions
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState, bucket_of
 from streams.state.rules.scopes import WHOLE, Scope, part_of
-from streams.state.rules.steps import UNWRITTEN
 from streams.state.rules.unapplied import Amendment, UnappliedSteps
 
 _LOG_ORDER: Final = attrgetter("change_offset", "offset")
+PREVIEWED_MAX: Final = 1_000  # of one origin, to fit into a header; earlier ones count as unseen
+
+
+class Seen(NamedTuple):
+    """What a view covers. Changes between the vector and a previewed amendment are not in it."""
+
+    vector: Mapping[str, int]
+    previewed: frozenset[tuple[str, int]]
 
 
 class Overlay:
@@ -64,11 +70,11 @@ class Overlay:
                 amendments = steps.amendments(self._state.vector.get(origin, 0))
                 yield from (amendment.draft.stamp for amendment in amendments)
 
-    def seen(self, entity: Entity) -> dict[str, int]:
-        """Return the version vector of `view`, without amendments that have no offset yet."""
-        return amended_vector(
-            self._state.bucket_vector(entity.bucket), self.steps_of(entity.entity_id)
-        )
+    def seen(self, entity: Entity, region: str, scope: Scope) -> Seen:
+        """Return what `view` covers, apart from the amendments of our own region."""
+        previews = self.steps_of(entity.entity_id)
+        previews.pop(region, None)
+        return seen_in(scope, previews, self._state.bucket_vector(entity.bucket))
 
     def add(self, origin: str, amendment: Amendment) -> None:
         """Take the next amendment of a change that is applied."""
@@ -146,13 +152,11 @@ def amended_part(
     return entity
 
 
-def amended_vector(
-    vector: Mapping[str, int], origins: Mapping[str, UnappliedSteps]
-) -> dict[str, int]:
-    """Return a version vector that also covers each origin's steps, if their offsets are known."""
-    ends = {
-        origin: steps.last_offset + 1
+def seen_in(scope: Scope, origins: Mapping[str, UnappliedSteps], vector: Mapping[str, int]) -> Seen:
+    """Return what `amended_part` covers."""
+    previewed = frozenset(
+        (origin, amendment.offset)
         for origin, steps in origins.items()
-        if steps and steps.last_offset < UNWRITTEN
-    }
-    return join_positions(vector, ends)
+        for amendment in steps.amendments(vector.get(origin, 0), scope)[-PREVIEWED_MAX:]
+    )
+    return Seen(dict(vector), previewed)

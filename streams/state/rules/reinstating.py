@@ -16,6 +16,7 @@ from streams.state.crdt.paths import is_within_any, parents_of
 from streams.state.crdt.reading import contributions
 from streams.state.crdt.rules2_types import Value
 from streams.state.rules.excerpts import Excerpts
+from streams.state.rules.overlay import Seen
 from streams.state.rules.patch_review import write_step
 from streams.state.rules.scopes import Scope, View
 from streams.state.rules.steps import Draft
@@ -26,13 +27,13 @@ class Reinstatement:
 
     Args:
         region: Ours.
-        seen_end: The refusing region knew nothing of our log from this offset on.
+        seen: What the refusing region knew.
         undo: The version of its amendment.
     """
 
-    def __init__(self, region: str, seen_end: int, undo: Version) -> None:
+    def __init__(self, region: str, seen: Seen, undo: Version) -> None:
         self._region = region
-        self._seen_end = seen_end
+        self._seen = seen
         self._undo = undo
 
     def amendment(self, view: View, undone: Sequence[Step], excerpts: Excerpts) -> Draft | None:
@@ -70,8 +71,9 @@ class Reinstatement:
         return bool(outer) and self._is_erased(max(outer))
 
     def _is_erased(self, version: Version) -> bool:
-        is_unseen = version.region == self._region and version.offset >= self._seen_end
-        return is_unseen and version < self._undo
+        if version.region != self._region or (self._region, version.offset) in self._seen.previewed:
+            return False
+        return version.offset >= self._seen.vector.get(self._region, 0) and version < self._undo
 
 
 def _copying(view: View, path: str, excerpts: Excerpts) -> list[Step]:

@@ -106,9 +106,9 @@ class UnappliedSteps:
             rest._add_step(amendment, step)
         return rest
 
-    def amendments(self, offset: int) -> list[Amendment]:
+    def amendments(self, offset: int, scope: Scope = WHOLE) -> list[Amendment]:
         """Return those from an offset on that later ones have not replaced wholly, in order."""
-        entries = self._select(WHOLE, offset)
+        entries = self._select(scope, offset)
         return [*{id(entry.amendment): entry.amendment for entry in entries}.values()]
 
     def applied_to(

@@ -19,7 +19,7 @@ from schemas.lifetimes import TTL
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.outcomes import UnseenBeyond
 from streams.state.crdt.partition import PartitionState
-from streams.state.rules.overlay import Overlay, amended_part, amended_vector
+from streams.state.rules.overlay import Overlay, Seen, amended_part, seen_in
 from streams.state.rules.scopes import WHOLE, Scope, unshare_written
 from streams.state.rules.unapplied import Amendment, UnappliedSteps
 
@@ -88,9 +88,9 @@ class EarlierEntity:
             origins.append(own)
         return amended_part(self.entity, scope, origins, self._vector)
 
-    def seen(self) -> dict[str, int]:
+    def seen(self, scope: Scope) -> Seen:
         """As `Overlay.seen`."""
-        return amended_vector(self._vector, self._previews)
+        return seen_in(scope, self._previews, self._vector)
 
     def apply(self, write: _Write) -> None:
         """Apply the next change of some region."""

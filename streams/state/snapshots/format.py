@@ -31,6 +31,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from typing import Final, NamedTuple
 
+from connectors.log import Headers
 from schemas.registry import Record, decode_event, encode_event
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record, load_entity, positions, vector_of
@@ -218,7 +219,7 @@ class SnapshotReader:
         self.previews = StoredPreviews()
         self.standing: dict[int, set[int]] = {}
 
-    def feed(self, key: bytes, value: bytes | None) -> None:
+    def feed(self, key: bytes, value: bytes | None, headers: Headers = ()) -> None:
         """Take one record; later ones of the same key replace earlier ones."""
         if key == MANIFEST_KEY:
             self._manifest = value
@@ -244,7 +245,7 @@ class SnapshotReader:
             return
         numbers = _BUCKET_KEY.fullmatch(key)
         if numbers is None:  # a preview, or written by a later release
-            self.previews.feed(key, value)
+            self.previews.feed(key, value, headers)
             return
         bucket, chunk = map(int, numbers.groups())
         standing = self.standing.setdefault(bucket, set())

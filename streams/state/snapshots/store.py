@@ -98,7 +98,7 @@ class SnapshotStore:
         ends = await self._log.end_offsets(SNAPSHOTS)
         reader, applied = SnapshotReader(self._state), {}
         async for _, record in records_until(self._log, SNAPSHOTS, start, ends):
-            reader.feed(record.key or b"", record.value)
+            reader.feed(record.key or b"", record.value, record.headers)
             if record.key == MANIFEST_KEY:
                 applied = from_headers(record.headers)
                 self.last_records.load(record.headers)
