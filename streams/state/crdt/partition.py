@@ -432,6 +432,7 @@ class PartitionState:
         was_visible = entity.is_visible
         is_ahead = rules > 1 and self.buckets_ahead
         vector = self.bucket_vector(entity.bucket) if is_ahead else self.vector
+        apply: Callable[[], int | None]
         if self.tracker is not None:
             apply = partial(self.tracker, entity, change, version, rules)
         elif TTL in change:
