@@ -75,6 +75,7 @@ class Remnant(Replay):
 
     offset: int
     fenced_by: Epoch | None
+    unjudged_offset: int | None
 
     @property
     def cut(self) -> Cut:
@@ -110,7 +111,8 @@ class History:
         self.cut: Cut | None = None
         self.trim: Cut | None = None
         self._uploads = Uploads()
-        self._has_unjudged_record = False
+        # Of the first batch that a remnant refused. Its origin may have accepted it, so it stays.
+        self._unjudged_offset: int | None = None
         # Of each record from `_first_position` on:
         self._first_position = replay.checkpoint.cut_position if replay else 0
         self._offsets = array("q")
@@ -153,8 +155,9 @@ class History:
             return self._apply(record, offset)
         except REFUSALS:
             self._is_refused[-1] = True
-            # Its origin may have accepted it, by entries that a remnant lacks.
-            self._has_unjudged_record |= self.is_retired and self.fenced_by is None
+            if self.is_retired and not self.fenced_by and isinstance(record.body, Append | Part):
+                first_offset = self.part_offsets.get(offset, [offset])[0]
+                self._unjudged_offset = self._unjudged_offset or first_offset
             raise
         finally:
             if self.replay and self.position == self.replay.end_position:
@@ -182,7 +185,7 @@ class History:
 
         The last stamped record always stays. It tells any reader that earlier ones are missing.
         """
-        if successor.trim is None or successor.snapshot is None or self._has_unjudged_record:
+        if successor.trim is None or successor.snapshot is None:
             return None
         is_earlier = self.epoch and self.epoch < successor.epoch
         if not is_earlier or successor.lineage.conflicts_with(self.epoch):
@@ -191,11 +194,12 @@ class History:
         floor = self.index.predecessor(covered_index + 1)
         if floor.index > covered_index:  # its own snapshot is stranded, or later
             return None
-        checkpoint = self._checkpoint(successor.snapshot, floor, self._offsets[-1], trims=True)
+        kept_offset = self._unjudged_offset or self._offsets[-1]
+        checkpoint = self._checkpoint(successor.snapshot, floor, kept_offset, trims=True)
         if checkpoint is None:
             return None
         offset = self._offsets[checkpoint.cut_position - self._first_position]
-        return Remnant(checkpoint, self.position, offset, self.fenced_by)
+        return Remnant(checkpoint, self.position, offset, self.fenced_by, self._unjudged_offset)
 
     def retire(self, remnant: Remnant) -> None:
         """Keep only a remnant, and what has arrived since."""
@@ -203,6 +207,7 @@ class History:
         self.snapshot = None
         self.chunk_offsets = []
         self.cut = remnant.cut
+        self._unjudged_offset = remnant.unjudged_offset or self._unjudged_offset
         self._uploads.abort_before(remnant.offset)
         self.fence(remnant.fenced_by or self.epoch)
         self.forget(remnant.cut)
@@ -288,6 +293,8 @@ class History:
             case Part(is_last=True):
                 self._uploads.add(body, offset)
                 upload = self._uploads.finish(body.upload)
+                if self.is_retired:  # it stays whole even if it is refused
+                    self.part_offsets[offset] = upload.offsets
                 entries = self._append(join(upload.pieces), offset)
                 self.part_offsets[offset] = upload.offsets
                 return entries

@@ -152,3 +152,19 @@ async def test_the_stranded_range_outlasts_trims_and_takeovers(opted_in, overwri
 
     await a.comes_to_hold((await c.restore()).history)
     assert (await a.read())["stranded"] == {"epoch": 1, "first_index": 8, "last_index": 12}
+
+
+async def test_a_late_snapshot_of_the_old_origin_does_not_end_the_trims(opted_in):
+    a, b, _ = opted_in
+    await append_each(a, entries(11, 19))
+    (await a.append(entries(20, 20), wait="all")).ok()
+    await opted_in.cut(a)
+    (await a.store_snapshot(entries(1, 5))).ok()
+    (await b.promote()).ok()
+    await trim(b, entries(1, 12))
+    await opted_in.heal()
+    await until(lambda: b.records(a)[-1] == a.records(a)[-1], 60, "the late records")
+
+    await trim(b, entries(1, 18))
+
+    assert kept(b, a, entries(1, 20)) == entries(19, 20)
