@@ -288,3 +288,16 @@ async def test_a_preview_from_a_snapshot_still_saves_a_concurrent_write(sites):
     await iad.restart()
 
     assert (await sync(sites))["power"] == "off"
+
+
+async def test_a_member_is_discarded_again_after_a_previewed_discard_was_replaced(sites):
+    ams, iad = sites
+    await ams.produce({"document": {"tags": ["x"]}})
+    await lose_origin_after({"discard": {"/tags": ["x"]}}, ams, iad)
+    for change in ({"document": {"tags": ["x"]}}, {"discard": {"/tags": ["x"]}}):
+        iad.clock.ahead_ms += 5
+        await iad.produce(change)
+        await iad.settle()
+        await iad.partition.amend()  # which leaves only the preview in the overlay
+
+    assert iad.shown("vm") == await sync(sites) == {"tags": []}

@@ -78,8 +78,8 @@ def part_of(entity: Entity, scope: Scope) -> Entity:
 
 def _with_members(field: CausalField, members: set[str]) -> CausalField:
     narrowed = field.with_slots(field.slots_of(members))
-    # A preview's steps are applied to the copy, and a later write may have reset them already.
-    narrowed.set_removals(item for item in field.pending_removals.items() if item[0][0] in members)
+    if isinstance(field, Excluded):  # a preview may add one that a later write has reset already
+        narrowed.set_removals(field.pending_removals.items())
     return narrowed
 
 
