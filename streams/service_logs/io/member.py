@@ -89,6 +89,9 @@ class Member:
         if not epoch:
             return progress
         await self._settings.catch_up()
+        known = self._settings.membership(stored.name).epoch
+        if known and epoch > known:  # the copy came first; other nodes find it by the stored epoch
+            await self._settings.merge(stored.name, Membership(epoch=epoch), stored.origin)
         return progress if epoch >= self._settings.membership(stored.name).epoch else None
 
     def notice(self, name: str) -> Notice:

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from streams.service_logs.io.regions import WATCH
 from streams.service_logs.reader import LogReader
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
 from tests.harness.waiting import until
@@ -168,3 +169,16 @@ async def test_a_late_snapshot_of_the_old_origin_does_not_end_the_trims(opted_in
     await trim(b, entries(1, 18))
 
     assert kept(b, a, entries(1, 20)) == entries(19, 20)
+
+
+async def test_a_region_stores_an_epoch_before_it_confirms_its_entries(opted_in):
+    a, b, _ = opted_in
+    await opted_in.cut(a)
+    for region in opted_in:
+        del region.nodes[0].tunnels.services[WATCH]  # so that no notice tells of the epoch
+    (await b.promote()).ok()
+    await opted_in.heal()
+
+    (await b.append(entries(11, 11), wait="all")).ok()
+
+    assert (await a.append(entries(11, 11))).reason == "NotOrigin"
