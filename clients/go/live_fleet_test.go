@@ -41,6 +41,26 @@ func TestQueriesInPagesAndLive(t *testing.T) {
 	equal(t, errors.Is(err, context.Canceled), true)
 }
 
+func TestAFollowerKeepsAnEntityUntilItHasExpired(t *testing.T) {
+	ctx := t.Context()
+	result := must(east.Submit(ctx, Change{Entity: "brief/1", Document: object{"n": 1}}, WriteOptions{}))
+	equal(t, result.Unreviewed, false)
+	following, stop := context.WithTimeout(ctx, time.Minute)
+	defer stop()
+	wasSeen := false
+	err := west.FollowWithUnheard(following, Filter{Prefix: "brief/"}, func(table map[string]Entity) {
+		if len(table) == 1 && !wasSeen {
+			wasSeen = true
+			must(east.Write(ctx, Change{Entity: "brief/1", TTL: time.Second}, ""))
+		} else if len(table) == 0 && wasSeen {
+			stop()
+		}
+	})
+	equal(t, errors.Is(err, context.Canceled), true)
+	_, err = west.Get(ctx, "brief/1", ReadOptions{})
+	equal(t, AbsenceOf(err), AbsenceExpired)
+}
+
 func TestAProducerGivesAndRemovesLifetimes(t *testing.T) {
 	ctx, p := t.Context(), newProducer(t, "EAST_KAFKA")
 	for _, id := range []string{"hosts/go", "patients/brief"} {

@@ -74,6 +74,9 @@ class EntityReader:
             text = f"there is no entity {entity_id!r} in this region"
             if entity is not None:
                 common |= _absence_json(state.shown(entity), state.expiry)
+            if silent := common.get("unheard_regions"):
+                names = " or ".join(silent)
+                text += f", but {names} may have renewed it: not heard since its deadline"
             return web.json_response(
                 {"error": {"reason": "NotFound", "message": text}, **common}, status=404
             )
