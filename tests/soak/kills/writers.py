@@ -18,6 +18,7 @@ from confluent_kafka import KafkaError, Message, Producer
 
 from dwcp.demo.cluster import DemoCluster
 from tests.harness.oracles.history import Operation, Write
+from tests.harness.waiting import pause_s
 from tests.soak.kills import topics
 
 KINDS: Final = ("vm", "pod")
@@ -133,7 +134,7 @@ class StockEndpoints:
         delivered: list[Message] = []
         producer.produce(topics.STATE, value, entity, on_delivery=lambda _, m: delivered.append(m))
         while not delivered:
-            await asyncio.sleep(0.01)
+            await pause_s(0.01)
             producer.poll(0)
         (message,) = delivered
         assert message.error() is None, message.error()
