@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -301,3 +302,14 @@ async def test_a_member_is_discarded_again_after_a_previewed_discard_was_replace
         await iad.partition.amend()  # which leaves only the preview in the overlay
 
     assert iad.shown("vm") == await sync(sites) == {"tags": []}
+
+
+async def test_a_verdict_waits_for_one_request_of_dead_letters(sites, monkeypatch):
+    ams, _ = sites
+    await ams.append(batch(*[avro_change("ams", {"entity": "vm", "patch": IMPOSSIBLE})] * 20))
+    append = AsyncMock(wraps=ams.log.append)
+    monkeypatch.setattr(ams.log, "append", append)
+    await ams.settle()
+
+    assert [call.args[0] for call in append.await_args_list] == [topics.DEADLETTER]
+    assert len(await ams.reasons()) == 20

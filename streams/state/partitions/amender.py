@@ -232,8 +232,8 @@ class Amender:
                 return
             self._has_news = False
             self._failure = LogUnavailableError("the last write of amendments has failed")
-            for record, refusal in letters:
-                await self._write_dead_letter(record, refusal)
+            if letters:  # together, because other regions wait for these verdicts
+                await self._context.letters.write_all([self._letter(*one) for one in letters])
             if self._context.encryption is not None:
                 await self._context.encryption.store()
             await self._append(first, amendments, note)
@@ -262,11 +262,11 @@ class Amender:
         for amendment, offset in zip(amendments, offsets[len(first) :], strict=True):
             amendment.offset = offset
 
-    async def _write_dead_letter(self, record: LogRecord, refusal: Refusal) -> None:
+    def _letter(self, record: LogRecord, refusal: Refusal) -> tuple[Place, LogRecord, DwcpError]:
         change, version, error = refusal
         place = Place(STATE, self._state.partition, record.offset, version.change_index)
         alone = record._replace(value=as_batch(change["change_id"].rpartition("/")[0], change))
-        await self._context.letters.write_dead_letter(self._region, place, alone, error)
+        return place, alone, error
 
     async def _decided_end(self) -> int:
         """Return an offset below which all that earlier owners have committed can be read."""

@@ -51,10 +51,21 @@ class DeadLetterWriter:
                 value_bytes_max //= 4  # the topic takes less than we set it up for
         finally:
             self._under_way[place.partition] -= 1
-        self.written[error.reason] = self.written.get(error.reason, 0) + 1
-        log.warning(
-            "deadletter", reason=error.reason, origin=origin, place=place, detail=str(error)
-        )
+        self._note_written(origin, place, error)
+
+    async def write_all(self, letters: Sequence[tuple[Place, LogRecord, DwcpError]]) -> None:
+        """Write letters of our region in one request; the caller keeps snapshots waiting."""
+        region = self._region
+        value_bytes_max = topics.DEADLETTER_VALUE_BYTES_MAX
+        records = [
+            dead_letter(region, region, *one, value_bytes_max=value_bytes_max) for one in letters
+        ]
+        if await self._append(topics.DEADLETTER, *records):
+            for place, _, error in letters:
+                self._note_written(region, place, error)
+        else:
+            for letter in letters:
+                await self.write_dead_letter(region, *letter)
 
     async def ask(self, wanted: Sequence[Record]) -> None:
         """Ask producers for whole documents; who is gone does not answer."""
@@ -64,11 +75,11 @@ class DeadLetterWriter:
             ):
                 log.warning("wanted.too_large", entity=one["entity_id"])  # no producer of ours
 
-    async def _append(self, topic: str, record: NewRecord) -> bool:
-        """Append a record as soon as Kafka takes it; False when it is too large for that."""
+    async def _append(self, topic: str, *records: NewRecord) -> bool:
+        """Append records as soon as Kafka takes them; False when one is too large for that."""
         while True:
             try:
-                await self._log.append(topic, 0, [record])
+                await self._log.append(topic, 0, records)
             except RecordTooLargeError:
                 return False
             except LogError as failure:
@@ -76,3 +87,9 @@ class DeadLetterWriter:
                 await asyncio.sleep(RETRY_S)
             else:
                 return True
+
+    def _note_written(self, origin: str, place: Place, error: DwcpError) -> None:
+        self.written[error.reason] = self.written.get(error.reason, 0) + 1
+        log.warning(
+            "deadletter", reason=error.reason, origin=origin, place=place, detail=str(error)
+        )
