@@ -186,6 +186,8 @@ class OwnedPartition:
             await self.catch_up(await self._context.log_ends.decided(self.number))
         if pause := self.pauses.get(STATE):
             raise NotYetError(f"partition {self.number} is paused: {pause.error}")
+        if not self.has_settled:
+            await self._snapshots.read_old_batches()
         self.has_settled = True
 
     def has_applied(self, offset: int) -> bool:

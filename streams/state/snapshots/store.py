@@ -78,6 +78,7 @@ class SnapshotStore:
         self._pacing = SnapshotPacing()
         self._chunks: dict[int, set[int]] = {}  # numbers in the topic, by bucket
         self._snapshots_id = ""
+        self._reading_batches = asyncio.Lock()
         self._lock = asyncio.Lock()
         self._manifest: tuple[int, dict[str, int]] = (0, {})
         self._saved_merges: int | None = None  # None until this owner's first snapshot
@@ -123,6 +124,18 @@ class SnapshotStore:
         self.review_note = reader.review_note
         self.receipts.load(reader.receipt_pages)
         return entity_count, reader.replica_offset
+
+    async def read_old_batches(self) -> None:
+        """Complete the receipts of release 0.4.0 from the log; it resumes if it is cancelled."""
+        async with self._reading_batches:
+            if not (offsets := self.receipts.unread_offsets()):
+                return
+            starts = await self._log.start_offsets(STATE, [self._partition])
+            start = {self._partition: max(starts[self._partition], min(offsets))}
+            end = {self._partition: max(offsets) + 1}
+            async for _, record in records_until(self._log, STATE, start, end):
+                if record.offset in offsets:
+                    self.receipts.old_batches.add(record)
 
     def note_applied(self, topic: str, records: Sequence[LogRecord]) -> None:
         """Keep records' checksums for the manifest, and count their bytes for the pacing."""

@@ -56,7 +56,7 @@ class KeyedChanges:
         Raises:
             IdempotencyKeyReusedError: The key has stored other changes of one of the entities.
         """
-        originals = self._match_changes(receipts)
+        originals = None if self._meets_old_batch(receipts) else self._match_changes(receipts)
         return self._match_records(receipts) if originals is None else originals
 
     def records(self, originals: Mapping[int, Original]) -> list[RecordPlan]:
@@ -69,6 +69,15 @@ class KeyedChanges:
             ids = ChangeIds.of(self._key_hash, [self._ids[index].change_id for index in group])
             plans.append(RecordPlan(group, headers_of(record_id, ids)))
         return plans
+
+    def _meets_old_batch(self, receipts: Receipts) -> bool:
+        """Tell whether release 0.4.0 has stored one of the entities in a batch with this key."""
+        for entity_id in {change.entity_id for change in self._changes.values()}:
+            for first_entity, offsets in receipts.old_batches.containing(entity_id):
+                receipt = receipts.get(RequestId.of(self._key, [first_entity, 0], []))
+                if receipt is not None and receipt.offset in offsets:
+                    return True
+        return False
 
     def _match_changes(self, receipts: Receipts) -> dict[int, Original] | None:
         """Pair each change with an equal stored one; None if an entity has only others."""

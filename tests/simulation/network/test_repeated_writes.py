@@ -88,8 +88,10 @@ async def test_a_receipt_without_its_changes_stops_a_reordered_repeat(region, mo
     assert (await post(region, changes))[1]["stored"] == first["stored"]
     assert (await post(region, changes[::-1]))[0] == 422
     assert (await post(region, [add(c), *changes]))[0] == 422
+    assert (await post(region, changes[1:]))[0] == 422
     assert (await post(region, [add(c)]))[0] == 200
-    assert await counts(region) == {a: 1, b: 1, c: 1}
+    assert (await post(region, [add(b)], key="another"))[0] == 200
+    assert await counts(region) == {a: 1, b: 2, c: 1}
 
 
 async def test_the_changes_that_are_remembered_are_bounded(region, monkeypatch):
