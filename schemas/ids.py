@@ -1,10 +1,11 @@
 """Names of regions, and where a write stands."""
 
 import re
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from schemas.errors import ConfigError
 
+NAME_SUFFIX: Final = "~"  # what follows it tells apart two nodes of one name
 _REGION = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 
 

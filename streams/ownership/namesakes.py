@@ -7,8 +7,8 @@ links for ever. Each therefore adds a suffix to the name that it gives to peers.
 import zlib
 from collections.abc import Collection
 
+from schemas.ids import NAME_SUFFIX
 from streams.ownership.assignment import Owner
-from transport.session.events import NAME_SUFFIX
 
 
 def distinct_name(own: Owner, host: str, namesakes: Collection[Owner]) -> str:

@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from schemas.registry import Record
 from transport.amst.reassembly import FlowReport
@@ -10,8 +10,6 @@ from transport.frame import FrameType, Header
 from transport.hde.flow import FlowSettings
 from transport.hde.keyed import IS_COMPILED
 from transport.messages import KEYED_DELTAS, supported_capabilities
-
-NAME_SUFFIX: Final = "~"  # what follows it tells apart two nodes of one name
 
 
 def _announced() -> frozenset[str]:

@@ -3,10 +3,11 @@
 from typing import Final
 
 from schemas.errors import MalformedMessageError, PeerRefusedError, UnexpectedMessageError
+from schemas.ids import NAME_SUFFIX
 from schemas.registry import Record
 from transport.frame import Frame, FrameDecoder, FrameType, encode_frame
 from transport.messages import PROTOCOL_MAX, PROTOCOL_MIN, message_frame, read_message
-from transport.session.events import NAME_SUFFIX, CertifiedPeer, Identity
+from transport.session.events import CertifiedPeer, Identity
 
 UNKNOWN_SESSION: Final = "unknown_session"
 PROTOCOL: Final = "protocol"  # refusal of a peer with which we share no version

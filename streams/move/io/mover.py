@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from schemas.errors import DwcpError, InvalidChangeError, MoveError
+from schemas.ids import NAME_SUFFIX
 from schemas.registry import Record
 from streams.move import status
 from streams.move.io import qmp
@@ -23,7 +24,6 @@ from streams.move.io.guests import SendingGuest
 from streams.move.io.receiving import Halves, MoveReceiver
 from streams.move.io.sending import MoveLink, SendingMove
 from streams.move.status import MoveOrder, MoveStatus
-from transport.session.events import NAME_SUFFIX
 
 MOVES_MAX: Final = 100  # that wait, and that are remembered
 
