@@ -1,11 +1,13 @@
 """What does a change of state cost?
 
     make bench-state ARGS="--shapes put --fleets 20000 --rivals floor,zstd --json"
+    make bench-state ARGS="--shapes= --delays 0 --rates 20,200 --writers 32 --partitions 4"
     python -m benchmarks.state_rates [--changes 30000] [--rounds 3] [--delays 200] [--json]
 
 `fleet`, which `make bench-state` runs, is the whole path through two regions: default settings,
 merge rules 2 and the merged topic, TLS over 100 Mbit/s and 25 ms each way, and confluent-kafka as
-the writer. It exits with 1 if a region or its merged topic differs from what was written.
+the writer. It measures bursts of each shape, steady rates, and writers over HTTP.
+It exits with 1 if a region or its merged topic differs from what was written.
 
 `kinds` is one node without peers, with and without the merged topic, written by `StateProducer`.
 
@@ -21,7 +23,8 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.state_rates import kinds, queries
-from benchmarks.state_rates.aims import judge
+from benchmarks.state_rates.aims import judge, judge_everyday
+from benchmarks.state_rates.everyday import Load
 from benchmarks.state_rates.fleet import Shape
 from benchmarks.state_rates.rivals import Rival
 from benchmarks.state_rates.runs import Plan, run_plan
@@ -49,15 +52,24 @@ def main() -> None:
             parser.error(f"--fleets {size}: give more than {queries.HOST_VMS}")
         report |= asyncio.run(queries.run(size, options.changes, options.rounds, options.release))
     else:
+        options.everyday_partitions = options.partitions
+        options.partitions = options.partitions[0]
         if options.nodes > options.partitions:
             parser.error(f"--nodes {options.nodes}: give each a partition, with --partitions")
+        options.everyday = Load(options.rates, options.writers, options.seconds, options.medians_of)
         plan = Plan(**{name: getattr(options, name) for name in Plan._fields})
         report |= asyncio.run(run_plan(plan))
         report["aims"] = judge(report["rows"], report["delays"], report["one_node_rows"])
+        report["aims"] += judge_everyday(report["steady"], report["writers"])
         show(report)
     if options.json:
         sys.stdout.write(json.dumps(report) + "\n")
-    if any(row.get("wrong") for row in (*report["rows"], *report.get("one_node_rows", ()))):
+    checked = (
+        *report["rows"],
+        *report.get("one_node_rows", ()),
+        *report.get("everyday_checks", ()),
+    )
+    if any(row.get("wrong") for row in checked):
         sys.exit(1)
 
 
@@ -75,10 +87,14 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument_group("fleet").add_argument
     add("--shapes", type=_some_of(list(Shape)), default=list(Shape), help=",".join(Shape))
     add("--fleets", type=_counts, default=[20_000, 200_000], help="20000,200000")
-    rivals = f"{','.join(Rival)}, or ''; `release` gives the last release's delays"
+    rivals = f"{','.join(Rival)}, or ''; `release` is the last one, but for bursts"
     add("--rivals", type=_some_of(list(Rival)), default=list(Rival), help=rivals)
     add("--nodes", type=_count, default=1, help="in each region; beside one, if more")
-    add("--partitions", type=_count, default=4, help="of the state topics")
+    add("--partitions", type=_counts, default=[4, 12], help="4,12; bursts use the lowest")
+    add("--rates", type=_numbers, default=[0, 20, 200, 1_000], help="0,20,200,1000 a second, or ''")
+    add("--writers", type=_some_counts, default=[1, 32], help="over HTTP: 1,32, or ''")
+    add("--seconds", type=_count, default=5, help="of a rate; writers get half")
+    add("--medians-of", type=_count, default=3, help="rounds of rates and writers")
     add("--release", metavar="COMMIT", help="run that commit's nodes instead, such as 4d0c8a2")
     add("--profile", type=Path, metavar="FOLDER", help="sample the nodes' stacks; needs ptrace")
     return parser
@@ -92,6 +108,14 @@ def _count(text: str) -> int:
 
 def _counts(text: str) -> list[int]:
     return sorted({_count(word) for word in text.split(",")})
+
+
+def _some_counts(text: str) -> list[int]:
+    return _counts(text) if text else []
+
+
+def _numbers(text: str) -> list[int]:
+    return sorted({0 if word == "0" else _count(word) for word in text.split(",") if word})
 
 
 def _some_of(choices: Sequence[str]) -> Callable[[str], list[str]]:

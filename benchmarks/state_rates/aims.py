@@ -4,7 +4,12 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
+from benchmarks.state_rates.delays import CHANGES_PER_S
+from benchmarks.state_rates.everyday import THIS_TREE
 from benchmarks.state_rates.fleet import Shape
+from benchmarks.state_rates.rivals import Rival
+from benchmarks.state_rates.writers import Write
+from tests.harness.releases import RELEASES
 
 Row = dict[str, Any]
 
@@ -14,6 +19,9 @@ FLOORS_MAX: Final = {Shape.PUT: 4.5, Shape.JSON: 4.5, Shape.PATCH: 4.5, Shape.BA
 ZSTD_GAIN_MIN: Final = {SMALL_FLEET: 8, LARGE_FLEET: 4}
 EVENT_GAIN_MIN: Final = {SMALL_FLEET: 30}
 ENTITY_BYTES_MAX: Final = 400
+HTTP_FLOORS_MAX: Final = 5
+REQUESTS_PER_S_MAX: Final = {0: 30, CHANGES_PER_S: 300}
+LINK_MS: Final = 25  # one way
 SHARE_SLACK: Final = 1.2  # about half: each of two nodes takes at most 0.6
 
 
@@ -28,6 +36,55 @@ def judge(rows: Sequence[Row], delays: Sequence[Row], lone_rows: Sequence[Row] =
         verdicts += _of_shares(row, lone)
     restart = _verdict("CPU to restart, of 4d0c8a2's", "see make bench-restart", None, most=0.33)
     return [*verdicts, _memory(rows), *_of_delays(delays), restart]
+
+
+def judge_everyday(steady: Sequence[Row], writers: Sequence[Row]) -> Iterator[Row]:
+    """Yield a verdict on each aim for changes that come one by one."""
+    for row in (row for row in steady if row["subject"] == THIS_TREE):
+        yield from _of_rate(row, steady)
+    for row in (row for row in writers if row["subject"] == THIS_TREE):
+        case = f"{row['write']}, {row['partitions']} partitions"
+        if row["writers"] == 1:
+            released = _figure(
+                writers, RELEASES[-1], "p50_ms", row, "partitions", "write", "writers"
+            )
+            share = _ratio(row["p50_ms"], released)
+            yield _verdict("one HTTP writer's p50, of the last release's", case, share, most=0.5)
+        elif row["write"] != Write.PUT:
+            floors = _ratio(row["cpu_us"], _figure(writers, Rival.FLOOR, "cpu_us", row, "writers"))
+            name = f"CPU for a write with {row['writers']} writers, in floors"
+            yield _verdict(name, case, floors, most=HTTP_FLOORS_MAX)
+
+
+def _of_rate(row: Row, steady: Sequence[Row]) -> Iterator[Row]:
+    def released(figure: str) -> float | None:
+        return _figure(steady, RELEASES[-1], figure, row, "partitions", "changes_per_s")
+
+    rate = row["changes_per_s"]
+    case = f"{rate:,} a second, {row['partitions']} partitions"
+    if most := REQUESTS_PER_S_MAX.get(rate):
+        yield _verdict("both nodes' requests a second", case, row["requests_per_s"], most=most)
+    if rate < CHANGES_PER_S:
+        share = _ratio(row["cores"], released("cores"))
+        yield _verdict("a node's CPU, of the last release's", case, share, most=0.33)
+    elif rate == CHANGES_PER_S:
+        share = _ratio(row["cores"], _figure(steady, Rival.QUIX, "cores", row, "changes_per_s"))
+        yield _verdict("a node's CPU, of Quix Streams'", case, share, most=1.5)
+        for place in ("visible", "merged"):
+            ours_ms, theirs_ms = row[f"{place}_p50_ms"], released(f"{place}_p50_ms")
+            share = _ratio(ours_ms - LINK_MS, theirs_ms and theirs_ms - LINK_MS)
+            name = f"p50 until {place}, beyond the link's, of the last release's"
+            yield _verdict(name, case, share, most=0.5)
+
+
+def _figure(rows: Sequence[Row], subject: str, figure: str, like: Row, *keys: str) -> float | None:
+    """Return a figure of another subject's row that has the same keys."""
+    alike = (row for row in rows if all(row[key] == like[key] for key in keys))
+    return next((row[figure] for row in alike if row["subject"] == subject), None)
+
+
+def _ratio(ours: float, theirs: float | None) -> float | None:
+    return ours / theirs if theirs else None
 
 
 def _of_row(row: Row) -> Iterator[Row]:

@@ -98,6 +98,11 @@ class Fleet:
         self._numbers[vm] = (self._cpu_percent(), self._dice.randrange(512, 16_384), updated_s)
         return self.text(vm)
 
+    def restart(self, vm: str) -> None:
+        """Count an add to a VM's counter."""
+        self.change_count += 1
+        self._restarts[vm] += 1
+
     def text(self, vm: str) -> str:
         """Return a VM's document without its counter."""
         return self._templates[vm] % self._numbers[vm]
@@ -133,10 +138,9 @@ class Fleet:
         return self._change(vm, "put", self.move(vm), [])
 
     def _patch(self, vm: str) -> Record:
-        self.change_count += 1
+        self.restart(vm)
         cpu_percent = self._cpu_percent()
         self._numbers[vm] = (cpu_percent, *self._numbers[vm][1:])
-        self._restarts[vm] += 1
         deltas = [
             {"path": "/cpu_percent", "operation": "set", "value": cpu_percent},
             {"path": "/restarts", "operation": "add", "value": 1},

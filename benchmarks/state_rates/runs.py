@@ -9,6 +9,7 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import Any, NamedTuple
 
+from benchmarks.state_rates import everyday
 from benchmarks.state_rates.delays import CHANGES_PER_S, time_changes
 from benchmarks.state_rates.fleet import Fleet, Message, Shape
 from benchmarks.state_rates.profiles import sampling
@@ -32,6 +33,8 @@ class Plan(NamedTuple):
     delays: int
     nodes: int
     partitions: int
+    everyday: everyday.Load
+    everyday_partitions: Sequence[int]
     release: str | None
     profile: Path | None
 
@@ -54,7 +57,24 @@ async def run_plan(plan: Plan) -> dict[str, Any]:
         if row["release"] == plan.release
     }
     report = {"release": plan.release, "rows": rows, "one_node_rows": lone_rows, "delays": delays}
-    return report | {"merged_delay_ms": merged_delays_ms}
+    return report | {"merged_delay_ms": merged_delays_ms} | await _run_everyday(plan)
+
+
+async def _run_everyday(plan: Plan) -> dict[str, list[Row]]:
+    """The rivals run once, on the first brokers."""
+    commits = [plan.release]
+    if Rival.RELEASE in plan.rivals and not plan.release:
+        commits.append(RELEASES[-1])
+    cases = [(count, commit) for count in plan.everyday_partitions for commit in commits]
+    report: dict[str, list[Row]] = {"steady": [], "writers": [], "everyday_checks": []}
+    for case in cases if plan.everyday.rates or plan.everyday.writers else ():
+        rivals = plan.rivals if case == cases[0] else ()
+        results = await everyday.measure(plan.everyday, *case, rivals, _progress)
+        report["steady"] += (row._asdict() for row in results.steady)
+        report["writers"] += (row._asdict() for row in results.writers)
+        check = {"partitions": case[0], "release": case[1], "wrong": results.wrong}
+        report["everyday_checks"].append(check)
+    return report
 
 
 async def _run_fleet(plan: Plan, size: int) -> list[Row]:

@@ -32,13 +32,15 @@ def produce(producer: Producer, topic: str, messages: Iterable[Message]) -> None
         raise TimeoutError(f"Kafka has not acknowledged {left:,} records of {topic}")
 
 
-def merged_consumer(bootstrap: str, partition_count: int, *, from_start: bool) -> Consumer:
+def merged_consumer(
+    bootstrap: str, partition_count: int, *, from_start: bool, topic: str = MERGED
+) -> Consumer:
     """Return a `read_committed` consumer that reports when it reaches a partition's end."""
     settings = {"group.id": "bench", "enable.auto.commit": False, "enable.partition.eof": True}
     # The default pauses for a second whenever the consumer's queue is full.
     consumer = Consumer({"bootstrap.servers": bootstrap, "fetch.queue.backoff.ms": 10, **settings})
     offset = OFFSET_BEGINNING if from_start else OFFSET_END
-    consumer.assign([TopicPartition(MERGED, number, offset) for number in range(partition_count)])
+    consumer.assign([TopicPartition(topic, number, offset) for number in range(partition_count)])
     return consumer
 
 

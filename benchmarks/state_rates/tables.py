@@ -1,6 +1,6 @@
 """A fleet's report for people."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from rich.console import Console
@@ -35,15 +35,26 @@ def show(report: Mapping[str, Any]) -> None:
             f"{row['release'] or 'this tree'}, {row['fleet']:,} VMs, p50 / p99: "
             f"visible in the peer after {visible}, in its merged topic after {merged}"
         )
+    for table in filter(None, (report["steady"], report["writers"])):
+        console.print("", _table(table))
     aims = Table("", "aim", "case", "measured", "wanted", box=None)
     for aim in report["aims"]:
         aims.add_row(aim["verdict"], aim["name"], aim["case"], _number(aim["value"]), aim["aim"])
     console.print("", aims, "")
     wrong = [f"{r['name']}, {r['fleet']:,}: {r['wrong']}" for r in rows if r["wrong"]]
+    checks = report["everyday_checks"]
+    wrong += [f"{c['partitions']} partitions: {c['wrong']}" for c in checks if c["wrong"]]
     for text in wrong:
         console.print(f"WRONG entities after {text}", markup=False)
-    if rows and not wrong:
+    if (rows or checks) and not wrong:
         console.print("Both regions and their merged topics hold what was written.")
+
+
+def _table(rows: Sequence[Mapping[str, Any]]) -> Table:
+    table = Table(*(name.replace("_", " ") for name in rows[0]), box=None)
+    for row in rows:
+        table.add_row(*(cell if isinstance(cell, str) else _number(cell) for cell in row.values()))
+    return table
 
 
 def _number(value: float | None) -> str:
