@@ -11,6 +11,7 @@ from connectors.encryption import Encryption
 from connectors.log import LogRecord, NewRecord, RecordRange
 from connectors.memory import MemoryLog
 from connectors.producer import StateProducer
+from schemas.registry import event_header
 from schemas.state_records import MARK
 from streams import topics
 from streams.state.crdt.partition import BUCKET_COUNT
@@ -20,6 +21,7 @@ from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.partitions.progress import Progress
 from streams.state.records.conversion import without_originals
 from streams.state.records.previews import PREVIEW_OFFSET, Reviewed, as_preview, reviewed_header
+from streams.state.records.replication import read_origin, replica_records
 from streams.state.rules.rehearsal import plain_end
 from tests.harness.events import batch
 from tests.harness.memory_region import new_cluster
@@ -133,6 +135,40 @@ async def test_a_partition_that_waits_for_its_review_holds_up_no_other(monkeypat
         while len(offsets) < 3:
             offsets += [record.offset for part in await anext(fetches) for record in part.records]
     assert offsets == [0, 1, 2]
+
+
+async def test_what_all_partitions_have_held_leaves_in_pieces_that_fit_a_unit():
+    log = MemoryLog(new_cluster(12))
+    starts = dict.fromkeys(range(12), 0)
+    amendment = NewRecord(None, event_header("Amendment") + bytes(300_000), reviewed_header(7))
+    for partition in starts:
+        await log.append(topics.STATE, partition, [NewRecord(None, bytes(200_000))] * 8)
+    reviewed = Reviewed(0, 0)
+    progress = Progress()
+    tail = ReviewedTail(log, starts, lambda _: reviewed, progress)
+    offsets = {partition: [] for partition in starts}
+    cursors = dict(starts)
+    async with contextlib.aclosing(tail.follow()) as fetches, asyncio.timeout(30):
+        fetch = asyncio.ensure_future(anext(fetches))
+        await asyncio.sleep(1)
+        reviewed = Reviewed(7, 0)
+        progress.happened()
+        for partition in starts:
+            await log.append(topics.STATE, partition, [amendment] * 3)
+        while True:
+            ranges = await fetch
+            assert sum(record.size_bytes for part in ranges for record in part.records) < 1 << 20
+            for part in ranges:
+                copies = replica_records("ams", part, cursors)
+                offsets[part.partition] += [read_origin(copy.headers).offset for copy in copies]
+                cursors[part.partition] = part.to_offset
+            if set(cursors.values()) == {11}:
+                break
+            reviewed = Reviewed(11, 11)
+            fetch = anext(fetches)
+
+    expected = [*range(7), *[PREVIEW_OFFSET] * 3, *range(7, 11)]
+    assert offsets == dict.fromkeys(starts, expected)
 
 
 def test_a_change_that_copies_the_owners_header_still_waits():

@@ -5,16 +5,17 @@ A partition that waits for a verdict holds up no other.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Mapping
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping
 from typing import Final
 
-from connectors.log import Log, RecordRange
+from connectors.log import Log, RecordRange, record_sizes
 from streams.state.gossip.review_queue import ReviewQueue
 from streams.state.partitions.progress import Progress
-from streams.state.records.previews import Reviewed
+from streams.state.records.previews import PREVIEW_OFFSET, Reviewed
 from streams.topics import STATE
 
 CATCH_UP_S: Final = 1.0  # that a burst waits for the owner, rather than being read twice
+GROUP_BYTES: Final = 512 << 10  # as in `Log.tail`: a link sends each group in one unit
 
 AskOwner = Callable[[RecordRange], Reviewed | None]
 """Says how far the partition of some held records is reviewed; see `ReviewQueue.note_reviewed`."""
@@ -40,7 +41,8 @@ class ReviewedTail:
                 while True:
                     await self._read_dropped()
                     if ready := self._ready_queues():
-                        yield [queue.take() for queue in ready]
+                        for group in _in_groups([queue.take() for queue in ready]):
+                            yield group
                     else:
                         for part in await self._next_ranges(tail):
                             self._queues[part.partition].add(part)
@@ -82,3 +84,25 @@ class ReviewedTail:
             return []
         self._fetch = None
         return fetch.result()
+
+
+def _in_groups(ranges: Iterable[RecordRange]) -> Iterator[list[RecordRange]]:
+    """As `group_ranges`. A cut leaves the offset of a change to the range that has the change."""
+    group: list[RecordRange] = []
+    room_bytes = GROUP_BYTES
+    for partition, from_offset, to_offset, records in ranges:
+        start = 0
+        start_offset = next_offset = from_offset
+        for index, size_bytes in enumerate(record_sizes(records)):
+            if size_bytes > room_bytes and (group or index > start):
+                if index > start:
+                    cut = records[start:index]
+                    group.append(RecordRange(partition, start_offset, next_offset, cut))
+                    start, start_offset = index, next_offset
+                yield group
+                group, room_bytes = [], GROUP_BYTES
+            room_bytes -= size_bytes
+            if records[index].offset != PREVIEW_OFFSET:
+                next_offset = records[index].offset + 1
+        group.append(RecordRange(partition, start_offset, to_offset, records[start:]))
+    yield group
