@@ -452,7 +452,8 @@ class PartitionState:
         if added is None and entity.type_version != version:  # a hidden write may name the type
             return None
         self.account(entity, added or 0, was_visible=was_visible)
-        self.announce(entity, was_visible=was_visible)
+        # A write that changes no value still moves the deadline, and so perhaps the absence.
+        self.announce(entity, was_visible=was_visible or entity.fields.is_expired)
         return None if added is None else entity
 
     def _as_put(self, change: StateChange, version: Version, producer: str) -> StateChange:
