@@ -36,14 +36,12 @@ class Trial:
 
     Attributes:
         amendment_bytes: Under merge rules 2, about the size of the amendments that will follow.
-        has_omitted: A change was left out, because the entity is unknown.
     """
 
     def __init__(
         self, entity: Entity, state: PartitionState, region: str, stamp: int, cipher: Cipher | None
     ) -> None:
         self.amendment_bytes = 0
-        self.has_omitted = False
         self._original = entity
         self._entity = entity
         self._vector = state.vector
@@ -73,10 +71,8 @@ class Trial:
                     f"entity = {written['entity']!r:.200}: there is none to renew; put it"
                 )
             if self._rules == 1:
-                self.has_omitted = True
                 return None
             if "discard" in written:
-                self.has_omitted = True
                 removed = written.get("remove") or [_UNUSED_PATH]
                 written = {"entity": written["entity"], "remove": removed}
         if self._rules == 1:

@@ -39,7 +39,6 @@ class Decision:
         fenced: With a key or condition, the records for each partition's fenced writer.
         ownerless: The changes whose partitions this node does not own.
         awaited: The partitions whose reviews the answer has to wait for.
-        omitting: The partitions of unknown entities whose changes were left out.
         is_translated: Something is written in another form, which depends on the entity's value.
         amendment_bytes: By entity, about the size of the amendments that will follow.
     """
@@ -50,7 +49,6 @@ class Decision:
     fenced: dict[OwnedPartition, list[RecordPlan]] = field(default_factory=dict)
     ownerless: set[int] = field(default_factory=set)
     awaited: set[OwnedPartition] = field(default_factory=set)
-    omitting: set[OwnedPartition] = field(default_factory=set)
     is_translated: bool = False
     amendment_bytes: dict[str, int] = field(default_factory=dict)
 
@@ -143,8 +141,6 @@ class Decider:
             decision.is_translated |= written is not change.written
             if written is not None:
                 decision.effective[index] = self._with_seen(written, change, partition)
-            if trial.has_omitted:
-                decision.omitting.add(partition)
             if change.is_patch and trial.amendment_bytes:
                 decision.amendment_bytes[entity_id] = trial.amendment_bytes
             if partition.is_reviewed and (change.is_patch or trial.amendment_bytes):

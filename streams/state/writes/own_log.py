@@ -13,8 +13,10 @@ from schemas.errors import DwcpError, LogError, NotYetError
 from streams.state.partitions.applier import CONSUMER_S
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.partition import OwnedPartition
+from streams.topics import STATE
 
 WAIT_S: Final = 5.0
+_SOON_S: Final = 0.5  # longer than DWCP's own transactions stay open
 
 
 class OwnLog:
@@ -25,6 +27,7 @@ class OwnLog:
         self._log_ends = context.log_ends
         # The offset of each entity's last change, the oldest first. A later owner starts afresh.
         self._stored: WeakKeyDictionary[OwnedPartition, OrderedDict[str, int]] = WeakKeyDictionary()
+        self._stuck_at: WeakKeyDictionary[OwnedPartition, int] = WeakKeyDictionary()
 
     def note_stored(self, partition: OwnedPartition, entity_id: str, offset: int) -> None:
         """Note that Kafka has acknowledged a change."""
@@ -66,6 +69,16 @@ class OwnLog:
             if not await self.is_consumed(partition, offset):
                 await partition.catch_up()
                 await self._view.progress.until(lambda: partition.has_applied(offset), None)
+
+    async def is_applied_soon(self, partition: OwnedPartition, offset: int) -> bool:
+        """Wait for a record, unless the log has not moved since such a wait was in vain."""
+        if self._stuck_at.get(partition) != partition.positions[STATE]:
+            try:
+                async with asyncio.timeout(_SOON_S):
+                    await self.require_applied(partition, offset)
+            except TimeoutError:
+                self._stuck_at[partition] = partition.positions[STATE]
+        return partition.has_applied(offset)
 
     async def is_consumed(self, partition: OwnedPartition, offset: int) -> bool:
         """Give the consumer the time that it usually takes to apply a record."""

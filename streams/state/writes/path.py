@@ -100,17 +100,27 @@ class WritePath:
         self, request: WriteRequest, turns: contextlib.AsyncExitStack
     ) -> Decision:
         """Take a turn that lasts until `turns` is closed: a shared one, if that will do."""
-        take = self._entity_turns.take
+        take, may_omit = self._entity_turns.take, True
         if not request.guards.is_conditional:
+            may_omit = await self._may_omit(request)
             async with contextlib.AsyncExitStack() as shared:
                 await shared.enter_async_context(take(shared_claims(request.changes)))
-                if decision := await self._decide_beside_others(request):
+                if decision := await self._decide_beside_others(request, may_omit=may_omit):
                     turns.push_async_exit(shared.pop_all())
                     return decision
+            async with contextlib.AsyncExitStack() as alone:
+                await alone.enter_async_context(take(exclusive_claims(request.changes)))
+                if not (hidden := await self._hidden(request)):
+                    turns.push_async_exit(alone.pop_all())
+                    return await self._decide_alone(request, may_omit=may_omit)
+            for partition, offset in hidden.items():  # without a turn, so that others go on
+                await self._log.require_applied(partition, offset)
         await turns.enter_async_context(take(exclusive_claims(request.changes)))
-        return await self._decide_alone(request)
+        return await self._decide_alone(request, may_omit=may_omit)
 
-    async def _decide_beside_others(self, request: WriteRequest) -> Decision | None:
+    async def _decide_beside_others(
+        self, request: WriteRequest, *, may_omit: bool
+    ) -> Decision | None:
         """Return None if the decision may depend on the other writes that are under way."""
         decider = Decider(request, self._partitions)
         await _for_each(self._log.settle, decider.lacking_receipts())
@@ -120,7 +130,7 @@ class WritePath:
             else:
                 await self._log.catch_up(partition)
         try:
-            decision = decider.decide()
+            decision = decider.decide(may_omit=may_omit)
         except ConflictError:
             if self._unapplied(request, decider):
                 return None
@@ -133,21 +143,40 @@ class WritePath:
         )
         return None if decision.is_translated or may_overflow else decision
 
-    async def _decide_alone(self, request: WriteRequest) -> Decision:
+    async def _decide_alone(self, request: WriteRequest, *, may_omit: bool) -> Decision:
         decider = Decider(request, self._partitions)
         if request.guards.is_conditional:
             await _for_each(partial(self._log.settle, with_amendments=True), decider.owned.values())
         await _for_each(self._log.settle, decider.lacking_receipts())
         for partition, offset in self._unapplied(request, decider).items():
             await self._log.require_applied(partition, offset)
-        decision = decider.decide()
-        if not decision.omitting:
-            return decision
-        try:  # an open transaction may hide the puts of those entities
-            await _for_each(self._log.settle, decision.omitting)
+        return decider.decide(may_omit=may_omit)
+
+    async def _may_omit(self, request: WriteRequest) -> bool:
+        """Tell whether no open transaction hides an unknown entity that a change takes from."""
+        active, doubtful = self._partitions.active, set[OwnedPartition]()
+        for change in request.changes:
+            partition = active.get(change.partition)
+            if partition is None or partition.is_reviewed or not change.only_takes_away:
+                continue
+            entity = partition.entity(change.entity_id)
+            if entity.version is None and not entity.exists:
+                offset = self._log.unapplied_offset(partition, change.entity_id)
+                if offset is not None and not await self._log.is_applied_soon(partition, offset):
+                    return False
+                doubtful.add(partition)
+        try:
+            await _for_each(self._log.settle, doubtful)
         except NotYetError:
-            return decider.decide(may_omit=False)
-        return decider.decide()
+            return False
+        return True
+
+    async def _hidden(self, request: WriteRequest) -> dict[OwnedPartition, int]:
+        """Return those of `_unapplied` that are not applied in a moment either."""
+        unapplied = self._unapplied(request, Decider(request, self._partitions)).items()
+        return {
+            p: offset for p, offset in unapplied if not await self._log.is_applied_soon(p, offset)
+        }
 
     def _unapplied(self, request: WriteRequest, decider: Decider) -> dict[OwnedPartition, int]:
         """Return the last offsets of the patched entities' changes that are not applied yet."""

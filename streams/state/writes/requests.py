@@ -45,6 +45,12 @@ class Change(NamedTuple):
         return [delta["path"] for delta in self.deltas if has_index(delta["path"])]
 
     @property
+    def only_takes_away(self) -> bool:
+        """Whether it has removals or discards, and writes no other field."""
+        operations = {delta["operation"] for delta in self.deltas}
+        return bool(operations) and operations <= {"remove", "discard"}
+
+    @property
     def overwrites(self) -> bool:
         """Whether it has a part of which the last writer wins."""
         return bool(self.written.keys() & {"document", "patch", "remove"} or self.indexed_paths)
