@@ -72,11 +72,11 @@ class KeyedChanges:
 
     def _meets_old_batch(self, receipts: Receipts) -> bool:
         """Tell whether release 0.4.0 has stored one of the entities in a batch with this key."""
-        for entity_id in {change.entity_id for change in self._changes.values()}:
-            for first_entity, offsets in receipts.old_batches.containing(entity_id):
-                receipt = receipts.get(RequestId.of(self._key, [first_entity, 0], []))
-                if receipt is not None and receipt.offset in offsets:
-                    return True
+        entity_ids = dict.fromkeys(change.entity_id for change in self._changes.values())
+        for first_entity, ordinal, offset in receipts.old_batches.names(entity_ids):
+            receipt = receipts.get(RequestId.of(self._key, [first_entity, ordinal], []))
+            if receipt is not None and receipt.offset == offset:
+                return True
         return False
 
     def _match_changes(self, receipts: Receipts) -> dict[int, Original] | None:

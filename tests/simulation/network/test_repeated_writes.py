@@ -5,7 +5,9 @@ from random import Random
 
 import pytest
 
-from streams.state.snapshots import receipts
+from streams import topics
+from streams.state.snapshots import old_batches, receipts
+from streams.state.snapshots.change_ids import RequestId
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.web_node import put
 
@@ -103,3 +105,33 @@ async def test_the_changes_that_are_remembered_are_bounded(region, monkeypatch):
     await asyncio.sleep(8)
     assert (await post(region, changes[::-1], key="a"))[0] == 200
     assert set((await counts(region)).values()) == {2}
+
+
+async def store_as_old(region, requests):
+    """Append batches of partition 0 as release 0.4.0 does when they share a transaction."""
+    node, records = region.owner(0), []
+    for key, changes in requests.items():
+        named = RequestId.of(key, [changes[0]["entity"], 0], [c | {"token": ""} for c in changes])
+        record = await node.producer.record_of([*map(node.producer.draft, changes)])
+        records.append(record._replace(headers=receipts.headers_of(named)))
+    await node.log.append(topics.STATE, 0, records)
+    await region.move(0)
+
+
+async def test_old_batches_that_share_a_transaction_are_told_apart(region):
+    a, b, c = neighbours(region)
+    await store_as_old(region, {"first": [add(a)], "k": [add(b), add(c)]})
+
+    assert (await post(region, [add(b), add(c)]))[0] == 200
+    assert (await post(region, [add(c)]))[0] == 422
+    assert (await post(region, [add(c)], key="first"))[0] == 200
+    assert await counts(region) == {a: 1, b: 1, c: 2}
+
+
+async def test_a_key_is_compared_only_with_the_newest_old_batches(region, monkeypatch):
+    """Each costs a hash, and an entity can be in 250,000."""
+    monkeypatch.setattr(old_batches, "NAMES_MAX", 2)
+    *firsts, hot = [name for name in NAMES if region.partition_of(name) == 0][:4]
+    await store_as_old(region, {name: [add(name), add(hot)] for name in firsts})
+
+    assert [(await post(region, [add(hot)], key=name))[0] for name in firsts] == [200, 422, 422]
