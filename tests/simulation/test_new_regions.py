@@ -14,7 +14,7 @@ from streams.ownership.assignment import NEW_LOGS
 from streams.state.gossip.beginning import Beginning
 from streams.state.gossip.rules_switch import REACH_S, RulesSwitch
 from tests.harness.simulated.switches import OLD, assigned, member, start, waits
-from tests.harness.simulated.topology import Federation, simulated
+from tests.harness.simulated.topology import Federation, Node, simulated
 
 
 async def start_new(federation, name, colleagues=()):
@@ -131,3 +131,17 @@ async def test_only_an_absent_setting_is_a_trouble_among_peers_on_rules_2(settin
     switch = start(federation, b=setting)["b"]
     await federation.sleep(3)
     assert ("add `state: {merge_rules: 2}`" in waits(switch)) is (setting is None)
+
+
+@simulated
+async def test_a_peer_stays_on_rules_1_when_a_node_without_partitions_joins_it():
+    federation = Federation(["ab", "bc"], partition_count=1)
+    holder = start(federation, b=2, c=1)["b"]
+    await federation.sleep(3)
+    idle = Node(federation, federation["b"], "b-1", ())
+    switch = RulesSwitch(idle.exchange, 2)
+    switch.assign(assigned(member(idle.host, 2)))
+    idle.spawn(switch.run())
+    await federation.sleep(3)
+    assert holder.to_json()["in_force"] == 1
+    assert await rules_when_ready(federation, await start_new(federation, "a")) == {1}

@@ -92,7 +92,7 @@ class Exchange:
         reads_switches: By peer, whether its newest session for state can read merge rules 2.
         agreed_rules: `RegionEntry.merge_rules` of our region; None until its group has said so.
         notes_reviews: Likewise, once `agreed_rules` is known.
-        rules_awaited: `RegionEntry.rules_awaited` of our region.
+        rules_awaited: `RegionEntry.rules_awaited` of our region; None if this node cannot tell.
         announcers: Called when the directory or `advertised` has changed.
     """
 
@@ -126,7 +126,7 @@ class Exchange:
         self.reads_switches: dict[str, bool] = {}
         self.agreed_rules: int | None = None
         self.notes_reviews = False
-        self.rules_awaited: tuple[str, ...] = ()
+        self.rules_awaited: tuple[str, ...] | None = None
         self.linked: list[str] = []
         self.legacy = self.tunnels.legacy
         self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
@@ -292,8 +292,9 @@ class Exchange:
     def _own_entry(self) -> RegionEntry:
         peers, rules = self.peers, self.agreed_rules
         notes_reviews = self.notes_reviews
+        stored = self.directory.entries.get(self.region, RegionEntry())
+        awaited = stored.rules_awaited if self.rules_awaited is None else self.rules_awaited
         if rules is None:
-            stored = self.directory.entries.get(self.region, RegionEntry())
             rules = stored.merge_rules
             notes_reviews = stored.notes_reviews
         return RegionEntry.model_validate(
@@ -305,7 +306,7 @@ class Exchange:
                 "clear_text": sorted(self.settings.residency.clear_text),
                 "merge_rules": rules,
                 "notes_reviews": notes_reviews,
-                "rules_awaited": self.rules_awaited,
+                "rules_awaited": awaited,
                 **self.settings.residency.to_json(),
             }
         )

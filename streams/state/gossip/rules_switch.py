@@ -189,7 +189,8 @@ class RulesSwitch:
     async def _switch_if_agreed(self) -> None:
         pending = self._pending()
         awaited = self._awaited() if pending else []
-        self._exchange.rules_awaited = tuple(sorted({one.region for one in awaited}))
+        regions = tuple(sorted({one.region for one in awaited}))
+        self._exchange.rules_awaited = regions if self._partitions.active else None
         if not awaited:
             await asyncio.gather(*map(self._switch, pending))
 
