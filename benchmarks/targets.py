@@ -4,7 +4,7 @@
 
 Nodes run with default settings, TLS and a real Kafka each. A simple rival stands beside each figure
 that has one. The emulated WAN needs root and a C compiler; forecasts and placement need the test
-data. What cannot be measured here says why.
+data. What cannot be measured here says why. If a measurement fails, the exit code is 1.
 """
 
 import argparse
@@ -23,6 +23,7 @@ import zstandard
 from rich.console import Console
 
 from benchmarks.forecast import narrow_link
+from benchmarks.state_rates.fleet import BATCH_CHANGES
 from benchmarks.state_rates.steady import FLEET, steady_fleet
 from benchmarks.wan.emulator import EmulatedWan, LinkShape, why_missing
 from benchmarks.wan.regions import wan_regions
@@ -59,6 +60,7 @@ class Target(NamedTuple):
     Attributes:
         least: What the value has to reach; `most` what it must not exceed.
         rival: The simple alternative; `rival_value` is its figure by the same definition.
+        has_failed: Its measurement has crashed.
         by_rate: An overhead by changes a second; `holds_from_per_s` is the first that meets it.
     """
 
@@ -73,11 +75,16 @@ class Target(NamedTuple):
     rival_value: float | None = None
     by_rate: dict[int, float] | None = None
     holds_from_per_s: int | None = None
+    has_failed: bool = False
 
     def at_rates(self, by_rate: dict[int, float]) -> "Target":
         """Return it with its values at rising rates."""
         met = (r for r, value in by_rate.items() if self._replace(value=value).verdict == "met")
         return self._replace(by_rate=by_rate, holds_from_per_s=next(met, None))
+
+    def noting(self, result: Json) -> "Target":
+        """Return it with the reason why a result of `_run` has no figures, if it has none."""
+        return self._replace(note=result.get("note", ""), has_failed="has_failed" in result)
 
     def beside(self, rival: str, value: float | None) -> "Target":
         """Return it with a rival's figure."""
@@ -102,7 +109,7 @@ class Target(NamedTuple):
     def verdict(self) -> str:
         """Return whether it is met."""
         if self.value is None:
-            return "not measured"
+            return "failed" if self.has_failed else "not measured"
         is_low = self.least is not None and self.value < self.least
         is_high = self.most is not None and self.value > self.most
         return "missed" if is_low or is_high else "met"
@@ -135,6 +142,8 @@ def main() -> None:
     if options.json:
         rows = [one._asdict() | {"verdict": one.verdict} for one in targets]
         sys.stdout.write(json.dumps({"machine": machine(), "targets": rows}) + "\n")
+    if any(target.has_failed for target in targets):
+        sys.exit(1)
 
 
 def links(seconds: int) -> Iterator[Target]:
@@ -231,7 +240,7 @@ async def regions(seconds: int) -> list[Target]:
                     before = await _look(cluster)
                     await asyncio.sleep(seconds)
                     after = await _look(cluster)
-                targets = [*under_load(before, after, await _zstd_ratio(log, start_offsets))]
+                targets = [*under_load(before, after, await _zstd_ratios(log, start_offsets))]
                 for index, target in enumerate(targets):
                     if target.name == "communication overhead" and target.value is not None:
                         first = (CHANGES_PER_S, target.value)
@@ -244,11 +253,24 @@ async def regions(seconds: int) -> list[Target]:
             await cluster.stop()
 
 
-async def _zstd_ratio(log: KafkaLog, start_offsets: dict[int, int]) -> float:
-    """Return what zstd makes of each record alone: at this rate, a producer's batch has one."""
+class ZstdRatios(NamedTuple):
+    """What zstd makes of the same records. At this rate, a producer's batch has only one."""
+
+    alone: float
+    in_batches: float
+
+
+async def _zstd_ratios(log: KafkaLog, start_offsets: dict[int, int]) -> ZstdRatios:
     span = start_offsets, await log.end_offsets(topics.STATE)
     values = [record.value or b"" async for _, record in records_until(log, topics.STATE, *span)]
-    return sum(map(len, values)) / sum(len(zstandard.compress(value)) for value in values)
+    batches = [
+        b"".join(values[n : n + BATCH_CHANGES]) for n in range(0, len(values), BATCH_CHANGES)
+    ]
+
+    def ratio(pieces: list[bytes]) -> float:
+        return sum(map(len, pieces)) / sum(len(zstandard.compress(piece)) for piece in pieces)
+
+    return ZstdRatios(ratio(values), ratio(batches))
 
 
 def _overhead(before: Json, after: Json) -> float | None:
@@ -256,16 +278,19 @@ def _overhead(before: Json, after: Json) -> float | None:
     return 100 * (1 - encoded / wire) if wire >= encoded else None
 
 
-def under_load(before: Json, after: Json, zstd_ratio: float) -> Iterator[Target]:
+def under_load(before: Json, after: Json, zstd: ZstdRatios) -> Iterator[Target]:
     """Compare the counters of two moments."""
     raw, encoded, wire = (
         after[n] - before[n] for n in ("raw_bytes", "encoded_bytes", "wire_bytes")
     )
-    load = f"{CHANGES_PER_S:g} changes a second of {FLEET:,} VMs in 3 regions"
-    text = f"bytes before ÷ after encoding; {load}"
-    yield Target("compression", text, raw / encoded, "x", 10).beside("zstd per batch", zstd_ratio)
-    text = "fewer TCP bytes, with TLS, heartbeats and acknowledgements, than zstd per batch alone"
-    yield Target("savings", text, 100 * (1 - wire * zstd_ratio / raw), least=40)
+    load = f"{CHANGES_PER_S:g} changes a second of {FLEET:,} known VMs in 3 regions"
+    text = f"bytes before ÷ after encoding; {load}, in each of which three numbers change"
+    yield Target("compression", text, raw / encoded, "x", 10).beside("zstd per record", zstd.alone)
+    fewer = "fewer TCP bytes, with TLS, heartbeats and acknowledgements, than zstd"
+    yield Target("savings", f"{fewer} per record", 100 * (1 - wire * zstd.alone / raw), least=40)
+    text = f"{fewer} in batches of {BATCH_CHANGES}, which reaches {zstd.in_batches:.1f} x"
+    saved = 100 * (1 - wire * zstd.in_batches / raw)
+    yield Target("savings against batches", text, saved, least=40)
     text = "of those TCP bytes, what is not encoded state"
     note = "units still waited to be sent: use a quieter machine"
     yield Target(
@@ -315,27 +340,28 @@ def keys() -> Iterator[Target]:
     text += f"20 writes a second, and 200 changes of {FLEET:,} VMs in 2 regions"
     target = Target("consensus overhead", text, value, most=CONSENSUS_OVERHEAD_MAX)
     by_rate = {int(rate): percent for rate, percent in found.get("by_rate", {}).items()}
-    yield target._replace(note=found.get("note", "")).at_rates(by_rate)
+    yield target.noting(found).at_rates(by_rate)
 
 
 def models(data: Path) -> Iterator[Target]:
     """Test forecasts and placement on recorded data."""
     traces = data / "cloud-interregion-iperf" / "traces.csv.gz"
-    found = _run("dwcp", "forecast", "backtest", "--input", str(traces))
+    no_data: Json = {} if data.is_dir() else {"note": f"{data} is missing: name it with --data"}
+    found = no_data or _run("dwcp", "forecast", "backtest", "--input", str(traces))
     accuracy = {
         row["model"]: 100 * row["a"]
         for row in found.get("summary", ())
         if (row["horizon_s"], row["target"]) == (30, "window")
     }
     text = "1 - mean error ÷ mean throughput, 30 s ahead, recorded links between clouds"
-    target = Target("prediction", text, accuracy.get("river"), least=70, note=found.get("note", ""))
+    target = Target("prediction", text, accuracy.get("river"), least=70).noting(found)
     yield target.beside("last value", accuracy.get("last"))
-    found = _run("benchmarks.placement", "--only", "workflows", "--data", str(data))
+    found = no_data or _run("benchmarks.placement", "--only", "workflows", "--data", str(data))
     rows = {r["placed_by"]: r for r in found.get("summary", ()) if r["regions"] == len(REGIONS)}
 
     def placed(name: str, text: str, least: float, share: Callable[[Json], float]) -> Target:
         ours, rival = (100 * share(rows[by]) if by in rows else None for by in ("dwcp", "blocks"))
-        target = Target(name, text, ours, least=least, note=found.get("note", ""))
+        target = Target(name, text, ours, least=least).noting(found)
         return target.beside("equal blocks", rival)
 
     text = "fewer bytes between 3 regions than by round-robin, executed workflows"
@@ -384,7 +410,7 @@ def _run(module: str, *words: str) -> Json:
     found: Json = json.loads(lines[-1]) if lines else {}
     if done.returncode or "error" in found:
         last = (done.stderr.strip().splitlines() or ["no answer"])[-1]
-        return {"note": found.get("error", {}).get("message", last)[:80]}
+        return {"note": found.get("error", {}).get("message", last)[:80], "has_failed": True}
     return found
 
 
