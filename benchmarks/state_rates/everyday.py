@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Sequence
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple, TypeVar
 
 import aiohttp
 import psutil
@@ -186,7 +186,8 @@ async def _writers(site: _Site, fleet: Fleet, load: Load, kinds: list[Write]) ->
         with site.meter.measuring():
             delays_ms = await post_for(site.url, fleet, write, count, load.seconds / 2)
         rate_per_s = len(delays_ms) / site.meter.usage.seconds
-        figures = (rate_per_s, *percentiles(delays_ms).values())
+        p50_ms, p99_ms = percentiles(delays_ms).values()
+        figures = (rate_per_s, p50_ms, p99_ms)
         costs = _per_write(site.meter.usage, rate_per_s)
         rows.append(WriterRow(site.subject, site.partitions, write, count, *figures, *costs))
     return _medians(rows, key_length=4)
@@ -218,12 +219,13 @@ def _per_write(usage: Usage, rate_per_s: float) -> tuple[float, float, float | N
 
 def _medians(rows: Sequence[_Row], key_length: int) -> list[_Row]:
     """Return one row for those that begin alike, with the median of each other column."""
-    merged = []
+    merged: list[_Row] = []
     for key in dict.fromkeys(row[:key_length] for row in rows):
         rounds = [row[key_length:] for row in rows if row[:key_length] == key]
         columns = zip(*rounds, strict=True)
         figures = [None if None in column else round(median(column), 3) for column in columns]
-        merged.append(rows[0]._make((*key, *figures)))
+        cells: list[Any] = [*key, *figures]
+        merged.append(type(rows[0])(*cells))
     return merged
 
 

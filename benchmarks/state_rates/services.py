@@ -15,7 +15,7 @@ import warnings
 from typing import Any
 
 from confluent_kafka import Consumer, Producer
-from readers import store
+from readers import store  # type: ignore[import-not-found] # the script beside this one
 
 
 def relay(source: str, target: str, topic: str) -> None:
