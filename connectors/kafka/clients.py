@@ -37,7 +37,7 @@ from connectors.kafka.protocol.capabilities import Capabilities, Versions, lack_
 from connectors.kafka.protocol.error_codes import error_class
 from connectors.kafka.protocol.frames import FrameReceiver
 from connectors.kafka.protocol.requests import Produce
-from connectors.kafka.protocol.versioned import Prepared
+from connectors.kafka.protocol.versioned import VersionedRequest
 from connectors.kafka.transfers import Inflow, Transfer, drop_unsent, tcp_round_trip_s
 
 FETCH_WAIT_MS: Final = 1_000
@@ -200,8 +200,8 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             # deleted would come back, and ours would be there with one partition.
             request._allow_auto_topic_creation = False  # aiokafka has no setting
         try:
-            if isinstance(request, Produce) and self._writer is not None:
-                return self._send_in_parts(request.prepare(self._versions), request.arrival_s)
+            if isinstance(request, VersionedRequest) and self._writer is not None:
+                return self._send_own(request)
             response = self._send_untimed(request, expect_response=expect_response)
             return self._transfer().wait(response) if expect_response else response
         except (NotImplementedError, errors.KafkaError):  # both are a `RuntimeError`, too
@@ -214,16 +214,20 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
                 f"Connection at {self.host}:{self.port} broken: {error}"
             ) from error
 
-    def _send_in_parts(self, request: Prepared, arrival_s: float) -> Awaitable[Any]:
+    def _send_own(self, request: VersionedRequest) -> Awaitable[Any]:
         """As aiokafka's `send`, which would copy the records three times."""
+        prepared = request.prepare(self._versions)
         correlation_id = self._next_correlation_id()
-        header = request.build_request_header(correlation_id, self._client_id).encode()
-        size = len(header) + sum(map(len, request.parts))
-        self._writer.writelines([size.to_bytes(4) + header, *request.parts])
+        parts = [prepared.head(correlation_id, self._client_id), *prepared.parts]
+        if isinstance(request, Produce):
+            self._writer.writelines(parts)
+        else:
+            self._writer.write(b"".join(parts))
         response = self._loop.create_future()
-        self._requests.append((correlation_id, request, response))
+        self._requests.append((correlation_id, prepared, response))
         transfer = self._transfer()
-        transfer.allow_for(size, arrival_s)
+        if isinstance(request, Produce):
+            transfer.allow_for(sum(map(len, parts)), request.arrival_s)
         return transfer.wait(response)
 
     def _transfer(self) -> Transfer:

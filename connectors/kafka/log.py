@@ -91,6 +91,7 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, LogUnavailableError, OffsetOutOfRangeError
 
 REQUEST_TIMEOUT_MS: Final = 10_000  # aiokafka's 40 s would make every fault last that long
+LONE_WAIT_MS: Final = 4_000  # of an idle fetch of one partition
 APPEND_TIMEOUT_S: Final = 60.0
 # A killed owner's open transaction holds readers back for this long if nobody takes its place.
 TRANSACTION_TIMEOUT_MS: Final = 10_000
@@ -286,7 +287,9 @@ class KafkaLog:
         at = dict(positions)
         with mapped(f"tail {topic}"):
             await self._partitions(topic, at)
-        options = ReaderOptions(FETCH_WAIT_MS, bytes_max, math.inf, is_for_producing=False)
+        # One of several partitions that gets a new leader has to wait for the fetch in flight.
+        wait_ms = LONE_WAIT_MS if len(at) == 1 else FETCH_WAIT_MS
+        options = ReaderOptions(wait_ms, bytes_max, math.inf, is_for_producing=False)
         reader = KafkaBatchReader(self._client, options)
         try:
             reader.start()

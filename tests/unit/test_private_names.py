@@ -72,7 +72,7 @@ THEIRS = {
 }
 # The files that reach into them, each with its own private names.
 OURS = {
-    "connectors/kafka/clients.py": "_replace_at_s _send_in_parts _versions_of _transfer"
+    "connectors/kafka/clients.py": "_replace_at_s _send_own _versions_of _transfer"
     " _connect_counting _send_untimed",
     "connectors/kafka/faust_transport.py": "_is_abort_marker",
     "connectors/kafka/producer/batches.py": "_compressed _replace",

@@ -5,6 +5,7 @@ not sent, and reads as its default.
 """
 
 import functools
+import struct
 from collections.abc import Callable, Sequence
 from io import BytesIO
 from typing import Any, ClassVar, Final, NamedTuple
@@ -17,6 +18,9 @@ from aiokafka.protocol.types import Array, CompactArray, CompactString, Schema, 
 from connectors.kafka.protocol.capabilities import Api, Versions, lack_text
 
 NEVER: Final = 1 << 15  # as a version
+_SIZE_BYTES: Final = 4
+_HEAD: Final = struct.Struct(">ihhi")  # size, API, version, correlation id
+_encoded_text: Final[Callable[[str | None], bytes]] = functools.lru_cache(String("utf-8").encode)
 
 
 def schema(**fields: Any) -> Schema:
@@ -65,6 +69,12 @@ class Version(NamedTuple):
         return kind if first <= self.number <= last else _Absent(default)
 
 
+class ResponseHeader(NamedTuple):
+    """What aiokafka's connection looks at."""
+
+    correlation_id: int
+
+
 class Prepared(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
     """A request in one version, as aiokafka's connection sends it.
 
@@ -87,6 +97,20 @@ class Prepared(RequestStruct):  # type: ignore[misc] # aiokafka is untyped
     def encode(self) -> bytes:
         """Return its bytes."""
         return b"".join(self.parts)
+
+    def head(self, correlation_id: int, client_id: str | None) -> bytes:
+        """Return its size and header. aiokafka's classes for that cost more than most requests."""
+        tags = b"\0" if self.FLEXIBLE_VERSION else b""
+        rest = _encoded_text(client_id) + tags
+        size = _HEAD.size - _SIZE_BYTES + len(rest) + sum(map(len, self.parts))
+        return _HEAD.pack(size, self.API_KEY, self.API_VERSION, correlation_id) + rest
+
+    def parse_response_header(self, data: BytesIO) -> ResponseHeader:
+        """Read the header of its response."""
+        correlation_id = int.from_bytes(data.read(4), signed=True)
+        if self.FLEXIBLE_VERSION:
+            TaggedFields.decode(data)
+        return ResponseHeader(correlation_id)
 
 
 class Decoder(NamedTuple):
