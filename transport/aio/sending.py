@@ -46,6 +46,7 @@ class SendStream:
         paced_bytes: Of its frame, what the rate limit still holds back.
         acked_bytes: What TCP had delivered at the last look.
         is_idle: Its thread waits for a frame.
+        starved_since_ns: Since when it has waited with room for one, as far as that is uncounted.
         error: Why it ended.
     """
 
@@ -57,6 +58,7 @@ class SendStream:
     paced_bytes: int = 0
     acked_bytes: int = 0
     is_idle: bool = False
+    starved_since_ns: int | None = None
     is_retiring: bool = False
     is_over: bool = False
     error: str = ""
@@ -151,7 +153,7 @@ class SendStreams:
         with self._changed:
             for report in reports:
                 self.scheduler.on_report(report.flow, report.before, report.ranges, now_ns)
-            self._changed.notify_all()
+            self._wake_for_work()
 
     def take_urgent(self, queue: Callable[[Frame], int]) -> int:
         """Hand the control connection the small frames that must not wait.
@@ -259,8 +261,25 @@ class SendStreams:
     def take_starved_ns(self) -> int:
         """Return how long streams waited for something to send since the last call, summed up."""
         with self._changed:
+            for stream in self.streams.values():
+                self._count_starving(stream, goes_on=True)
             starved_ns, self._starved_ns = self._starved_ns, 0
         return starved_ns
+
+    def _count_starving(self, stream: SendStream, *, goes_on: bool) -> None:
+        if stream.starved_since_ns is not None:
+            now_ns = time.monotonic_ns()
+            self._starved_ns += now_ns - stream.starved_since_ns
+            stream.starved_since_ns = now_ns if goes_on else None
+
+    def _wake_for_work(self) -> None:
+        """Let threads sleep that would only find again that there is nothing to send."""
+        is_any_busy = any(
+            stream.is_retiring or stream.starved_since_ns is None
+            for stream in self.streams.values()
+        )
+        if is_any_busy or self.scheduler.has_unsent:
+            self._changed.notify_all()
 
     def _next(self, stream: SendStream) -> Piece | None:
         with self._changed:
@@ -270,12 +289,12 @@ class SendStreams:
                 )
                 if piece is not None or self.scheduler.may_close(stream.number):
                     return piece
-                since_ns, stream.is_idle = time.monotonic_ns(), True
-                is_held_back = not self.scheduler.has_room(stream.number)
-                self._changed.wait()  # `_on_poll` wakes it soon, so that long waits count, too
+                stream.is_idle = True
+                if self.scheduler.has_room(stream.number):
+                    stream.starved_since_ns = time.monotonic_ns()
+                self._changed.wait()
                 stream.is_idle = False
-                if not is_held_back:
-                    self._starved_ns += time.monotonic_ns() - since_ns
+                self._count_starving(stream, goes_on=False)
             return None
 
     def _is_spare(self, stream: SendStream) -> bool:
@@ -312,7 +331,7 @@ class SendStreams:
             for number in moving:
                 self.scheduler.excuse(number, time.monotonic_ns())
             stalled = self.scheduler.poll(time.monotonic_ns())
-            self._changed.notify_all()
+            self._wake_for_work()
         for number in stalled:
             if number != CONTROL_STREAM:
                 self.drop(number, "the data stream stalled")

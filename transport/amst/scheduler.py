@@ -83,6 +83,11 @@ class SendScheduler:
         return not any(flow.unreported_count for flow in self._flows.values())
 
     @property
+    def has_unsent(self) -> bool:
+        """Whether a frame or a copy of one waits for a stream."""
+        return bool(self._copies) or any(self.queue_bytes.values())
+
+    @property
     def _overdue_ns(self) -> int:
         delivery_ns = max(self.delivery_ns, self._last_delivery_ns)  # a queue outgrows the mean
         return max(self.limits.overdue_ms * 1_000_000, 3 * delivery_ns)

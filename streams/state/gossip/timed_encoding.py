@@ -1,22 +1,34 @@
-"""Encoding and decoding in threads, with the CPU that they take there."""
+"""Encoding and decoding of units, with the CPU that they take."""
 
+import asyncio
 import time
+from collections.abc import Callable
+from typing import Final, TypeVar
 
 from transport.hde.controller import Mode
 from transport.session.events import Unit
 from transport.session.inbound import InboundSession
 from transport.session.outbound import OutboundSession
 
+INLINE_BYTES_MAX: Final = 16 << 10  # raw; handing so little to a thread costs more than the work
+
+_T = TypeVar("_T")
+
+
+async def in_thread_if_large(raw_bytes: int, work: Callable[[], _T]) -> _T:
+    """Do the work for units of a size, without holding up the event loop for long."""
+    return await asyncio.to_thread(work) if raw_bytes > INLINE_BYTES_MAX else work()
+
 
 def encode_timed(session: OutboundSession, raw: bytes, mode: Mode) -> tuple[bytes, int]:
-    """Encode a unit, not on the loop; returns it and the CPU that it took, ns."""
+    """Encode a unit; returns it and the CPU that it took, ns."""
     began_ns = time.thread_time_ns()
     unit = session.encode_unit(raw, mode=mode)
     return unit, time.thread_time_ns() - began_ns
 
 
 def decode_timed(session: InboundSession, unit: Unit) -> tuple[bytes | None, int]:
-    """Decode a unit, not on the loop; returns raw bytes and the CPU that it took, ns.
+    """Decode a unit; returns raw bytes and the CPU that it took, ns.
 
     Raises:
         BadUnitError: It cannot be decoded.

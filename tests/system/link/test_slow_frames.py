@@ -3,13 +3,14 @@
 import asyncio
 import socket
 import sys
+from unittest.mock import Mock
 
 import pytest
 
 from tests.harness.links import WAIT_S, Region, shipping
 from tests.harness.waiting import pause_s, until
 from transport.aio.options import SocketOptions
-from transport.aio.sending import SendStreams
+from transport.aio.sending import POLL_S, SendStreams
 from transport.amst.limits import SchedulerLimits
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
@@ -41,6 +42,26 @@ async def test_a_stream_stalls_only_when_its_bytes_stop():
 
     assert not ended_early
     assert ended[0].error == "the data stream stalled"
+
+
+async def test_an_idle_stream_sleeps_and_still_counts_as_starved():
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        sender = socket.create_connection(server.getsockname())
+        receiver, _ = server.accept()
+    scheduler = SendScheduler(SchedulerLimits())
+    scheduler.take, scheduler.poll = Mock(wraps=scheduler.take), Mock(wraps=scheduler.poll)
+    streams = SendStreams(scheduler, SocketOptions(()), print)
+    stream = streams.add(1, sender, "here")
+    with receiver:
+        await until(lambda: stream.starved_since_ns is not None, WAIT_S, "the first wait")
+        take_count, poll_count = scheduler.take.call_count, scheduler.poll.call_count
+        await until(lambda: scheduler.poll.call_count > poll_count + 3, WAIT_S, "some polls")
+        starved_ns = streams.take_starved_ns()
+        wake_count = scheduler.take.call_count - take_count
+        await streams.close()
+
+    assert wake_count == 0
+    assert starved_ns > 2 * POLL_S * 1e9
 
 
 async def test_a_receiver_without_heartbeats_waits_only_while_bytes_arrive(monkeypatch):

@@ -17,7 +17,7 @@ from connectors.log import RecordRange
 from schemas.errors import BadUnitError, LinkError
 from streams import topics
 from streams.links.status import ReceiverStatus
-from streams.state.gossip.timed_encoding import decode_timed
+from streams.state.gossip.timed_encoding import decode_timed, in_thread_if_large
 from streams.state.partitions.manager import PartitionManager
 from streams.state.records.replication import decode_batch
 from transport.session.events import Unit
@@ -114,7 +114,8 @@ class ReplicaWriter:
 
     async def append_some(self) -> None:
         """Append a group of what waits, and answer."""
-        group, error = await asyncio.to_thread(self._decode)
+        raw_bytes = sum(unit.raw_bytes for unit in self.waiting)
+        group, error = await in_thread_if_large(raw_bytes, self._decode)
         try:
             await self._append_all(part for one in group for part in one.ranges)
         except BadUnitError:

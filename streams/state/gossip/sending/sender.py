@@ -33,7 +33,7 @@ from streams.state.gossip.sending.announcer import Announcer
 from streams.state.gossip.sending.forwarder import Forwarder
 from streams.state.gossip.sending.outbox import FULL_BYTES, Outbox
 from streams.state.gossip.subscription import Obstacle, Subscription, before_switch
-from streams.state.gossip.timed_encoding import encode_timed
+from streams.state.gossip.timed_encoding import encode_timed, in_thread_if_large
 from streams.state.gossip.tunnels import Tunnel, TunnelTable
 from streams.state.records.conversion import without_originals
 from streams.state.records.previews import Reviewed
@@ -347,9 +347,8 @@ class StateSender(Channel):
         raw = encode_batch(map(without_originals, ranges), topics.SHIPPED_BYTES_MAX)
         async with self._encoding:
             began_ns = time.monotonic_ns()
-            unit, cpu_ns = await asyncio.to_thread(
-                encode_timed, session, raw, self._controller.mode
-            )
+            encode = partial(encode_timed, session, raw, self._controller.mode)
+            unit, cpu_ns = await in_thread_if_large(len(raw), encode)
             self._port.submit(STATE_FLOW, traffic, unit)
         status.note(topics.STATE, unit, len(raw), cpu_ns)
         self._controller.note(len(raw), len(unit), time.monotonic_ns() - began_ns)
