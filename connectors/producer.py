@@ -466,8 +466,9 @@ class StateProducer:
                     return
                 pending.arrived.clear()
                 continue
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(pending.is_full.wait(), self._settings.linger_ms / 1_000)
+            if linger_ms := self._settings.linger_ms:
+                with contextlib.suppress(TimeoutError):
+                    await asyncio.wait_for(pending.is_full.wait(), linger_ms / 1_000)
             await self._senders[partition].send(pending.take())
 
 

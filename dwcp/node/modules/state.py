@@ -80,7 +80,8 @@ class StateModule(Module):
             node.log,
             region=config.region,
             name=f"{config.node_name}/http",
-            settings=ProducerSettings(diff_bytes=config.web.diff_mib << 20),
+            # Writers wait for their answers, and what comes during an append shares the next.
+            settings=ProducerSettings(linger_ms=0, diff_bytes=config.web.diff_mib << 20),
             encryption=self.encryption,
             clock_of=self.view.staleness.clock,
         )
