@@ -63,6 +63,31 @@ async def lose_origin_after(change, origin, peer):
     await ship(origin, peer, origin.stored(topics.STATE)[-1].offset + 1)
 
 
+async def write(site, change, **fields):
+    await asyncio.sleep(0.01)
+    await site.produce(change, **fields)
+    await site.settle()
+
+
+async def pass_time(site, duration_ms):
+    site.clock.ahead_ms += duration_ms
+    await site.append(MARK)
+    await site.settle()
+    await site.partition.expire()
+
+
+async def collect_without_peers(site):
+    """Return the entities and previews that are left months after all peers were evicted."""
+    site.manager.view.set_regions(set(), set())
+    for _ in range(3):
+        await pass_time(site, 30 * DAY_MS)
+        for bucket in range(BUCKET_COUNT):
+            site.partition.collect(bucket)
+        await site.settle()
+    await site.partition.snapshot()
+    return [*site.partition.state.entities, *stored_previews(site)]
+
+
 def stored_previews(site):
     last_values = {record.key: record.value for record in site.stored(topics.SNAPSHOTS)}
     return [key for key, value in last_values.items() if key.startswith(b"preview/") and value]
@@ -103,6 +128,38 @@ async def test_the_preview_of_an_evicted_region_revives_nothing(sites):
     await iad.settle()
 
     assert iad.shown("vm") == {"new": 1}
+
+
+@pytest.mark.parametrize("ending", [{"document": None}, {"ttl_s": 5}])
+async def test_the_preview_of_an_evicted_region_goes_with_its_entity(sites, ending):
+    ams, iad = sites
+    await lose_origin_after({"patch": {"/disks/-": "personal"}}, ams, iad)
+    assert len(await collect_without_peers(iad)) == 2
+    assert iad.shown("vm")["disks"] == ["personal"]
+    await write(iad, ending)
+
+    assert await collect_without_peers(iad) == []
+
+
+async def test_an_entity_goes_that_only_an_evicted_regions_preview_deletes(sites):
+    ams, iad = sites
+    iad.clock.ahead_ms += 1_000
+    await write(iad, {"document": VM})
+    await sync(sites)
+    await lose_origin_after({"document": None}, ams, iad)
+    assert iad.partition.state.entities["vm"].exists
+
+    assert await collect_without_peers(iad) == []
+
+
+async def test_a_preview_goes_whose_change_an_evicted_region_never_sent(sites):
+    ams, iad = sites
+    await write(ams, {"patch": {"/disks/-": "personal"}})
+    change, amendment = ams.stored(topics.STATE)[-2:]
+    cursor = iad.partition.cursor("ams")
+    await iad.take(ams, RecordRange(0, cursor, cursor, [as_preview(amendment, change.offset)]))
+
+    assert await collect_without_peers(iad) == ["vm"]
 
 
 async def test_a_backlog_beyond_the_memory_limit_is_read_again(sites, monkeypatch):

@@ -138,9 +138,12 @@ class Amending:
     def sweep(self, bucket: int, regions: Collection[str]) -> None:
         """Amend what collection cannot drop by itself, because it counts in the fingerprint."""
         horizon = self._state.horizon(regions)
+        self.overlay.forget_waiting(regions, horizon)
         for entity in self._state.buckets[bucket]:
             if entity.fields.may_have_garbage:
                 self._reset_orphans(entity)
+            if entity.entity_id in self.overlay:
+                self._sweep_previewed(entity, regions, horizon)
             if entity.fields and entity.entity_id not in self.overlay:
                 if LIFETIME in entity.fields:
                     self._queue_all(entity.entity_id, _deleting_expired(entity, horizon))
@@ -208,6 +211,20 @@ class Amending:
     def _reset_orphans(self, entity: Entity) -> None:
         if steps := orphan_resets(self.view(entity), self._region):
             self._queue_all(entity.entity_id, [Draft(0, steps)])
+
+    def _sweep_previewed(self, entity: Entity, regions: Collection[str], horizon: int) -> None:
+        """An evicted region's amendments never arrive, so its previews go with their entity."""
+        if not self.overlay.steps_of(entity.entity_id).keys().isdisjoint(regions):
+            return
+        shown = self.view(entity)
+        if shown.exists:
+            self._queue_all(entity.entity_id, _deleting_expired(shown, horizon))
+        elif shown.newest is not None and shown.newest.stamp < horizon:
+            if entity.exists:  # only the previews hide it
+                delete = Draft(shown.newest.stamp + 1, [step("delete", "")])
+                self._queue_all(entity.entity_id, [delete])
+            else:
+                self.overlay.forget_entity(entity.entity_id)
 
     def _end_unseen_lifetimes(self, entity: Entity, version: Version) -> None:
         """Before a put of a deleted entity: the delete could reset only what had arrived."""

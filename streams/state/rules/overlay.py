@@ -126,6 +126,17 @@ class Overlay:
         entity_ids = {entity_id for steps in self._steps.values() for entity_id in steps}
         return [*filter(None, map(self._state.entities.get, entity_ids))]
 
+    def forget_entity(self, entity_id: str) -> None:
+        """Free an entity's amendments, although they are not applied."""
+        for by_entity in self._steps.values():
+            by_entity.pop(entity_id, None)
+
+    def forget_waiting(self, regions: Collection[str], horizon: int) -> None:
+        """Free the previews that wait since before a stamp, unless their origin is in `regions`."""
+        for origin in self.waiting.keys() - regions:
+            if all(preview.draft.stamp < horizon for preview in self.waiting[origin]):
+                del self.waiting[origin]
+
     def forget_applied(self) -> None:
         """Free the amendments that their logs are applied past."""
         for origin, by_entity in [*self._steps.items()]:
