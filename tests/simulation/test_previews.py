@@ -285,6 +285,72 @@ async def test_a_refused_change_erases_no_concurrent_write(
     assert await sync(sites) == expected
 
 
+async def refuse(site, change, count=1):
+    """Write a batch of a change that has an impossible part added."""
+    await asyncio.sleep(0.01)
+    change = change | {"entity": "vm", "patch": change.get("patch", {}) | IMPOSSIBLE}
+    await site.append(batch(*[avro_change(site.name, change)] * count))
+    await site.settle()
+    assert len(await site.reasons()) == count
+
+
+@pytest.mark.parametrize("is_put_first", [False, True])
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize(
+    ("earlier", "concurrent", "expected"),
+    [
+        ({"add": {"/kept": 500}}, {"patch": {"/power": "idle"}}, 500),
+        ({"add": {"/kept": 0.1}}, {"add": {"/kept": 0.2}}, 0.3),
+        ({"insert": {"/kept": ["a"]}}, {"insert": {"/kept": ["b"]}}, ["a", "b"]),
+        ({"concurrent": {"/kept": 1}}, {"patch": {"/power": "idle"}}, [1]),
+    ],
+)
+async def test_a_refused_change_erases_nothing_that_a_put_keeps(
+    sites, is_put_first, count, earlier, concurrent, expected
+):
+    ams, iad = sites
+    await write(ams, earlier)
+    await sync(sites)
+    await write(iad, concurrent)
+    steps = [refuse(ams, {"patch": {"/kept": 0}}, count), write(iad, {"document": {"new": 1}})]
+    for one in steps[::-1] if is_put_first else steps:
+        await one
+
+    assert all(one == {"new": 1, "kept": expected} for one in await ship(ams, iad))
+    assert await sync(sites) == {"new": 1, "kept": expected}
+
+
+@pytest.mark.parametrize("is_stored", [False, True])
+async def test_a_new_owner_keeps_a_counter_only_once(sites, is_stored):
+    ams, iad = sites
+    await write(ams, {"add": {"/n": 500}})
+    await sync(sites)
+    await iad.partition.snapshot()
+    await refuse(ams, {"patch": {"/n": 0}})
+    await write(iad, {"document": {}})
+    await ship(ams, iad)
+    if is_stored:
+        await write(iad, {"add": {"/n": 1}})
+        await write(iad, {"document": {}})
+    else:
+        await iad.produce({"add": {"/n": 1}})
+    await iad.restart()
+
+    assert await sync(sites) == {"n": 501}
+
+
+async def test_a_refused_change_revives_no_counter(sites):
+    ams, iad = sites
+    await write(ams, {"add": {"/n": 500}})
+    await sync(sites)
+    await refuse(ams, {"patch": {"/n": 0}})
+    await write(iad, {"remove": ["/n"]})
+    await write(iad, {"document": {}})
+    await ship(ams, iad)
+
+    assert await sync(sites) == {}
+
+
 async def test_the_write_after_a_refused_change_still_wins(sites):
     ams, iad = sites
     await iad.produce({"patch": {"/power": "off"}})

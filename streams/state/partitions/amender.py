@@ -59,7 +59,7 @@ class Amender:
         self._region = context.view.region
         self.amending = Amending(self._region, state, context.encryption)
         state.overlay = self.amending.overlay
-        self.previews = Previews(self._region, state, self.amending)
+        self.previews = Previews(self._region, state, self.amending, self._was_reviewed)
         self._context = context
         self._state = state
         self._lifecycle = lifecycle
@@ -197,6 +197,11 @@ class Amender:
         for task in self._writes:
             task.cancel()
         await asyncio.gather(*self._writes, return_exceptions=True)
+
+    def _was_reviewed(self, replica_offset: int) -> bool:
+        note = self._snapshots.review_note
+        is_replay = self._lifecycle.phase is Phase.RECOVERING
+        return is_replay and note is not None and replica_offset < note.replica_offset
 
     def _start(self, records: list[NewRecord] | None = None) -> "asyncio.Task[None]":
         task = asyncio.ensure_future(self._write(records or []))

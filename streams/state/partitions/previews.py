@@ -1,8 +1,8 @@
 """Applies other regions' records together with their previews. Pure."""
 
-from collections import defaultdict
 from collections.abc import Callable
 from functools import partial
+from itertools import takewhile
 
 from connectors.log import LogRecord, NewRecord
 from schemas.amendments import Undo
@@ -14,14 +14,26 @@ from streams.state.crdt.outcomes import Outcome, Position
 from streams.state.crdt.partition import PartitionState, bucket_of
 from streams.state.records.previews import PREVIEW_OFFSET, preview_offsets, undo_headers, undo_of
 from streams.state.rules.amending import Amending
+from streams.state.rules.mending import Mending
 from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.previews import PreviewKey, StoredPreviews
 
 
 class Previews:
-    """Moves a partition's previews between its overlay and logs, snapshots and transfers."""
+    """Moves a partition's previews between its overlay and logs, snapshots and transfers.
 
-    def __init__(self, region: str, state: PartitionState, amending: Amending) -> None:
+    `was_reviewed` tells whether an earlier owner has stored all that a record of the replica topic
+    called for, given its offset there.
+    """
+
+    def __init__(
+        self,
+        region: str,
+        state: PartitionState,
+        amending: Amending,
+        was_reviewed: Callable[[int], bool],
+    ) -> None:
+        self._was_reviewed = was_reviewed
         self._region = region
         self._state = state
         self._amending = amending
@@ -42,8 +54,10 @@ class Previews:
             return self._state.apply(None, position)  # a duplicate
         if origin not in self._overlay.waiting:
             return self._state.apply(copy.value, position)
-        can_amend = self._state.merge_rules(self._region) > 1
-        refusals = _Refusals(self._amending, position) if can_amend else None
+        refusals = None
+        # A replay has our later writes already, so it would mend what they have replaced.
+        if self._state.merge_rules(self._region) > 1 and not self._was_reviewed(copy.offset):
+            refusals = _Refusals(self._region, self._state, self._amending, position)
         outcome = self._state.apply(copy.value, position, refusals)
         outcome.touched.extend(self._overlay.activate(origin))
         return outcome
@@ -85,20 +99,26 @@ def _snapshot_record(key: PreviewKey, amendment: Amendment) -> NewRecord:
 class _Refusals:
     """The `Reviewer` of another region's record, for the changes that its origin has refused."""
 
-    def __init__(self, amending: Amending, position: Position) -> None:
+    def __init__(
+        self, region: str, state: PartitionState, amending: Amending, position: Position
+    ) -> None:
+        waiting = amending.overlay.waiting[position.region]
+        previews = [*takewhile(lambda one: one.change_offset <= position.offset, waiting)]
         self._amending = amending
-        self._by_index: defaultdict[int, list[tuple[Amendment, Undo]]] = defaultdict(list)
-        for amendment in amending.overlay.waiting[position.region]:
-            if amendment.change_offset > position.offset:
-                break
-            if amendment.undo is not None:
-                self._by_index[amendment.undo.change_index].append((amendment, amendment.undo))
+        self._mending = Mending(region, state, amending, position.region, previews)
+        self._undos: dict[tuple[str, int], tuple[Undo, list[Amendment]]] = {}  # by entity and index
+        for amendment in previews:
+            if (undo := amendment.undo) is not None:
+                key = (amendment.entity_id, undo.change_index)
+                self._undos.setdefault(key, (undo, []))[1].append(amendment)
 
     def review(
         self, entity: Entity, _: StateChange, version: Version, apply: Callable[[], int | None]
     ) -> int | None:
         """See `Reviewer`."""
-        for amendment, undo in self._by_index.get(version.change_index, ()):
-            if amendment.entity_id == entity.entity_id:
-                self._amending.reinstate(entity, version.region, amendment, undo)
-        return apply()
+        if (found := self._undos.get((entity.entity_id, version.change_index))) is None:
+            return apply()
+        undo, parts = found
+        for amendment in parts:
+            self._amending.reinstate(entity, version.region, amendment, undo)
+        return self._mending.apply(entity, parts, apply)

@@ -161,6 +161,10 @@ class Amending:
         if draft := reinstatement.amendment(view, amendment.draft.steps, excerpts):
             self._queue_all(entity.entity_id, [draft])
 
+    def queue(self, entity_id: str, draft: Draft) -> None:
+        """Take an amendment that another region's record has called for."""
+        self._queue_all(entity_id, [draft])
+
     def take(self) -> list[Amendment]:
         """Return what is to be written. Set each one's offset afterwards, to -1 if it is lost."""
         amendments, self._unwritten, self.unwritten_bytes = self._unwritten, [], 0
