@@ -351,6 +351,60 @@ async def test_a_refused_change_revives_no_counter(sites):
     assert await sync(sites) == {}
 
 
+@pytest.mark.parametrize("count", [1, 3])
+@pytest.mark.parametrize(
+    ("accepted", "attempt"),
+    [
+        ({"discard": {"/keys": ["fired"]}}, {"patch": {"/keys": []}}),
+        ({"discard": {"/keys": ["fired"]}}, {"remove": ["/keys"]}),
+        ({"discard": {"/keys": ["fired"]}}, {"discard": {"/keys": ["alice"]}}),
+        ({"discard": {"/keys": ["fired"]}}, {"insert": {"/keys": ["fired"]}}),
+        ({"patch": {"/keys": ["carol", "bob"]}}, {"insert": {"/keys": ["fired"]}}),
+        ({"remove": ["/keys"]}, {"insert": {"/keys": ["new"]}}),
+    ],
+)
+async def test_a_refused_change_revives_no_member(sites, count, accepted, attempt):
+    ams, iad = sites
+    await write(ams, {"insert": {"/keys": ["alice", "fired"]}})
+    await sync(sites)
+    await write(iad, accepted)
+    expected = iad.shown("vm")
+    await refuse(ams, attempt, count)
+
+    assert all(document == expected for document in await ship(ams, iad))
+    assert await sync(sites) == expected
+
+
+async def test_the_insert_after_a_refused_one_still_wins(sites):
+    ams, iad = sites
+    insert = {"entity": "vm", "insert": {"/keys": ["back"]}}
+    await write(ams, insert)
+    await sync(sites)
+    await write(iad, {"discard": {"/keys": ["back"]}})
+    changes = (insert | {"patch": IMPOSSIBLE}, insert)
+    await ams.append(batch(*(avro_change("ams", one) for one in changes)))
+    await ship(ams, iad)
+
+    assert (await sync(sites))["keys"] == ["back"]
+
+
+async def test_a_member_that_has_not_arrived_is_not_taken_for_discarded(sites):
+    ams, iad = sites
+    await write(ams, {"insert": {"/keys": ["alice"]}})
+    await sync(sites)
+    sin = await Site("sin").restart()
+    await sin.partition.switch_rules()
+    await write(sin, {"insert": {"/keys": ["bob"]}})
+    await ship(sin, ams)
+    await write(iad, {"insert": {"/keys": ["carol"]}})
+    await refuse(ams, {"patch": {"/keys": []}})
+    await ship(ams, iad)
+    await ship(sin, iad)
+    await sin.manager.release(0)
+
+    assert (await sync(sites))["keys"] == ["alice", "bob", "carol"]
+
+
 async def test_the_write_after_a_refused_change_still_wins(sites):
     ams, iad = sites
     await iad.produce({"patch": {"/power": "off"}})

@@ -60,6 +60,8 @@ class Previews:
             refusals = _Refusals(self._region, self._state, self._amending, position)
         outcome = self._state.apply(copy.value, position, refusals)
         outcome.touched.extend(self._overlay.activate(origin))
+        if refusals is not None:
+            refusals.mending.finish()
         return outcome
 
     def add(self, key: PreviewKey, event: bytes, undo: Undo | None = None) -> list[Entity]:
@@ -105,7 +107,7 @@ class _Refusals:
         waiting = amending.overlay.waiting[position.region]
         previews = [*takewhile(lambda one: one.change_offset <= position.offset, waiting)]
         self._amending = amending
-        self._mending = Mending(region, state, amending, position.region, previews)
+        self.mending = Mending(region, state, amending, position.region, previews)
         self._undos: dict[tuple[str, int], tuple[Undo, list[Amendment]]] = {}  # by entity and index
         for amendment in previews:
             if (undo := amendment.undo) is not None:
@@ -113,7 +115,7 @@ class _Refusals:
                 self._undos.setdefault(key, (undo, []))[1].append(amendment)
 
     def review(
-        self, entity: Entity, _: StateChange, version: Version, apply: Callable[[], int | None]
+        self, entity: Entity, change: StateChange, version: Version, apply: Callable[[], int | None]
     ) -> int | None:
         """See `Reviewer`."""
         if (found := self._undos.get((entity.entity_id, version.change_index))) is None:
@@ -121,4 +123,4 @@ class _Refusals:
         undo, parts = found
         for amendment in parts:
             self._amending.reinstate(entity, version.region, amendment, undo)
-        return self._mending.apply(entity, parts, apply)
+        return self.mending.apply(entity, change, version, parts, apply)

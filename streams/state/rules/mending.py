@@ -3,26 +3,32 @@
 Its amendment writes them back as plain values, as its own region had them. Our concurrent writes
 were aimed at the counter or set, and have another effect on such a value. So we compare what we
 show before and after that change and its amendment, and make up the difference.
+
+A refused insert of a member also counts as a new one, which our concurrent discard has not seen.
 """
 
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, NamedTuple
 
-from schemas.amendments import Step
+from schemas.amendments import Step, Undo, step
+from schemas.changes import StateChange
 from schemas.ids import Version
 from schemas.patching import Missing, value_at
 from streams.state.crdt.documents import parse_document
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import member_text
+from streams.state.crdt.field_types import FieldKey, SlotKey, member_text
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.paths import is_within_any
 from streams.state.crdt.reading import ByType, contributions, lay_fields, shown_type
+from streams.state.crdt.rules2 import in_order
 from streams.state.crdt.rules2_types import Base, Members, Siblings, Sum, exact_sum, json_number
 from streams.state.rules.amending import Amending
 from streams.state.rules.scopes import Scope
-from streams.state.rules.steps import Draft, keep
+from streams.state.rules.steps import Draft, keep, reset
 from streams.state.rules.unapplied import Amendment, UnappliedSteps
+
+_Slots = dict[tuple[FieldKey, SlotKey], tuple[int, int]]  # with the offset and index of each
 
 
 class _Reading(NamedTuple):
@@ -55,25 +61,46 @@ class Mending:
         self._origin = origin
         self._previews = deque(previews)
         self._steps: dict[str, UnappliedSteps] = {}  # by entity; not in the overlay yet
+        self._revived: dict[Entity, _Slots] = {}
 
     def apply(
         self,
         entity: Entity,
+        change: StateChange,
+        version: Version,
         parts: Sequence[Amendment],
         apply: Callable[[], int | None],
     ) -> int | None:
         """Apply a refused change, given the parts of its amendment."""
         steps = [one for part in parts for one in part.draft.steps]
         written = Scope(one["path"] for one in steps if one["operation"] == "set")
+        touched = Scope.of(in_order(change["deltas"]))
+        revived = self._revived.setdefault(entity, {})
         self._take_previews(parts[0].offset)
         values = self._typed_values(entity, written)
+        held = dict(self._slots(entity, touched).items() - revived.items())
         added = apply()
         self._take_previews(parts[-1].offset + 1)
-        if values:
-            version = Version(parts[0].draft.stamp, self._origin, parts[0].offset, 0)
-            if mends := [*self._mends(self._view(entity, written), values, version)]:
-                self._amending.queue(entity.entity_id, Draft(version.stamp, mends))
+        for place, dot in self._slots(entity, touched).items():
+            if dot == version[2:] and place not in held:
+                revived[place] = dot
+        if values and (mends := [*self._mends(self._view(entity, written), values, parts[0])]):
+            self._amending.queue(entity.entity_id, Draft(parts[0].draft.stamp, mends))
         return added
+
+    def finish(self) -> None:
+        """Reset the revived members, unless a later change of the record has inserted them.
+
+        Where a reset arrives ahead of the record, it covers all changes of that record.
+        """
+        for entity, revived in self._revived.items():
+            steps = []
+            for (key, slot_key), dot in sorted(revived.items()):
+                field: Any = entity.fields.get(key)
+                if field and slot_key in field.slots and field.slots[slot_key][1:3] == dot:
+                    steps.append(reset(key, field, self._origin, dot, slot_key[0] or None))
+            if steps:
+                self._amending.queue(entity.entity_id, Draft(0, steps))
 
     def _take_previews(self, end: int) -> None:
         while self._previews and self._previews[0].offset < end:
@@ -98,18 +125,40 @@ class Mending:
             and shown_type(value := value_at(document, path), by_type)
         }
 
-    def _mends(self, entity: Entity, values: dict[str, Any], version: Version) -> Iterator[Step]:
+    def _slots(self, entity: Entity, scope: Scope) -> _Slots:
+        """Return the origin's contributions to the sets at the paths of a scope."""
+        fields = self._view(entity, scope).fields
+        return {
+            (key, slot_key): slot[1:3]
+            for key in fields.at(scope.paths)
+            if isinstance(field := fields[key], Members)
+            for slot_key, slot in field.slots.items()
+            if slot_key[1] == self._origin
+        }
+
+    def _mends(self, entity: Entity, values: dict[str, Any], undoing: Amendment) -> Iterator[Step]:
         """Yield the steps after which an entity shows these values again."""
-        put = entity.version
+        stamp, put = undoing.draft.stamp, entity.version
+        version = Version(stamp, self._origin, undoing.offset, 0)
         is_hidden = put is not None and put.region == self._region and put > version
         after = _Reading.of(entity)
         for path, value in values.items():
             shown, by_type = value_at(after.document, path), after.by_path.get(path, {})
             if shown == value or Siblings.name in by_type:
                 continue
-            is_absent = after.beneath.get(path, shown) is Missing.ABSENT
-            if is_hidden and is_absent and not self._has_kept(by_type, version.stamp):
-                yield keep(path, _base(value, by_type))
+            if after.beneath.get(path, shown) is Missing.ABSENT:
+                if is_hidden and not self._has_kept(by_type, stamp):
+                    yield keep(path, _base(value, by_type))
+            elif self._may_exclude(entity, by_type, undoing.undo):
+                for text in _surplus(shown, value, by_type):
+                    yield step("exclude", path, {"json": text})
+
+    def _may_exclude(self, entity: Entity, by_type: ByType, undo: Undo | None) -> bool:
+        """Tell whether we have edited a set meanwhile, and lack no write that the origin had."""
+        members, vector = by_type.get(Members.name), self._state.bucket_vector(entity.bucket)
+        if undo is None or members is None or ("", self._region) not in members.slots:
+            return False
+        return all(vector.get(region, 0) >= offset for region, offset in undo.seen.items())
 
     def _has_kept(self, by_type: ByType, stamp: int) -> bool:
         """Tell whether an earlier owner has mended this change; its value would count twice."""
@@ -125,3 +174,10 @@ def _base(value: Any, by_type: ByType) -> Any:
     total = by_type[Sum.name].read() if Sum.name in by_type else 0
     negated = -total if isinstance(total, int) else total.copy_negate()
     return json_number(exact_sum(value, negated))
+
+
+def _surplus(shown: Any, wanted: Any, by_type: ByType) -> list[str]:
+    """Return the unwanted members that a set takes from the array beneath it, as JSON text."""
+    if not isinstance(shown, list) or not isinstance(wanted, list):
+        return []
+    return sorted({*map(member_text, _base(shown, by_type))} - {*map(member_text, wanted)})

@@ -20,6 +20,7 @@ from streams.state.crdt.paths import is_within_any
 from streams.state.crdt.reading import TYPE_MARKS, contributions, shown_type
 from streams.state.crdt.rules2 import REPLACING, in_order, needs_keys
 from streams.state.crdt.rules2_types import Base, Contributions, Members, Siblings, Sum, Value
+from streams.state.rules.corrections import UNUSED_PATH
 from streams.state.rules.excerpts import Cipher, Excerpts, extent
 from streams.state.rules.plain_json import Editor
 from streams.state.rules.review import Review
@@ -223,6 +224,8 @@ class PatchReview(Review):
                     unapplied.add(Amendment(entity.entity_id, Draft(stamp, restoring)))
                     steps += restoring
         steps += self._type_marks(view)
+        if not steps and any(isinstance(entity.fields.get(key), Members) for key in self._had_own):
+            steps = [step("void", UNUSED_PATH)]  # tells a region that has discarded: `mending`
         return Draft(stamp, steps) if steps else None
 
     def _write_in_parts(self, path: str, value: Any) -> list[Step]:
