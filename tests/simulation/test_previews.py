@@ -11,22 +11,31 @@ from connectors.encryption import Encryption
 from connectors.log import LogRecord, NewRecord, RecordRange
 from connectors.memory import MemoryLog
 from connectors.producer import StateProducer
+from schemas.errors import MalformedEventError
 from schemas.registry import event_header
 from schemas.state_records import MARK
 from streams import topics
-from streams.state.crdt.partition import BUCKET_COUNT
+from streams.state.crdt.partition import BUCKET_COUNT, bucket_of
 from streams.state.gossip import review_queue, reviewed_tail
 from streams.state.gossip.review_queue import ReviewQueue
 from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.partitions.progress import Progress
 from streams.state.records.conversion import without_originals
-from streams.state.records.previews import PREVIEW_OFFSET, Reviewed, as_preview, reviewed_header
+from streams.state.records.previews import (
+    PREVIEW_OFFSET,
+    PackedPreview,
+    Reviewed,
+    as_preview,
+    reviewed_header,
+)
 from streams.state.records.replication import read_origin, replica_records
+from streams.state.repair.transfer import StateGiver, StateTaker, StateTransfers
 from streams.state.rules.rehearsal import plain_end
 from tests.harness.events import batch
 from tests.harness.memory_region import new_cluster
 from tests.harness.reviewed_regions import DAY_MS, avro_change
 from tests.harness.stepped_sites import Site, switched_sites, sync
+from transport.session.events import BucketWanted
 
 VM = {"power": "on", "net": {"ip": 1, "mtu": 1}, "disks": []}
 IMPOSSIBLE = {"/disks/7/gb": 1}
@@ -454,6 +463,37 @@ async def test_the_type_of_a_refused_change_is_never_shown(sites):
     for record in refused:
         await ship(ams, iad, record.offset + 1)
         assert iad.partition.entity("vm").entity_type == "vm"
+
+
+async def test_a_state_transfer_shows_no_type_of_a_refused_change(sites):
+    ams, iad = sites
+    await write(ams, {"document": VM}, entity_type="vm")
+    await ams.produce({"patch": IMPOSSIBLE}, entity_type="wrong")
+    await ams.append(MARK)
+    await ams.manager.apply(topics.STATE, 0, ams.stored(topics.STATE)[-2:])
+    bucket, units = bucket_of("vm"), asyncio.Queue()
+    giver = StateGiver(ams.manager, units.put_nowait, with_previews=True)
+
+    def ask(partition, asked):
+        if asked <= bucket:
+            giver.on_wanted(BucketWanted(partition, asked))
+
+    taker = StateTaker(StateTransfers(iad.manager, lambda: None), ask)
+    giver.offer(0, "ams", ams.partition.state.vector["ams"])
+    giving = asyncio.ensure_future(giver.run())
+    async with asyncio.timeout(30):
+        while bucket not in iad.partition.state.buckets_ahead:
+            await taker.take(await units.get())
+    giving.cancel()
+
+    assert iad.partition.state.entities["vm"].entity_type == "wrong"
+    assert iad.partition.entity("vm").entity_type == "vm"
+
+
+@pytest.mark.parametrize("packed", [b"", b"\xff\n", b"[1]\n", b'["1", {}]\n'])
+def test_a_malformed_preview_of_a_transfer_is_refused(packed):
+    with pytest.raises(MalformedEventError):
+        PackedPreview.decode(packed)
 
 
 @pytest.mark.parametrize("path", ["/power", "/disks"])

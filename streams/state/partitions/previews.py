@@ -12,7 +12,13 @@ from schemas.ids import Version
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.outcomes import Outcome, Position
 from streams.state.crdt.partition import PartitionState, bucket_of
-from streams.state.records.previews import PREVIEW_OFFSET, preview_offsets, undo_headers, undo_of
+from streams.state.records.previews import (
+    PREVIEW_OFFSET,
+    PackedPreview,
+    preview_offsets,
+    undo_headers,
+    undo_of,
+)
 from streams.state.rules.amending import Amending
 from streams.state.rules.mending import Mending
 from streams.state.rules.unapplied import Amendment
@@ -43,14 +49,14 @@ class Previews:
         """Take those of a snapshot, and let the next snapshots have ours."""
         stored.needed = self._needed
         for key, record in stored.take_loaded():
-            self.add(key, record.value or b"", undo_of(record.headers))
+            self._add(key, record.value or b"", undo_of(record.headers))
 
     def apply(self, copy: LogRecord, position: Position) -> Outcome:
         """As `PartitionState.apply`, for a record of the replica topic."""
         origin = position.region
         if position.offset == PREVIEW_OFFSET:
             if offsets := preview_offsets(copy):
-                self.add(PreviewKey(origin, *offsets), copy.value or b"", undo_of(copy.headers))
+                self._add(PreviewKey(origin, *offsets), copy.value or b"", undo_of(copy.headers))
             return self._state.apply(None, position)  # a duplicate
         if origin not in self._overlay.waiting:
             return self._state.apply(copy.value, position)
@@ -64,16 +70,10 @@ class Previews:
             refusals.mending.finish()
         return outcome
 
-    def add(self, key: PreviewKey, event: bytes, undo: Undo | None = None) -> list[Entity]:
-        """Take another region's amendment, and return its entity if that reads differently now."""
-        if key.origin == self._region:
-            return []
-        try:
-            amendment = Amendment.decode(event, key.origin, key.offset, key.change_offset)
-        except EventError:  # the amendment itself gets the dead letter
-            return []
-        amendment.undo = undo
-        return self._overlay.add_preview(key.origin, amendment)
+    def add(self, key: PreviewKey, packed: bytes) -> list[Entity]:
+        """Take a transfer's `PackedPreview`, and return its entity if that reads differently."""
+        _, undo, event = PackedPreview.decode(packed)
+        return self._add(key, event, undo)
 
     def of_bucket(self, bucket: int) -> list[tuple[str, Amendment]]:
         """Return the unapplied amendments that a bucket's readers see, with their origins."""
@@ -84,6 +84,16 @@ class Previews:
             if bucket_of(amendment.entity_id) == bucket
             and amendment.change_offset < vector.get(origin, 0)
         ]
+
+    def _add(self, key: PreviewKey, event: bytes, undo: Undo | None) -> list[Entity]:
+        if key.origin == self._region:
+            return []
+        try:
+            amendment = Amendment.decode(event, key.origin, key.offset, key.change_offset)
+        except EventError:  # the amendment itself gets the dead letter
+            return []
+        amendment.undo = undo
+        return self._overlay.add_preview(key.origin, amendment)
 
     def _needed(self) -> dict[PreviewKey, Callable[[], NewRecord]]:
         needed = {

@@ -20,13 +20,14 @@ duplicate, so they neither apply nor forward it.
 """
 
 import contextlib
+import json
 import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from connectors.log import Headers, LogRecord, RecordRange
 from schemas.amendments import Undo
-from schemas.errors import InvalidChangeError
+from schemas.errors import InvalidChangeError, MalformedEventError
 from schemas.registry import event_header
 from schemas.state_records import MARK
 from schemas.tokens import read_token, write_token
@@ -54,6 +55,30 @@ class PreviewOffsets(NamedTuple):
 
     change: int
     amendment: int
+
+
+class PackedPreview(NamedTuple):
+    """A preview in a state transfer, whose units have no headers."""
+
+    change_offset: int
+    undo: Undo | None
+    event: bytes
+
+    def encode(self) -> bytes:
+        """Return a line of JSON with the offset and the `undo_headers`, and then the event."""
+        headers = {name: text.decode() for name, text in undo_headers(self.undo)}
+        return json.dumps([self.change_offset, headers]).encode() + b"\n" + self.event
+
+    @classmethod
+    def decode(cls, packed: bytes) -> "PackedPreview":
+        """Undo `encode`; raises `MalformedEventError`."""
+        line, _, event = packed.partition(b"\n")
+        with contextlib.suppress(ValueError, RecursionError):
+            match json.loads(line):
+                case [int(change_offset), dict(texts)]:
+                    headers = tuple((name, str(text).encode()) for name, text in texts.items())
+                    return cls(change_offset, undo_of(headers), event)
+        raise MalformedEventError(f"a preview that begins with {line!r:.100}")
 
 
 def reviewed_header(end: int, undo: Undo | None = None) -> Headers:

@@ -21,6 +21,7 @@ from streams.state.crdt.entity_records import vector_of
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
 from streams.state.crdt.store import Digest
 from streams.state.partitions.manager import PartitionManager
+from streams.state.records.previews import PackedPreview
 from streams.state.rules.unapplied import Amendment
 from streams.state.snapshots.format import encode_bucket
 from streams.state.snapshots.previews import PreviewKey
@@ -130,12 +131,13 @@ def bucket_units(wanted: BucketWanted, chunks: list[bytes]) -> list[bytes]:
 
 
 def _preview_unit(wanted: BucketWanted, origin: str, amendment: Amendment) -> bytes:
+    packed = PackedPreview(amendment.change_offset, amendment.undo, amendment.encode())
     unit = {
         "partition": wanted.partition,
         "origin": origin,
         "start": amendment.offset,
         "bucket": wanted.bucket,
-        "body": encode_blob(Named.of(amendment.encode())),
+        "body": encode_blob(Named.of(packed.encode())),
     }
     return encode_bare("BucketUnit", unit)
 
@@ -152,14 +154,14 @@ class Transfer:
     Attributes:
         lacking: Buckets still to be asked for.
         asked: Buckets on their way, with the chunks that are here.
-        previews: For those buckets, the origin, offset and event of each unapplied amendment.
+        previews: For those buckets, each unapplied amendment as a `PackedPreview`.
         unsaved_bytes: Encoded, of buckets that are here and perhaps not durable.
         taken_bytes: Encoded, of all that came.
     """
 
     lacking: list[int]
     asked: dict[int, list[Record]] = field(default_factory=dict)
-    previews: dict[int, list[tuple[str, int, bytes]]] = field(default_factory=dict)
+    previews: dict[int, list[tuple[PreviewKey, bytes]]] = field(default_factory=dict)
     unsaved_bytes: int = 0
     taken_bytes: int = 0
 
@@ -261,8 +263,9 @@ class StateTaker:
             transfer = self._transfers[found["partition"]]
             chunks = transfer.asked[found["bucket"]]
             if found["origin"]:
-                previews = transfer.previews.setdefault(found["bucket"], [])
-                previews.append((found["origin"], found["start"], event))
+                change_offset = PackedPreview.decode(event).change_offset
+                key = PreviewKey(found["origin"], change_offset, found["start"])
+                transfer.previews.setdefault(found["bucket"], []).append((key, event))
                 return None
             chunk = decode_event(event)[1]
         except (EventError, KeyError) as error:
@@ -311,10 +314,7 @@ class StateTaker:
         entities = [entity for chunk in chunks for entity in chunk["entities"]]
         vector = vector_of(chunks[0]["vector"])
         switches = vector_of(chunks[0].get("switches", ()))
-        previews = [  # they count together with this bucket
-            (PreviewKey(origin, vector.get(origin, 1) - 1, offset), event)
-            for origin, offset, event in transfer.previews.pop(bucket, ())
-        ]
+        previews = transfer.previews.pop(bucket, [])  # they count together with this bucket
         owned = self._all.partitions.get(partition)
         await owned.merge_bucket(bucket, entities, vector, switches, previews)
         self._ask_more(partition)
