@@ -171,6 +171,26 @@ async def test_a_preview_goes_whose_change_an_evicted_region_never_sent(sites):
     assert await collect_without_peers(iad) == ["vm"]
 
 
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_put_after_a_delete_arrives_with_the_end_of_the_lifetime(sites, is_restarted):
+    ams, iad = sites
+    await write(ams, {"ttl_s": 5})
+    await sync(sites)
+    await write(iad, {"ttl_s": 5})
+    await write(ams, {"document": None})
+    await asyncio.sleep(0.01)
+    await lose_origin_after({"document": {"new": 1}}, ams, iad)
+    if is_restarted:
+        await iad.partition.snapshot()
+        await iad.restart()
+    await pass_time(iad, 6_000)
+    assert iad.shown("vm") == {"new": 1}
+
+    await write(iad, {"ttl_s": 5})
+    await pass_time(iad, 6_000)
+    assert iad.shown("vm") is None
+
+
 async def test_a_backlog_beyond_the_memory_limit_is_read_again(sites, monkeypatch):
     ams, iad = sites
     monkeypatch.setattr(review_queue, "HELD_BYTES_MAX", 2_000)

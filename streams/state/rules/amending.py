@@ -162,7 +162,7 @@ class Amending:
             self._queue_all(entity.entity_id, [draft])
 
     def queue(self, entity_id: str, draft: Draft) -> None:
-        """Take an amendment that another region's record has called for."""
+        """Take an amendment that undoes nothing."""
         self._queue_all(entity_id, [draft])
 
     def take(self) -> list[Amendment]:
@@ -234,7 +234,7 @@ class Amending:
         """Before a put of a deleted entity: the delete could reset only what had arrived."""
         if entity.version is not None and not entity.exists and self._state.expiry.peers():
             stamp = min(version.stamp, pack_stamp(self._append_ms(version)))
-            self.corrections.end_lifetimes(entity.entity_id, stamp)
+            self.queue(entity.entity_id, self.corrections.end_lifetimes(entity.entity_id, stamp))
 
     def _has_expired(self, entity: Entity, change: StateChange, version: Version) -> bool:
         """Tell whether every region was heard past the deadline when a change was written."""

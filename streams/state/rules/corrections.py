@@ -2,19 +2,26 @@
 
 A correction is an ordinary late change, so every release applies it alike. It has the time of the
 change that it corrects: it renews nothing, and later writes win over it.
+
+It has no preview of its own. An amendment follows it in the same transaction, and tells readers of
+it until it is applied: of a type by its `Undo`, and of a lifetime by a step that `ends_lifetimes`.
 """
 
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from schemas.amendments import CORRECTION_ID
+from schemas.amendments import CORRECTION_ID, Step, step
 from schemas.changes import FieldDelta, StateChange, remove_field
 from schemas.ids import Version
 from schemas.lifetimes import TTL, lifetime_deltas
 from streams.state.crdt.entity import Entity
+from streams.state.crdt.rules2_types import Lifetime
+from streams.state.rules.steps import Draft
 
 UNUSED_PATH: Final = "/dwcp.nothing"
 _NO_EFFECT: Final = remove_field(UNUSED_PATH)  # a patch needs a delta
+# It resets a value that no lifetime has, so it changes nothing that is stored.
+_LIFETIMES_ENDED: Final[Step] = {**step("reset", "", "ended"), "field_type": Lifetime.name}
 
 
 class _WrongType(NamedTuple):
@@ -40,9 +47,14 @@ class Corrections:
         self.unwritten = []
         return taken
 
-    def end_lifetimes(self, entity_id: str, stamp: int) -> None:
-        """Override all lifetimes from before a stamp, also those that have not arrived yet."""
+    def end_lifetimes(self, entity_id: str, stamp: int) -> Draft:
+        """Override all lifetimes from before a stamp, also those that have not arrived yet.
+
+        Returns:
+            The amendment that has to follow.
+        """
         self._queue(entity_id, "", stamp - 1, lifetime_deltas({TTL: None}))
+        return Draft(stamp - 1, [{**_LIFETIMES_ENDED, "region": self._region}])
 
     def apply_refused(
         self, entity: Entity, version: Version, apply: Callable[[], int | None]
@@ -86,3 +98,8 @@ class Corrections:
             "origin_region": self._region,
         }
         self.unwritten.append(change)
+
+
+def ends_lifetimes(one: Step) -> bool:
+    """Tell whether a step is that of `Corrections.end_lifetimes`."""
+    return one["field_type"] == Lifetime.name and one["value"] == _LIFETIMES_ENDED["value"]

@@ -11,9 +11,10 @@ from schemas.ids import Version
 from schemas.patching import plain_value
 from schemas.registry import decode_event, encode_event
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.field_types import member_text
+from streams.state.crdt.field_types import Write, member_text
 from streams.state.crdt.paths import PathIndex, with_parents
-from streams.state.crdt.rules2_types import Members, Sum
+from streams.state.crdt.rules2_types import Lifetime, Members, Sum
+from streams.state.rules.corrections import ends_lifetimes
 from streams.state.rules.scopes import WHOLE, Scope, part_of
 from streams.state.rules.steps import UNWRITTEN, Draft
 
@@ -123,6 +124,9 @@ class UnappliedSteps:
             record = Draft(version.stamp, [entry.step for entry in run]).to_record(entity.entity_id)
             change = as_change(record, self._region)
             part.apply(change, version, {**vector, self._region: version.offset + 1}, 2)
+        for entry in entries:
+            if ends_lifetimes(entry.step):
+                self._end_lifetimes(part, entry.amendment, vector)
         if scope.members and part.hidden_until >= 0:  # as in `part_of`, if a step has deleted it
             return self.applied_to(entity, Scope(scope.paths), vector)
         if self._newest is not None and self._newest.offset >= offset:
@@ -131,6 +135,14 @@ class UnappliedSteps:
         if replaced and part.type_version and part.type_version[1:] == replaced.by:
             part.entity_type = replaced.entity_type
         return part
+
+    def _end_lifetimes(self, part: Entity, amendment: Amendment, vector: Mapping[str, int]) -> None:
+        """Write what the correction ahead of an amendment will."""
+        stamp = amendment.draft.stamp
+        # In the place of the put, so that a review which resets it spares the lifetimes after that.
+        version = Version(stamp, self._region, amendment.change_offset, 0)
+        write = Write(part.entity_id, version, _NOTHING_APPLIED, vector)
+        part.own_fields().ensure("", Lifetime).write(None, stamp, write)
 
     def _version(self, amendment: Amendment) -> Version:
         return Version(amendment.draft.stamp, self._region, amendment.offset, 0)
