@@ -219,14 +219,14 @@ def _per_write(usage: Usage, rate_per_s: float) -> tuple[float, float, float | N
 
 def _medians(rows: Sequence[_Row], key_length: int) -> list[_Row]:
     """Return one row for those that begin alike, with the median of each other column."""
-    merged: list[_Row] = []
-    for key in dict.fromkeys(row[:key_length] for row in rows):
-        rounds = [row[key_length:] for row in rows if row[:key_length] == key]
-        columns = zip(*rounds, strict=True)
-        figures = [None if None in column else round(median(column), 3) for column in columns]
-        cells: list[Any] = [*key, *figures]
-        merged.append(type(rows[0])(*cells))
-    return merged
+    keys = dict.fromkeys(row[:key_length] for row in rows)
+    return [type(rows[0])(*_median_cells(rows, key)) for key in keys]
+
+
+def _median_cells(rows: Sequence[tuple[Any, ...]], key: tuple[Any, ...]) -> list[Any]:
+    rounds = [row[len(key) :] for row in rows if row[: len(key)] == key]
+    columns = zip(*rounds, strict=True)
+    return [*key, *(None if None in column else round(median(column), 3) for column in columns)]
 
 
 async def _create(bootstrap: str, topic: str, partition_count: int) -> None:
