@@ -53,7 +53,8 @@ def check_written(change: Any, dump: _Dump = dump_document) -> str | None:
         raise InvalidChangeError("entity", None, "name the entity")
     is_renewal = TTL in change and lifetime_deltas(change) and "document" not in change
     if ("document" in change) == bool(change.keys() & _FIELDS.keys()) and not is_renewal:
-        raise InvalidChangeError("document", None, f"send either document, or {', '.join(_FIELDS)}")
+        remedy = f"send either document, or {', '.join(_FIELDS)}"
+        raise InvalidChangeError("document", change.get("document"), remedy)
     check_entity_id(change["entity"])
     check_text("type", change.get("type", ""))
     if "document" not in change:

@@ -39,6 +39,7 @@ def test_json_changes_are_applied_like_any_other() -> None:
         (b"{", "Expecting"),
         (b"{}", "name the entity"),
         (b'{"entity": "a"}', "send either document"),
+        (b'{"entity": "a", "document": {"x": 1}, "add": {"/n": 1}}', "document = {'x': 1}"),
         (b'{"entity": "a", "color": 1}', "known are"),
         (b'{"entity": "a", "discard": {"/t": [1]}}', "over HTTP"),
     ],
