@@ -196,8 +196,7 @@ class Connections:
             raise errors.KafkaConnectionError(
                 f"cannot connect to {address[0]}:{address[1]} ({str(error) or 'no answer'})"
             ) from error
-        if lane is Lane.RECORDS or isinstance(lane, int):
-            connection.receive_in_place()
+        connection.receive_in_place()
         self.tcp_round_trip_s = connection.tcp_round_trip_s
         old, self._open[address, lane] = self._open.get((address, lane)), connection
         if old is not None:

@@ -156,7 +156,7 @@ async def test_a_fault_at_any_request_loses_and_repeats_nothing(is_mixed, is_kil
         requests = names
 
     assert requests.count("Produce") >= 6, "a claim, a first position, and two writes with theirs"
-    assert ("EndTxnRequest" in requests) == is_mixed
+    assert ("EndTxn" in requests) == is_mixed
 
 
 @pytest.mark.parametrize("seed", range(6))

@@ -33,7 +33,7 @@ class Outage:
 
     async def _send(self, address, request, lane):
         broker = self._broker
-        is_due = type(request).__name__ == "EndTxnRequest" and not self.has_begun
+        is_due = type(request).__name__ == "EndTxn" and not self.has_begun
         if is_due and self._tp in broker.cluster.open_transactions:
             self.has_begun = True
             broker.unmarked += self._unmarked

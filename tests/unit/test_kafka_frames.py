@@ -10,7 +10,7 @@ from connectors.kafka.protocol.capabilities import Api
 from connectors.kafka.protocol.frames import FrameReceiver
 from connectors.kafka.protocol.versioned import Prepared, Version
 
-FRAMES = [b"a", bytes(range(256)) * 40, b"last"]
+FRAMES = [b"a", bytes(range(256)) * 40, bytes(range(256)) * 200, b"b", b"c", b"last"]
 
 
 def feed(receiver, data, piece_bytes):

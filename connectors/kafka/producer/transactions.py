@@ -29,11 +29,7 @@ from typing import Any, Final
 import structlog
 from aiokafka import errors
 from aiokafka.client import CoordinationType
-from aiokafka.protocol.transaction import (
-    AddOffsetsToTxnRequest,
-    AddPartitionsToTxnRequest,
-    EndTxnRequest,
-)
+from aiokafka.protocol.transaction import AddOffsetsToTxnRequest
 
 from connectors.errors import NoTransactionsError
 from connectors.kafka.cluster import RETRY_S, Cluster
@@ -44,7 +40,7 @@ from connectors.kafka.producer.open_transactions import describe_transaction, op
 from connectors.kafka.producer.outcomes import OpenTransaction, Outcome, Outcomes
 from connectors.kafka.producer.producer_errors import partition_error, raise_for_producer
 from connectors.kafka.protocol.error_codes import broker_error, explain
-from connectors.kafka.protocol.requests import InitProducerId, by_topic
+from connectors.kafka.protocol.requests import AddPartitionsToTxn, EndTxn, InitProducerId, by_topic
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import TopicPartition
 from schemas.errors import LogError, LogUnavailableError
@@ -72,11 +68,13 @@ class Transactions(IdempotentProducer):
         together: Partitions that are checked for hanging transactions together, whichever of them
             is written next.
         first_epoch: The one that it was started with.
+        committed_s: When it sent its last commit that succeeded, by the event loop's clock.
     """
 
     def __init__(self, cluster: Cluster, timeout_ms: int, outcomes: Outcomes | None = None) -> None:
         super().__init__(cluster, timeout_ms)
         self.first_epoch = -1
+        self.committed_s = -math.inf
         self._outcomes = outcomes or Outcomes()
         self.together: Collection[TopicPartition] = ()
         self._coordinator: Address | None = None
@@ -94,6 +92,11 @@ class Transactions(IdempotentProducer):
     def epoch(self) -> int:
         """Its producer epoch, once it is started."""
         return self._identity[1]
+
+    @property
+    def coordinator(self) -> Address | None:
+        """The broker that has answered its last request about transactions."""
+        return self._coordinator
 
     async def start(self, names: Sequence[str]) -> None:
         """Take the first transactional id whose last transaction ends; its last owner is fenced.
@@ -154,7 +157,9 @@ class Transactions(IdempotentProducer):
                 no writes. Whether the transaction is committed is unknown then.
         """
         if commit:
+            sent_s = asyncio.get_running_loop().time()
             await self._end(commit=True)
+            self.committed_s = sent_s
             self._outcomes.note_unacknowledged(*self._identity, ())
         else:  # unlike EndTxn, this leaves a trace in the epochs
             request = InitProducerId(self.name, self._granted_ms, *self._identity, {})
@@ -224,7 +229,7 @@ class Transactions(IdempotentProducer):
 
     async def _try_commit(self, coordinator: Address) -> None:
         """The outage that loses a marker also causes rebalances, which interrupt its repair."""
-        request = EndTxnRequest(self.name, *self._identity, transaction_result=True)
+        request = EndTxn(self.name, *self._identity, is_commit=True)
         with contextlib.suppress(*FAILURES):
             async with asyncio.timeout(CLOSE_S):
                 await self._send(coordinator, request, Lane.QUICK)
@@ -247,7 +252,7 @@ class Transactions(IdempotentProducer):
         if len(self.cluster.brokers) > 1:
             loop = asyncio.get_running_loop()
             self._wake_timers += (loop.call_later(s, self._wake_followers) for s in WAKE_S)
-        await self._coordinate(EndTxnRequest(self.name, *self._identity, commit))
+        await self._coordinate(EndTxn(self.name, *self._identity, commit))
         self._has_empty_commit = False
 
     def _wake_followers(self) -> None:
@@ -281,8 +286,8 @@ class Transactions(IdempotentProducer):
     async def _add(self, partitions: Collection[TopicPartition]) -> None:
         if self._needs_new_epoch or self._wanted_ms() != self._granted_ms:
             await self._take_epoch()
-        if topics := by_topic({tp: tp[1] for tp in partitions}):
-            request = AddPartitionsToTxnRequest(self.name, *self._identity, topics)
+        if topics := by_topic({tp: tp[1:] for tp in partitions}):
+            request = AddPartitionsToTxn(self.name, *self._identity, topics)
             await self._coordinate(request, _check_added)
 
     async def _take_epoch(self, *, has_spare: bool = False) -> None:

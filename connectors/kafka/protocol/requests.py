@@ -159,6 +159,42 @@ class InitProducerId(VersionedRequest):
         )
 
 
+class AddPartitionsToTxn(VersionedRequest):
+    """Begins a transaction in partitions."""
+
+    API, VERSIONS = Api.AddPartitionsToTxn, (0,)
+
+    @staticmethod
+    def request(v: Version) -> Schema:
+        """Rows hold the partition."""
+        return schema(
+            transactional_id=v.text, producer_id=Int64, producer_epoch=Int16, topics=TopicRows(">i")
+        )
+
+    @staticmethod
+    def response(_v: Version) -> Schema:
+        """Rows hold the partition and an error code."""
+        return schema(throttle_time_ms=Int32, errors=TopicRows(">ih"))
+
+
+class EndTxn(VersionedRequest):
+    """Commits or aborts a transaction."""
+
+    API, VERSIONS = Api.EndTxn, (0,)
+
+    @staticmethod
+    def request(v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        return schema(
+            transactional_id=v.text, producer_id=Int64, producer_epoch=Int16, is_commit=Boolean
+        )
+
+    @staticmethod
+    def response(_v: Version) -> Schema:
+        """See `VersionedRequest`."""
+        return schema(throttle_time_ms=Int32, error_code=Int16)
+
+
 class DescribeConfigs(VersionedRequest):
     """Returns all settings of resources, or the named ones; version 1 says where they were set."""
 

@@ -148,6 +148,8 @@ class FakeBroker:
         """Let a `MemoryLog` open real writers, as a process of its own; returns it."""
         process = self.new_process()
         log.open_writer, log.open_writer_of = process.open_writer, process.open_writer_of
+        log.open_shared_writer = process.open_shared_writer
+        log.transactional_producer = process.transactional_producer
         log.end_hanging_transactions = process.end_hanging_transactions
         log.open_unfenced_writer = self.open_unfenced_writer
         return log
@@ -283,11 +285,11 @@ class FakeBroker:
         )
 
     def _add_partitions(self, request):
-        transaction = self._transactions[request._transactional_id]
-        partitions = {(topic, number) for topic, numbers in request._topics for number in numbers}
+        transaction = self._transactions[request.transactional_id]
+        partitions = {(topic, number) for topic, rows in request.topics for (number,) in rows}
 
         def add():
-            transaction.require(epoch=request._producer_epoch)
+            transaction.require(epoch=request.producer_epoch)
             if not all(self.cluster.has(*tp) for tp in partitions):
                 raise _RefusedError("UNKNOWN_TOPIC_OR_PARTITION")
             if not transaction.is_ongoing:
@@ -302,13 +304,13 @@ class FakeBroker:
         return SimpleNamespace(errors=by_topic({tp: (tp[1], code) for tp in sorted(partitions)}))
 
     def _end_transaction(self, request):
-        transaction = self._transactions[request._transactional_id]
+        transaction = self._transactions[request.transactional_id]
 
         def end():
-            transaction.require(epoch=request._producer_epoch)
+            transaction.require(epoch=request.producer_epoch)
             if transaction.is_ongoing:
-                self._decide(transaction, is_commit=request._transaction_result)
-            elif transaction.is_commit != request._transaction_result:
+                self._decide(transaction, is_commit=request.is_commit)
+            elif transaction.is_commit != request.is_commit:
                 raise _RefusedError("INVALID_TXN_STATE")
 
         return SimpleNamespace(error_code=_attempt(end)[0])
@@ -365,12 +367,13 @@ class FakeBroker:
         return not transaction.is_commit and self._happens(self.abort_losses)
 
     def _describe_transactions(self, request):
-        (name,) = request.ids
-        code = 0 if name in self._transactions else CODES["TRANSACTIONAL_ID_NOT_FOUND"]
-        known = self._transactions.get(name, _Transaction(-1))
-        topics = [(*row, {}) for row in by_topic({tp: tp[1] for tp in known.partitions})]
-        row = (code, name, known.state, 0, 0, known.producer_id, known.epoch, topics, {})
-        return SimpleNamespace(transactions=[row])
+        def row(name):
+            code = 0 if name in self._transactions else CODES["TRANSACTIONAL_ID_NOT_FOUND"]
+            known = self._transactions.get(name, _Transaction(-1))
+            topics = [(*row, {}) for row in by_topic({tp: tp[1] for tp in known.partitions})]
+            return code, name, known.state, 0, 0, known.producer_id, known.epoch, topics, {}
+
+        return SimpleNamespace(transactions=[*map(row, request.ids)])
 
     def _list_transactions(self, request):
         rows = [
