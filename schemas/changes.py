@@ -32,6 +32,7 @@ LATE: Final = "+late"
 AMOUNT_MAX: Final = 1 << 53  # JSON readers hold whole numbers up to it, and no sum overflows
 _LONG_MAX: Final = (1 << 63) - 1
 ZEROED_DIGITS: Final = bytes.maketrans(b"123456789", b"0" * 9)
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 _DOUBLE_DIGITS: Final = b"0" * 309  # an integer with fewer is within the range of a double
 _REGISTER: Final = frozenset({"set", "remove"})
 
@@ -96,7 +97,7 @@ def dump_document(document: Mapping[str, Any]) -> str:
 
 def dump_text(value: object) -> str:
     """Write a JSON value as compact text: one way, so that equal documents are equal bytes."""
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), allow_nan=False)
+    return _ENCODER.encode(value)
 
 
 def dump_value(field: str, value: object) -> str:

@@ -1,7 +1,8 @@
 """Appends what has been decided.
 
 A request with a key or condition goes through its partitions' fenced writers. So if another node
-has taken over and decided meanwhile, the append fails. All others share the node's producer.
+has taken over and decided meanwhile, the append fails. Those that wait at the same time share a
+transaction: `connectors.shared_transactions`. All other requests share the node's producer.
 """
 
 import asyncio
@@ -25,6 +26,7 @@ from streams.state.partitions.view import StateView
 from streams.state.rules.translation import Written
 from streams.state.writes.repeats import RecordPlan
 from streams.state.writes.requests import Change, Failed, Outcomes
+from transport.aio.gathering import gather
 
 
 class Drafted(NamedTuple):
@@ -90,7 +92,7 @@ class Appender:
         """Store records. A change without effect gets a receipt too, so its repeat has none."""
         records = [[await self._record(plan, drafts) for plan in own] for own in plans.values()]
         outcomes: Outcomes = {}
-        for stored in await asyncio.gather(*map(self._commit, plans, plans.values(), records)):
+        for stored in await gather(map(self._commit, plans, plans.values(), records)):
             outcomes |= stored
         return outcomes
 

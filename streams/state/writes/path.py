@@ -33,6 +33,7 @@ from streams.state.writes.own_log import OwnLog
 from streams.state.writes.requests import Failed, Outcomes, WriteRequest, WriteResult
 from streams.state.writes.tokens import TokenWaits
 from streams.state.writes.turns import Turns
+from transport.aio.gathering import gather
 
 
 class WritePath:
@@ -249,8 +250,5 @@ def _verdict(partition: OwnedPartition, place: Dot, *, is_known: bool) -> Dot | 
 async def _for_each(
     step: Callable[[OwnedPartition], Awaitable[None]], partitions: Collection[OwnedPartition]
 ) -> None:
-    """Run a step in all partitions at once. Most requests have one, which needs no task."""
-    if len(partitions) == 1:
-        await step(*partitions)
-    elif partitions:
-        await asyncio.gather(*map(step, partitions))
+    if partitions:
+        await gather(map(step, partitions))

@@ -35,6 +35,7 @@ from streams.web.server.forwarding import FORWARDED, Forwarder
 from streams.web.state.freshness import read_tokens
 from streams.web.state.guards import GUARDED, check_count, guard_headers, read_guards, take_guarded
 from streams.web.state.write_outcomes import Failure, Outcome, Report, answer_of, report_in
+from transport.aio.gathering import gather
 
 CHANGES_PER_POST_MAX: Final = 1_000
 # Holds the changes of a forwarded dry run. Older releases refuse it; the first ignores `dry_run`.
@@ -78,12 +79,12 @@ class StateWriter:
         numbers = self._by_owner(changes, is_forwarded=is_forwarded)
         parts = [(owner, [changes[n] for n in own], guards) for owner, own in numbers.items()]
         if is_dry_run or len(parts) > 1:
-            refusals = await asyncio.gather(*(self._check_at(*part) for part in parts))
+            refusals = await gather(self._check_at(*part) for part in parts)
             if refusal := next(filter(None, refusals), None):
                 return answer_of(Report([refusal._replace(may_be_stored=False)] * len(changes), {}))
         if is_dry_run:
             return web.json_response({"stored": [], "is_dry_run": True})
-        reports = await asyncio.gather(*(self._write_at(*part) for part in parts))
+        reports = await gather(self._write_at(*part) for part in parts)
         seen = self._read_tokens(*(change.get("token", "") for change in changes))
         outcomes: dict[int, Outcome] = {}
         unreviewed: list[int] = []
