@@ -37,6 +37,10 @@ class OpenTransactionError(LogUnavailableError):
         self.partition = partition
 
 
+class TransactionAbortedError(LogUnavailableError):
+    """A shared transaction was not committed, and never will be."""
+
+
 class LogDivergedError(OffsetOutOfRangeError):
     """A new leader lacks records that were already read or written (KIP-320).
 

@@ -460,6 +460,10 @@ class AtomicWriter(FencedWriter, Protocol):
         """Tell whether `check_partition` would pass without asking Kafka."""
         ...
 
+    def can_share(self, topic: str, partition: int) -> bool:
+        """Tell whether a `SharedWriter` may append to this partition in its place now."""
+        ...
+
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """Fence all writers that claimed this key in this partition before, whatever their names.
 
@@ -476,6 +480,26 @@ class AtomicWriter(FencedWriter, Protocol):
             The offset of the claim, a record with this key and an empty value. All that the others
             ever commit to this partition stands before it.
         """
+        ...
+
+
+class SharedWriter(Protocol):
+    """Appends in the place of other writers of its log; see `connectors.shared_transactions`."""
+
+    async def append_for(self, appends: Sequence[tuple[AtomicWriter, Append]]) -> list[list[int]]:
+        """Commit one append for each writer, and return the offsets. One call at a time.
+
+        It commits only if none of these writers was fenced before the records were written. After
+        an error it stays failed.
+
+        Raises:
+            TransactionAbortedError: Nothing is committed, and the writers themselves may try.
+            OutcomeUnknownError: The answer to the commit never came.
+        """
+        ...
+
+    async def close(self) -> None:
+        """See `FencedWriter`."""
         ...
 
 
@@ -672,6 +696,12 @@ class Log(Protocol):
 
         A marker that the broker loses there is written again, also one of the name's last owner.
         """
+        ...
+
+    async def open_shared_writer(
+        self, name: str, partitions: Collection[TopicPartition]
+    ) -> SharedWriter:
+        """As `open_writer_of`, but it restores no marker while it writes nothing."""
         ...
 
     async def open_unfenced_writer(self, name: str) -> AtomicWriter:

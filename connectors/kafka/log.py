@@ -23,7 +23,7 @@ from collections.abc import (
     Sequence,
 )
 from functools import partial
-from typing import Any, ClassVar, Final, Self
+from typing import Any, ClassVar, Final, Self, TypeVar
 
 from aiokafka import TopicPartition, errors
 from aiokafka.producer.message_accumulator import BatchBuilder
@@ -52,6 +52,8 @@ from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
 from connectors.kafka.consumer import offsets as leaders
 from connectors.kafka.consumer.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.kafka.consumer.offset_watch import KafkaOffsetWatch
+from connectors.kafka.consumer.shared_reader import ReadPosition, SharedReader
+from connectors.kafka.consumer.tail import Tail
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.producer.batches import (
     BATCH_BYTES,
@@ -68,6 +70,7 @@ from connectors.kafka.producer.open_transactions import producer_at
 from connectors.kafka.producer.partitions import UNTOLD_BYTES
 from connectors.kafka.producer.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.producer.receipts import written_keys
+from connectors.kafka.producer.shared_writer import KafkaSharedWriter
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import (
@@ -96,6 +99,8 @@ APPEND_TIMEOUT_S: Final = 60.0
 # A killed owner's open transaction holds readers back for this long if nobody takes its place.
 TRANSACTION_TIMEOUT_MS: Final = 10_000
 
+_W = TypeVar("_W", bound=KafkaWriter)
+
 
 class KafkaLog:
     """Topics of one Kafka cluster.
@@ -103,6 +108,7 @@ class KafkaLog:
     Attributes:
         before_write: Called once, before the first record is written by this process: a command
             says what it does.
+        shared_reader: For the process's main consumer, which closes it; `tail` shares its fetches.
 
     Args:
         client: aiokafka's connection settings: `bootstrap_servers`, and `security_protocol`,
@@ -133,6 +139,7 @@ class KafkaLog:
         new_cluster = partial(Cluster, self._client)
         self._markers = LostMarkers(self._cluster, new_cluster, transaction_timeout_ms)
         self._starting = asyncio.Lock()
+        self.shared_reader = SharedReader(self._client)
 
     async def __aenter__(self) -> Self:
         return self
@@ -191,19 +198,30 @@ class KafkaLog:
 
     async def open_writer(self, name: str, *spare_names: str) -> KafkaWriter:
         """See `Log`; names are transactional ids."""
-        return await self._open_writer([name, *spare_names])
+        return await self._open_writer(KafkaWriter, [name, *spare_names])
 
     async def open_writer_of(
         self, name: str, partitions: Collection[tuple[str, int]]
     ) -> KafkaWriter:
         """See `Log`."""
+        writer = await self._open_writer_of(KafkaWriter, name, partitions)
+        writer.watch_markers(partitions)
+        return writer
+
+    async def open_shared_writer(
+        self, name: str, partitions: Collection[tuple[str, int]]
+    ) -> KafkaSharedWriter:
+        """See `Log`."""
+        return await self._open_writer_of(KafkaSharedWriter, name, partitions)
+
+    async def _open_writer_of(
+        self, kind: type[_W], name: str, partitions: Collection[tuple[str, int]]
+    ) -> _W:
         # First, because taking the id makes the coordinator forget how its transaction ended.
         with mapped(f"restore the markers of {name}"):
             async with asyncio.timeout(2 * self._cluster.timeout_s):
                 await self._markers.end_hanging_of(name, partitions)
-        writer = await self._open_writer([name], partitions)
-        writer.watch_markers(partitions)
-        return writer
+        return await self._open_writer(kind, [name], partitions)
 
     async def restore_markers(
         self, name: str, partitions: Collection[tuple[str, int]], group: str = ""
@@ -214,8 +232,8 @@ class KafkaLog:
                 await self._markers.repeat_last(name, partitions, group)
 
     async def _open_writer(
-        self, names: Sequence[str], together: Collection[tuple[str, int]] = ()
-    ) -> KafkaWriter:
+        self, kind: type[_W], names: Sequence[str], together: Collection[tuple[str, int]] = ()
+    ) -> _W:
         name = names[0]
         await self._say_so()
         producer = self._markers.new_producer()
@@ -232,7 +250,7 @@ class KafkaLog:
             except BaseException:
                 await producer.close()
                 raise
-        writer = self._writer_over(producer, name)
+        writer = self._writer_over(kind, producer, name)
         self._markers.writers.add(writer)
         return writer
 
@@ -240,7 +258,7 @@ class KafkaLog:
         """See `Log`."""
         await self._say_so()
         producer = IdempotentProducer(Cluster(self._client), self._transaction_timeout_ms)
-        return self._writer_over(producer, name)
+        return self._writer_over(KafkaWriter, producer, name)
 
     async def open_batches(self, *, is_joining: bool = True) -> KafkaBatchReader:
         """See `Log`."""
@@ -290,11 +308,9 @@ class KafkaLog:
         # One of several partitions that gets a new leader has to wait for the fetch in flight.
         wait_ms = LONE_WAIT_MS if len(at) == 1 else FETCH_WAIT_MS
         options = ReaderOptions(wait_ms, bytes_max, math.inf, is_for_producing=False)
-        reader = KafkaBatchReader(self._client, options)
+        starts = {(topic, partition): ReadPosition(offset) for partition, offset in at.items()}
+        reader = Tail(KafkaBatchReader(self._client, options), self.shared_reader, starts)
         try:
-            reader.start()
-            for partition, offset in at.items():
-                reader.follow(topic, partition, offset)
             while True:
                 results = await reader.read()
                 for ranges in opened(results):
@@ -490,10 +506,10 @@ class KafkaLog:
         finally:
             await asyncio.gather(self._cluster.close(), self._readers.close())
 
-    def _writer_over(self, producer: IdempotentProducer, name: str) -> KafkaWriter:
+    def _writer_over(self, kind: type[_W], producer: IdempotentProducer, name: str) -> _W:
         throughput = self._throughputs.setdefault(name, Throughput())
         codec_id = codec_id_of(self._client)
-        return KafkaWriter(producer, self._append_timeout_s, throughput, codec_id, name)
+        return kind(producer, self._append_timeout_s, throughput, codec_id, name)
 
     async def _say_so(self) -> None:
         before_write, KafkaLog.before_write = KafkaLog.before_write, None

@@ -18,13 +18,20 @@ from collections.abc import (
 )
 from dataclasses import dataclass, field, replace
 from itertools import accumulate
+from typing import cast
 
 from connectors.acls import Acl, Authorizer, Resource
 from connectors.batches.record_batch import read_header, read_records, split_at
-from connectors.errors import CorruptBatchError, NoTransactionsError, for_partition
+from connectors.errors import (
+    CorruptBatchError,
+    NoTransactionsError,
+    TransactionAbortedError,
+    for_partition,
+)
 from connectors.log import (
     Append,
     Appended,
+    AtomicWriter,
     Checkpoint,
     EpochOffset,
     GroupCommit,
@@ -54,6 +61,7 @@ from schemas.errors import (
     LogError,
     LogUnavailableError,
     OffsetOutOfRangeError,
+    OutcomeUnknownError,
     RecordTooLargeError,
     WriterFencedError,
 )
@@ -92,6 +100,12 @@ class MemoryLog:
     ) -> "MemoryWriter":
         """See `Log`."""
         return await self.open_writer(name)
+
+    async def open_shared_writer(
+        self, _name: str, _partitions: Collection[TopicPartition]
+    ) -> "MemorySharedWriter":
+        """See `Log`."""
+        return MemorySharedWriter()
 
     async def open_unfenced_writer(self, name: str) -> "MemoryWriter":
         """See `Log`."""
@@ -610,6 +624,15 @@ class MemoryWriter:
         del topic, partition
         return False
 
+    def can_share(self, topic: str, partition: int) -> bool:
+        """See `AtomicWriter`."""
+        return self._failure is None and (topic, partition) not in self._cluster.leaderless
+
+    def check_current(self) -> None:
+        """Raise unless it is open, and nobody has taken its name."""
+        self._raise_failure()
+        self._check(())
+
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """See `AtomicWriter`."""
         self._raise_failure()
@@ -639,6 +662,25 @@ class MemoryWriter:
     def _raise_failure(self) -> None:
         if self._failure is not None:
             raise self._failure.with_traceback(None)
+
+
+class MemorySharedWriter:
+    """See `SharedWriter`. It appends through the owners, where tests inject their faults."""
+
+    async def append_for(self, appends: Sequence[tuple[AtomicWriter, Append]]) -> list[list[int]]:
+        """See `SharedWriter`."""
+        try:
+            for owner, _ in appends:
+                cast("MemoryWriter", owner).check_current()
+        except LogError as error:
+            raise TransactionAbortedError(str(error)) from error
+        try:
+            return [await owner.append(*one[:3], topic_id=one.topic_id) for owner, one in appends]
+        except LogError as error:
+            raise OutcomeUnknownError(str(error)) from error
+
+    async def close(self) -> None:
+        """See `SharedWriter`."""
 
 
 def _new(record: LogRecord) -> NewRecord:

@@ -189,7 +189,7 @@ class RegionNode:
 
     def _build_server(self) -> Server:
         config = self._config
-        app = build_app(app_settings(config, self._bootstrap), self._member)
+        app = build_app(app_settings(config, self._bootstrap), self._member, self._log)
         rebalances = self._node.rebalances
         neighbours = neighbours_of(config, partial(owners, app), rebalances, partial(nodes, app))
         cheap = [module for module in self._modules if module.has_cheap_status]

@@ -40,6 +40,7 @@ class SnapshotTimes(NamedTuple):
 
 def add_agents(app: Any, manager: PartitionManager, snapshots: SnapshotTimes, fail: Fail) -> None:
     """Add them to a Faust app that is not started; `fail` is told of errors that end the node."""
+    manager.view.progress.hurry = app.transport.pace.hurry
     _follow_group(app, manager, fail)
     _add_appliers(app, manager, fail)
     _add_timers(app, manager, snapshots, fail)
@@ -82,8 +83,10 @@ async def _apply_all(stream: Any, topic: str, manager: PartitionManager, fail: F
         async for delivery in stream:
             partition = delivery.fetched.partition
             with _failing(fail):
+                gap_from = delivery.gap_from
                 for records in delivery.portions():
-                    await manager.apply(topic, partition, records, delivery.fetched_s)
+                    await manager.apply(topic, partition, records, delivery.fetched_s, gap_from)
+                    gap_from = records[-1].offset + 1
                     await asyncio.sleep(0)
 
     await in_time_slices(apply_events())

@@ -15,6 +15,7 @@ from typing import Any, Final
 
 import faust
 
+from connectors.kafka.log import KafkaLog
 from schemas.errors import DwcpError
 from streams.ownership.assignment import Assignment, Member, Owner
 from streams.ownership.io.assignor import SharingAssignor
@@ -88,7 +89,7 @@ class AgentMonitor(faust.Monitor):  # type: ignore[misc] # faust is untyped
             self.events_runtime[-1] /= max(1, event.value.record_count)
 
 
-def build_app(settings: AppSettings, member: Callable[[], Member]) -> faust.App:
+def build_app(settings: AppSettings, member: Callable[[], Member], kafka: KafkaLog) -> faust.App:
     """Build the app; `member` returns what the node tells its group whenever it joins."""
     app = faust.App(
         settings.group_id,
@@ -118,6 +119,7 @@ def build_app(settings: AppSettings, member: Callable[[], Member]) -> faust.App:
     )
     app.transport = PromptTransport(app.conf.broker_consumer, app)
     app.transport.assignor = SharingAssignor(member, settings.partition_count)
+    app.transport.kafka = kafka
     return app
 
 

@@ -1,41 +1,49 @@
-"""Makes Faust deliver a fetch of a state partition as one event, with its batches unopened.
+"""Fetches a node's state partitions in rounds, and makes one Faust event of each one's batches.
 
-Faust and aiokafka spend longer on each event than applying a change takes. An event has the
-offset of its first record, so nothing of it is committed before all of it is acknowledged.
+Faust and aiokafka spend longer on an event, and on its way between their threads, than applying a
+change takes. So the fetches are our own, on the event loop, and the batches stay unopened.
 
-The private names are aiokafka's; `tests/unit/test_private_names.py` fails when one moves.
+Each fetch costs the same, whatever it holds. While changes keep coming, a round is therefore
+followed by a pause, unless somebody waits for it to be applied.
 """
 
-# ruff: noqa: SLF001
-
+import asyncio
 import time
-from collections.abc import Iterator
-from functools import partial
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterator, Mapping
+from typing import Final, NamedTuple
 
-from aiokafka import ConsumerRecord
-from aiokafka.consumer.fetcher import Fetcher, PartitionRecords
-from aiokafka.record.memory_records import MemoryRecords
+import structlog
 
 from connectors.batches.opening import opened
-from connectors.batches.record_batch import read_header, scan_fetch
+from connectors.batches.record_batch import read_header
 from connectors.errors import CorruptBatchError
-from connectors.kafka import clients
-from connectors.kafka.clients import using
-from connectors.log import FetchedBatches, LogRecord
-from streams.topics import APPLIED, UNREADABLE
+from connectors.kafka.log import KafkaLog
+from connectors.log import FetchedBatches, LogRecord, TopicPartition
+from schemas.errors import LogError, OffsetOutOfRangeError
+from streams.topics import UNREADABLE
+from transport.aio.pace import Pace
+
+log = structlog.get_logger(__name__)
 
 # Of one portion, which is applied without a turn of the event loop.
 PORTION_RECORDS: Final = 256
 PORTION_BYTES: Final = 256 << 10
+ROUND_S: Final = 0.035
+RETRY_S: Final = (0.01, 1.0)  # after a damaged batch or a wrong offset, and after other errors
 
 
 class Delivery(NamedTuple):
-    """The value of such an event. With an error, the record at `to_offset` is damaged."""
+    """The value of such an event. With an error, the record at `to_offset` is damaged.
+
+    Attributes:
+        fetched_s: By `time.monotonic`, after Kafka answered.
+        gap_from: No committed record stands between this offset and the first one here.
+    """
 
     fetched: FetchedBatches
     record_count: int
-    fetched_s: float  # by `time.monotonic`, after Kafka answered
+    fetched_s: float
+    gap_from: int
 
     def portions(self) -> Iterator[list[LogRecord]]:
         """Yield the records, and a stand-in for a damaged one: an error would end the node."""
@@ -56,51 +64,78 @@ class Delivery(NamedTuple):
             yield [LogRecord(fetched.to_offset, 0, b"", b"", UNREADABLE)]
 
 
-class _Records:
-    """aiokafka's `MemoryRecords`, which would not give its bytes back."""
+class DeliveryReader:
+    """Reads on after every error, as a consumer with `auto.offset.reset=earliest` does.
 
-    def __init__(self, data: bytes) -> None:
-        self.data = data
-        records = MemoryRecords(data)
-        self.has_next, self.next_batch = records.has_next, records.next_batch
-        self.size_in_bytes = records.size_in_bytes
+    The partitions themselves find out whether a log was truncated or replaced.
 
+    Attributes:
+        offsets: The next one to fetch, by partition.
+    """
 
-class _PartitionRecords(PartitionRecords):  # type: ignore[misc] # aiokafka is untyped
-    next_fetch_offset: int
+    def __init__(self, log_: KafkaLog, pace: Pace) -> None:
+        self.offsets: dict[TopicPartition, int] = {}
+        self._log = log_
+        self._reader = log_.shared_reader
+        self._pace = pace
+        self._delivered_ends: dict[TopicPartition, int] = {}
+        self._retries: dict[TopicPartition, asyncio.Task[None]] = {}
 
-    def _unpack_records(self) -> Iterator[ConsumerRecord]:
-        if self._tp.topic not in APPLIED:
-            yield from super()._unpack_records()
-            return
-        start, aborted = self.next_fetch_offset, self._aborted_transactions
-        batches, end, _, error = scan_fetch(
-            self._records.data, start, aborted, is_for_producing=False
-        )
-        self.next_fetch_offset = end + (error is not None)
-        if batches or error:
-            headers = [*map(read_header, batches)]
-            count = sum(min(header.record_count, header.next_offset - start) for header in headers)
-            topic, partition = self._tp
-            delivery = Delivery(
-                FetchedBatches(topic, partition, start, end, end, batches, error),
-                count,
-                time.monotonic(),
-            )
-            time_ms = headers[-1].last_time_ms if headers else 0
-            size = sum(map(len, batches))
-            yield ConsumerRecord(*self._tp, start, time_ms, 0, None, delivery, None, -1, size, ())
+    def seek(self, offsets: Mapping[TopicPartition, int]) -> None:
+        """Read these partitions from now on, and no others."""
+        while self._retries:
+            self._retries.popitem()[1].cancel()
+        self._reader.unfollow_all()
+        self.offsets.clear()
+        for tp, offset in offsets.items():
+            self._follow(tp, offset)
 
+    async def read(self) -> list[Delivery]:
+        """Wait for the next round. It is empty if only transaction markers have come."""
+        await self._pace.wait()
+        results = await self._reader.read()
+        if all(result.to_offset >= result.end_offset for result in results):  # no backlog
+            self._pace.add_pause(ROUND_S)
+        fetched_s = time.monotonic()
+        deliveries = []
+        for result in results:
+            tp = result[:2]
+            self.offsets[tp] = result.to_offset
+            if result.error is not None:
+                self._retries[tp] = asyncio.ensure_future(self._retry(tp, result.error))
+            if result.batches or isinstance(result.error, CorruptBatchError):
+                deliveries.append(self._delivery(result, fetched_s))
+        return deliveries
 
-class _Fetcher(Fetcher):  # type: ignore[misc] # aiokafka is untyped
-    _proc_fetch_request = using(
-        Fetcher._proc_fetch_request, MemoryRecords=_Records, PartitionRecords=_PartitionRecords
-    )
+    async def close(self) -> None:
+        """Stop fetching."""
+        self.seek({})
+        await self._reader.close()
 
+    def _follow(self, tp: TopicPartition, offset: int) -> None:
+        self.offsets[tp] = self._delivered_ends[tp] = offset
+        self._reader.follow(tp, offset)
 
-class BatchConsumer(clients.Consumer):
-    """Gives one record, whose value is a `Delivery`, for each fetch of a state partition."""
+    def _delivery(self, result: FetchedBatches, fetched_s: float) -> Delivery:
+        headers = [*map(read_header, result.batches)]
+        count = sum(min(h.record_count, h.next_offset - result.from_offset) for h in headers)
+        delivery = Delivery(result, count, fetched_s, self._delivered_ends[result[:2]])
+        if headers:
+            self._delivered_ends[result[:2]] = headers[-1].next_offset
+        return delivery
 
-    start: Any = using(
-        clients.Consumer.start, Fetcher=partial(_Fetcher, prefetch_backoff=clients.TAKE_S)
-    )
+    async def _retry(self, tp: TopicPartition, error: LogError) -> None:
+        topic, partition = tp
+        offset, delay_s = self.offsets[tp], RETRY_S[0]
+        if isinstance(error, CorruptBatchError):
+            offset += 1
+        elif isinstance(error, OffsetOutOfRangeError):
+            try:
+                offset = (await self._log.start_offsets(topic, [partition]))[partition]
+            except LogError:
+                delay_s = RETRY_S[1]
+        else:
+            log.warning("fetch.failed", topic=topic, partition=partition, error=str(error))
+            delay_s = RETRY_S[1]
+        await asyncio.sleep(delay_s)
+        self._follow(tp, offset)

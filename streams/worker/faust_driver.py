@@ -1,23 +1,29 @@
-"""A node's Faust driver: an assignor of ours, prompt delivery, and proof of group membership.
+"""A node's Faust driver: an assignor of ours, our own fetches, and proof of group membership.
 
 The private attributes below are those of aiokafka and faust-streaming. Both are pinned, and
 `tests/unit/test_private_names.py` fails when one moves.
 """
 
 import asyncio
+import contextlib
+from functools import cached_property
 from types import SimpleNamespace
 from typing import Any, Final
 
-from aiokafka import errors
+from aiokafka import ConsumerRecord, errors
+from aiokafka.consumer.fetcher import Fetcher
 from aiokafka.protocol.group import HeartbeatRequest
 from faust.transport.drivers.aiokafka import AIOKafkaConsumerThread
+from faust.types import TP
 
-from connectors.kafka import faust_consumer, faust_transport
-from connectors.kafka.clients import FETCH_WAIT_MS, using
+from connectors.batches.record_batch import read_header
+from connectors.kafka import clients, faust_consumer, faust_transport
+from connectors.kafka.clients import using
+from connectors.kafka.log import KafkaLog
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from schemas.errors import LogUnavailableError
-from streams.topics import APPLIED
-from streams.worker.batch_delivery import BatchConsumer
+from streams.worker.batch_delivery import ROUND_S, Delivery, DeliveryReader
+from transport.aio.pace import Pace
 
 QUEUED_MAX: Final = 64  # events that wait for an agent; more come at Faust's own pace
 DELIVERIES_MAX: Final = 8  # of a state topic, up to 1 MiB each; then nothing is fetched
@@ -25,17 +31,34 @@ POLL_S: Final = 0.002
 CONFIRM_S: Final = 5.0  # for the group coordinator's answer
 
 
+class _IdleFetcher(Fetcher):  # type: ignore[misc] # aiokafka is untyped
+    def _get_actions_per_node(self, _assignment: Any) -> tuple[Any, ...]:
+        """Return no requests, and no time at which to look again."""
+        return [], {}, None, False, []
+
+
+class _GroupMember(clients.Consumer):
+    """Joins the group, sends heartbeats and commits, but fetches nothing."""
+
+    start: Any = using(clients.Consumer.start, Fetcher=_IdleFetcher)
+
+
 class _Thread(faust_consumer.ConsumerThread):
-    _create_batch_consumer = using(
+    """Only for the group: its heartbeats go on while the node's event loop is busy."""
+
+    _create_member = using(
         AIOKafkaConsumerThread._create_worker_consumer,  # noqa: SLF001 - see above
-        aiokafka=SimpleNamespace(AIOKafkaConsumer=BatchConsumer),
+        aiokafka=SimpleNamespace(AIOKafkaConsumer=_GroupMember),
     )
 
     def _create_worker_consumer(self, transport: Any) -> Any:
-        consumer = self._create_batch_consumer(transport)
-        consumer._fetch_max_wait_ms = FETCH_WAIT_MS  # noqa: SLF001 - see above
+        consumer = self._create_member(transport)
         consumer._partition_assignment_strategy = [transport.assignor]  # noqa: SLF001
         return consumer
+
+    def polling(self) -> contextlib.AbstractContextManager[None]:
+        """Tell aiokafka of a fetch: it leaves the group after `max.poll.interval.ms` without."""
+        return self._ensure_consumer()._subscription.fetch_context()  # type: ignore[no-any-return] # noqa: SLF001
 
     async def doubt_membership(self) -> str:
         """Send a heartbeat; return why our last assignment may be outdated, or nothing."""
@@ -72,14 +95,47 @@ class _Consumer(faust_consumer.Consumer):
         if doubt := answer.result():
             raise LogUnavailableError(doubt)
 
+    @cached_property
+    def _reader(self) -> DeliveryReader:
+        return DeliveryReader(self.transport.kafka, self.transport.pace)
+
+    def close_partitions(self) -> None:
+        """See `faust_consumer.Consumer`."""
+        super().close_partitions()
+        self._reader.seek({})
+
+    def resume_flow(self) -> None:
+        """Begin to fetch from the group's offsets."""
+        super().resume_flow()
+        if not self._reader.offsets:
+            self._reader.seek({tp: at.committed or 0 for tp, at in self.open_partitions.items()})
+
+    async def on_stop(self) -> None:
+        """Stop fetching."""
+        await self._reader.close()
+        await super().on_stop()
+
+    async def verify_all_partitions_active(self) -> None:
+        """Faust would report that aiokafka fetches nothing. A node's status shows its staleness."""
+
     async def fetch(self, timeout_s: float) -> faust_consumer.Fetched:
-        """Bound the memory: Faust's own limit counts events, whatever their size."""
-        queues = [topic.queue for topic in self.app.topics if set(APPLIED) & set(topic.topics)]
+        """Wait for a round. Bound the memory: Faust's limit counts events, whatever their size."""
+        queues = [topic.queue for topic in self.app.topics]
         while self.flow_active and not self.should_stop:
             if all(queue.qsize() < DELIVERIES_MAX for queue in queues):
                 break
             await asyncio.sleep(POLL_S)
-        return await super().fetch(timeout_s)
+        deliveries: list[Delivery] = []
+        with self._thread.polling(), contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                deliveries = await self._reader.read()
+        records: dict[TP, list[ConsumerRecord]] = {}
+        for delivery in deliveries:
+            tp = TP(*delivery.fetched[:2])
+            records.setdefault(tp, []).append(_as_record(delivery))
+            self.app.monitor.track_tp_end_offset(tp, delivery.fetched.end_offset)
+        offsets: Any = dict(self._reader.offsets)  # a plain tuple finds its `TP`
+        return faust_consumer.Fetched(self.epoch, self.open_partitions, records, offsets, {})
 
     async def wait_first(self, *waits: Any, timeout: Any = None) -> Any:
         """Deliver a record at once if that cannot block.
@@ -102,17 +158,29 @@ class _Consumer(faust_consumer.Consumer):
         )
 
 
+def _as_record(delivery: Delivery) -> ConsumerRecord:
+    """Give it the first offset, so that nothing of it is committed before it is acknowledged."""
+    topic, partition, offset, _, _, batches, *_ = delivery.fetched
+    time_ms = read_header(batches[-1]).last_time_ms if batches else 0
+    size = sum(map(len, batches))
+    return ConsumerRecord(topic, partition, offset, time_ms, 0, None, delivery, None, -1, size, ())
+
+
 class PromptTransport(faust_transport.Transport):
-    """Faust's transport whose consumer hears of new, committed records at once.
+    """Faust's transport whose agents get `Delivery` events.
 
     Attributes:
         assignor: Shares partitions out; set it before the app starts.
+        kafka: Fetches the assigned partitions; set it, too.
+        pace: Of the fetches.
     """
 
     Consumer = _Consumer
     assignor: Any = None
+    kafka: KafkaLog
 
     def __init__(self, url: Any, app: Any, **options: Any) -> None:
         super().__init__(url, app, **options)
+        self.pace = Pace(credit_s=2 * ROUND_S)
         # Faust's folders are for tables, which we do not use; a container may be read-only.
         app._create_directories = lambda: None  # noqa: SLF001 - see above

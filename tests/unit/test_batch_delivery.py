@@ -1,52 +1,58 @@
 """What a node's Faust consumer makes of a fetch."""
 
+import asyncio
 from random import Random
+from types import SimpleNamespace
 
 import pytest
-from aiokafka import TopicPartition
-from aiokafka.consumer.fetcher import READ_COMMITTED
 
-from connectors.batches.record_batch import build_batch, sealed
-from connectors.log import NewRecord, plain_headers
+from connectors.batches.record_batch import build_batch, scan_fetch, sealed
+from connectors.log import FetchedBatches, NewRecord, plain_headers
 from streams.topics import STATE, UNREADABLE
-from streams.worker import batch_delivery
+from streams.worker.batch_delivery import DeliveryReader
 from tests.harness.kernels import random_fetch
+from transport.aio.pace import Pace
 
 
-def fetched(data, offset=0, aborted=(), topic=STATE):
-    """Return aiokafka's records, and the offset of its next fetch."""
-    records = batch_delivery._PartitionRecords(
-        TopicPartition(topic, 0),
-        batch_delivery._Records(data),
-        aborted,
-        offset,
-        None,
-        None,
-        check_crcs=True,
-        isolation_level=READ_COMMITTED,
+async def deliveries_of(data, offset=0, aborted=()):
+    """Return those of one fetch, and the offset from which the partition is followed next."""
+    batches, end, _, error = scan_fetch(data, offset, aborted, is_for_producing=False)
+    results = [FetchedBatches(STATE, 0, offset, end, end, batches)]
+    results += [FetchedBatches(STATE, 0, end, end, end, [], error)] if error else []
+    followed = asyncio.Queue()
+
+    async def read():
+        return results
+
+    shared = SimpleNamespace(
+        read=read, follow=lambda _, at: followed.put_nowait(at), unfollow_all=lambda: None
     )
-    return [*records], records.next_fetch_offset
+    reader = DeliveryReader(SimpleNamespace(shared_reader=shared), Pace())
+    reader.seek({(STATE, 0): offset})
+    assert followed.get_nowait() == offset
+    deliveries = await reader.read()
+    return deliveries, await followed.get() if error else reader.offsets[STATE, 0]
 
 
 def stored(offset, count, value=b"v"):
     return offset.to_bytes(8) + build_batch([NewRecord(None, value, (), 1)] * count)[8:]
 
 
-def test_one_event_has_the_committed_records_from_the_position_on():
+async def test_one_delivery_has_the_committed_records_from_the_position_on():
     for seed in range(200):
         dice = Random(seed)
         fetch = random_fetch(dice)
         start = dice.choice(fetch.offsets)
 
-        events, next_offset = fetched(b"".join(fetch.batches), start, fetch.aborted)
+        deliveries, next_offset = await deliveries_of(b"".join(fetch.batches), start, fetch.aborted)
 
-        records = [r for event in events for part in event.value.portions() for r in part]
+        records = [r for delivery in deliveries for part in delivery.portions() for r in part]
         assert records == [
             record._replace(headers=plain_headers(record.headers))
             for record in fetch.committed
             if record.offset >= start
         ]
-        assert [event.offset for event in events] in ([start], [])
+        assert [delivery.gap_from for delivery in deliveries] in ([start], [])
         assert next_offset >= max([start, *(record.offset + 1 for record in records)])
 
 
@@ -55,30 +61,26 @@ def test_one_event_has_the_committed_records_from_the_position_on():
     [(b"v", [256, 256, 83]), (bytes(1_000), [256, 256, 83]), (bytes(200_000), [1] * 5)],
     ids=["small", "usual", "large"],
 )
-def test_portions_are_bounded_in_records_and_bytes(value, sizes):
-    (event,), _ = fetched(stored(0, sum(sizes) + 5, value), offset=5)
+async def test_portions_are_bounded_in_records_and_bytes(value, sizes):
+    (delivery,), _ = await deliveries_of(stored(0, sum(sizes) + 5, value), offset=5)
 
-    assert [len(portion) for portion in event.value.portions()] == sizes
-    assert event.value.record_count == sum(sizes)
+    assert [len(portion) for portion in delivery.portions()] == sizes
+    assert delivery.record_count == sum(sizes)
 
 
-def test_a_damaged_batch_becomes_a_stand_in_behind_the_good_records():
-    (event,), next_offset = fetched(stored(0, 2) + stored(2, 2)[:-1] + b"\xff" + stored(4, 2))
+async def test_a_damaged_batch_becomes_a_stand_in_behind_the_good_records():
+    deliveries, next_offset = await deliveries_of(
+        stored(0, 2) + stored(2, 2)[:-1] + b"\xff" + stored(4, 2)
+    )
 
-    records = [record for portion in event.value.portions() for record in portion]
+    records = [record for delivery in deliveries for part in delivery.portions() for record in part]
     assert [(r.offset, r.headers) for r in records] == [(0, ()), (1, ()), (2, UNREADABLE)]
     assert next_offset == 3
 
 
-def test_undecodable_records_with_a_right_checksum_become_a_stand_in():
-    (event,), _ = fetched(stored(0, 2) + sealed(stored(2, 2)[:-3]))
+async def test_undecodable_records_with_a_right_checksum_become_a_stand_in():
+    (delivery,), _ = await deliveries_of(stored(0, 2) + sealed(stored(2, 2)[:-3]))
 
-    assert [[(r.offset, r.headers) for r in part] for part in event.value.portions()] == [
+    assert [[(r.offset, r.headers) for r in part] for part in delivery.portions()] == [
         [(3, UNREADABLE)]
     ]
-
-
-def test_other_topics_come_record_by_record():
-    events, _ = fetched(stored(0, 3), topic="dwcp.bandwidth")
-
-    assert [(event.offset, event.value) for event in events] == [(0, b"v"), (1, b"v"), (2, b"v")]

@@ -17,6 +17,7 @@ from aiokafka.cluster import ClusterMetadata
 from aiokafka.conn import AIOKafkaConnection
 from aiokafka.consumer.fetcher import Fetcher, PartitionRecords
 from aiokafka.consumer.group_coordinator import GroupCoordinator
+from aiokafka.consumer.subscription_state import SubscriptionState
 from aiokafka.producer.message_accumulator import BatchBuilder, MessageAccumulator, MessageBatch
 from aiokafka.producer.sender import Sender, SendProduceReqHandler
 from aiokafka.protocol.metadata import MetadataRequest
@@ -46,18 +47,18 @@ THEIRS = {
     MessageAccumulator: "_batches _pending_batches",
     BatchBuilder: "_buffer _closed _relative_offset _set_producer_state",
     MessageBatch: "_drain_waiter",
-    AIOKafkaConsumer: "start _coordinator _isolation_level _fetch_max_wait_ms"
+    AIOKafkaConsumer: "start _coordinator _isolation_level"
     " _partition_assignment_strategy _subscription _max_poll_records _fetcher _client",
-    Fetcher: "_prefetch_backoff _proc_fetch_request",
-    PartitionRecords: "next_fetch_offset _tp _unpack_records _contains_abort_marker _records"
-    " _aborted_transactions",
+    Fetcher: "_prefetch_backoff _get_actions_per_node",
+    PartitionRecords: "_contains_abort_marker",
+    SubscriptionState: "fetch_context",
     GroupCoordinator: "_performed_join_prepare _send_req request_rejoin",
     driver.AIOKafkaConsumerThread: "_create_consumer _create_worker_consumer"
     " _create_client_consumer _ensure_consumer _fetch_records",
     driver.Consumer: "wait_first resume_flow perform_seek getmany ack _thread _to_message _commit"
     " _new_consumer_thread _is_changelog_tp _active_partitions _read_offset _committed_offset"
     " _acked _acked_index _filter_tps_with_pending_acks _filter_committable_offsets"
-    " _commit_offsets",
+    " _commit_offsets verify_all_partitions_active on_stop",
     driver.Producer: "create_threaded_producer _producer_type",
     driver.ThreadedProducer: "_new_producer",
     driver.Transport: "_really_create_topic",
@@ -78,8 +79,7 @@ OURS = {
     "connectors/kafka/producer/batches.py": "_compressed _replace",
     "connectors/kafka/producer/producers.py": "_give_up _end_waiting",
     "streams/ownership/io/rejoin.py": "",
-    "streams/worker/faust_driver.py": "_has_room _create_batch_consumer",
-    "streams/worker/batch_delivery.py": "",
+    "streams/worker/faust_driver.py": "_has_room _create_member _as_record",
     "dwcp/faust/driver.py": "_unstored _refusal _settle",
     "dwcp/faust/consumer.py": "_cluster _checking _ask _check_topics _watch_topics"
     " _is_drain_over _last_ids _is_new _collect_acks _progress",

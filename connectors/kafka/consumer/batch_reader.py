@@ -163,6 +163,11 @@ class KafkaBatchReader:
         watermarks = followed.high_watermark, followed.last_stable_offset
         return ReadStatus(*watermarks, followed.answered_s, followed.error)
 
+    def topic_id(self, topic: str, partition: int) -> str:
+        """Return the id of the topic that a partition is read from; empty until it is known."""
+        followed = self._followed.get((topic, partition))
+        return followed.topic_id if followed else ""
+
     def slow_bytes_per_s(self) -> int | None:
         """See `BatchReader`."""
         return self._rounds.slow_rate.at(asyncio.get_running_loop().time())

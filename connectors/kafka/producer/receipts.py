@@ -3,15 +3,24 @@
 A Produce request names neither a topic id nor a leader epoch. It succeeds on a topic that was
 recreated, and may succeed on a leader that has lost earlier records. A fetch names both; where
 it cannot name the id, that is looked up after the write.
+
+Batches that land right behind the marker of the last transaction need no fetch: a log that was
+recreated or truncated would end elsewhere.
 """
 
+import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from aiokafka import errors
 
 from connectors.batches.record_batch import BatchHeader, read_header, read_records, scan_fetch
-from connectors.errors import OpenTransactionError, TopicIdChangedError, for_partition
+from connectors.errors import (
+    LogDivergedError,
+    OpenTransactionError,
+    TopicIdChangedError,
+    for_partition,
+)
 from connectors.kafka.cluster import Cluster, Leader
 from connectors.kafka.connections import Address
 from connectors.kafka.consumer.offsets import Leaders, all_or_raise, ask_leaders, check_positions
@@ -23,6 +32,7 @@ from connectors.log import EpochOffset, TopicPartition
 from schemas.errors import LogError, LogUnavailableError
 
 SCAN_BYTES: Final = 1 << 20
+CONFIRMED_S: Final = 5.0  # then even such batches are confirmed, for their leader epoch
 
 
 class Receipt(NamedTuple):
@@ -30,6 +40,15 @@ class Receipt(NamedTuple):
 
     header: BatchHeader
     leader: Leader
+
+
+class _End(NamedTuple):
+    """`next_offset` follows the last record, which may be later than the `confirmed` one."""
+
+    leader: Leader
+    confirmed: EpochOffset
+    confirmed_s: float
+    next_offset: int
 
 
 class WrittenEnds:
@@ -43,7 +62,37 @@ class WrittenEnds:
     def __init__(self, cluster: Cluster, before_retry: Callable[[], None]) -> None:
         self._cluster = cluster
         self._before_retry = before_retry
-        self._ends: dict[TopicPartition, tuple[str, EpochOffset]] = {}  # with the topic's id
+        self._ends: dict[TopicPartition, _End] = {}
+
+    def copy_to(self, other: "WrittenEnds", tp: TopicPartition) -> None:
+        """Let another writer go on from where this one has left a partition."""
+        other.replace(tp, self._ends.get(tp))
+
+    def replace(self, tp: TopicPartition, end: _End | None) -> None:
+        """See `copy_to`."""
+        if end is None:
+            self._ends.pop(tp, None)
+        else:
+            self._ends[tp] = end
+
+    def extend(
+        self,
+        receipts: Mapping[TopicPartition, Sequence[Receipt]],
+        topic_ids: Mapping[TopicPartition, str],
+    ) -> bool:
+        """Accept the batches if all follow our last marker; else return False, for `confirm`."""
+        since_s = asyncio.get_running_loop().time() - CONFIRMED_S
+        ends = {}
+        for tp in topic_ids.keys() & receipts.keys():
+            end, first, last = self._ends.get(tp), receipts[tp][0], receipts[tp][-1]
+            if end is None or end.confirmed_s < since_s or end.leader.topic_id != topic_ids[tp]:
+                return False
+            is_same_leader = end.leader == first.leader == last.leader
+            if not is_same_leader or first.header.base_offset != end.next_offset + 1:
+                return False
+            ends[tp] = end._replace(next_offset=last.header.next_offset)
+        self._ends |= ends
+        return True
 
     async def confirm(
         self,
@@ -69,24 +118,25 @@ class WrittenEnds:
         elected = [
             tp
             for tp, (leader, _) in responses.items()
-            if tp in self._ends and self._ends[tp][1].leader_epoch != leader.epoch
+            if tp in self._ends and self._ends[tp].confirmed.leader_epoch != leader.epoch
         ]
         await self.check({tp: topic_ids[tp] for tp in elected})
-        ends = {}
+        ends, now_s = {}, asyncio.get_running_loop().time()
         for tp, (leader, data) in responses.items():
+            self._check_follows(tp, leader, receipts[tp][0].header.base_offset)
             epoch = leader.epoch
             if leader != receipts[tp][0].leader or data.error_code:
                 # If the first batch and the last are there, sequence numbers vouch for the rest.
                 await self._stored_epoch(tp, receipts[tp][0].header)
                 epoch = await self._stored_epoch(tp, receipts[tp][-1].header)
             ends[tp] = EpochOffset(offsets[tp], epoch)
-            self._ends[tp] = (leader.topic_id, ends[tp])
+            self._ends[tp] = _End(leader, ends[tp], now_s, offsets[tp])
         return ends
 
     async def check(self, topic_ids: Mapping[TopicPartition, str]) -> None:
         """Raise `LogDivergedError` if one of these partitions has lost records of this writer."""
         known = {tp: self._ends[tp] for tp in topic_ids if tp in self._ends}
-        ends = {tp: end for tp, (topic_id, end) in known.items() if topic_id == topic_ids[tp]}
+        ends = {tp: e.confirmed for tp, e in known.items() if e.leader.topic_id == topic_ids[tp]}
         failures = await check_positions(
             self._cluster, ends, is_patient=True, before_retry=self._before_retry
         )
@@ -94,6 +144,14 @@ class WrittenEnds:
             # Our next commit replaces a lost marker; an abort would take those records with it.
             if not isinstance(error, OpenTransactionError):
                 raise error
+
+    def _check_follows(self, tp: TopicPartition, leader: Leader, offset: int) -> None:
+        """Notice the loss of records that were written after the last confirmed one."""
+        end = self._ends.get(tp)
+        if end is None or end.leader.topic_id != leader.topic_id:
+            return
+        if end.confirmed.offset <= offset < end.next_offset:
+            raise LogDivergedError(*tp, end.next_offset, offset)
 
     async def _stored_epoch(self, tp: TopicPartition, sent: BatchHeader) -> int:
         """Read a batch back, and return the epoch of the leader that stored it."""

@@ -51,6 +51,7 @@ GROUP_BYTES: Final = 4 << 20  # of one transaction; one larger append has one of
 WRITING_SHARE: Final = 0.1  # of the transaction timeout; then `append_some` sends no more batches
 CLAIM_FETCH_BYTES: Final = 1 << 18
 WATCH_S: Final = 1.0  # between looks whether a connection has broken
+SHARING_S: Final = 5.0  # after a commit of its own; see `shared_writer`
 PIECE_BYTES_MIN: Final = 1 << 10
 WRITING_TRIPS: Final = (
     30  # a distant broker gets batches for longer: a commit takes five round trips
@@ -94,6 +95,9 @@ class KafkaWriter:
         throughput: What its predecessors have learnt of the path.
         codec_id: Compresses the batches that it builds.
         name: For its errors, if the producer has no transactional id.
+
+    Attributes:
+        ends: Of what it has written.
     """
 
     def __init__(
@@ -106,7 +110,7 @@ class KafkaWriter:
     ) -> None:
         self._codec_id = codec_id
         self._sending_rate = RecentRate()
-        self._ends = WrittenEnds(producer.cluster, self._check_watched)
+        self.ends = WrittenEnds(producer.cluster, self._check_watched)
         self._turn = asyncio.Lock()  # one transaction at a time
         self._copying: set[asyncio.Future[Any]] = set()
         self._producer = producer
@@ -221,6 +225,17 @@ class KafkaWriter:
         is_open = self._failure is None and not self._is_closed
         return is_open and self._producer.partitions.is_writable((topic, partition))
 
+    def can_share(self, topic: str, partition: int) -> bool:
+        """See `AtomicWriter`."""
+        producer = self.transactional
+        return (
+            self._failure is None
+            and not self._is_closed
+            and asyncio.get_running_loop().time() < producer.committed_s + SHARING_S
+            and producer.cluster.connections.capabilities.has_transaction_list
+            and producer.partitions.refusal((topic, partition)) is None
+        )
+
     async def claim(self, topic: str, partition: int, key: bytes, generation: bytes = b"") -> int:
         """See `AtomicWriter`."""
         await self.check_partition(topic, partition)
@@ -236,12 +251,12 @@ class KafkaWriter:
         is_open = self._failure is None and not self._is_closed
         is_named = self._name.startswith(id_prefix)
         if is_open and is_named and self._producer.producer_id == producer_id:
-            return self._transactions.first_epoch
+            return self.transactional.first_epoch
         return None
 
     async def end_hanging(self, outcomes: Mapping[OpenTransaction, Outcome]) -> None:
         """See `Transactions`."""
-        await self._shielded(self._take_turn(lambda: self._transactions.end_hanging(outcomes)))
+        await self._shielded(self._take_turn(lambda: self.transactional.end_hanging(outcomes)))
 
     def watch_markers(self, partitions: Collection[TopicPartition]) -> None:
         """Supply these partitions' lost markers from now on, also while nothing is written."""
@@ -264,7 +279,8 @@ class KafkaWriter:
             await self._producer.close()
 
     @property
-    def _transactions(self) -> Transactions:
+    def transactional(self) -> Transactions:
+        """Its producer, unless it is an unfenced writer."""
         assert isinstance(self._producer, Transactions), "only they have markers"
         return self._producer
 
@@ -284,7 +300,7 @@ class KafkaWriter:
             if (break_count := cluster.connections.break_count) != checked:
                 with contextlib.suppress(LogError, *FAILURES):  # until Kafka is back
                     if await held_back(cluster, partitions):
-                        check = partial(self._transactions.check, partitions)
+                        check = partial(self.transactional.check, partitions)
                         await self._shielded(self._take_turn(check))
                     checked = break_count
             await asyncio.sleep(WATCH_S)
@@ -443,14 +459,19 @@ class KafkaWriter:
         topic_ids: Mapping[TopicPartition, str],
         deadline_s: float | None = None,
     ) -> dict[TopicPartition, EpochOffset]:
-        """Write batches, and return the confirmed ends of the partitions in `topic_ids`."""
+        """Write batches, and return the confirmed ends of the partitions in `topic_ids`.
+
+        Only `append_some`, which has a deadline, needs them. So the others confirm less often.
+        """
         try:
             await producer.write(queues, deadline_s=deadline_s)
         except LogError as error:
             if type(error) is LogError:  # a truncated log shows as OUT_OF_ORDER_SEQUENCE_NUMBER
-                await self._ends.check(topic_ids)
+                await self.ends.check(topic_ids)
             raise
-        return await self._ends.confirm(producer.receipts, topic_ids)
+        if deadline_s is None and producer.name and self.ends.extend(producer.receipts, topic_ids):
+            return {}
+        return await self.ends.confirm(producer.receipts, topic_ids)
 
     def _note_progress(self, bytes_per_s: float) -> None:
         if bytes_per_s >= PIECE_BYTES_MIN:  # less is only the response to an earlier request

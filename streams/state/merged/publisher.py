@@ -7,6 +7,7 @@ entities, as after a takeover, and writes the difference.
 The topic has a transactional id of its own, so that its trouble never blocks snapshots. That id is
 taken between two writes to `dwcp.snapshots`. The first keeps a node that has lost the partition
 from fencing its successor. The second proves that every successor will fence us, not we it.
+A round's partitions share a transaction, which is fenced by their ids: `shared_transactions`.
 
 A document never goes back, because only what a successor would also arrive at is written: nothing
 until all is applied that our predecessor can have seen, and no repair before it is in a snapshot.
@@ -22,14 +23,24 @@ only reported: our tombstone for it would delete a live entity from consumers' t
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
 import structlog
 
-from connectors.log import AtomicWriter, Log, NewRecord, PartitionOffsets, TopicSpec, record_sizes
+from connectors.log import (
+    Append,
+    AtomicWriter,
+    Log,
+    NewRecord,
+    PartitionOffsets,
+    TopicPartition,
+    TopicSpec,
+    record_sizes,
+)
 from connectors.records import batches_until, records_until
+from connectors.shared_transactions import SharedTransactions
 from schemas.absence import Absence
 from schemas.errors import DwcpError, LogError, LogUnavailableError, TopicMismatchError
 from streams.security.kafka_access import group_of
@@ -43,6 +54,7 @@ from streams.state.merged.records import (
     merged_value,
     version_of,
 )
+from streams.state.merged.rounds import Rounds
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
@@ -59,31 +71,14 @@ POLL_S: Final = 0.1
 TRANSACTION_RECORDS: Final = 2_000
 TRANSACTION_BYTES: Final = 2 << 20
 FRAMING_BYTES: Final = 128  # of a batch with one record, at most
-TRANSACTION_CPU_S: Final = 0.002  # its four requests
+BATCH_CPU_S: Final = 0.000_5  # a partition's share of a transaction
 BYTE_CPU_S: Final = 8e-9  # to pack, compress and send it
-PAUSE_FACTOR: Final = 8  # times the CPU that a round took
-PAUSE_MAX_S: Final = 1.0
 _REMEDY: Final = "delete the topic if nobody needs it, or turn state.merged_topic off"
 
 
-class Pace:
-    """Spaces the rounds of all of a node's partitions, so that applying keeps most of the CPU.
-
-    The busier the node, the more changes of an entity go into one record.
-    """
-
-    def __init__(self) -> None:
-        self._free_at_s = 0.0
-
-    def spend(self, cpu_s: float) -> None:
-        """Note what a transaction took."""
-        now_s = asyncio.get_running_loop().time()
-        due_s = max(self._free_at_s, now_s) + PAUSE_FACTOR * cpu_s
-        self._free_at_s = min(due_s, now_s + PAUSE_MAX_S)
-
-    async def wait(self) -> None:
-        """Return when the next round may begin."""
-        await asyncio.sleep(self._free_at_s - asyncio.get_running_loop().time())
+def id_prefix(region: str) -> str:
+    """Return how the transactional ids begin that write to the topic."""
+    return f"{group_of(region)}-merged-"
 
 
 @dataclass(slots=True)
@@ -98,7 +93,8 @@ class Publishing:
     view: StateView
     log: Log
     spec: TopicSpec
-    pace: Pace
+    rounds: Rounds
+    transactions: SharedTransactions
     reading: asyncio.Semaphore
     encode: Encode
     written: int = 0
@@ -123,7 +119,8 @@ class MergedPublisher:
         self._shared = shared
         self._log = shared.log
         self._partition = owned.number
-        self._transactional_id = f"{group_of(shared.view.region)}-merged-{owned.number}"
+        self._tp = (MERGED, owned.number)
+        self._transactional_id = f"{id_prefix(shared.view.region)}{owned.number}"
         self._changed: set[str] = set()
         self._changed_since_s = 0.0
         self._has_changed = asyncio.Event()
@@ -158,6 +155,7 @@ class MergedPublisher:
         await self.owned.note_merged(self._note)
         writer = await self._log.open_writer(self._transactional_id)
         try:
+            self._shared.transactions.take_over(self._partition)
             self._limit_bytes = await writer.check_partition(MERGED, self._partition)
             await self._catch_up()
             with self._following():
@@ -169,6 +167,7 @@ class MergedPublisher:
                 self.trouble, self.is_filled = None, True
                 await self._follow(writer)
         finally:
+            self._shared.transactions.release(self._partition)
             await writer.close()
 
     @property
@@ -259,7 +258,7 @@ class MergedPublisher:
                 await asyncio.sleep(0)
 
     async def _read(self) -> TopicContents:
-        start, stable, end, _ = await self._bounds()
+        start, stable, end, _ = self._own(await self._log.partition_offsets([self._tp]))
         if stable < end:
             await self._end_hanging()  # the next attempt finds its marker
             raise LogUnavailableError(
@@ -274,29 +273,31 @@ class MergedPublisher:
         return contents
 
     async def _end_hanging(self) -> None:
-        ends = {(MERGED, self._partition): None}
-        await self._log.end_hanging_transactions(ends, self._transactional_id)
+        prefix = id_prefix(self._shared.view.region)
+        await self._log.end_hanging_transactions({self._tp: None}, prefix)
 
-    async def _bounds(self) -> PartitionOffsets:
-        tp = (MERGED, self._partition)
-        bounds = (await self._log.partition_offsets([tp]))[tp]
+    def _own(
+        self, offsets: Mapping[TopicPartition, PartitionOffsets | LogError]
+    ) -> PartitionOffsets:
+        bounds = offsets[self._tp]
         if isinstance(bounds, LogError):
             raise bounds
         return bounds
 
     async def _follow(self, writer: AtomicWriter) -> None:
         loop = asyncio.get_running_loop()
-        check_at_s = loop.time() + CHECK_S
+        check_at_s = _next_check_s()
         while self.owned.phase is Phase.ACTIVE:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout_at(check_at_s):
                     await self._has_changed.wait()
-            await self._shared.pace.wait()
+            if self._changed:
+                await self._shared.rounds.next_round()
             await self._write_round(writer)
             if loop.time() >= check_at_s:
                 await self._check_topic(writer)
                 await self._close_segment(writer)
-                check_at_s = loop.time() + CHECK_S
+                check_at_s = _next_check_s()
 
     async def _close_segment(self, writer: AtomicWriter) -> None:
         """Write the last deleted entity once more, or an idle partition keeps its documents.
@@ -316,9 +317,10 @@ class MergedPublisher:
 
     async def _check_topic(self, writer: AtomicWriter) -> None:
         """Notice what an idle writer would not: losses, foreign records, a raised size limit."""
-        if (await self._log.topic_ids([MERGED]))[MERGED] != self._topic_id:
+        check = await self._shared.rounds.check(self._partition)
+        if check.topic_id != self._topic_id:
             raise LogUnavailableError(f"{MERGED} was recreated, and is filled again")
-        start, stable, end, _ = await self._bounds()
+        start, stable, end, _ = self._own(check.offsets)
         if start > self._offsets.start or end < self._offsets.stop:
             raise LogUnavailableError(
                 f"{MERGED}/{self._partition} has lost records, and is filled again"
@@ -355,13 +357,14 @@ class MergedPublisher:
             await self._save_repairs()
             began_s = time.thread_time()
             records = self._next_records(entity_ids)
-            sending_s = TRANSACTION_CPU_S + BYTE_CPU_S * sum(record_sizes(records))
-            self._shared.pace.spend(time.thread_time() - began_s + sending_s)
+            sending_s = BATCH_CPU_S + BYTE_CPU_S * sum(record_sizes(records))
+            self._shared.rounds.spend(time.thread_time() - began_s + sending_s)
             if not records:
                 await asyncio.sleep(0)
                 continue
             await self.owned.store_verdicts()  # a successor might review differently
-            offsets = await writer.append(MERGED, self._partition, records, topic_id=self._topic_id)
+            append = Append(*self._tp, records, topic_id=self._topic_id)
+            offsets = await self._shared.transactions.append(writer, append)
             self._offsets = range(self._offsets.start, offsets[-1] + 1)
             taken = len(records) + 1  # with the commit marker
             self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
@@ -432,6 +435,11 @@ async def create_topic(log_: Log, spec: TopicSpec) -> list[str]:
                 f"{spec.partition_count}: {_REMEDY}"
             )
     return await log_.create_topics([spec])
+
+
+def _next_check_s() -> float:
+    """Return the same moments to all publishers, so that their checks share requests."""
+    return (asyncio.get_running_loop().time() // CHECK_S + 1) * CHECK_S
 
 
 def _foreign(partition: int) -> TopicMismatchError:

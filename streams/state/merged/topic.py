@@ -7,10 +7,12 @@ from typing import Any, Final
 import structlog
 
 from connectors.log import TopicSpec
+from connectors.shared_transactions import SharedTransactions
 from schemas.errors import DwcpError
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.merged.publisher import MergedPublisher, Pace, Publishing, create_topic
+from streams.state.merged.publisher import MergedPublisher, Publishing, create_topic, id_prefix
 from streams.state.merged.records import Encode, encode_value
+from streams.state.merged.rounds import Rounds
 from streams.state.partitions.manager import PartitionManager
 from streams.topics import MERGED
 
@@ -41,8 +43,12 @@ class MergedTopic:
     async def start(self, spec: TopicSpec) -> None:
         """Turn it on, and create the topic before a consumer's broker does, with its defaults."""
         reading = asyncio.Semaphore(READS_MAX)
+        view = self._manager.view
+        prefix = f"{id_prefix(view.region)}shared-"
+        transactions = SharedTransactions(self._log, MERGED, spec.partition_count, prefix)
+        rounds = Rounds(self._log)
         self._shared = Publishing(
-            self._manager.view, self._log, spec, Pace(), reading, self._encode
+            view, self._log, spec, rounds, transactions, reading, self._encode
         )
         try:
             for warning in await create_topic(self._log, spec):
@@ -60,8 +66,10 @@ class MergedTopic:
         """Stop all publishers; the next owners write what is missing."""
         self._is_agreed = False
         self.follow_partitions()
-        self._shared = None
+        shared, self._shared = self._shared, None
         await asyncio.gather(*self._tasks, return_exceptions=True)
+        if shared is not None:
+            await shared.transactions.close()
 
     def to_json(self) -> dict[str, Any] | None:
         """Return the status of this node's partitions; None if the topic is off."""

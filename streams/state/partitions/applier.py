@@ -105,10 +105,13 @@ class RecordApplier:
         """Tell whether an applied record still owes Kafka a write; no snapshot may cover it yet."""
         return self._context.letters.are_under_way(self._partition)
 
-    async def apply(self, topic: str, records: Sequence[LogRecord], fetched_s: float) -> None:
+    async def apply(
+        self, topic: str, records: Sequence[LogRecord], fetched_s: float, gap_from: int | None
+    ) -> None:
         """Apply a batch from the consumer, and replay what the consumer skipped.
 
         `fetched_s` is a moment of `time.monotonic` at which the records were in the topic.
+        With `gap_from`, the consumer knows that these are all committed records from there on.
         """
         index = 0
         while index < len(records) and self._lifecycle.phase is not Phase.CLOSED:
@@ -116,7 +119,9 @@ class RecordApplier:
             # The consumer group may be at records that `dwcp topics accept` has passed over.
             is_passed_over = topic == REPLICA and record.offset < self._replica_start
             replayed_end = min(self._caught_up_end, self.positions[STATE]) if topic == STATE else 0
-            is_due = record.offset >= replayed_end and await self._fill_gap(topic, record)
+            if gap_from is not None and index:
+                gap_from = records[index - 1].offset + 1
+            is_due = record.offset >= replayed_end and await self._fill_gap(topic, record, gap_from)
             if is_due and not is_passed_over:
                 index += await self._apply_next(topic, records, index, fetched_s)
             else:
@@ -200,7 +205,7 @@ class RecordApplier:
         position, progress = self.positions[STATE], self._context.view.progress
         return await progress.until(lambda: self.positions[STATE] > position, CONSUMER_S)
 
-    async def _fill_gap(self, topic: str, record: LogRecord) -> bool:
+    async def _fill_gap(self, topic: str, record: LogRecord, gap_from: int | None) -> bool:
         """Replay the gap before a delivered record; tell whether the record can be applied."""
         if record.headers == UNREADABLE:
             self._unchecked.add(topic)
@@ -212,7 +217,8 @@ class RecordApplier:
             if not self._resume(topic):
                 return False
         # Another node may have applied and committed what we never saw, or retention deleted it.
-        gap = record.offset - self.positions[topic]
+        is_empty = gap_from is not None and gap_from <= self.positions[topic]
+        gap = 0 if is_empty else record.offset - self.positions[topic]
         if gap > MARKER_OFFSETS or (gap > 0 and (was_paused or topic in self._unchecked)):
             self._unchecked.add(topic)  # in case the replay fails
             await self.replay(topic, record.offset)

@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 from connectors.encryption import Encryption
 from connectors.log import Log
+from connectors.shared_transactions import SharedTransactions
 from streams.monitoring.histogram import Histogram
 from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.view import StateView
@@ -19,6 +20,7 @@ class PartitionContext:
     """The collaborators of all partitions, and their counts since the node started.
 
     Attributes:
+        transactions: For writes with a key or condition.
         schema_ids: Of the region's Schema Registry; None if none is configured.
         encryption: The node's keys, if it has any.
         on_transferred: Called with a partition when a state transfer has become durable.
@@ -30,6 +32,7 @@ class PartitionContext:
 
     log: Log
     log_ends: LogEnds
+    transactions: SharedTransactions
     view: StateView
     letters: DeadLetterWriter
     schema_ids: SchemaIds | None

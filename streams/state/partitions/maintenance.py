@@ -1,6 +1,7 @@
 """The periodic work on a node's partitions, other than snapshots."""
 
 import asyncio
+import math
 from typing import Final
 
 from streams.state.crdt.partition import BUCKET_COUNT
@@ -11,6 +12,10 @@ from streams.topics import APPLIED, STATE
 
 MARK_MS: Final = 1_000  # of silence, after which our log gets a mark
 EXPIRY_S: Final = 0.25  # between looks at the deadlines
+
+# A note about reviews takes a transaction of its own, so a node's partitions take turns.
+NOTES_AT_ONCE: Final = 4
+NOTE_TURNS_MAX: Final = 4
 
 
 class Maintenance:
@@ -75,8 +80,10 @@ class Maintenance:
             heard_ms = partition.state.heard_ms
             if all(has_reached(number, region, heard_ms.get(region, 0)) for region in members):
                 partition.collect(self._bucket)
-        for partition in partitions.values():
-            partition.note_progress()
+        turns = min(NOTE_TURNS_MAX, math.ceil(len(partitions) / NOTES_AT_ONCE))
+        for index, partition in enumerate(partitions.values()):
+            if (index + self._bucket) % turns == 0:
+                partition.note_progress()
 
     async def watch_logs(self) -> None:
         """Stop partitions whose logs were recreated, truncated or rewritten; sweep added ones."""

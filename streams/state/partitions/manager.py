@@ -22,6 +22,7 @@ import structlog
 
 from connectors.encryption import Encryption
 from connectors.log import Log, LogRecord
+from connectors.shared_transactions import SharedTransactions
 from schemas.errors import DwcpError, LogError
 from schemas.log_trouble import LogTroubleError
 from streams.ownership.assignment import Confirm
@@ -50,6 +51,11 @@ RECOVERIES_MAX: Final = 2  # at once: each has all chunks of its snapshot in mem
 def writer_name(region: str, partition: int) -> str:
     """Return the transactional id of a partition's only writer."""
     return f"{group_of(region)}-{partition}"
+
+
+def shared_id_prefix(region: str) -> str:
+    """Return how the ids begin of the transactions that span partitions of `dwcp.state`."""
+    return f"{group_of(region)}-shared-"
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,8 +106,11 @@ class PartitionManager:
         keys = settings.encryption
         self.view = StateView(store, log_, settings.merges, keys.open_value if keys else None)
         letters = DeadLetterWriter(settings.region, log_)
+        log_ends = LogEnds(log_, self._owned)
+        id_prefix = shared_id_prefix(settings.region)
+        transactions = SharedTransactions(log_, STATE, settings.partition_count, id_prefix)
         self.context = PartitionContext(
-            log_, LogEnds(log_, self._owned), self.view, letters, settings.schema_ids, keys
+            log_, log_ends, transactions, self.view, letters, settings.schema_ids, keys
         )
         self.announced: frozenset[int] = frozenset()
         self.troubles: dict[int, DwcpError] = {}
@@ -164,12 +173,17 @@ class PartitionManager:
         self.context.on_transferred.append(listener)
 
     async def apply(
-        self, topic: str, number: int, records: Sequence[LogRecord], fetched_s: float = math.inf
+        self,
+        topic: str,
+        number: int,
+        records: Sequence[LogRecord],
+        fetched_s: float = math.inf,
+        gap_from: int | None = None,
     ) -> None:
         """Hand a batch to its partition, or leave it to the partition's recovery."""
         partition = self._owned.get(number)
         if partition is not None and partition.phase is not Phase.RECOVERING:
-            await partition.apply(topic, records, fetched_s)
+            await partition.apply(topic, records, fetched_s, gap_from)
         elif records:
             ends = self._delivered[number]
             ends[topic] = max(ends[topic], records[-1].offset + 1)
@@ -200,6 +214,7 @@ class PartitionManager:
         began_s, region = time.monotonic(), self.view.region
         written = [(SNAPSHOTS, number), (STATE, number)]
         writer = await self.context.log.open_writer_of(writer_name(region, number), written)
+        self.context.transactions.take_over(number)
         partition = OwnedPartition(number, self.context, writer, self._on_lost)
         self._owned[number] = partition
         try:
@@ -214,6 +229,7 @@ class PartitionManager:
     async def release(self, number: int) -> None:
         """Forget a partition and close it."""
         if partition := self._owned.pop(number, None):
+            self.context.transactions.release(number)
             await partition.close()
 
     def report_trouble(self, number: int, error: DwcpError) -> None:
@@ -242,6 +258,7 @@ class PartitionManager:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
+        await self.context.transactions.close()
 
     def _needs_operator(self, number: int) -> bool:
         return isinstance(self.troubles.get(number), LogTroubleError)

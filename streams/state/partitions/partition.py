@@ -10,7 +10,7 @@ from typing import Final
 
 import structlog
 
-from connectors.log import AtomicWriter, LogRecord, NewRecord, RecordRange
+from connectors.log import Append, AtomicWriter, LogRecord, NewRecord, RecordRange
 from schemas.errors import ConflictError, DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
 from schemas.registry import Record
@@ -155,10 +155,12 @@ class OwnedPartition:
             raise
         return cost
 
-    async def apply(self, topic: str, records: Sequence[LogRecord], fetched_s: float) -> None:
+    async def apply(
+        self, topic: str, records: Sequence[LogRecord], fetched_s: float, gap_from: int | None
+    ) -> None:
         """Apply a batch that the consumer delivered; records may repeat, or follow a gap."""
         try:
-            await self._applier.apply(topic, records, fetched_s)
+            await self._applier.apply(topic, records, fetched_s, gap_from)
         except LogTroubleError as error:
             await self.stop(error)
 
@@ -202,8 +204,8 @@ class OwnedPartition:
         """Append to our log unless another node has taken over, and return the offsets."""
         self._lifecycle.require_active()
         with self._lifecycle.writing():
-            topic_id = self.log_id(self._region)
-            offsets = await self._writer.append(STATE, self.number, records, topic_id=topic_id)
+            append = Append(STATE, self.number, records, topic_id=self.log_id(self._region))
+            offsets = await self._context.transactions.append(self._writer, append)
         self._amender.note_written(offsets)
         for record in records:
             self.receipts.expect(record)

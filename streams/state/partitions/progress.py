@@ -5,9 +5,14 @@ from collections.abc import Callable
 
 
 class Progress:
-    """Wakes the waiting readers whenever records have been applied."""
+    """Wakes the waiting readers whenever records have been applied.
+
+    Attributes:
+        hurry: Tells the consumer that somebody waits, so that it fetches without a pause.
+    """
 
     def __init__(self) -> None:
+        self.hurry: Callable[[], None] = lambda: None
         self._obstacle: Callable[[str, int], str] = lambda _origin, _partition: ""
         self._waiting: set[asyncio.Future[None]] = set()
 
@@ -28,10 +33,14 @@ class Progress:
         return f"changes from {origin} are held back: {obstacle}" if obstacle else text
 
     async def until(self, is_so: Callable[[], bool], timeout_s: float | None) -> bool:
-        """Wait until something is so, for a time; returns whether it is."""
+        """Wait until something is so; returns whether it is. With a timeout, it is urgent."""
+        if is_so():
+            return True
         try:
             async with asyncio.timeout(timeout_s):
                 while not is_so():
+                    if timeout_s is not None:
+                        self.hurry()
                     waiting = asyncio.get_running_loop().create_future()
                     self._waiting.add(waiting)
                     try:

@@ -9,6 +9,7 @@ import structlog
 from connectors.log import Log
 from schemas.errors import LogError
 from streams import topics
+from streams.state.partitions.manager import shared_id_prefix
 from streams.state.partitions.open_transactions import HELD_BACK_S, PartitionWatch
 
 log = structlog.get_logger(__name__)
@@ -31,6 +32,7 @@ class TransactionMonitor:
         while True:
             await self._check()
             await self._find_producers()
+            await self._restore_markers()
             await asyncio.sleep(INTERVAL_S)
 
     def to_json(self) -> list[dict[str, Any]]:
@@ -82,3 +84,17 @@ class TransactionMonitor:
                         watch.producer = await self._log.transactional_producer(tp, watch.offset)
         except (LogError, TimeoutError) as error:  # the transaction is reported without a name
             log.debug("producer.unknown", error=str(error))
+
+    async def _restore_markers(self) -> None:
+        """A partition's writer restores its own markers, but not those of a shared transaction."""
+        prefix = shared_id_prefix(self._region)
+        hanging = {
+            (topics.STATE, watch.partition): None
+            for watch in self._watches.values()
+            if watch.producer and (watch.producer.transactional_id or "").startswith(prefix)
+        }
+        if hanging:
+            try:
+                await self._log.end_hanging_transactions(hanging, prefix)
+            except LogError as error:  # the next check tries again
+                log.warning("transaction.marker_missing", error=str(error))

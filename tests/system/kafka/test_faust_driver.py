@@ -6,26 +6,26 @@ from types import SimpleNamespace
 import faust
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 
+from connectors.kafka.consumer.rounds import RESULTS_MAX
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
 from streams.state.agents import _apply_all
-from streams.worker import batch_delivery, faust_driver
 from streams.worker.app import AgentMonitor
 from streams.worker.faust_driver import DELIVERIES_MAX, PromptTransport
 from tests.harness.waiting import pause_s, until
 
 COUNT = 3_000
+DELETED = 5  # so that it has to look for the start
 VALUE = bytes(10_000)  # 30 fetches in all
 
 
-async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_path, monkeypatch):
+async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_path):
     bootstrap, offsets, batch_sizes, errors = kafka_broker.bootstrap, [], [], []
     topic = "backlog"
-    for module in (batch_delivery, faust_driver):
-        monkeypatch.setattr(module, "APPLIED", (topic,))
-    async with KafkaLog({"bootstrap_servers": bootstrap, "compression_type": None}) as log:
-        await log.create_topics([TopicSpec(topic, 1, 1, {})])
-        await log.append(topic, 0, [NewRecord(None, VALUE)] * COUNT)
+    log = KafkaLog({"bootstrap_servers": bootstrap, "compression_type": None})
+    await log.create_topics([TopicSpec(topic, 1, 1, {})])
+    await log.append(topic, 0, [NewRecord(None, VALUE)] * (DELETED + COUNT))
+    await log.delete_records(topic, 0, DELETED)
     app = faust.App(
         "backlog",
         broker=f"kafka://{bootstrap}",
@@ -36,13 +36,14 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_p
         stream_wait_empty=False,
     )
     app.transport = PromptTransport(app.conf.broker_consumer, app)
+    app.transport.kafka = log
     app.transport.assignor = RangePartitionAssignor
     channel, is_released = (
         app.topic(topic, value_type=bytes, value_serializer="raw"),
         asyncio.Event(),
     )
 
-    async def apply(_topic, _partition, records, _fetched_s):
+    async def apply(_topic, _partition, records, *_):
         await is_released.wait()
         offsets.extend(record.offset for record in records)
         batch_sizes.append(len(records))
@@ -58,14 +59,15 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_p
     try:
         await until(lambda: queued() >= DELIVERIES_MAX, 60, "a full queue")
         await pause_s(0.5)
-        assert queued() == DELIVERIES_MAX
+        assert queued() < DELIVERIES_MAX + RESULTS_MAX
         is_released.set()
         await until(lambda: len(offsets) >= COUNT, 60, "all records")
     finally:
         is_released.set()
         await app.stop()
+        await log.close()
 
-    assert (offsets, errors) == ([*range(COUNT)], [])
+    assert (offsets, errors) == ([*range(DELETED, DELETED + COUNT)], [])
     assert len(batch_sizes) < COUNT / 10
     assert app.monitor.events_total == app.monitor.messages_received_total == COUNT
     assert [*app.monitor.events_by_agent.values()] == [COUNT]

@@ -18,9 +18,10 @@ from aiokafka import AIOKafkaProducer, errors
 from confluent_kafka import Producer
 
 from connectors.embedded.broker import KafkaBroker
+from connectors.errors import TransactionAbortedError
 from connectors.kafka import clients
 from connectors.kafka.log import KafkaLog
-from connectors.log import LogRecord, NewRecord, TopicSpec
+from connectors.log import Append, LogRecord, NewRecord, TopicSpec
 from schemas.errors import (
     LogError,
     LogUnavailableError,
@@ -417,3 +418,32 @@ async def test_an_append_to_a_topic_that_nobody_names_ends_when_its_log_is_close
         await log.close()
         with pytest.raises(LogUnavailableError):
             await appending
+
+
+async def test_a_shared_transaction_is_fenced_by_the_id_of_each_partition(cluster):
+    log, topic = cluster.log, unique_topic("shared")
+    await log.create_topics([TopicSpec(topic, 2)])
+    tps = [(topic, 0), (topic, 1)]
+    owners = [await log.open_writer_of(f"{topic}-{tp[1]}", [tp]) for tp in tps]
+    shared = await log.open_shared_writer(f"{topic}-shared", tps)
+
+    def appends(value):
+        records = [NewRecord(None, value)]
+        return [(owner, Append(*tp, records)) for owner, tp in zip(owners, tps, strict=True)]
+
+    assert await shared.append_for(appends(b"committed")) == [[0], [0]]
+    successor = await log.open_writer(f"{topic}-1")
+    with pytest.raises(TransactionAbortedError, match="another node took over"):
+        await shared.append_for(appends(b"aborted"))
+
+    await owners[0].append(topic, 0, [NewRecord(None, b"alone")])
+    for writer in (*owners, shared, successor):
+        await writer.close()
+
+    async def is_decided():
+        bounds = (await log.partition_offsets(tps)).values()
+        return [one.last_stable_offset for one in bounds] == [6, 4]
+
+    await until(is_decided, 8, "the markers, long before the transaction's timeout")
+    assert cluster.stock.values(topic, 0) == [b"committed", b"alone"]
+    assert cluster.stock.values(topic, 1) == [b"committed"]

@@ -73,6 +73,7 @@ async def test_a_fenced_node_claims_again_only_as_a_member(log, kafka_broker, tm
         broker_commit_interval=3_600,  # a refused commit would tell the node that it is out
     )
     app.transport = PromptTransport(app.conf.broker_consumer, app)
+    app.transport.kafka = log
     app.transport.assignor = SharingAssignor(lambda: Member("a", "", frozenset(), CAPABILITIES), 1)
 
     @app.agent(app.topic(topics.STATE, topics.REPLICA, value_serializer="raw"))

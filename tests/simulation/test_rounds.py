@@ -1,0 +1,62 @@
+"""What paces a node's fetches, and when a tail may take them."""
+
+import asyncio
+
+import pytest
+
+from connectors.batches.record_batch import build_batch
+from connectors.kafka.consumer.shared_reader import ReadPosition, Subscription
+from connectors.log import FetchedBatches, NewRecord
+from transport.aio.pace import Pace
+
+TP = ("t", 0)
+
+
+async def waits_s(pace, count, before=lambda: None):
+    loop, waits = asyncio.get_running_loop(), []
+    for _ in range(count):
+        before()
+        began_s = loop.time()
+        await pace.wait()
+        waits.append(round(loop.time() - began_s, 2))
+        pace.add_pause(1)
+    return waits
+
+
+async def test_the_first_rounds_after_a_quiet_time_begin_at_once():
+    assert await waits_s(Pace(credit_s=2), 5) == [0, 0, 0, 1, 1]
+
+
+async def test_a_waiter_ends_the_pause_and_leaves_no_debt():
+    pace = Pace()
+    assert await waits_s(pace, 5, pace.hurry) == [0] * 5
+    assert await waits_s(pace, 1) == [1]
+
+    asyncio.get_running_loop().call_later(0.25, pace.hurry)
+    assert await waits_s(pace, 2) == [0.25, 1]
+
+
+def fetched(offsets, leader_epoch):
+    batches = [at.to_bytes(8) + build_batch([NewRecord(None, b"v", (), 1)])[8:] for at in offsets]
+    return FetchedBatches(*TP, offsets.start, offsets.stop, 9, batches, leader_epoch=leader_epoch)
+
+
+async def test_a_tail_that_is_ahead_gets_only_what_it_lacks():
+    positions = {TP: ReadPosition(3, "id", 7)}
+    subscription = Subscription(positions)
+
+    subscription.offer([fetched(range(2), 7), fetched(range(2, 5), 7)])
+
+    assert await subscription.take() == [fetched(range(3, 5), 7)]
+    assert positions == {TP: ReadPosition(5, "id", 7)}
+
+
+@pytest.mark.parametrize("offsets", [range(1, 5), range(3, 5)], ids=["ahead", "level"])
+async def test_a_tail_checks_a_new_leader_epoch_by_itself(offsets):
+    positions = {TP: ReadPosition(3, "id", 7)}
+    subscription = Subscription(positions)
+
+    subscription.offer([fetched(offsets, 8)])
+
+    assert await subscription.take() == []
+    assert positions == {TP: ReadPosition(3, "id", 7)}

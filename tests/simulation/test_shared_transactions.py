@@ -1,0 +1,287 @@
+"""Partitions share a transaction, and each is fenced and fails as if it had its own."""
+
+import asyncio
+import contextlib
+import itertools
+from collections import Counter
+from random import Random
+
+import pytest
+
+from connectors.kafka.producer.writer import SHARING_S
+from connectors.log import Append, NewRecord, TopicSpec
+from connectors.memory import MemoryCluster, MemoryLog
+from connectors.shared_transactions import RETRY_S, SharedTransactions
+from schemas.errors import LogError, OutcomeUnknownError, RecordTooLargeError, WriterFencedError
+from streams.state.partitions.manager import shared_id_prefix
+from streams.state.partitions.transaction_monitor import TransactionMonitor
+from streams.topics import STATE
+from tests.harness.simulated.broker import FakeBroker
+from tests.harness.waiting import pause_s, until
+
+PARTITIONS = range(4)
+
+
+class Broker(FakeBroker):
+    """Counts requests by name; the next one named in `held` waits until `holding` is reset."""
+
+    def __init__(self):
+        super().__init__(MemoryCluster(lambda: 0))
+        self.cleanups = contextlib.AsyncExitStack()
+        self.cluster.create(TopicSpec(STATE, len(PARTITIONS), 1, {"max.message.bytes": "10000"}))
+        self.requests, self.held, self.holding = Counter(), set(), 0
+
+    async def send(self, address, request, lane):
+        name = type(request).__name__
+        self.requests[name] += 1
+        if name in self.held:
+            self.held.remove(name)
+            self.holding += 1
+            await until(lambda: not self.holding, 600, "the release")
+        return await super().send(address, request, lane)
+
+    def committed(self, partition):
+        end = self.cluster.bounds((STATE, partition)).last_stable_offset
+        return [r.value.decode() for r in self.cluster.read(STATE, partition, 0, end).records]
+
+    async def decided(self, partition):
+        """Return what a successor of any release sees before its first decision."""
+        tp = (STATE, partition)
+        end = self.cluster.bounds(tp).high_watermark
+        await until(lambda: self.cluster.bounds(tp).last_stable_offset >= end, 120, "a marker")
+        return self.committed(partition)
+
+
+class Node:
+    def __init__(self, broker):
+        self.log = broker.attach(MemoryLog(broker.cluster))
+        self.shared = SharedTransactions(self.log, STATE, len(PARTITIONS), shared_id_prefix("a"))
+        self.writers, self._cleanups = {}, broker.cleanups
+        self._cleanups.push_async_callback(self.shared.close)
+        self._topic_id = broker.cluster.topic_id(STATE)
+
+    async def take(self, partition):
+        self.writers[partition] = await self.log.open_writer_of(
+            f"dwcp-a-{partition}", [(STATE, partition)]
+        )
+        self._cleanups.push_async_callback(self.writers[partition].close)
+        self.shared.take_over(partition)
+
+    async def write(self, partition, text):
+        append = Append(STATE, partition, [NewRecord(None, text.encode())], topic_id=self._topic_id)
+        return await self.shared.append(self.writers[partition], append)
+
+    def write_all(self, text):
+        writes = (self.write(partition, text) for partition in PARTITIONS)
+        return asyncio.gather(*writes, return_exceptions=True)
+
+
+@pytest.fixture
+async def broker():
+    async with (broker := Broker()).cleanups:
+        yield broker
+
+
+@pytest.fixture
+async def node(broker):
+    """It has written `a` and `b` to each partition, and shares its transactions from now on."""
+    node = Node(broker)
+    for partition in PARTITIONS:
+        await node.take(partition)
+    for text in "ab":
+        await node.write_all(text)
+        await pause_s(0.1)
+    broker.requests.clear()
+    return node
+
+
+async def hold(broker, request_name, writing):
+    broker.held.add(request_name)
+    task = asyncio.ensure_future(writing)
+    await until(lambda: broker.holding, 1, request_name)
+    return task
+
+
+async def test_all_that_waits_takes_one_transaction(broker, node):
+    await node.write_all("c")
+    await pause_s(0.1)
+    broker.requests.clear()
+
+    offsets = await asyncio.gather(*(node.write_all(text) for text in "defghij"))
+
+    await pause_s(0.1)
+    assert broker.requests == dict.fromkeys(
+        ("AddPartitionsToTxn", "Produce", "DescribeTransactions", "EndTxn"), 1
+    )
+    assert offsets == [[[offset]] * 4 for offset in range(6, 13)]
+    assert [broker.committed(p) for p in PARTITIONS] == [[*"abcdefghij"]] * 4
+
+
+async def test_a_lone_append_needs_no_question(broker, node):
+    await node.write(2, "c")
+
+    assert broker.requests == dict.fromkeys(("AddPartitionsToTxn", "Produce", "EndTxn"), 1)
+
+
+async def test_an_old_commit_does_not_vouch_for_its_coordinator(broker, node):
+    await pause_s(SHARING_S)
+
+    await node.write_all("c")
+
+    assert (broker.requests["EndTxn"], broker.requests["DescribeTransactions"]) == (4, 0)
+
+
+@pytest.mark.parametrize("step", ["AddPartitionsToTxn", "Produce", "DescribeTransactions"])
+async def test_a_zombie_loses_only_the_partition_that_was_taken(broker, node, step):
+    writing = await hold(broker, step, node.write_all("c"))
+    await broker.open_writer("dwcp-a-2")  # all that release 0.4.0 does
+    broker.holding = 0
+
+    results = await writing
+
+    assert [isinstance(result, WriterFencedError) for result in results] == [0, 0, 1, 0]
+    await pause_s(0.1)
+    assert [broker.committed(p) for p in PARTITIONS] == [[*"abc"], [*"abc"], [*"ab"], [*"abc"]]
+
+
+async def test_a_successor_sees_what_is_committed_after_it_took_the_id(broker, node):
+    writing = await hold(broker, "EndTxn", node.write_all("c"))
+    await broker.open_writer("dwcp-a-2")
+    reading = asyncio.ensure_future(broker.decided(2))
+    await pause_s(1)
+    broker.holding = 0
+
+    assert await writing == [[4]] * 4
+    assert await reading == [*"abc"]
+
+
+async def test_a_successor_does_not_wait_for_the_timeout_of_a_dead_node(broker, node):
+    writing = await hold(broker, "EndTxn", node.write_all("c"))
+
+    await Node(broker).take(2)
+    await pause_s(1)
+
+    assert not broker.cluster.open_transactions
+    broker.holding = 0
+    assert {*map(type, await writing)} == {OutcomeUnknownError}
+    assert [broker.committed(p) for p in PARTITIONS] == [[*"ab"]] * 4
+
+
+async def test_a_successor_leaves_a_users_transaction_alone(broker, node):
+    del node
+    stranger = await broker.open_writer("orders")
+    writing = await hold(broker, "EndTxn", stranger.append(STATE, 2, [NewRecord(None, b"c")]))
+
+    await Node(broker).take(2)
+    await pause_s(2)
+    broker.holding = 0
+
+    assert await writing == [4]
+
+
+async def test_a_partition_without_a_leader_stops_no_other(broker, node):
+    broker.cluster.leaderless.add((STATE, 0))
+    stuck = asyncio.ensure_future(node.write(0, "c"))
+
+    async with asyncio.timeout(5):
+        for text in "cdefg":
+            await asyncio.gather(*(node.write(p, text) for p in PARTITIONS[1:]))
+        assert [await broker.decided(p) for p in PARTITIONS[1:]] == [[*"abcdefg"]] * 3
+    broker.cluster.leaderless.clear()
+    await stuck
+    assert await broker.decided(0) == [*"abc"]
+
+
+async def test_sharing_resumes_after_a_failure(broker, node):
+    broker.produce_errors.append("INVALID_TXN_STATE")
+    await node.write_all("c")
+    await pause_s(RETRY_S)
+    for text in "de":
+        await node.write_all(text)
+        await pause_s(0.1)
+    broker.requests.clear()
+
+    await node.write_all("f")
+
+    assert broker.requests["EndTxn"] == 1
+    assert [await broker.decided(p) for p in PARTITIONS] == [[*"abcdef"]] * 4
+
+
+async def test_a_record_that_is_too_large_fails_alone(broker, node):
+    results = await asyncio.gather(
+        node.write_all("c"), node.write(1, "x" * 20_000), return_exceptions=True
+    )
+
+    assert isinstance(results[1], RecordTooLargeError)
+    assert [await broker.decided(p) for p in PARTITIONS] == [[*"abc"]] * 4
+
+
+@pytest.mark.parametrize("is_writer_gone", [False, True])
+async def test_a_lost_commit_marker_is_restored(broker, node, is_writer_gone):
+    broker.unmarked.append((STATE, 3))
+    await node.write_all("c")
+    if is_writer_gone:
+        await node.shared.close()
+        node = Node(broker)
+    await pause_s(1)
+    assert broker.committed(3) == [*"ab"]
+
+    monitor = asyncio.ensure_future(TransactionMonitor("a", node.log, lambda: [3]).run())
+    await pause_s(10)
+    monitor.cancel()
+
+    assert broker.committed(3) == [*"abc"]
+
+
+async def test_records_that_were_lost_fail_the_next_append(broker, node):
+    await node.write_all("c")
+    await pause_s(0.1)
+    broker.cluster.cut_end(STATE, 1, 4)
+
+    with pytest.raises(LogError):
+        await node.write(1, "d")
+
+
+@pytest.mark.parametrize("seed", range(12))
+async def test_nothing_is_committed_twice_or_behind_a_successors_back(broker, seed):
+    """Two nodes take partitions from each other and never notice, while requests get lost."""
+    dice = broker.dice = Random(seed)
+    broker.failures = dice.choice([0.002, 0.02, 0.1])
+    broker.abort_losses = 0
+    nodes, numbers = [Node(broker), Node(broker)], itertools.count()
+    acknowledged, written_by, seen_by = set(), {}, []
+
+    async def keep_writing(node, partition):
+        writer = node.writers[partition]
+        with contextlib.suppress(LogError):
+            while node.writers[partition] is writer:
+                text = str(next(numbers))
+                written_by[text] = writer
+                await node.write(partition, text)
+                acknowledged.add(text)
+                await pause_s(dice.choice([0, 0, 0.3]))
+
+    async def own_in_turns(partition):
+        predecessors, writing = [], []
+        for _ in range(3):
+            with contextlib.suppress(LogError):
+                await (node := dice.choice(nodes)).take(partition)
+                seen_by.append((partition, [*predecessors], await broker.decided(partition)))
+                predecessors.append(node.writers[partition])
+                writing += (asyncio.ensure_future(keep_writing(node, partition)) for _ in "ab")
+            await pause_s(dice.uniform(1, 4))
+        return writing
+
+    writing = await asyncio.gather(*map(own_in_turns, PARTITIONS))
+    for task in itertools.chain(*writing):
+        task.cancel()
+    await pause_s(200)
+
+    committed = [broker.committed(partition) for partition in PARTITIONS]
+    counts = Counter(itertools.chain(*committed))
+    assert acknowledged <= counts.keys()
+    assert {*counts.values()} == {1}
+    for partition, predecessors, seen in seen_by:
+        assert {text for text in committed[partition] if written_by[text] in predecessors} <= {
+            *seen
+        }

@@ -1,0 +1,49 @@
+"""Spaces the rounds of some work, so that under load each round gets larger instead."""
+
+import asyncio
+import math
+
+
+class Pace:
+    """Each round is followed by a pause. After a quiet time, the first pauses are left out.
+
+    Args:
+        credit_s: How much of a quiet time counts towards later pauses.
+        pause_max_s: Longer pauses are cut to this.
+    """
+
+    def __init__(self, credit_s: float = 0.0, pause_max_s: float = math.inf) -> None:
+        self._credit_s = credit_s
+        self._pause_max_s = pause_max_s
+        self._due_s = -math.inf
+        self._pause: asyncio.Future[None] | None = None
+        self._is_hurried = False
+
+    def add_pause(self, pause_s: float) -> None:
+        """Put the next round off."""
+        now_s = asyncio.get_running_loop().time()
+        due_s = max(self._due_s, now_s - self._credit_s) + pause_s
+        self._due_s = min(due_s, now_s + self._pause_max_s)
+
+    def hurry(self) -> None:
+        """Let the next round begin at once, because somebody waits for it."""
+        self._is_hurried = True
+        self._end_pause()
+
+    async def wait(self) -> None:
+        """Return when the next round may begin. There is one caller at a time."""
+        loop = asyncio.get_running_loop()
+        if not self._is_hurried and loop.time() < self._due_s:
+            self._pause = loop.create_future()
+            timer = loop.call_at(self._due_s, self._end_pause)
+            try:
+                await self._pause
+            finally:
+                timer.cancel()
+        if self._is_hurried:  # else the pauses of hurried rounds would add up
+            self._due_s = min(self._due_s, loop.time())
+        self._is_hurried = False
+
+    def _end_pause(self) -> None:
+        if self._pause is not None and not self._pause.done():
+            self._pause.set_result(None)
