@@ -5,10 +5,13 @@ import contextlib
 import itertools
 from collections import Counter
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
+from connectors.errors import LogDivergedError
 from connectors.kafka.producer.writer import SHARING_S
+from connectors.kafka.protocol.fetch import PartitionData
 from connectors.log import Append, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.shared_transactions import RETRY_S, SharedTransactions
@@ -16,7 +19,7 @@ from schemas.errors import LogError, OutcomeUnknownError, RecordTooLargeError, W
 from streams.state.partitions.manager import shared_id_prefix
 from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.topics import STATE
-from tests.harness.simulated.broker import FakeBroker
+from tests.harness.simulated.broker import CODES, FakeBroker
 from tests.harness.waiting import pause_s, until
 
 PARTITIONS = range(4)
@@ -38,7 +41,33 @@ class Broker(FakeBroker):
             self.held.remove(name)
             self.holding += 1
             await until(lambda: not self.holding, 600, "the release")
-        return await super().send(address, request, lane)
+        if name == "OffsetForLeaderEpoch":
+            return self._epoch_ends(request)
+        response = await super().send(address, request, lane)
+        for fetch in request.partitions if name == "Fetch" else ():
+            if fetch[3] < len(self._epoch_starts(*fetch[:2])) - 1:
+                fenced = PartitionData(CODES["FENCED_LEADER_EPOCH"], -1, -1, [], b"", None)
+                response.partitions[fetch[:2]] = fenced
+        return response
+
+    def elect(self, partition, end):
+        """Begin a leader epoch, with a log that ends at `end` at the latest."""
+        tp = (STATE, partition)
+        self.cluster.cut_end(*tp, end)
+        self._headers[tp] = {at: header for at, header in self._headers[tp].items() if at < end}
+        self._markers[tp] = [marker for marker in self._markers[tp] if marker.offset < end]
+
+    def _epoch_starts(self, topic, partition):
+        return self.cluster._partition(topic, partition).epoch_starts
+
+    def _epoch_ends(self, request):
+        def row(topic, partition, _current_epoch, epoch):
+            end = self.cluster.bounds((topic, partition)).high_watermark
+            later_starts = self._epoch_starts(topic, partition)[epoch + 1 :]
+            return 0, partition, epoch, min([*later_starts, end])
+
+        topics = [(topic, [row(topic, *one) for one in rows]) for topic, rows in request.topics]
+        return SimpleNamespace(topics=topics)
 
     def committed(self, partition):
         end = self.cluster.bounds((STATE, partition)).last_stable_offset
@@ -236,10 +265,51 @@ async def test_a_lost_commit_marker_is_restored(broker, node, is_writer_gone):
 async def test_records_that_were_lost_fail_the_next_append(broker, node):
     await node.write_all("c")
     await pause_s(0.1)
-    broker.cluster.cut_end(STATE, 1, 4)
+    broker.elect(1, 4)
 
     with pytest.raises(LogError):
         await node.write(1, "d")
+
+
+@pytest.mark.parametrize("is_shared", [False, True], ids=["own", "shared"])
+async def test_an_aborted_round_does_not_cover_up_lost_records(broker, node, is_shared):
+    """Its records and its marker take just the offsets that were lost."""
+    await (node.write_all("c") if is_shared else node.write(1, "c"))
+    await pause_s(0.1)
+    broker.elect(1, 4)
+
+    results = await node.write_all("d")
+
+    assert [isinstance(result, LogDivergedError) for result in results] == [0, 1, 0, 0]
+
+
+async def test_another_producer_does_not_cover_up_lost_records(broker, node):
+    await node.write_all("c")
+    await pause_s(0.1)
+    broker.elect(1, 4)
+    for _ in range(3):
+        broker.cluster.append(STATE, 1, NewRecord(None, b"plain"))
+
+    with pytest.raises(LogDivergedError):
+        await node.write(1, "d")
+
+
+@pytest.mark.parametrize("is_expired", [False, True])
+@pytest.mark.parametrize("elected_before", "cd")
+async def test_an_election_that_loses_nothing_fails_nothing(
+    broker, node, elected_before, is_expired
+):
+    for text in "cd":
+        if text == elected_before:
+            broker.elect(1, 99)
+        await node.write(1, text)
+        await pause_s(SHARING_S if text == "c" and is_expired else 0.1)
+    if is_expired:
+        broker.cluster.truncate(STATE, 1, 8)
+    broker.elect(1, 99)
+    await pause_s(SHARING_S)
+
+    assert await node.write(1, "e") == [8]
 
 
 @pytest.mark.parametrize("seed", range(12))
