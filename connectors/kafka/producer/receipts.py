@@ -9,6 +9,8 @@ recreated or truncated would end elsewhere.
 """
 
 import asyncio
+import contextlib
+import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -29,7 +31,7 @@ from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.fetch import Fetch, PartitionData, PartitionFetch
 from connectors.kafka.protocol.requests import READ_COMMITTED, READ_UNCOMMITTED
 from connectors.log import EpochOffset, TopicPartition
-from schemas.errors import LogError, LogUnavailableError
+from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
 SCAN_BYTES: Final = 1 << 20
 CONFIRMED_S: Final = 5.0  # then even such batches are confirmed, for their leader epoch
@@ -43,12 +45,12 @@ class Receipt(NamedTuple):
 
 
 class _End(NamedTuple):
-    """`next_offset` follows the last record, which may be later than the `confirmed` one."""
+    """The `last` batch may be later than the `confirmed` one."""
 
     leader: Leader
     confirmed: EpochOffset
     confirmed_s: float
-    next_offset: int
+    last: BatchHeader
 
 
 class WrittenEnds:
@@ -75,6 +77,11 @@ class WrittenEnds:
         else:
             self._ends[tp] = end
 
+    def doubt(self, tp: TopicPartition) -> None:
+        """Have the next batches confirmed, wherever they land."""
+        if end := self._ends.get(tp):
+            self._ends[tp] = end._replace(confirmed_s=-math.inf)
+
     def extend(
         self,
         receipts: Mapping[TopicPartition, Sequence[Receipt]],
@@ -88,9 +95,9 @@ class WrittenEnds:
             if end is None or end.confirmed_s < since_s or end.leader.topic_id != topic_ids[tp]:
                 return False
             is_same_leader = end.leader == first.leader == last.leader
-            if not is_same_leader or first.header.base_offset != end.next_offset + 1:
+            if not is_same_leader or first.header.base_offset != end.last.next_offset + 1:
                 return False
-            ends[tp] = end._replace(next_offset=last.header.next_offset)
+            ends[tp] = end._replace(last=last.header)
         self._ends |= ends
         return True
 
@@ -130,13 +137,17 @@ class WrittenEnds:
                 await self._stored_epoch(tp, receipts[tp][0].header)
                 epoch = await self._stored_epoch(tp, receipts[tp][-1].header)
             ends[tp] = EpochOffset(offsets[tp], epoch)
-            self._ends[tp] = _End(leader, ends[tp], now_s, offsets[tp])
+            self._ends[tp] = _End(leader, ends[tp], now_s, receipts[tp][-1].header)
         return ends
 
     async def check(self, topic_ids: Mapping[TopicPartition, str]) -> None:
         """Raise `LogDivergedError` if one of these partitions has lost records of this writer."""
         known = {tp: self._ends[tp] for tp in topic_ids if tp in self._ends}
-        ends = {tp: e.confirmed for tp, e in known.items() if e.leader.topic_id == topic_ids[tp]}
+        ends = {
+            tp: await self._position(tp, end)
+            for tp, end in known.items()
+            if end.leader.topic_id == topic_ids[tp]
+        }
         failures = await check_positions(
             self._cluster, ends, is_patient=True, before_retry=self._before_retry
         )
@@ -145,23 +156,38 @@ class WrittenEnds:
             if not isinstance(error, OpenTransactionError):
                 raise error
 
+    async def _position(self, tp: TopicPartition, end: _End) -> EpochOffset:
+        """Return where the last batch ends; a leader may have stored it in a later epoch."""
+        offset, epoch = end.last.next_offset, end.confirmed.leader_epoch
+        if offset > end.confirmed.offset:
+            # A fetch of a batch that is gone from the end would wait for it.
+            ends = await high_watermarks(self._cluster, {tp: offset}, self._before_retry)
+            with contextlib.suppress(OffsetOutOfRangeError):  # retention has deleted it
+                if ends and (stored := await self._stored(tp, end.last)):
+                    epoch = stored.leader_epoch
+        return EpochOffset(offset, epoch)
+
     def _check_follows(self, tp: TopicPartition, leader: Leader, offset: int) -> None:
         """Notice the loss of records that were written after the last confirmed one."""
         end = self._ends.get(tp)
         if end is None or end.leader.topic_id != leader.topic_id:
             return
-        if end.confirmed.offset <= offset < end.next_offset:
-            raise LogDivergedError(*tp, end.next_offset, offset)
+        if end.confirmed.offset <= offset < end.last.next_offset:
+            raise LogDivergedError(*tp, end.last.next_offset, offset)
 
     async def _stored_epoch(self, tp: TopicPartition, sent: BatchHeader) -> int:
         """Read a batch back, and return the epoch of the leader that stored it."""
-        batch = await read_uncommitted(self._cluster, tp, sent.base_offset, 1, self._before_retry)
-        stored = read_header(batch)
-        fields = ("base_offset", "producer_id", "producer_epoch", "base_sequence")
-        if any(getattr(stored, name) != getattr(sent, name) for name in fields):
+        if (stored := await self._stored(tp, sent)) is None:
             text = f"the new leader of {tp[0]}/{tp[1]} lacks records that were just written"
             raise for_partition(LogUnavailableError(text), tp)
         return stored.leader_epoch
+
+    async def _stored(self, tp: TopicPartition, sent: BatchHeader) -> BatchHeader | None:
+        """Return None if another batch stands in its place."""
+        batch = await read_uncommitted(self._cluster, tp, sent.base_offset, 1, self._before_retry)
+        stored = read_header(batch)
+        fields = ("base_offset", "producer_id", "producer_epoch", "base_sequence")
+        return stored if all(getattr(stored, f) == getattr(sent, f) for f in fields) else None
 
 
 async def read_uncommitted(

@@ -45,6 +45,8 @@ class KafkaSharedWriter(KafkaWriter):
         except OutcomeUnknownError:
             raise
         except LogError as error:
+            for tp, owner in owners.items():  # aborted records may take the offsets of lost ones
+                owner.ends.doubt(tp)
             raise TransactionAbortedError(str(error)) from error
         for tp, owner in owners.items():
             self.ends.copy_to(owner.ends, tp)
