@@ -8,6 +8,7 @@ from connectors.kafka.consumer.shared_reader import (
     Subscription,
 )
 from connectors.log import FetchedBatches
+from connectors.topic_ids import NO_TOPIC_ID
 
 
 class Tail:
@@ -44,7 +45,9 @@ class Tail:
 
     def _follow(self) -> None:
         for tp, (offset, topic_id, leader_epoch) in self._positions.items():
-            self._reader.follow(*tp, offset, topic_id=topic_id, leader_epoch=leader_epoch)
+            # With `NO_TOPIC_ID`, the reader would end at each error instead of trying again.
+            expected_id = "" if topic_id == NO_TOPIC_ID else topic_id
+            self._reader.follow(*tp, offset, topic_id=expected_id, leader_epoch=leader_epoch)
 
     def _advance(self, results: list[FetchedBatches]) -> None:
         for result in results:
@@ -53,6 +56,8 @@ class Tail:
             self._positions[result[:2]] = position
 
     def _try_subscribing(self) -> None:
+        if any(self._reader.status(*tp).answered_s is None for tp in self._positions):
+            return  # its leader may yet refuse a position, which the main reader never names
         for tp, position in self._positions.items():
             if not position.topic_id:  # it has had no records yet
                 self._positions[tp] = position._replace(topic_id=self._reader.topic_id(*tp))
