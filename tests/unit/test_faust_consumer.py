@@ -10,6 +10,7 @@ from uuid import UUID
 import pytest
 from aiokafka import errors
 from aiokafka.consumer.fetcher import READ_COMMITTED, PartitionRecords
+from aiokafka.consumer.group_coordinator import GroupCoordinator
 from aiokafka.record.memory_records import MemoryRecords
 from faust.transport.consumer import Consumer
 from faust.types import TP
@@ -17,6 +18,7 @@ from faust.types import TP
 from connectors.kafka.consumer.progress import Progress
 from connectors.kafka.consumer.topic_identity import TopicIdentity
 from connectors.kafka.faust_transport import Transport
+from connectors.kafka.log import KafkaLog
 from dwcp.faust import App
 from streams.worker.app import AppSettings, build_app
 
@@ -97,6 +99,28 @@ async def test_a_node_takes_any_allowed_session_timeout(session_timeout_s, tmp_p
     await client.stop()
 
     assert client._session_timeout_ms == 1_000 * session_timeout_s
+
+
+async def test_an_error_that_ends_a_nodes_membership_ends_its_fetches(tmp_path):
+    """Else the node would go on outside its group: aiokafka waits for the error to be taken."""
+    settings = AppSettings("group", 4, "127.0.0.1:1", str(tmp_path), "127.0.0.1", 6066, 45, 0.5, 10)
+    consumer = build_app(settings, lambda: None, KafkaLog({})).consumer
+    consumer._thread.thread_loop.close()
+    client = consumer._thread._consumer = consumer._thread._create_consumer(
+        asyncio.get_running_loop()
+    )
+    coordinator = client._coordinator = GroupCoordinator(client._client, client._subscription)
+    client._subscription.register_fetch_waiters(set())
+    await consumer.fetch(0.01)
+
+    waiting = coordinator._push_error_to_user(errors.GroupAuthorizationFailedError("group"))
+
+    try:
+        with pytest.raises(errors.GroupAuthorizationFailedError):
+            await consumer.fetch(0.01)
+    finally:
+        waiting.close()
+        await client.stop()
 
 
 def test_a_commit_is_outdated_by_a_new_topic_but_not_by_a_failover():
