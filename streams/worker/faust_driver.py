@@ -60,6 +60,11 @@ class _Thread(faust_consumer.ConsumerThread):
         """Tell aiokafka of a fetch: it leaves the group after `max.poll.interval.ms` without."""
         return self._ensure_consumer()._subscription.fetch_context()  # type: ignore[no-any-return] # noqa: SLF001
 
+    def check_group(self) -> None:
+        """Raise an error after which aiokafka stays out of the group: only a fetch would tell."""
+        if error := self._ensure_consumer()._coordinator._pending_exception:  # noqa: SLF001
+            raise error
+
     async def doubt_membership(self) -> str:
         """Send a heartbeat; return why our last assignment may be outdated, or nothing."""
         coordinator = self._ensure_consumer()._coordinator  # noqa: SLF001 - see above
@@ -129,6 +134,7 @@ class _Consumer(faust_consumer.Consumer):
         with self._thread.polling(), contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout_s):
                 deliveries = await self._reader.read()
+        self._thread.check_group()
         records: dict[TP, list[ConsumerRecord]] = {}
         for delivery in deliveries:
             tp = TP(*delivery.fetched[:2])

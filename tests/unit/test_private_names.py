@@ -52,7 +52,7 @@ THEIRS = {
     Fetcher: "_prefetch_backoff _get_actions_per_node",
     PartitionRecords: "_contains_abort_marker",
     SubscriptionState: "fetch_context",
-    GroupCoordinator: "_performed_join_prepare _send_req request_rejoin",
+    GroupCoordinator: "_performed_join_prepare _send_req request_rejoin _pending_exception",
     driver.AIOKafkaConsumerThread: "_create_consumer _create_worker_consumer"
     " _create_client_consumer _ensure_consumer _fetch_records",
     driver.Consumer: "wait_first resume_flow perform_seek getmany ack _thread _to_message _commit"
