@@ -221,6 +221,17 @@ async def test_a_partition_without_a_leader_stops_no_other(broker, node):
     assert await broker.decided(0) == [*"abc"]
 
 
+async def test_a_leader_that_goes_with_the_answer_to_a_commit_fails_no_partition(broker, node):
+    broker.unanswered.add("EndTxn")
+    broker.on_unanswered = lambda: broker.cluster.leaderless.add((STATE, 0))
+
+    assert await asyncio.wait_for(node.write_all("c"), 2) == [[4]] * 4
+
+    assert await asyncio.gather(*(node.write(p, "d") for p in PARTITIONS[1:])) == [[6]] * 3
+    broker.cluster.leaderless.clear()
+    assert await broker.decided(0) == [*"abc"]
+
+
 async def test_sharing_resumes_after_a_failure(broker, node):
     broker.produce_errors.append("INVALID_TXN_STATE")
     await node.write_all("c")
