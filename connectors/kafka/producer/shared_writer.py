@@ -15,13 +15,15 @@ from aiokafka import errors
 
 from connectors.errors import TransactionAbortedError
 from connectors.kafka.connections import FAILURES, Address, gather_or_cancel
+from connectors.kafka.producer.open_transactions import describe_transaction
+from connectors.kafka.producer.outcomes import TransactionState
 from connectors.kafka.producer.transactions import Transactions
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.error_codes import raise_for
 from connectors.kafka.protocol.requests import DescribeTransactions
 from connectors.log import Append, AtomicWriter, TopicPartition
 from connectors.stalls import stall_timeout
-from schemas.errors import LogError, OutcomeUnknownError
+from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, OutcomeUnknownError
 
 OPEN_S_MAX: Final = 2.0  # an open transaction holds up the readers of all its partitions
 ABORT_S: Final = 1.0  # after that, the broker's timeout has to abort it
@@ -66,13 +68,30 @@ class KafkaSharedWriter(KafkaWriter):
                 result = await self._write_or_abort(partitions, write)
                 is_ending = True
                 async with stall_timeout(self._append_timeout_s):
-                    await self.transactional.end(commit=True)
+                    await self._commit()
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - raised as ours
             kind = OutcomeUnknownError if is_ending else TransactionAbortedError
             self._failure = kind(str(self._our_error(error, is_ending=is_ending)))
             raise self._failure from None
         self.transactions += 1
         return result
+
+    async def _commit(self) -> None:
+        """Kafka grants a repeated commit only when all partitions have taken their markers."""
+        while True:
+            with contextlib.suppress(NoLeaderError, NotEnoughReplicasError):
+                return await self.transactional.end(commit=True)
+            if await self._is_commit_decided():
+                return None
+
+    async def _is_commit_decided(self) -> bool:
+        producer, found = self.transactional, None
+        if producer.coordinator is not None:
+            with contextlib.suppress(*FAILURES):
+                address = producer.coordinator
+                found = await describe_transaction(producer.cluster, address, producer.name)
+        decided = (TransactionState.PREPARE_COMMIT, producer.producer_id, producer.epoch)
+        return found is not None and found[:3] == decided
 
     async def _write_or_abort(
         self, partitions: Collection[TopicPartition], write: Callable[[], Awaitable[_T]]
