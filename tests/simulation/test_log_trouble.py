@@ -7,7 +7,7 @@ import pytest
 
 from connectors.errors import LogDivergedError, TopicIdChangedError
 from connectors.log import LogRecord, NewRecord
-from schemas.errors import ConfigError
+from schemas.errors import ConfigError, NoLeaderError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, RetentionOverrunError
 from schemas.partitioning import partition_of
 from streams import topics
@@ -87,6 +87,15 @@ async def test_a_cut_log_stops_its_partition_until_somebody_accepts(
     assert site.manager.troubles == {}
     await site.append(3)
     assert site.manager.view.store.get("s2") is not None
+
+
+async def test_a_partition_without_a_leader_hides_no_cut_log_of_another(site: Troubled) -> None:
+    site.cluster.leaderless.add((topics.REPLICA, 0))
+    site.cluster.cut_end(topics.STATE, 1, 15)
+    with pytest.raises(NoLeaderError):
+        await site.manager.maintenance.watch_logs()
+    await site.until_held(*OTHERS)
+    assert site.reason() == "LogTruncated"
 
 
 async def test_a_verdict_outlives_the_node_that_found_it(site: Troubled) -> None:

@@ -1,13 +1,19 @@
 """The periodic work on a node's partitions, other than snapshots."""
 
 import asyncio
+import itertools
 import math
+from collections.abc import Mapping
 from typing import Final
 
+from connectors.log import PartitionOffsets, TopicPartition
+from schemas.errors import LogError
 from streams.state.crdt.partition import BUCKET_COUNT
+from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.surplus import SurplusPartitions
+from streams.state.snapshots.applied_records import Observation
 from streams.topics import APPLIED, STATE
 
 MARK_MS: Final = 1_000  # of silence, after which our log gets a mark
@@ -87,12 +93,27 @@ class Maintenance:
 
     async def watch_logs(self) -> None:
         """Stop partitions whose logs were recreated, truncated or rewritten; sweep added ones."""
-        before = {owned: dict(owned.positions) for owned in self._manager.active.values()}
+        active = self._manager.active
+        positions = {number: dict(owned.positions) for number, owned in active.items()}
+        applied_ends = {number: owned.applied_ends() for number, owned in active.items()}
         topic_ids = await self._log.topic_ids(APPLIED)
-        ends = {topic: await self._log.end_offsets(topic) for topic in APPLIED}
-        for partition, positions in before.items():
-            own_ends = {topic: ends[topic].get(partition.number, 0) for topic in APPLIED}
-            await partition.check_logs(topic_ids, own_ends, positions)
-        for partition in self._manager.active.values():
-            await partition.check_applied()
-        await self._surplus.sweep(ends[STATE], topic_ids[STATE])
+        bounds = await self._log.partition_offsets([*itertools.product(APPLIED, active)])
+        for number, partition in active.items():
+            ends = _known_ends(bounds, number)
+            comparable = {topic: positions[number][topic] for topic in ends}
+            await partition.check_logs(topic_ids, ends, comparable)
+        for number, partition in active.items():
+            if partition.phase is Phase.ACTIVE:
+                await partition.check_applied(Observation(applied_ends[number], bounds))
+        await self._surplus.sweep(await self._log.end_offsets(STATE), topic_ids[STATE])
+
+
+def _known_ends(
+    bounds: Mapping[TopicPartition, PartitionOffsets | LogError], partition: int
+) -> dict[str, int]:
+    """Return a partition's end offsets by topic, where Kafka has told them."""
+    return {
+        topic: offsets.last_stable_offset
+        for topic in APPLIED
+        if isinstance(offsets := bounds[topic, partition], PartitionOffsets)
+    }

@@ -26,6 +26,7 @@ from streams.state.partitions.converter import Converter
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import Reviewed, reviewed_header
+from streams.state.snapshots.applied_records import Observation
 from streams.state.snapshots.format import MergedNote
 from streams.state.snapshots.previews import PreviewKey
 from streams.state.snapshots.store import SnapshotStore
@@ -357,10 +358,14 @@ class OwnedPartition:
                 await self.stop(LogTruncatedError(topic, self.number, position, ends[topic]))
                 return
 
-    async def check_applied(self) -> None:
+    def applied_ends(self) -> dict[str, int]:
+        """Return, by topic, the offset after the last record that was applied."""
+        return self._snapshots.applied_ends()
+
+    async def check_applied(self, observation: Observation | None = None) -> None:
         """Stop if a leader election has replaced records that were applied."""
         try:
-            await self._snapshots.check_applied()
+            await self._snapshots.check_applied(observation)
         except LogTroubleError as error:
             await self.stop(error)
 

@@ -9,14 +9,22 @@ import json
 import zlib
 from collections import deque
 from collections.abc import Iterable, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from connectors.errors import LogDivergedError, OpenTransactionError
 from connectors.log import EpochOffset, Headers, Log, LogRecord, PartitionOffsets, TopicPartition
 from connectors.records import records_until
+from schemas.errors import LogError
 
 RECORDS_MAX: Final = 50_000  # remembered between two checks
 HEADER: Final = "dwcp.applied"  # of a snapshot's manifest; older releases ignore headers
+
+
+class Observation(NamedTuple):
+    """Kafka's `bounds` of some partitions, and by topic one's `applied_ends` from before that."""
+
+    applied_ends: Mapping[str, int]
+    bounds: Mapping[TopicPartition, PartitionOffsets | LogError]
 
 
 class AppliedRecords:
@@ -111,22 +119,33 @@ def from_headers(headers: Headers) -> dict[str, AppliedRecords]:
     }
 
 
+def applied_ends(applied: Mapping[str, AppliedRecords]) -> dict[str, int]:
+    """Return, by topic, the offset after the last record that was applied."""
+    return {
+        topic: records.checksums[-1][0] + 1 if records.checksums else 0
+        for topic, records in applied.items()
+    }
+
+
 async def find_divergence(
-    log: Log, partition: int, applied: Mapping[str, AppliedRecords]
+    log: Log,
+    partition: int,
+    applied: Mapping[str, AppliedRecords],
+    observation: Observation | None = None,
 ) -> dict[str, int]:
     """Return, by topic, from which offset a partition holds other records than were applied.
+
+    Kafka is asked for the partition's bounds, unless there is an `observation`.
 
     Raises:
         LogError: Kafka does not say.
     """
-    positions = {
-        topic: records.checksums[-1][0] + 1 if records.checksums else 0
-        for topic, records in applied.items()
-    }
-    diverged = {}
-    for tp, bounds in (
-        await log.partition_offsets([(topic, partition) for topic in applied])
-    ).items():
+    tps = [(topic, partition) for topic in applied]
+    if observation is None:
+        observation = Observation(applied_ends(applied), await log.partition_offsets(tps))
+    positions, diverged = observation.applied_ends, {}
+    for tp in tps:
+        bounds = observation.bounds[tp]
         if not isinstance(bounds, PartitionOffsets):
             raise bounds
         if (at := await applied[tp[0]].check(log, tp, bounds, positions[tp[0]])) is not None:

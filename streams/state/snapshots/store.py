@@ -18,6 +18,8 @@ from schemas.log_trouble import (
 from streams.state.crdt.partition import PartitionState
 from streams.state.snapshots.applied_records import (
     AppliedRecords,
+    Observation,
+    applied_ends,
     find_divergence,
     from_headers,
     to_headers,
@@ -146,9 +148,13 @@ class SnapshotStore:
         """Raise `TopicRecreatedError` unless these are the topics that our offsets refer to."""
         self._check_ids(self.topic_ids, current)
 
-    async def check_applied(self) -> None:
+    def applied_ends(self) -> dict[str, int]:
+        """Return, by topic, the offset after the last record that was applied."""
+        return applied_ends(self._applied)
+
+    async def check_applied(self, observation: Observation | None = None) -> None:
         """Raise `LogRewrittenError` if a leader election has replaced applied records."""
-        diverged = await find_divergence(self._log, self._partition, self._applied)
+        diverged = await find_divergence(self._log, self._partition, self._applied, observation)
         for topic, offset in diverged.items():
             raise LogRewrittenError(topic, self._partition, offset)
 
