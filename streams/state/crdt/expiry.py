@@ -45,6 +45,12 @@ class Expiry:
         expired_ms = min(self._unheard.next_ms, self._shown_unconfirmed.next_ms)
         return hidden_ms <= self.now_ms or expired_ms <= self._confirmed_ms
 
+    @property
+    def has_deadlines(self) -> bool:
+        """Whether some entity may have yet to be hidden, or to expire."""
+        awaited = (self.deadlines, self._unheard, self._shown_visible, self._shown_unconfirmed)
+        return bool(self.amended) or any(deadlines.next_ms < math.inf for deadlines in awaited)
+
     def silent_since(self, time_ms: float) -> list[str]:
         """Return the other regions that were not heard up to a time."""
         return sorted(peer for peer in self.peers() if self._heard_ms.get(peer, 0) < time_ms)

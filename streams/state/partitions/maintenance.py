@@ -63,6 +63,8 @@ class Maintenance:
         """Hide expired entities, and mark the time where only an idle log holds that up."""
         due = []
         for partition in self._manager.active.values():
+            if partition.is_expiry_idle:
+                continue
             await partition.expire()
             now = self._view.staleness.clock(partition.number).now()
             if partition.state.expiry.deadlines.next_ms <= now.earliest_ms:

@@ -235,6 +235,12 @@ class OwnedPartition:
             self._amender.amending.sweep(bucket, members)
         self.state.collect(bucket, members)
 
+    @property
+    def is_expiry_idle(self) -> bool:
+        """Whether no entity awaits a deadline, and our log's time is that of the last `expire`."""
+        expiry = self.state.expiry
+        return expiry.now_ms == self.state.heard_ms.get(self._region) and not expiry.has_deadlines
+
     async def expire(self) -> None:
         """Hide what has expired by the last applied record of our log.
 
