@@ -9,6 +9,7 @@ deleted, or it has no id and a record that was read is no longer at its offset.
 """
 
 import asyncio
+import math
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import aclosing
@@ -163,7 +164,7 @@ class Follower:
 
     async def _keep_checking(self, reading: _Reading) -> None:
         while True:
-            await asyncio.sleep(CHECK_S)
+            await _next_check()
             try:
                 is_intact = await self._is_intact(reading)
             except LogError as error:  # an outage is no loss, and the tail outlasts it
@@ -205,7 +206,18 @@ class Follower:
         return (await self._log.topic_ids([self._topic]))[self._topic]
 
     async def _start(self) -> int:
-        return (await self._log.start_offsets(self._topic))[0]
+        return (await self._log.start_offsets(self._topic, [0]))[0]
 
     async def _end(self) -> int:
         return (await self._log.end_offsets(self._topic))[0]
+
+
+async def _next_check() -> None:
+    """Wait for a multiple of `CHECK_S`: followers that ask at once share a Metadata request."""
+    loop, due = asyncio.get_running_loop(), asyncio.Event()
+    past_checks = math.floor(loop.time() / CHECK_S + 0.001)  # a timer may fire a little early
+    timer = loop.call_at((past_checks + 1) * CHECK_S, due.set)
+    try:
+        await due.wait()
+    finally:
+        timer.cancel()
