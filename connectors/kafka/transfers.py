@@ -7,10 +7,12 @@ knows the path's rate is also given the time that the acknowledged bytes need at
 
 import asyncio
 import contextlib
+import contextvars
 import socket
 import struct
 import sys
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final
 
 from connectors.stalls import PROGRESS
@@ -26,17 +28,25 @@ _NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
 class Inflow:
-    """Counts the bytes that a connection has received; `on_bytes` hears of each piece."""
+    """Counts the bytes that a connection has received.
+
+    Attributes:
+        on_bytes: Hears of each piece.
+        on_next_bytes: Each is called once, at the next piece.
+    """
 
     def __init__(self) -> None:
         self.size_bytes = 0
         self.on_bytes: Callable[[int], None] | None = None
+        self.on_next_bytes: list[Callable[[], None]] = []
 
     def note(self, size_bytes: int) -> None:
         """Count bytes that have just come."""
         self.size_bytes += size_bytes
         if self.on_bytes is not None:
             self.on_bytes(size_bytes)
+        while self.on_next_bytes:
+            self.on_next_bytes.pop()()
 
 
 class Transfer:
@@ -51,6 +61,7 @@ class Transfer:
         self._received_bytes = inflow.size_bytes
         self._unsent_bytes: int | None = None
         self._request_bytes, self._arrival_s = 1, 0.0
+        self._wake: Callable[[], None] | None = None
 
     def allow_for(self, size_bytes: int, arrival_s: float) -> None:
         """Give the size of the request, and the time that it may take to reach the broker."""
@@ -63,15 +74,33 @@ class Transfer:
             return await response
         finally:
             self._timer.cancel()
+            if self._wake in self._inflow.on_next_bytes:
+                self._inflow.on_next_bytes.remove(self._wake)
+            self._wake = None
 
     def _look(self, response: asyncio.Future[Any]) -> None:
         """A closure that names itself would keep each response until the next collection."""
         if response.done():
             return
-        if (left_s := self._time_left_s()) > 0:
-            self._timer = self._loop.call_later(min(LOOK_S, left_s + 0.001), self._look, response)
-        else:
+        if (left_s := self._time_left_s()) <= 0:
             response.set_exception(TimeoutError())
+        elif self._unsent_bytes == 0 and self._moved_s == self._began_s:
+            self._rest(response, left_s + 0.001)
+        else:
+            self._timer = self._loop.call_later(min(LOOK_S, left_s + 0.001), self._look, response)
+
+    def _rest(self, response: asyncio.Future[Any], left_s: float) -> None:
+        """A broker holds an idle fetch for seconds. Until it answers, there is nothing to see."""
+        self._timer = self._loop.call_later(left_s, self._look, response)
+        if self._wake is None:
+            # The context says who hears of progress.
+            self._wake = partial(self._look_soon, response, contextvars.copy_context())
+            self._inflow.on_next_bytes.append(self._wake)
+
+    def _look_soon(self, response: asyncio.Future[Any], context: contextvars.Context) -> None:
+        self._timer.cancel()
+        soon_s = LOOK_S - (self._loop.time() - self._began_s) % LOOK_S
+        self._timer = self._loop.call_later(soon_s, self._look, response, context=context)
 
     def _time_left_s(self) -> float:
         now_s = self._loop.time()
