@@ -22,7 +22,7 @@ from streams.consensus.scopes import Scope
 log = structlog.get_logger(__name__)
 
 LOOK_S: Final = 0.1
-"""How often a node looks whether a heartbeat or a claim is due."""
+"""How often a node looks whether an unsettled entry is to be written again."""
 REPEAT_S: Final = 5.0
 """An entry that was not read back for so long is written again."""
 RETRY_S: Final = 1.0
@@ -241,8 +241,9 @@ class GroupAgent:
             entry = member.next_entry(_now_ms())
             is_due = entry is not last or time.monotonic() - written_s > REPEAT_S
             if entry is None or not is_due:
+                wait_s = (member.due_ms - _now_ms()) / 1_000 if entry is None else LOOK_S
                 with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S):
+                    async with asyncio.timeout(wait_s):
                         await self._wake.wait()
                 continue
             try:

@@ -74,6 +74,11 @@ class Member:
         """Whether this node leads, as far as it has read."""
         return self.group.node == self.node
 
+    @property
+    def due_ms(self) -> int:
+        """When a heartbeat or a claim is due, unless an entry is read before."""
+        return self._sent_ms + HEARTBEAT_MS if self.is_leader else self._heard_ms + SILENCE_MS
+
     def is_silent(self, now_ms: int) -> bool:
         """Tell whether the group has no leader that anybody hears."""
         return not self.group.node or now_ms - self._heard_ms >= SILENCE_MS
