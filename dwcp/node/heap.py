@@ -7,10 +7,13 @@ frees it. A frozen object that later dies in a cycle stays, which is why only gr
 
 import asyncio
 import gc
+import itertools
 import sys
 from typing import Final
 
 GROWTH_BLOCKS: Final = 200_000
+QUIET_OBJECTS: Final = 1_000  # net new containers in a second
+QUIET_COUNT_S: Final = 10  # between counts of a quiet heap's blocks, which visit all its pools
 _NEVER: Final = 1 << 30
 
 
@@ -26,9 +29,14 @@ class Heap:
         thresholds = gc.get_threshold()
         gc.set_threshold(*thresholds[:2], _NEVER)
         try:
-            while True:
+            for second in itertools.count(1):
                 await asyncio.sleep(1)
-                self.collect()
+                young_objects, young_collections, _ = gc.get_count()
+                is_quiet = young_objects < QUIET_OBJECTS and not young_collections
+                if not is_quiet or second % QUIET_COUNT_S == 0:
+                    self.collect()
+                elif gc.isenabled():
+                    gc.collect(1)
         finally:
             gc.set_threshold(*thresholds)
 

@@ -19,6 +19,7 @@ from streams.state.queries.filters import Filter
 from streams.state.queries.id_order import IdOrder, id_range
 
 UPDATE_S: Final = 0.1  # between updates of the indexes; a query first does what is left
+FREE_S: Final = 5.0  # between looks for partitions that have moved, where nothing is indexed
 SORTED_MAX: Final = 2_000  # ids in one step; more candidates are picked from all ids in order
 
 _LookUp = Callable[[str], Entity | None]
@@ -44,7 +45,7 @@ class Search:
     async def run(self) -> None:
         """Keep the indexes current, and free those of partitions that have moved."""
         while True:
-            await asyncio.sleep(UPDATE_S)
+            await asyncio.sleep(UPDATE_S if self._indexes else FREE_S)
             states = list(self._view.store.partitions.values())
             self._partitions = {state: self._partition(state) for state in states}
             for partition in list(self._partitions.values()):
