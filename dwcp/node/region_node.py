@@ -110,7 +110,28 @@ class RegionNode:
 
     def status(self) -> Json:
         """Return the node's status. Its keys are the same whichever modules are on."""
-        return self._status_of(self._modules)
+        config = self._config
+        status = {
+            "region": config.region,
+            "node": config.node_name,
+            "namesakes": [owner._asdict() for owner in self._namesakes],
+            "version": dwcp.__version__,
+            "batch_kernel": kernel_name().value,
+            "is_ready": self.is_ready,
+            "uptime_s": round(time.monotonic() - self._began, 1),
+            "kafka": self._bootstrap,
+            "memory": memory_json(config.memory.budget_mib),
+            "refused_requests": dict(self._guard.access.refused),
+            **idle_status(),
+        }
+        troubles = {
+            "kafka_trouble": self._probe.trouble,
+            "name_troubles": describe(self._namesakes),
+        }
+        for module in self._modules:
+            status |= module.status()
+            troubles |= module.troubles()
+        return status | {"modules": module_health(status | troubles, modules_on(config))}
 
     async def _keep_partition_count(self) -> None:
         state, count = self._config.state, await count_in_use(self._log)
@@ -142,29 +163,12 @@ class RegionNode:
             stopping.cancel()
             await asyncio.gather(loading, stopping, return_exceptions=True)
 
-    def _status_of(self, modules: Iterable[Module]) -> Json:
-        config = self._config
-        status = {
-            "region": config.region,
-            "node": config.node_name,
-            "namesakes": [owner._asdict() for owner in self._namesakes],
-            "version": dwcp.__version__,
-            "batch_kernel": kernel_name().value,
-            "is_ready": self.is_ready,
-            "uptime_s": round(time.monotonic() - self._began, 1),
-            "kafka": self._bootstrap,
-            "memory": memory_json(config.memory.budget_mib),
-            "refused_requests": dict(self._guard.access.refused),
-            **idle_status(),
-        }
-        troubles = {
-            "kafka_trouble": self._probe.trouble,
-            "name_troubles": describe(self._namesakes),
-        }
+    def _console_status(self, modules: Iterable[Module]) -> Json:
+        """The console looks each second, and records neither memory nor health."""
+        status = {"node": self._config.node_name, **idle_status()}
         for module in modules:
             status |= module.status()
-            troubles |= module.troubles()
-        return status | {"modules": module_health(status | troubles, modules_on(config))}
+        return status
 
     def _unverified_sources(self) -> list[str]:
         return [name for module in self._modules for name in module.unverified_sources()]
@@ -193,7 +197,7 @@ class RegionNode:
         rebalances = self._node.rebalances
         neighbours = neighbours_of(config, partial(owners, app), rebalances, partial(nodes, app))
         cheap = [module for module in self._modules if module.has_cheap_status]
-        console = Sources(app, config.region, partial(self._status_of, cheap))
+        console = Sources(app, config.region, partial(self._console_status, cheap))
         server = Server(app, neighbours, Forwarder(neighbours), console)
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
