@@ -37,7 +37,7 @@ from streams.links.control import STATE, LinkControl
 from transport.amst.capacity import Capacity
 from transport.amst.samples import SAMPLE_NS, LinkSampler, StreamReading
 from transport.hde.controller import Cost, Mode
-from transport.hde.flow import FlowEncoder, FlowSettings
+from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
 
 MEAN_BYTES_S: Final = 50_000
 LOADS: Final = (0.25, 0.75, 1.5)
@@ -117,8 +117,9 @@ def measure_costs() -> dict[Mode, Cost]:
     units = [unit_of(changes[start : start + 5], start) for start in range(0, len(changes), 5)]
     warm_up, measured = units[: len(units) // 2], units[len(units) // 2 :]
     settings, costs, raw_bytes = FlowSettings(adapts_level=True), {}, sum(map(len, measured))
-    for mode in settings.modes:
+    for mode in settings.keyed_modes:
         encoder = FlowEncoder(settings)
+        encoder.granted_bytes = FlowDecoder(raw_bytes).grant()
         for unit in warm_up:
             encoder.encode(unit, mode=mode)
         began_ns = time.thread_time_ns()
