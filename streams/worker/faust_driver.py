@@ -25,8 +25,9 @@ from schemas.errors import LogUnavailableError
 from streams.worker.batch_delivery import ROUND_S, Delivery, DeliveryReader
 from transport.aio.pace import Pace
 
-QUEUED_MAX: Final = 64  # events that wait for an agent; more come at Faust's own pace
+QUEUED_MAX: Final = 256  # events that wait for an agent; more come at Faust's own pace
 DELIVERIES_MAX: Final = 8  # of a state topic, up to 1 MiB each; then nothing is fetched
+SMALL_ROUND_BYTES: Final = 64 << 10  # after such a round, up to `QUEUED_MAX` may wait
 POLL_S: Final = 0.002
 CONFIRM_S: Final = 5.0  # for the group coordinator's answer
 
@@ -84,6 +85,7 @@ class _Thread(faust_consumer.ConsumerThread):
 
 class _Consumer(faust_consumer.Consumer):
     Thread = _Thread
+    _is_round_small = True
 
     async def confirm_membership(self) -> None:
         """See `streams.ownership.assignment.Confirm`."""
@@ -126,8 +128,10 @@ class _Consumer(faust_consumer.Consumer):
     async def fetch(self, timeout_s: float) -> faust_consumer.Fetched:
         """Wait for a round. Bound the memory: Faust's limit counts events, whatever their size."""
         queues = [topic.queue for topic in self.app.topics]
+        # A round has an event for each partition, and `merge` may be waiting for the next one.
+        queued_max = QUEUED_MAX if self._is_round_small else DELIVERIES_MAX
         while self.flow_active and not self.should_stop:
-            if all(queue.qsize() < DELIVERIES_MAX for queue in queues):
+            if all(queue.qsize() < queued_max for queue in queues):
                 break
             await asyncio.sleep(POLL_S)
         deliveries: list[Delivery] = []
@@ -140,6 +144,9 @@ class _Consumer(faust_consumer.Consumer):
             tp = TP(*delivery.fetched[:2])
             records.setdefault(tp, []).append(_as_record(delivery))
             self.app.monitor.track_tp_end_offset(tp, delivery.fetched.end_offset)
+        if deliveries:
+            batches = (batch for delivery in deliveries for batch in delivery.fetched.batches)
+            self._is_round_small = sum(map(len, batches)) <= SMALL_ROUND_BYTES
         offsets: Any = dict(self._reader.offsets)  # a plain tuple finds its `TP`
         return faust_consumer.Fetched(self.epoch, self.open_partitions, records, offsets, {})
 

@@ -79,7 +79,7 @@ OURS = {
     "connectors/kafka/producer/batches.py": "_compressed _replace",
     "connectors/kafka/producer/producers.py": "_give_up _end_waiting",
     "streams/ownership/io/rejoin.py": "",
-    "streams/worker/faust_driver.py": "_has_room _create_member _as_record",
+    "streams/worker/faust_driver.py": "_has_room _create_member _as_record _is_round_small",
     "dwcp/faust/driver.py": "_unstored _refusal _settle",
     "dwcp/faust/consumer.py": "_cluster _checking _ask _check_topics _watch_topics"
     " _is_drain_over _last_ids _is_new _collect_acks _progress",
