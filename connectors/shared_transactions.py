@@ -73,9 +73,13 @@ class SharedTransactions:
         topic: All appends go there.
         partition_count: Of the topic.
         id_prefix: The transactional id is this and the number of one of the caller's partitions.
+
+    Attributes:
+        abort_count: Of its transactions; each may have left records and a marker.
     """
 
     def __init__(self, log_: Log, topic: str, partition_count: int, id_prefix: str) -> None:
+        self.abort_count = 0
         self._log = log_
         self._topic = topic
         self._partitions = [(topic, number) for number in range(partition_count)]
@@ -182,6 +186,7 @@ class SharedTransactions:
                 self._note_failure(error)
             if not isinstance(error, TransactionAbortedError):
                 raise
+            self.abort_count += 1
             for part in parts:
                 self._begin_alone(part)
         else:

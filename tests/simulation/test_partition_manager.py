@@ -114,6 +114,16 @@ async def test_a_fenced_partition_is_dropped_at_once_and_taken_back(
     assert await site.manager.get(1).append_replica("iad", incoming(1, 0)) == 1
 
 
+async def test_the_trouble_of_a_partition_leaves_with_it(site):
+    site.manager.assign({0, 1})
+    await until_holds(site, 0, 1)
+    site.manager.report_trouble(1, LogUnavailableError("no coordinator"))
+
+    site.manager.assign({0})
+
+    assert site.manager.troubles == {}
+
+
 async def test_a_partition_in_trouble_keeps_nobody_waiting_and_is_tried_again(
     site: AssignedRegion, monkeypatch: pytest.MonkeyPatch
 ) -> None:

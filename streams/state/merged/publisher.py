@@ -129,6 +129,7 @@ class MergedPublisher:
         self._offsets = range(0)  # that the partition had, as far as we know
         self._unchecked = range(0)  # since the last check, if nobody else has written
         self._uncommitted = range(0)  # at the last check
+        self._abort_count = shared.transactions.abort_count  # when records were last superseded
         self._limit_bytes = 0
         self._last_delete: tuple[str, float] | None = None  # id and Unix time
 
@@ -340,7 +341,10 @@ class MergedPublisher:
 
     async def _supersede(self, offsets: range) -> None:
         """Note all keys at these offsets as changed, also those of aborted records."""
-        log.warning("merged.foreign_records", partition=self._partition, after=offsets.start)
+        abort_count = self._shared.transactions.abort_count
+        if abort_count == self._abort_count:  # else they may be our own
+            log.warning("merged.foreign_records", partition=self._partition, after=offsets.start)
+        self._abort_count = abort_count
         keys = await self._log.written_keys(MERGED, self._partition, offsets.start, offsets.stop)
         self._unchecked = range(offsets.stop, offsets.stop)
         for key in keys:

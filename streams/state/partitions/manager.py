@@ -264,7 +264,9 @@ class PartitionManager:
         return isinstance(self.troubles.get(number), LogTroubleError)
 
     def _revoke(self, numbers: frozenset[int]) -> None:
-        for assignment in map(self._assignments.pop, numbers):
+        for number in numbers:
+            self.troubles.pop(number, None)  # its next owner reports what remains of it
+            assignment = self._assignments.pop(number)
             assignment.is_revoked = True
             assignment.interrupted.set()
         self._announce(self.announced - numbers)
