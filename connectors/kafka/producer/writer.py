@@ -391,13 +391,14 @@ class KafkaWriter:
             for tp, some in batches.items()
         }
         topic_ids = {part.place: part.topic_id for part in parts if part.topic_id}
+        is_copy = any(part.batches and not part.records for part in parts)
         # These appends do not begin small, so only a measured rate may prolong their timeouts.
         is_slow = self._producer.throughput.is_limit
         size_bytes = sum(len(batch) for part in parts for batch in part.batches) if is_slow else 0
         try:
             await self._transact(
                 queues,
-                lambda: self._write(self._producer, queues, topic_ids),
+                lambda: self._write(self._producer, queues, topic_ids, is_copy=is_copy),
                 parts,
                 least_bytes=size_bytes,
             )
@@ -458,10 +459,12 @@ class KafkaWriter:
         queues: Mapping[TopicPartition, BatchQueue],
         topic_ids: Mapping[TopicPartition, str],
         deadline_s: float | None = None,
+        *,
+        is_copy: bool = True,
     ) -> dict[TopicPartition, EpochOffset]:
         """Write batches, and return the confirmed ends of the partitions in `topic_ids`.
 
-        Only `append_some`, which has a deadline, needs them. So the others confirm less often.
+        Only a copy of batches needs them. Records that were built here are confirmed less often.
         """
         try:
             await producer.write(queues, deadline_s=deadline_s)
@@ -469,7 +472,7 @@ class KafkaWriter:
             if type(error) is LogError:  # a truncated log shows as OUT_OF_ORDER_SEQUENCE_NUMBER
                 await self.ends.check(topic_ids)
             raise
-        if deadline_s is None and producer.name and self.ends.extend(producer.receipts, topic_ids):
+        if not is_copy and producer.name and self.ends.extend(producer.receipts, topic_ids):
             return {}
         return await self.ends.confirm(producer.receipts, topic_ids)
 
