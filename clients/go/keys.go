@@ -38,7 +38,7 @@ func (k *Keys) String() string { return k.client.String() }
 
 // Get reads a key, such as jobs/next. The part before the first slash is its key-space.
 func (k *Keys) Get(ctx context.Context, key string) (KeyValue, error) {
-	return k.send(ctx, key, nil, keyTimeout)
+	return k.send(ctx, key, keyRequest(key, nil, keyTimeout))
 }
 
 // Put writes a value as JSON; nil deletes the key. With a ttl other than 0, the key expires.
@@ -64,7 +64,8 @@ func (k *Keys) Add(ctx context.Context, key string, amount int64) (sum int64, er
 // Renew lets a key expire ttl from now. It fails with Conflict unless the key has this version.
 func (k *Keys) Renew(ctx context.Context, key string, version int64, ttl time.Duration) error {
 	// A repeat does no harm, so it needs no session. A silent node must leave time for another.
-	_, err := k.send(ctx, key, object{"renew": version, "ttl_ms": milliseconds(ttl)}, min(keyTimeout, ttl/4))
+	command := object{"renew": version, "ttl_ms": milliseconds(ttl)}
+	_, err := k.send(ctx, key, keyRequest(key, command, min(keyTimeout, ttl/4)))
 	return err
 }
 
@@ -77,6 +78,13 @@ func milliseconds(ttl time.Duration) int64 {
 }
 
 func (k *Keys) write(ctx context.Context, key string, command object) (KeyValue, error) {
+	return k.inSession(ctx, key, command, func() (KeyValue, error) {
+		return k.send(ctx, key, keyRequest(key, command, keyTimeout))
+	})
+}
+
+// inSession adds a session to a command, and calls send; once more if that session has expired.
+func (k *Keys) inSession(ctx context.Context, key string, command object, send func() (KeyValue, error)) (KeyValue, error) {
 	space, _, _ := strings.Cut(key, "/")
 	if space == "" {
 		return KeyValue{}, fmt.Errorf("dwcp: key = %.200q: give a key-space and a name, such as jobs/next", key)
@@ -88,7 +96,7 @@ func (k *Keys) write(ctx context.Context, key string, command object) (KeyValue,
 		}
 		s.sequence++
 		command["session"], command["sequence"] = s.id, s.sequence
-		result, err := k.send(ctx, key, command, keyTimeout)
+		result, err := send()
 		if Reason(err) != "SessionExpired" {
 			k.mutex.Lock()
 			k.idle[space] = append(k.idle[space], s)
@@ -115,13 +123,15 @@ func (k *Keys) takeSession(ctx context.Context, space string) (*session, error) 
 	return &session{id: opened.Session}, err
 }
 
-func (k *Keys) send(ctx context.Context, key string, command any, timeout time.Duration) (KeyValue, error) {
+func keyRequest(key string, command any, timeout time.Duration) request {
+	return request{path: "/kv/" + url.PathEscape(key), body: command, isIdempotent: true, timeout: timeout}
+}
+
+func (k *Keys) send(ctx context.Context, key string, r request) (KeyValue, error) {
 	if err := checkID(key); err != nil {
 		return KeyValue{}, err
 	}
-	result, err := ask[KeyValue](ctx, &k.client, request{
-		path: "/kv/" + url.PathEscape(key), body: command, isIdempotent: true, timeout: timeout,
-	})
+	result, err := ask[KeyValue](ctx, &k.client, r)
 	var refusal *Error
 	if errors.As(err, &refusal) {
 		_ = json.Unmarshal(refusal.body, &result) // only a 409 has a version

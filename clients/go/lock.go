@@ -6,6 +6,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"net/http"
 	"net/url"
 	"strings"
 	"time"
@@ -14,6 +16,8 @@ import (
 const (
 	defaultLease = 30 * time.Second
 	lockWait     = 20 * time.Second
+	lockHold     = 5 * time.Second // how long a node may keep a waiter's request
+	leaveTimeout = time.Second
 )
 
 // ErrLockLost is the cause of a [Lock]'s context when its lease could not be renewed.
@@ -61,41 +65,92 @@ func (k *Keys) Leader(ctx context.Context, name string) (Leader, error) {
 	return leader, err
 }
 
-// Lock waits for a lock. To elect a leader, let every candidate call it. ctx bounds only the wait.
+// Lock waits for a lock, behind those who came earlier. To elect a leader, let every candidate call
+// it. ctx bounds only the wait.
 func (k *Keys) Lock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
+	key, place := lockKey(name), newWaiter()
 	for mayRead := true; ; {
-		lock, version, err := k.take(ctx, lockKey(name), options)
+		asked := time.Now()
+		lock, version, err := k.take(ctx, key, options, place)
 		if Reason(err) != "Conflict" {
 			return lock, err
 		}
-		if mayRead {
-			path := fmt.Sprintf("/kv/%s?changed_from=%d&wait_s=%g", url.PathEscape(lockKey(name)), version, lockWait.Seconds())
-			_, err = ask[object](ctx, &k.client, request{path: path, timeout: lockWait + keyTimeout})
+		pause := maxPause - time.Since(asked) // none if the node has held the request
+		if place.Ticket == 0 && mayRead {     // the leader keeps no queue, as up to 0.4.0
+			path := fmt.Sprintf("/kv/%s?changed_from=%d&wait_s=%g", url.PathEscape(key), version, lockWait.Seconds())
+			if _, err = ask[object](ctx, &k.client, request{path: path, timeout: lockWait + keyTimeout}); err == nil {
+				pause = firstPause // a node that lags behind the leader answers at once
+			} else {
+				pause = maxPause
+			}
 			// With only a write token we poll. Nodes count refusals, so we provoke no more.
 			mayRead = Reason(err) != "Forbidden" && Reason(err) != "Unauthorized"
 		}
-		pause := firstPause // a node that lags behind the leader answers at once
-		if err != nil {
-			pause = maxPause
-		}
 		if err := sleep(ctx, pause); err != nil {
-			return nil, fmt.Errorf("dwcp: waiting for %s: %w", lockKey(name), err)
+			return nil, fmt.Errorf("dwcp: waiting for %s: %w", key, err)
 		}
 	}
 }
 
-// TryLock is Lock without the wait. If the lock is held, the error's [Reason] is Conflict.
+// TryLock is Lock without the wait. If the lock is held, or is a waiter's turn, the error's [Reason]
+// is Conflict.
 func (k *Keys) TryLock(ctx context.Context, name string, options LockOptions) (*Lock, error) {
-	lock, _, err := k.take(ctx, lockKey(name), options)
+	place := newWaiter()
+	place.isLeaving = true
+	lock, _, err := k.take(ctx, lockKey(name), options, place)
 	return lock, err
 }
 
-func (k *Keys) take(ctx context.Context, key string, options LockOptions) (*Lock, int64, error) {
+// A waiter is a place in a lock's queue. With its ticket it gets that place from any leader.
+type waiter struct {
+	Ticket    int64
+	name      string
+	isLeaving bool // its next request is the last, and does not wait
+}
+
+func newWaiter() *waiter { return &waiter{name: fmt.Sprintf("%016x", rand.Uint64())} }
+
+// askInTurn sends the write that takes a lock. The node holds it until the waiter's turn, or a while.
+func (k *Keys) askInTurn(ctx context.Context, key string, command object, place *waiter) (KeyValue, error) {
+	r := keyRequest(key, command, keyTimeout)
+	r.path += fmt.Sprintf("?waiter=%s&ticket=%d", place.name, place.Ticket)
+	last := r
+	last.path += "&wait_s=0"
+	if place.isLeaving {
+		return k.send(ctx, key, last)
+	}
+	hold := lockHold
+	if limit := cmp.Or(k.client.HTTP, http.DefaultClient).Timeout; limit > 0 {
+		hold = min(hold, limit/2)
+	}
+	r.header, r.timeout = http.Header{"Prefer": {fmt.Sprintf("wait=%d", hold/time.Second)}}, hold+keyTimeout
+	taken, err := k.send(ctx, key, r)
+	var refusal *Error
+	if errors.As(err, &refusal) && refusal.Reason == "Conflict" {
+		place.Ticket = 0
+		_ = json.Unmarshal(refusal.body, place) // it has been decoded before
+	} else if errors.Is(err, ErrOutcomeUnknown) && ctx.Err() != nil {
+		k.leaveQueue(ctx, key, last)
+	}
+	return taken, err
+}
+
+// leaveQueue repeats a cancelled request without a wait, to learn whether it has taken the lock.
+func (k *Keys) leaveQueue(ctx context.Context, key string, last request) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
+	defer cancel()
+	if taken, err := k.send(ctx, key, last); err == nil {
+		_, _ = k.CompareAndSwap(ctx, key, taken.Version, nil, 0) // or else its lease runs out
+	}
+}
+
+func (k *Keys) take(ctx context.Context, key string, options LockOptions, place *waiter) (*Lock, int64, error) {
 	ttl, leaseStart := cmp.Or(options.TTL, defaultLease), time.Now()
 	if ttl < time.Second {
 		return nil, 0, fmt.Errorf("dwcp: LockOptions.TTL = %v: give at least a second", ttl)
 	}
-	taken, err := k.CompareAndSwap(ctx, key, 0, options.Holder, ttl)
+	command := object{"value": options.Holder, "expected": 0, "ttl_ms": milliseconds(ttl)}
+	taken, err := k.inSession(ctx, key, command, func() (KeyValue, error) { return k.askInTurn(ctx, key, command, place) })
 	for err == nil && time.Since(leaseStart) > ttl/3 { // a late answer: the lease may be over
 		leaseStart = time.Now()
 		err = k.Renew(ctx, key, taken.Version, ttl)

@@ -70,6 +70,7 @@ class GroupAgent:
         self._waiting: dict[Request, asyncio.Future[Answer | None]] = {}
         self._wake = asyncio.Event()
         self._read_ms = 0
+        self._elected_s = 0.0
         self._since_snapshot = [0, 0]  # entries and bytes
         self._latencies_ms: deque[float] = deque(maxlen=_LATENCIES)
         self._trouble = "it is starting"
@@ -140,6 +141,16 @@ class GroupAgent:
         age_s = max(0.0, time.time() - self._read_ms / 1_000) if self._read_ms else None
         machine = self._group.machine
         return numbering_of(machine, key).to_client(machine.get(key)), age_s
+
+    def has_applied(self, command: Command) -> bool:
+        """Tell whether a command's session has sent it, or a later one, before."""
+        machine = self._group.machine
+        number = numbering_of(machine, command.key).to_machine(command).session
+        return number in machine.sessions and machine.sessions[number].sequence >= command.sequence
+
+    def has_led_for(self, duration_s: float) -> bool:
+        """Tell whether this node has led for so long, or is the first leader of its log."""
+        return self._group.term == 1 or time.monotonic() - self._elected_s >= duration_s
 
     async def catch_up(self) -> None:
         """Wait for an entry that was written since this node started, or until `CATCH_UP_S`."""
@@ -224,6 +235,8 @@ class GroupAgent:
 
     def _read(self, member: Member, written: Written) -> None:
         entry = entry_of(written.data)
+        if not member.is_leader:  # this entry may elect it
+            self._elected_s = time.monotonic()
         for request, answer in [] if entry is None else member.read(entry, _now_ms()):
             future = self._waiting.pop(request, None)
             if future is not None and not future.done():

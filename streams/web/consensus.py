@@ -8,6 +8,7 @@ GET  /kv/{key}?stale=true            what this node has read, with its "age_s"; 
 GET  /kv/{key}?changed_from=VERSION  the same, as soon as the version is another one, or after
                                      `wait_s`
 POST /kv/{key}                       writes; 409 `Conflict` where `expected` is not the version
+POST /kv/{key}?waiter=NAME           takes a lock in its turn: see `streams.web.lock_waits`
 POST /sessions/{key-space}           {"session"}: makes commands safe to send again
 GET  /consensus                      groups, leaders, locks, latency
 ===================================  ====================================================
@@ -22,8 +23,9 @@ Any node answers; the leader of the key's group decides. 503 `Unavailable`: noth
 import asyncio
 import contextlib
 import json
+import math
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Self
 
@@ -41,7 +43,9 @@ from streams.consensus.scopes import KeySpaces, Place, Scope
 from streams.resources.io.lending import ACCOUNTS
 from streams.web.answers.common import Problem
 from streams.web.answers.keys import Key, KeyRefusedError, Session
+from streams.web.lock_waits import LOOK_S, LockRequest, LockWaits
 from streams.web.server.body import read_json
+from streams.web.server.bounds import is_small_key_write
 from streams.web.server.demands import refuse_freshness
 from streams.web.server.forwarding import FORWARDED
 from streams.web.state.global_keys import GlobalKeys
@@ -53,6 +57,7 @@ FORWARD_S: Final = 2.5
 WAIT_S_MAX: Final = 60.0
 VALUE_CHARS_MAX: Final = 256 << 10
 _LOOK_S: Final = 0.1
+_HANG_UP_S: Final = 0.02  # how soon a leader learns that a waiter whom it might grant has hung up
 _UNAVAILABLE: Final = '"reason": "Unavailable"'
 _ONLY_ON_STATE: Final = "/kv would ignore it: use /state for this global key"
 _FIELDS: Final = ("value", "add", "renew", "expected", "ttl_ms", "session", "sequence")
@@ -67,6 +72,7 @@ class _Call(NamedTuple):
     path: str
     body: bytes
     is_forwarded: bool = False
+    lock: LockRequest | None = None
 
     @classmethod
     async def of(cls, request: web.Request) -> Self:
@@ -94,6 +100,7 @@ class KeyRoutes:
         self._encrypted = frozenset(encrypted)
         self._converging: GlobalKeys
         self._waiting = 0
+        self._locks = LockWaits()
 
     def add_to(self, app: web.Application, global_keys: GlobalKeys) -> None:
         """Add the routes; `global_keys` answer for global key-spaces."""
@@ -143,20 +150,24 @@ class KeyRoutes:
         if command.value is not None and space in self._encrypted:
             remedy = f"only global keys are encrypted: set consensus.scopes.{space} to global"
             raise InvalidChangeError("key", key, remedy)
+        call = await _Call.of(request)
+        if "waiter" in request.query:
+            may_hold = self._waiting < WAITING_MAX and is_small_key_write(request)
+            call = call._replace(lock=LockRequest.of(request, command, may_hold=may_hold))
 
         def answered(answer: Answer) -> web.Response:
             if answer.refusal:
-                return _refused(key, answer)
+                return _refused(key, answer, call.lock.ticket if call.lock else None)
             written = {"value": body["value"]} if "value" in body else {}
             return web.json_response(_shown(key, place, answer) | written)
 
         agent = self._agent(place)
-        if command.ttl_ms and command.expected == 0:  # it takes a lock
-            for other in self._other_agents(key, place):
-                await other.catch_up()
-            if lessor := self._former_lessor(key, place):
-                return _refused(key, Answer("Conflict", lessor.look(key)[0].version))
-        return await self._decide(await _Call.of(request), agent, command, answered)
+        is_held = call.lock is not None and call.lock.hold_s > 0
+        with self._counted_as_waiting() if is_held else contextlib.nullcontext():
+            is_taking_lock = command.ttl_ms and command.expected == 0
+            if is_taking_lock and (version := await self._former_lease(key, place)):
+                return _refused(key, Answer("Conflict", version))
+            return await self._decide(call, agent, command, answered)
 
     async def execute(self, key: str, body: dict[str, Any] | None) -> web.Response:
         """Read a linearizable key for the node itself or, with a body, write it."""
@@ -219,13 +230,25 @@ class KeyRoutes:
         others = self._other_agents(key, place)
         return next((agent for agent in others if agent.is_leased(key)), None)
 
+    async def _former_lease(self, key: str, place: Place) -> int:
+        """Return the version of such a lease; 0 if there is none."""
+        for other in self._other_agents(key, place):
+            await other.catch_up()
+        lessor = self._former_lessor(key, place)
+        return 0 if lessor is None else lessor.look(key)[0].version
+
     async def _wait(self, agent: GroupAgent, key: str, query: Mapping[str, str]) -> None:
         """Wait until a key changes; only so many may do so."""
-        if self._waiting == WAITING_MAX:
+        if self._waiting >= WAITING_MAX:
             raise UnavailableError(f"{WAITING_MAX} clients are already waiting for keys")
+        with self._counted_as_waiting():
+            await _until_changed(agent, key, query)
+
+    @contextlib.contextmanager
+    def _counted_as_waiting(self) -> Iterator[None]:
         self._waiting += 1
         try:
-            await _until_changed(agent, key, query)
+            yield
         finally:
             self._waiting -= 1
 
@@ -244,13 +267,16 @@ class KeyRoutes:
         while (left_s := deadline_s - time.monotonic()) > 0:
             changed = agent.changed
             if agent.is_leader:
-                answer = await agent.ask(command, left_s)
+                answer = await self._ask(agent, command, call.lock, left_s)
                 if answer is not None:
                     return answered(answer)
             elif call.is_forwarded:
                 break  # who sent it knows better by now
             elif url := agent.leader_url:
-                response = await self._forward(url, call, min(left_s, FORWARD_S))
+                forwarding = self._forward(url, call, min(left_s, FORWARD_S))
+                if call.lock is not None and call.lock.hold_s:
+                    forwarding = _while_wanted(forwarding, call.lock, agent)
+                response = await forwarding
                 if response is not None:
                     return response
             with contextlib.suppress(TimeoutError):
@@ -258,15 +284,27 @@ class KeyRoutes:
                     await changed.wait()
         raise agent.unavailable()
 
+    def _ask(
+        self, agent: GroupAgent, command: Command, lock: LockRequest | None, left_s: float
+    ) -> Awaitable[Answer | None]:
+        if lock is not None:
+            return self._locks.take(agent, command, lock, left_s)
+        if command.operation == "put" and command.value is None:
+            return self._locks.release(agent, command, left_s)
+        return agent.ask(command, left_s)
+
     async def _forward(self, url: str, call: _Call, timeout_s: float) -> web.Response | None:
         """Ask another node; None: nothing happened there."""
         is_read = call.method == "GET"
+        hold_s = math.ceil(call.lock.hold_s) if call.lock else 0
         try:
             async with self._converging.forwarder.request(
                 call.method,
                 f"{url}{call.path}",
                 data=call.body,
-                timeout=aiohttp.ClientTimeout(total=timeout_s),
+                is_held=hold_s > 0,
+                headers={"Prefer": f"wait={hold_s}"} if hold_s else None,
+                timeout=aiohttp.ClientTimeout(total=hold_s + timeout_s),
             ) as response:
                 text = await response.text()
         except aiohttp.ClientConnectorError:
@@ -279,6 +317,24 @@ class KeyRoutes:
         if is_busy or (response.status == HTTPStatus.SERVICE_UNAVAILABLE and _UNAVAILABLE in text):
             return None
         return web.Response(status=response.status, text=text, content_type="application/json")
+
+
+async def _while_wanted(
+    forwarding: Coroutine[None, None, web.Response | None], lock: LockRequest, agent: GroupAgent
+) -> web.Response | None:
+    """Hang up on the leader when the waiter does, or when another node leads."""
+    task = asyncio.create_task(forwarding)
+    leader_url = agent.leader_url
+    try:
+        while not task.done():
+            if lock.is_abandoned:
+                raise AnswerLostError("the waiter has hung up")
+            if agent.is_leader or agent.leader_url not in ("", leader_url):
+                raise AnswerLostError(f"{leader_url} no longer leads: send the request again")
+            await asyncio.wait([task], timeout=_HANG_UP_S if lock.is_fresh else LOOK_S)
+        return task.result()
+    finally:
+        task.cancel()
 
 
 async def _until_changed(agent: GroupAgent, key: str, query: Mapping[str, str]) -> None:
@@ -335,9 +391,12 @@ def _shown(key: str, place: Place, answer: Answer) -> Key:
     return {"key": key, "scope": place.scope.value, "value": value, "version": answer.version}
 
 
-def _refused(key: str, answer: Answer) -> web.Response:
+def _refused(key: str, answer: Answer, ticket: int | None = None) -> web.Response:
     error = Problem(reason=answer.refusal, message=_explained(key, answer))
-    return web.json_response(KeyRefusedError(error=error, version=answer.version), status=409)
+    refusal = KeyRefusedError(error=error, version=answer.version)
+    if ticket is not None:
+        refusal["ticket"] = ticket
+    return web.json_response(refusal, status=409)
 
 
 def _explained(key: str, answer: Answer) -> str:

@@ -24,6 +24,8 @@ class KeyRefusedError(Error):
     """`Conflict`, `NotANumber`, `Full`, `SessionExpired` or `SequencePassed`."""
 
     version: int
+    ticket: NotRequired[int]
+    """With `waiter`: its place in the lock's queue, to be sent with its next request"""
 
 
 class Session(TypedDict):

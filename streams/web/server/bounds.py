@@ -60,6 +60,8 @@ class Bounds:
         is_waiting = request.path.startswith("/kv/") and "changed_from" in request.query
         if is_waiting or request.path in _LONG_LIVED | PROBES:  # a refused probe restarts a node
             return await handler(request)
+        if "waiter" in request.query and is_small_key_write(request):  # has a limit of its own
+            return await refused_body(request) or await handler(request)
         is_reading = request.method in READING
         limit = self._limits[is_reading]
         if "log" in request.match_info:
@@ -89,11 +91,15 @@ class Bounds:
             return await refused_body(request) or await handler(request)
 
 
-def _key_space(request: web.Request) -> str | None:
+def is_small_key_write(request: web.Request) -> bool:
+    """Tell whether a request is about a key, and has a body no larger than a lock's."""
     is_small = 0 < (request.content_length or 0) <= _RENEWAL_BYTES_MAX
-    if request.path.startswith("/kv/") and is_small and "Content-Encoding" not in request.headers:
-        return key_space_of(request.path.removeprefix("/kv/"))
-    return None
+    is_plain = "Content-Encoding" not in request.headers
+    return request.method == "POST" and request.path.startswith("/kv/") and is_small and is_plain
+
+
+def _key_space(request: web.Request) -> str | None:
+    return key_space_of(request.path.removeprefix("/kv/")) if is_small_key_write(request) else None
 
 
 async def refused_body(request: web.Request, too_large: str = "") -> web.Response | None:

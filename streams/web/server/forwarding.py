@@ -88,6 +88,7 @@ class Forwarder:
         self.moves = neighbours.moves
         self.residency = neighbours.residency
         self._session: aiohttp.ClientSession | None = None
+        self._held_session: aiohttp.ClientSession | None = None
 
     @property
     def lacks_state_nodes(self) -> bool:
@@ -286,13 +287,19 @@ class Forwarder:
 
     async def close(self) -> None:
         """Release all connections."""
-        if self._session is not None:
-            await self._session.close()
+        for session in filter(None, (self._session, self._held_session)):
+            await session.close()
 
     def request(
-        self, method: str, url: str, *, is_here: bool = True, **content: Any
+        self, method: str, url: str, *, is_here: bool = True, is_held: bool = False, **content: Any
     ) -> "aiohttp.client._RequestContextManager":
-        """Ask another node; one of another region (not `is_here`) may pass the question on once."""
+        """Ask another node; one of another region (not `is_here`) may pass the question on once.
+
+        Requests that the other node holds have a pool of their own, so that they delay no others.
+        Their callers bound their number.
+        """
+        if is_held and self._held_session is None:
+            self._held_session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, connect=CONNECT_S, sock_read=SILENCE_S)
             self._session = aiohttp.ClientSession(timeout=timeout, read_bufsize=LINE_BYTES_MAX)
@@ -304,7 +311,8 @@ class Forwarder:
             headers[HEADER] = trace
         if token is not None:
             headers["Authorization"] = f"Bearer {token}"
-        return self._session.request(
+        session = self._held_session if is_held and self._held_session else self._session
+        return session.request(
             method,
             exact_url(url),
             **content,

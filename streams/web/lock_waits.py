@@ -1,0 +1,202 @@
+"""Lets requests for a lock wait at its group's leader, in order of arrival.
+
+A waiter sends the put that takes the lock, again and again. The leader holds the request for a
+while, and passes the put to the log when the waiter is first and the lock is free or being
+released. Otherwise it answers `Conflict` with a ticket, and writes nothing.
+"""
+
+import asyncio
+import contextlib
+import math
+import re
+import time
+from dataclasses import dataclass, field
+from typing import Final, Self
+
+from aiohttp import web
+
+from schemas.errors import InvalidChangeError
+from streams.consensus.agent import GroupAgent
+from streams.consensus.lock_queues import LockQueues, Waiter
+from streams.consensus.machine import Answer, Command
+from streams.web.server.fields import INTEGER_MAX
+from streams.web.server.paging import whole_number
+
+HOLD_S_MAX: Final = 5.0
+FRESH_S: Final = 1.0
+"""An older request is not given the lock: its sender may have lost power, and must ask again."""
+ABSENCE_S: Final = 3.0
+"""How long a place is kept between two requests."""
+RETURN_S: Final = 1.0
+"""How long a new leader lets the former one's waiters return, before it gives a lock to any."""
+LOOK_S: Final = 0.25
+HELD_PER_LOCK_MAX: Final = 96  # those further back poll, so that the first ones are always held
+_TICK_S: Final = 0.001  # a loop's timers are no finer, and would fire before their time
+_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
+_PREFERRED_WAIT: Final = re.compile(r"\bwait=([0-9]{1,9})\b")
+_ASKS_AGAIN: Final = ("Conflict", "SessionExpired")
+
+
+@dataclass(slots=True)
+class LockRequest:
+    """One request of a waiter.
+
+    Attributes:
+        http: The request itself.
+        name: Of the waiter.
+        ticket: Its place, once it has one.
+        arrived_s: When the request came.
+        held_until_s: When it is answered at the latest.
+        gives_up_s: When the waiter stops waiting.
+        is_invited: The lock's release is on its way to the log, so a put may follow it at once.
+        is_taking: A put of this waiter is on its way to the log.
+        woken: Set when its turn may have come.
+    """
+
+    http: web.Request
+    name: str
+    ticket: int | None
+    arrived_s: float
+    held_until_s: float
+    gives_up_s: float
+    is_invited: bool = False
+    is_taking: bool = False
+    woken: asyncio.Event = field(default_factory=asyncio.Event)
+
+    @classmethod
+    def of(cls, request: web.Request, command: Command, *, may_hold: bool) -> Self:
+        """Read a request that names a `waiter`; raises InvalidChangeError."""
+        name = request.query["waiter"]
+        if not _NAME.fullmatch(name):
+            raise InvalidChangeError("waiter", name, "give 1 to 64 letters, digits, - and _")
+        is_put = command.operation == "put" and command.value is not None
+        if not (is_put and command.expected == 0 and command.ttl_ms):
+            remedy = 'only a lock is waited for: send a value, "expected": 0 and ttl_ms'
+            raise InvalidChangeError("waiter", name, remedy)
+        ticket = whole_number(request, "ticket", 0, INTEGER_MAX) or None
+        wait_s = _wait_s(request)
+        # A header, because a node up to 0.4.0 does not forward it, and could not wait so long.
+        preferred = _PREFERRED_WAIT.search(request.headers.get("Prefer", ""))
+        hold_s = int(preferred[1]) if preferred and may_hold else 0
+        # A newcomer gets its ticket soon: without one, a change of leader would cost its place.
+        hold_s_max = FRESH_S if ticket is None else HOLD_S_MAX
+        now_s = time.monotonic()
+        held_until_s = now_s + min(hold_s, hold_s_max, wait_s)
+        return cls(request, name, ticket, now_s, held_until_s, now_s + wait_s)
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether its sender has hung up."""
+        return self.http.transport is None or self.http.transport.is_closing()
+
+    @property
+    def is_fresh(self) -> bool:
+        """Whether its sender was alive a moment ago."""
+        return time.monotonic() - self.arrived_s < FRESH_S
+
+    @property
+    def hold_s(self) -> float:
+        """How much longer it may be held."""
+        return max(0.0, self.held_until_s - time.monotonic())
+
+
+class LockWaits:
+    """The queues of the groups that a node leads, and each waiter's newest request."""
+
+    def __init__(self) -> None:
+        self._queues = LockQueues()
+        self._requests: dict[tuple[str, str], LockRequest] = {}
+
+    async def take(
+        self, agent: GroupAgent, command: Command, request: LockRequest, answer_s: float
+    ) -> Answer | None:
+        """As `GroupAgent.ask`, but in the waiter's turn. Sets the request's ticket."""
+        key, place = command.key, (command.key, request.name)
+        self._queues.sweep(time.monotonic())
+        waiter = self._queues.join(key, request.name, request.ticket, time.time_ns() // 1_000)
+        if waiter is None:
+            request.ticket = None
+            return await agent.ask(command, answer_s)
+        request.ticket, waiter.kept_until_s = waiter.ticket, math.inf
+        if (former := self._requests.get(place)) is not None:
+            request.is_taking = former.is_taking
+            former.woken.set()
+        self._requests[place] = request
+        answer: Answer | None = None
+        try:
+            # Only the log knows what came of an earlier attempt.
+            is_repeat = request.is_taking or agent.has_applied(command)
+            if is_repeat or await self._wait_for_turn(agent, key, waiter, request):
+                request.is_taking = True
+                answer = await agent.ask(command, answer_s)
+            elif agent.is_leader:
+                answer = Answer("Conflict", agent.look(key)[0].version)
+            return answer
+        finally:
+            request.is_invited = request.is_taking = False
+            if self._requests.get(place) is request:
+                del self._requests[place]
+                self._keep_or_leave(key, waiter, request, answer)
+
+    async def release(self, agent: GroupAgent, command: Command, answer_s: float) -> Answer | None:
+        """As `GroupAgent.ask`, for a delete. The next waiter's put goes into the same entry."""
+        request = self._first_request(command.key)
+        if request is not None and command.expected in (None, agent.look(command.key)[0].version):
+            request.is_invited = True
+            request.woken.set()  # it runs once the delete is submitted, and before the log's writer
+        answer = await agent.ask(command, answer_s)
+        self._wake_first(command.key)
+        return answer
+
+    async def _wait_for_turn(
+        self, agent: GroupAgent, key: str, waiter: Waiter, request: LockRequest
+    ) -> bool:
+        """Tell whether the request's put should go to the log now."""
+        while agent.is_leader and not request.is_abandoned:
+            if self._requests.get((key, waiter.name)) is not request:
+                return False
+            now_s = time.monotonic()
+            is_first = self._queues.first(key, now_s) is waiter
+            is_free = request.is_invited or not agent.look(key)[0].version
+            if is_first and not request.is_fresh:
+                return False
+            if is_first and is_free and (not request.hold_s or agent.has_led_for(RETURN_S)):
+                return True
+            if not request.hold_s:
+                return is_first and now_s >= request.gives_up_s  # the log has the last word
+            if self._queues.count_ahead(key, waiter) >= HELD_PER_LOCK_MAX:
+                return False
+            request.is_invited = False
+            request.woken.clear()
+            fresh_s = request.arrived_s + FRESH_S - now_s if is_first else math.inf
+            pause_s = max(_TICK_S, min(LOOK_S, request.hold_s, fresh_s))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pause_s):
+                    await request.woken.wait()
+        return False
+
+    def _keep_or_leave(
+        self, key: str, waiter: Waiter, request: LockRequest, answer: Answer | None
+    ) -> None:
+        asks_again = answer is None or answer.refusal in _ASKS_AGAIN
+        if asks_again and not request.is_abandoned:
+            waiter.kept_until_s = min(time.monotonic() + ABSENCE_S, request.gives_up_s)
+        else:
+            self._queues.leave(key, waiter.name)
+        self._wake_first(key)
+
+    def _wake_first(self, key: str) -> None:
+        if (request := self._first_request(key)) is not None:
+            request.woken.set()
+
+    def _first_request(self, key: str) -> LockRequest | None:
+        waiter = self._queues.first(key, time.monotonic())
+        return None if waiter is None else self._requests.get((key, waiter.name))
+
+
+def _wait_s(request: web.Request) -> float:
+    text = request.query.get("wait_s", "inf")
+    with contextlib.suppress(ValueError):
+        if float(text) >= 0:
+            return float(text)
+    raise InvalidChangeError("wait_s", text, "give seconds, or leave it out to wait for ever")
