@@ -1,4 +1,4 @@
-"""Compiles the kernels into the wheel; without a compiler, the wheel is pure."""
+"""Adds the client's code and the kernels to the wheel; without a compiler, the wheel is pure."""
 
 import runpy
 import sysconfig
@@ -14,10 +14,13 @@ class KernelHook(BuildHookInterface):
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Compile before the wheel's files are collected."""
+        is_editable = version == "editable"
+        if not is_editable:  # see dwcp/client/shared
+            for module in Path(self.root, "clients/python/dwcp_client").glob("_[a-z]*.py"):
+                build_data["force_include"][str(module)] = f"dwcp/client/shared/{module.name}"
         kernels = runpy.run_path(str(Path(self.root, "schemas", "kernels.py")))
         self._scratch = tempfile.TemporaryDirectory()
         for source in kernels["sources"]():
-            is_editable = version == "editable"
             folder = source.parent if is_editable else tempfile.mkdtemp(dir=self._scratch.name)
             try:
                 library = kernels["compile_source"](source, Path(folder))

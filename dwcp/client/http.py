@@ -17,6 +17,7 @@ import aiohttp
 from connectors.json_lines import WITH_END_MARKER, read_lines
 from connectors.urls import exact_url, path_headers
 from dwcp.client.answers import parse_answer, parse_refusal, redirect_guard
+from dwcp.client.shared import Credentials, Nodes
 from schemas.errors import ConfigError, NodeError
 
 
@@ -76,8 +77,30 @@ class NodeAccess:
         return context
 
 
+class NodeClient(Nodes):
+    """The client's requests, with the token and certificate that `access` has for each node.
+
+    Raises:
+        ConfigError: A file of `access` cannot be used.
+    """
+
+    def __init__(
+        self, urls: Sequence[str], access: NodeAccess, *, timeout_s: float, retry_s: float
+    ) -> None:
+        super().__init__(urls, None, None, None, timeout_s, retry_s)
+        self._access = access
+        self._user = user_name()
+        self._contexts = {url: access.at(url).context() for url in urls if url.startswith("https:")}
+
+    def credentials(self, url: str, *, is_write: bool) -> Credentials:
+        """See `Nodes`."""
+        token = self._access.at(url).headers("POST" if is_write else "GET")
+        return Credentials({"From": self._user, **token}, self._contexts.get(url))
+
+
 _NOTHING: Final = NodeAccess()
 STATUS_S: Final = 5.0
+REDIRECTS_AS_GET: Final = (HTTPStatus.MOVED_PERMANENTLY, HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
 _FILTERS: Final = {
     "/state": ("where", "limit", "after"),
     "/watch": ("where", "type"),

@@ -23,6 +23,7 @@ from tests.harness.repository import (
 # Imported without a requirement of ours, each with its reason.
 OTHERWISE_PRESENT = {
     "compression": "in Python from 3.14 on",
+    "dwcp_client": "imported only for mypy: the wheel has its modules in dwcp.client.shared",
     "backports": "required, and so installed, only before Python 3.14",
     "aws_msk_iam_sasl_signer": "the extra `aws` has it under a longer name",
 }

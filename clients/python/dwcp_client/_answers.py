@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 import aiohttp
 
-from dwcp_client._values import DwcpError
+from ._values import DwcpError
 
 _END_HEADER: Final = "Dwcp-End-Marker"
 # Every release answers with one of these fields, by the first segment of the path.

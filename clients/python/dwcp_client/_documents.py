@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from fractions import Fraction
 from typing import Any, Final, NamedTuple
 
-from dwcp_client._values import Document, DwcpError
+from ._values import Document, DwcpError
 
 Path = tuple[str, ...]
 

@@ -5,9 +5,9 @@ from collections.abc import AsyncIterator, Iterable, Sequence
 from http import HTTPStatus
 from typing import IO, Any, Final
 
-from dwcp_client._nodes import Json, Nodes, Request, segment
-from dwcp_client._snapshots import Upload, download
-from dwcp_client._values import DwcpError, LogEntry, LogSnapshot, Wait
+from ._nodes import Json, Nodes, Request, segment
+from ._snapshots import Upload, download
+from ._values import DwcpError, LogEntry, LogSnapshot, Wait
 
 _FOLLOW_S: Final = 10.0
 

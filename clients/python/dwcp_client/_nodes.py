@@ -25,14 +25,14 @@ from urllib.parse import quote
 import aiohttp
 from yarl import URL
 
-from dwcp_client._answers import (
+from ._answers import (
     checking_headers,
     parse_answer,
     parse_lines,
     refuse_change_of_method,
 )
-from dwcp_client._snapshots import Upload
-from dwcp_client._values import DwcpError
+from ._snapshots import Upload
+from ._values import DwcpError
 
 Json = dict[str, Any]
 T = TypeVar("T")
@@ -80,6 +80,14 @@ class Request:
     turn: asyncio.Semaphore | None = None
 
 
+@dataclass(frozen=True, slots=True, repr=False)
+class Credentials:
+    """The headers that let a request in, and how to encrypt it."""
+
+    headers: Mapping[str, str]
+    context: ssl.SSLContext | None
+
+
 class Backoff:
     """The pauses between attempts, for a number of seconds."""
 
@@ -122,6 +130,11 @@ class Nodes:
         """Close all connections."""
         if self.session is not None:
             await self.session.close()
+
+    def credentials(self, url: str, *, is_write: bool) -> Credentials:  # noqa: ARG002 - for subclasses
+        """Return what to show at a node."""
+        token = self.write_token if is_write else self.read_token
+        return Credentials({"Authorization": f"Bearer {token}"} if token else {}, self.context)
 
     async def ask(self, request: Request) -> Json:
         """Return an answer that is one object."""
@@ -199,15 +212,14 @@ class Nodes:
     ) -> aiohttp.ClientResponse:
         if self.session is None:
             raise RuntimeError("use the client in `async with`")
-        headers = {"Content-Type": "application/json", **request.headers}
+        credentials = self.credentials(url, is_write=data is not None)
+        headers = {"Content-Type": "application/json", **request.headers, **credentials.headers}
         headers |= checking_headers(request.path)
         method = "GET" if data is None else "POST"
         if isinstance(request.body, Upload):
             method = "PUT"
             headers["Content-Type"] = "application/octet-stream"
             headers["Content-Length"] = str(request.body.size_bytes)  # so no part passes for all
-        if token := self.read_token if data is None else self.write_token:
-            headers["Authorization"] = f"Bearer {token}"
         response = await self.session.request(
             method,
             # As it is: aiohttp would resolve the names `.` and `..`.
@@ -215,7 +227,7 @@ class Nodes:
             params={name: value for name, value in request.params.items() if value is not None},
             data=data,
             headers=headers,
-            ssl=self.context or True,
+            ssl=credentials.context or True,
             timeout=aiohttp.ClientTimeout(
                 sock_connect=_ANSWER_S if len(self.urls) > 1 else None,
                 sock_read=_SILENCE_S if request.is_stream else None,

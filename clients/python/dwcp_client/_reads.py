@@ -8,8 +8,8 @@ from dataclasses import replace
 from types import MappingProxyType
 from typing import Any, Final
 
-from dwcp_client._nodes import Backoff, Json, Nodes, Request, is_transient, segment
-from dwcp_client._values import DwcpError, Entity, OnStale, Progress, invalid
+from ._nodes import Backoff, Json, Nodes, Request, is_transient, segment
+from ._values import DwcpError, Entity, OnStale, Progress, invalid
 
 _PAGE_S: Final = 30.0  # a field without an index is scanned
 

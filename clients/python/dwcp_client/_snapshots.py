@@ -10,7 +10,7 @@ from typing import IO, Final
 
 import aiohttp
 
-from dwcp_client._values import DwcpError, LogSnapshot, invalid
+from ._values import DwcpError, LogSnapshot, invalid
 
 _PIECE_BYTES: Final = 1 << 18
 

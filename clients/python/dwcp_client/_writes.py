@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypedDict, Unpack
 
-from dwcp_client._values import Document, invalid
+from ._values import Document, invalid
 
 
 class WriteOptions(TypedDict, total=False):

@@ -166,7 +166,7 @@ def _closing(forwarder):
 
 
 async def test_a_standby_that_may_only_write_waits_for_the_lock(monkeypatch):
-    monkeypatch.setattr("dwcp.client.keys._BLIND_RETRY_S", 0.01)
+    monkeypatch.setattr("dwcp.client.shared._locks._POLL_S", 0.01)
     async with serving() as node, Keys(node.url, NodeAccess(WRITE)) as keys:
         node.held_count = 3
         async with keys.lock("leader"):

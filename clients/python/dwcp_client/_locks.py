@@ -1,0 +1,180 @@
+"""Waits for a lock in its queue, renews it, and releases it."""
+
+import asyncio
+import contextlib
+import functools
+import math
+import secrets
+import time
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import dataclass, field, replace
+from http import HTTPStatus
+from typing import Any, Final
+
+from ._key_commands import KeyCommands, KeyValue, key_path, milliseconds
+from ._nodes import Json, Request
+from ._values import DwcpError
+
+LOCKS: Final = "locks"
+"""Key-space of locks that are named without one."""
+STOP_SHARE: Final = 1 / 3
+"""Of a lease: it counts as lost so long before its end, for its holder to stop what it does."""
+_RENEW_SHARE: Final = 1 / 6
+_HOLD_S: Final = 5  # how long a node may keep a waiter's request
+_WATCH_S: Final = 20.0
+_POLL_S: Final = 1.0
+_LEAVE_S: Final = 1.0
+_WAITS_MAX: Final = 64  # further standbys poll
+_REFUSED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+
+
+@dataclass(frozen=True, slots=True)
+class Lock:
+    """A held lock.
+
+    Attributes:
+        fence: Greater than that of every earlier holder. A paused holder may not know that it has
+            lost the lock, so the guarded resource should refuse lower ones.
+        lost: Set if the lease cannot be renewed, while a third of it is left to stop in.
+    """
+
+    key: str
+    fence: int
+    lost: asyncio.Event = field(default_factory=asyncio.Event)
+
+
+@dataclass(slots=True)
+class _Waiter:
+    """A place in a lock's queue. With its `ticket` it gets that place from any leader."""
+
+    key: str
+    deadline_s: float
+    name: str = field(default_factory=lambda: secrets.token_hex(8))
+    ticket: int | None = None
+
+    @property
+    def left_s(self) -> float:
+        left_s = self.deadline_s - time.monotonic()
+        return max(0.0, round(left_s, 3))
+
+    def params(self, wait_s: float) -> Json:
+        limit = None if wait_s == math.inf else f"{wait_s:.3f}"
+        return {"waiter": self.name, "ticket": self.ticket, "wait_s": limit}
+
+
+class Locks:
+    """The locks that one client holds or waits for.
+
+    Attributes:
+        may_read: False once a node has refused a read. Nodes count refusals, and operators are
+            alerted to many, so a client with only a write token provokes no more.
+    """
+
+    def __init__(self, commands: KeyCommands) -> None:
+        self.may_read = True
+        self._commands = commands
+        self._wait_count = 0
+
+    @contextlib.asynccontextmanager
+    async def hold(
+        self, key: str, holder: Any, ttl_s: float, wait_s: float | None
+    ) -> AsyncIterator[Lock]:
+        """Hold a lock; raises `Conflict` if it is still held after `wait_s`."""
+        waiter = _Waiter(key, math.inf if wait_s is None else time.monotonic() + wait_s)
+        lock, lease_start_s = await self._take(waiter, holder, ttl_s)
+        renewing = asyncio.create_task(self._keep(lock, ttl_s, lease_start_s))
+        try:
+            yield lock
+        finally:
+            renewing.cancel()
+            await asyncio.wait([renewing])
+            if not lock.lost.is_set():
+                with contextlib.suppress(DwcpError, TimeoutError):  # then the lease runs out
+                    async with asyncio.timeout(ttl_s):
+                        await self._commands.put(key, None, lock.fence)
+
+    async def _take(self, waiter: _Waiter, holder: Any, ttl_s: float) -> tuple[Lock, float]:
+        """Return the lock, and the earliest time at which its lease can have begun."""
+        command = {"value": holder, "expected": 0, "ttl_ms": milliseconds(ttl_s)}
+        ask_in_turn = functools.partial(self._ask_in_turn, waiter)
+        while True:
+            lease_start_s = time.monotonic()
+            try:
+                _, fence = await self._commands.write(waiter.key, command, ask_in_turn)
+                while time.monotonic() - lease_start_s > ttl_s / 3:  # the lease may be over
+                    lease_start_s = time.monotonic()
+                    await self._commands.renew(waiter.key, fence, ttl_s)
+                return Lock(waiter.key, fence), lease_start_s
+            except DwcpError as error:
+                if error.reason != "Conflict" or not waiter.left_s:
+                    raise
+                waiter.ticket = error.details.get("ticket")
+                version = error.details["version"]
+            if waiter.ticket is None:  # the leader keeps no queue, as up to 0.4.0
+                await self._wait_for_change(waiter.key, version, min(waiter.left_s, _WATCH_S))
+            else:  # no pause if the node has held the request
+                pause_s = lease_start_s + _POLL_S - time.monotonic()
+                await asyncio.sleep(min(pause_s, waiter.left_s))
+
+    async def _ask_in_turn(self, waiter: _Waiter, put: Request) -> KeyValue:
+        request = replace(put, params=waiter.params(waiter.left_s))
+        with self._room_to_wait() as has_room:
+            if has_room and waiter.left_s:
+                prefer = {"Prefer": f"wait={_HOLD_S}"}
+                request = replace(request, headers=prefer, wait_s=min(waiter.left_s, _HOLD_S))
+            try:
+                return await self._commands.send(request)
+            except asyncio.CancelledError:
+                await self._leave_queue(waiter, put)
+                raise
+
+    async def _leave_queue(self, waiter: _Waiter, put: Request) -> None:
+        """Repeat a cancelled put without a wait, to learn whether it has taken the lock."""
+        with contextlib.suppress(DwcpError, TimeoutError):  # then a lease would run out
+            async with asyncio.timeout(_LEAVE_S):
+                _, fence = await self._commands.send(replace(put, params=waiter.params(0)))
+                await self._commands.put(waiter.key, None, fence)
+
+    async def _wait_for_change(self, key: str, version: int, wait_s: float) -> None:
+        pause_s = _POLL_S
+        watch = replace(
+            self._commands.request(key_path(key)),
+            params={"changed_from": version, "wait_s": wait_s},
+            wait_s=wait_s,
+            is_idempotent=False,  # the next put is the better retry
+        )
+        with self._room_to_wait() as has_room:
+            try:
+                if self.may_read and has_room:
+                    await self._commands.send(watch)
+                    pause_s = 0.05  # a node that lags behind the leader answers at once
+            except DwcpError as error:
+                self.may_read = error.status not in _REFUSED
+        await asyncio.sleep(min(pause_s, wait_s))
+
+    @contextlib.contextmanager
+    def _room_to_wait(self) -> Iterator[bool]:
+        """Tell whether a connection can be spared for a request that the node holds."""
+        has_room = self._wait_count < _WAITS_MAX
+        self._wait_count += has_room
+        try:
+            yield has_room
+        finally:
+            self._wait_count -= has_room
+
+    async def _keep(self, lock: Lock, ttl_s: float, lease_start_s: float) -> None:
+        """Count a lease from before its request, so that it ends here first."""
+        try:
+            while True:
+                await asyncio.sleep(lease_start_s + ttl_s * _RENEW_SHARE - time.monotonic())
+                lost_s = lease_start_s + ttl_s * (1 - STOP_SHARE)
+                async with asyncio.timeout(lost_s - time.monotonic()):
+                    lease_start_s = time.monotonic()
+                    await self._commands.renew(lock.key, lock.fence, ttl_s)
+        except Exception:  # noqa: BLE001 - whatever it is, nobody renews the lock any more
+            lock.lost.set()
+
+
+def lock_key(name: str) -> str:
+    """Return the key of a lock."""
+    return name if "/" in name else f"{LOCKS}/{name}"

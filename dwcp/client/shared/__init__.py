@@ -1,0 +1,34 @@
+"""The private modules of `dwcp_client`, on which the commands and `dwcp.client` stand.
+
+The wheel carries them in this folder, and a checkout reads them from `clients/python`. They are
+imported under this package's name, so an installed `dwcp_client` of any version is left alone.
+"""
+
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from dwcp_client._key_commands import ANSWER_S, KeyCommands
+    from dwcp_client._locks import LOCKS, STOP_SHARE, Lock, Locks, lock_key
+    from dwcp_client._nodes import Credentials, Nodes
+    from dwcp_client._values import DwcpError as ClientError
+else:
+    __path__.append(str(Path(__file__).resolve().parents[3] / "clients/python/dwcp_client"))
+
+    from dwcp.client.shared._key_commands import ANSWER_S, KeyCommands
+    from dwcp.client.shared._locks import LOCKS, STOP_SHARE, Lock, Locks, lock_key
+    from dwcp.client.shared._nodes import Credentials, Nodes
+    from dwcp.client.shared._values import DwcpError as ClientError
+
+__all__ = [
+    "ANSWER_S",
+    "LOCKS",
+    "STOP_SHARE",
+    "ClientError",
+    "Credentials",
+    "KeyCommands",
+    "Lock",
+    "Locks",
+    "Nodes",
+    "lock_key",
+]

@@ -1,0 +1,247 @@
+"""Waiters get a lock in the order of their arrival, and one that has vanished blocks nobody."""
+
+import asyncio
+import contextlib
+import time
+
+import aiohttp
+import pytest
+from dwcp_client import Client, DwcpError
+
+from dwcp.client.keys import Keys
+from streams.web.lock_waits import ABSENCE_S, FRESH_S, HOLD_S_MAX
+from streams.web.server.bounds import Bounds, WebLimits
+from tests.harness.memory_region import MemoryRegion, cancel
+from tests.harness.web_node import WebNode
+
+PATH = "/kv/locks/a"
+TAKE = {"value": "raw", "expected": 0, "ttl_ms": 600_000}
+HELD = {"Prefer": "wait=5"}
+
+
+@pytest.fixture
+async def nodes():
+    """As in production, requests are bounded, and one whose sender hangs up is not cancelled."""
+    region = MemoryRegion("eu-west")
+    nodes = [WebNode(region), WebNode(region, is_folding=False)]
+    for number, node in enumerate(nodes):
+        await node.join_group(f"node-{number}", {})
+        Bounds(WebLimits()).add_to(node.app)
+    async with nodes[0], nodes[1]:
+        for node in nodes:
+            node.client.server.runner.server.handler_cancellation = False
+        yield nodes
+
+
+class Contenders:
+    """Tasks that each have a client, and note when they get the lock."""
+
+    def __init__(self, nodes):
+        self.nodes, self.turns, self.tasks, self.holders = nodes, [], [], 0
+
+    async def arrive(self, name, *, url=None, rounds=1, work_s=0.01, **options):
+        url = url or self.nodes[len(self.tasks) % 2].url
+        self.tasks.append(self.nodes[0].spawn(self._contend(name, url, rounds, work_s, options)))
+        await asyncio.sleep(0.05)
+        return self.tasks[-1]
+
+    async def finished(self):
+        async with asyncio.timeout(300):
+            await asyncio.gather(*(task for task in self.tasks if not task.cancelled()))
+        return self.turns
+
+    async def _contend(self, name, url, rounds, work_s, options):
+        async with Keys(url) if name == "command" else Client(url) as client:
+            for _ in range(rounds):
+                async with getattr(client, "keys", client).lock("a", **options) as lock:
+                    self.turns.append(name)
+                    self.holders += 1
+                    await asyncio.sleep(work_s)
+                    assert (self.holders, lock.lost.is_set()) == (1, False)
+                    self.holders -= 1
+
+
+@pytest.fixture
+def contenders(nodes):
+    return Contenders(nodes)
+
+
+@contextlib.asynccontextmanager
+async def held(node):
+    async with Client(node.url) as client, client.keys.lock("a", ttl_s=600):
+        yield
+
+
+async def test_workers_take_turns(contenders):
+    for name in ("a", "command", "c"):
+        await contenders.arrive(name, rounds=9, work_s=0.2)
+
+    assert await contenders.finished() == ["a", "command", "c"] * 9
+
+
+@pytest.mark.parametrize(("count", "held_s"), [(5, 0), (5, 12), (20, 2)])
+async def test_the_order_is_that_of_arrival(nodes, contenders, count, held_s, monkeypatch):
+    monkeypatch.setattr("streams.web.consensus.WAITING_MAX", 12)
+    monkeypatch.setattr("streams.web.lock_waits.HELD_PER_LOCK_MAX", 8)
+    async with held(nodes[0]):
+        for number in range(count):
+            await contenders.arrive(number, ttl_s=2)
+        await asyncio.sleep(held_s)
+
+    assert await contenders.finished() == list(range(count))
+
+
+async def test_waiters_take_no_place_from_renewals(nodes, contenders):
+    async with Client(nodes[0].url) as client, client.keys.lock("a", ttl_s=1) as lock:
+        for number in range(WebLimits().writes_max):
+            nodes[0].spawn(nodes[0].post(f"{PATH}?waiter=w{number}&ticket=1", TAKE, HELD))
+        await contenders.arrive("last")
+        await asyncio.sleep(2)
+
+        assert not lock.lost.is_set()
+
+
+async def test_waiting_writes_nothing_and_a_handoff_is_one_entry(nodes, contenders, monkeypatch):
+    log, entries = nodes[0].agent._group, []
+    follow = log.follow
+    async with held(nodes[0]):
+        for number in range(8):
+            await contenders.arrive(number, work_s=0.05)
+        monkeypatch.setattr(log, "follow", lambda entry: entries.append(entry) or follow(entry))
+        await asyncio.sleep(10.3)
+    await contenders.finished()
+
+    values = [[command.value for command in entry.commands] for entry in entries if entry.commands]
+    assert values == [[None, '""']] * 8 + [[None]]
+
+
+async def test_the_order_outlasts_the_leader(nodes, contenders):
+    async with held(nodes[1]):
+        for number in range(6):
+            await contenders.arrive(number, url=f"{nodes[number % 2].url},{nodes[1].url}")
+        await asyncio.sleep(2)
+        await nodes[0].client.server.close()
+        await nodes[0].leave_group()
+    await contenders.arrive("late", url=nodes[1].url)
+
+    assert await contenders.finished() == [*range(6), "late"]
+
+
+async def test_a_lease_that_runs_out_passes_to_the_first(nodes, contenders):
+    await nodes[0].post(PATH, TAKE | {"ttl_ms": 3_000})
+    for number in range(3):
+        await contenders.arrive(number)
+
+    assert await contenders.finished() == [0, 1, 2]
+
+
+async def seconds_until_done(contenders):
+    began_s = time.monotonic()
+    await contenders.finished()
+    return time.monotonic() - began_s
+
+
+@pytest.mark.parametrize("node", [0, 1])
+async def test_a_waiter_that_hangs_up_loses_its_place_at_once(nodes, contenders, node):
+    async with held(nodes[0]):
+        killed = nodes[0].spawn(nodes[node].post(f"{PATH}?waiter=killed", TAKE, HELD))
+        await asyncio.sleep(0.05)
+        await contenders.arrive("next")
+        await cancel(killed)
+        await asyncio.sleep(0.03)
+
+    assert await seconds_until_done(contenders) < 0.5
+
+
+@pytest.mark.parametrize("node", [0, 1])
+async def test_silent_waiters_are_skipped_and_never_get_the_lock(nodes, contenders, node):
+    async with held(nodes[0]):
+        for number in range(1, 11):
+            nodes[0].spawn(nodes[node].post(f"{PATH}?waiter=w{number}&ticket={number}", TAKE, HELD))
+        await contenders.arrive("next")
+        await asyncio.sleep(FRESH_S)
+
+    assert await seconds_until_done(contenders) < HOLD_S_MAX + ABSENCE_S
+
+
+@pytest.mark.parametrize("delay_ms", [0, 0.1, 0.2, 0.3, 0.5])
+@pytest.mark.parametrize("node", [0, 1])
+async def test_a_waiter_cancelled_during_its_grant_frees_the_lock(
+    nodes, contenders, node, delay_ms
+):
+    _, taken = await nodes[0].post(PATH, TAKE)
+    cancelled = await contenders.arrive("cancelled", url=nodes[node].url, work_s=0)
+    await contenders.arrive("next", work_s=0)
+    nodes[0].spawn(nodes[0].post(PATH, {"value": None, "expected": taken["version"]}))
+    await asyncio.sleep(delay_ms / 1_000)
+    await cancel(cancelled)
+
+    assert await seconds_until_done(contenders) < 2
+    assert contenders.turns[-1] == "next"
+
+
+async def test_a_waiter_that_has_given_up_keeps_no_place(nodes):
+    async with Client(nodes[1].url) as client:
+        async with held(nodes[0]):
+            with pytest.raises(DwcpError, match="has version"):
+                async with client.keys.lock("a", wait_s=2.5):
+                    pass
+        async with client.keys.lock("a", wait_s=0) as lock:
+            assert lock.fence
+
+
+async def test_a_try_overtakes_nobody_but_an_older_client_may(nodes):
+    async with held(nodes[0]):
+        _, refusal = await nodes[0].post(f"{PATH}?waiter=polling", TAKE)
+
+    assert (await nodes[1].post(f"{PATH}?waiter=trying&wait_s=0", TAKE))[0] == 409
+    assert (await nodes[1].post(PATH, TAKE))[0] == 200
+    status, again = await nodes[1].post(f"{PATH}?waiter=polling", TAKE)
+    assert (status, again["ticket"]) == (409, refusal["ticket"])
+
+
+async def test_a_repeat_gets_the_lock_that_its_first_attempt_took(nodes, contenders):
+    _, session = await nodes[0].post("/sessions/locks")
+    put = TAKE | session | {"sequence": 1}
+    _, first = await nodes[0].post(f"{PATH}?waiter=w", put, HELD)
+    await contenders.arrive("other")
+
+    assert await nodes[1].post(f"{PATH}?waiter=w", put, HELD) == (200, first)
+
+
+async def test_waiters_beyond_the_limit_still_get_the_lock(nodes, contenders, monkeypatch):
+    monkeypatch.setattr("streams.consensus.lock_queues.WAITERS_MAX", 2)
+    async with held(nodes[0]):
+        for number in range(5):
+            await contenders.arrive(number)
+
+    assert sorted(await contenders.finished()) == list(range(5))
+
+
+async def test_a_request_that_an_older_node_forwards_is_not_held(nodes):
+    """That node passes on no header, and waits for only 2.5 s."""
+    timeout = aiohttp.ClientTimeout(total=0.1)
+    async with (
+        held(nodes[0]),
+        nodes[0].client.post(f"{PATH}?waiter=w&ticket=7", json=TAKE, timeout=timeout) as answer,
+    ):
+        assert (await answer.json())["ticket"] == 7
+
+
+@pytest.mark.parametrize(
+    ("query", "body", "field"),
+    [
+        ("waiter=", TAKE, "waiter"),
+        (f"waiter={'w' * 65}", TAKE, "waiter"),
+        ("waiter=w", {"value": 1}, "waiter"),
+        ("waiter=w", TAKE | {"value": None}, "waiter"),
+        ("waiter=w&ticket=-1", TAKE, "ticket"),
+        (f"waiter=w&ticket={1 << 53}", TAKE, "ticket"),
+        ("waiter=w&wait_s=nan", TAKE, "wait_s"),
+        ("waiter=w&wait_s=soon", TAKE, "wait_s"),
+    ],
+)
+async def test_a_wrong_wait_is_explained(nodes, query, body, field):
+    status, answer = await nodes[1].post(f"{PATH}?{query}", body)
+
+    assert (status, answer["error"]["message"].split()[0]) == (400, field)
