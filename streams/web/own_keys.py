@@ -23,14 +23,18 @@ class OwnKeys:
         """Write a value if the key still has this version."""
         return "error" not in await self._ask(key, {"value": value, "expected": version})
 
+    def last_read(self, prefix: str) -> dict[str, Any]:
+        """Return the values below a key-space's prefix, as this node last read them."""
+        values = self._routes.agent_of(f"{prefix}*").values(prefix)
+        return {name: json.loads(text) for name, text in values.items()}
+
     def led(self, prefix: str) -> dict[str, Any]:
         """Return the values below a key-space's prefix; none unless this node leads its group."""
         try:
             agent = self._routes.agent_of(f"{prefix}*")
         except UnavailableError:
             return {}
-        values = agent.values(prefix) if agent.is_leader else {}
-        return {name: json.loads(text) for name, text in values.items()}
+        return self.last_read(prefix) if agent.is_leader else {}
 
     async def _ask(self, key: str, body: dict[str, Any] | None) -> dict[str, Any]:
         response = await self._routes.execute(key, body)

@@ -9,7 +9,7 @@ from aiohttp import web
 from schemas.changes import check_text
 from schemas.errors import InvalidChangeError
 from streams.resources.account import GrantRefusedError
-from streams.resources.io.lending import Lending, Request
+from streams.resources.io.lending import UNKNOWN_KIND, Lending, Request
 from streams.web.answers.federation import Released
 from streams.web.server.access import Handler, json_error
 from streams.web.server.body import read_fields
@@ -41,13 +41,15 @@ def add_routes(
         return web.json_response({**document, "id": request.name, **outcome})
 
     async def release(http: web.Request) -> web.Response:
-        request, _ = await _request(lending, await read_fields(http))
-        # Our own account first: a lender can take a grant back while the borrower is cut off.
-        released = await lending.release(request, lending.region)
-        if not released and (lender := await lending.lender_of(request)):
-            _check_place(lending, request, lender)
-            released = await lending.release(request, lender)
-        return web.json_response(Released(id=request.name, released=released))
+        body = await read_fields(http)
+        name = _name("id", body.get("id"))
+        try:
+            request, _ = await _request(lending, body)
+        except (GrantRefusedError, InvalidChangeError):  # a grant outlives its request
+            if not await _release(lending, Request(name, lending.region, UNKNOWN_KIND, 0)):
+                raise
+            return web.json_response(Released(id=name, released=True))
+        return web.json_response(Released(id=name, released=await _release(lending, request)))
 
     async def balance(http: web.Request) -> web.Response:
         lender, kind = http.match_info["region"], _name("kind", http.match_info["kind"])
@@ -77,6 +79,16 @@ async def _request(lending: Lending, body: dict[str, Any]) -> tuple[Request, dic
     borrower, kind = (_name(f"{entity}: {key}", document.get(key)) for key in ("region", "kind"))
     amount = integer(f"{entity}: amount", document.get("amount"), least=1)
     return Request(name, borrower, kind, amount), document
+
+
+async def _release(lending: Lending, request: Request) -> bool:
+    # Our own account first: a lender can take a grant back while the borrower is cut off.
+    if await lending.release(request, lending.region):
+        return True
+    if not (lender := await lending.lender_of(request)):
+        return False
+    _check_place(lending, request, lender)
+    return await lending.release(request, lender)
 
 
 def _name(field: str, value: Any) -> str:

@@ -24,6 +24,7 @@ log = structlog.get_logger(__name__)
 ACCOUNTS: Final = "dwcp-accounts/"
 PUBLISH_S: Final = 1.0
 ATTEMPTS: Final = 50
+UNKNOWN_KIND: Final = "?"  # any kind will do for a release; nodes up to 0.4.0 refuse an empty one
 
 
 class Keys(Protocol):
@@ -34,6 +35,9 @@ class Keys(Protocol):
 
     async def swap(self, key: str, value: Any, version: int) -> bool:
         """Write a value if the key still has this version."""
+
+    def last_read(self, prefix: str) -> dict[str, Any]:
+        """Return the values below a key-space's prefix, as this node last read them."""
 
     def led(self, prefix: str) -> dict[str, Any]:
         """Return the values below a key-space's prefix; none unless this node leads its group."""
@@ -156,8 +160,14 @@ class Lending:
                 self._check_party(peer, grants[request.name]["to"])
             return {name: grant for name, grant in grants.items() if name != request.name}
 
-        before, _ = await self._update(request.kind, release)
-        return {"released": request.name in before}
+        # The request may have been deleted or rewritten since its grant.
+        accounts = self._keys.last_read(ACCOUNTS).items()
+        kinds = [kind for kind, held in accounts if isinstance(held, dict) and request.name in held]
+        for kind in dict.fromkeys([request.kind, *kinds]):
+            before, _ = await self._update(kind, release)
+            if request.name in before:
+                return {"released": True}
+        return {"released": False}
 
     async def _on_lender(self, peer: str, query: Json) -> Json:
         key, proposed = f"grants/{query['request']['name']}", query["propose"]

@@ -60,6 +60,23 @@ async def test_a_repeated_grant_counts_once_and_a_released_one_stays_ended(world
     assert await free(world.west, kind) == 4
 
 
+@pytest.mark.parametrize("releasing", ["east", "west"])
+@pytest.mark.parametrize("document", [None, {"region": "east", "kind": "cpu", "amount": 1}, {}])
+async def test_a_grant_is_released_whatever_became_of_its_request(world, releasing, document):
+    client = world.regions[releasing == "west"].client
+    await world.west.client.offer("gpu", 4)
+    request = await world.east.client.request("gpu", 4)
+    await world.east.client.grant(request, "west")
+    entity = f"requests/{request}"
+    writing = client.delete(entity) if document is None else client.put(entity, document)
+    await client.get(entity, token=await writing)
+
+    assert await client.release(request)
+    assert await free(world.west, "gpu") == 4
+    with pytest.raises(DwcpError, match="no entity 'requests/unknown'"):
+        await client.release("unknown")
+
+
 async def test_the_lender_may_grant_and_take_back_but_a_third_region_may_not(world):
     await world.west.client.offer("tpu", 4)
     for region in (world.west, world.south):
