@@ -140,7 +140,7 @@ bench-hde: $(VENV)/.dev ## Bytes and speed of the encodings: ARGS="--input docum
 bench-restart: $(VENV)/.dev ## What a restart costs, by entities and by length of the log.
 	@$(BIN)/python -m benchmarks.restart $(ARGS)
 
-bench-consensus: $(VENV)/.dev ## Delay of a put and of a linearizable read beside a plain produce.
+bench-consensus: $(VENV)/.dev ## Delay of a put and of a linearizable read beside a plain produce; ARGS=--locks beside etcd.
 	@$(BIN)/python -m benchmarks.consensus_delay $(ARGS)
 
 bench-logs: $(VENV)/.dev ## Appends to a service log beside the last release; ARGS=age or ARGS=snapshot for its size.

@@ -1,11 +1,13 @@
 """What does linearizability cost, beside a plain produce to the same Kafka?
 
-    python -m benchmarks.consensus_delay [--seconds S] [--json]
+    python -m benchmarks.consensus_delay [--seconds S] [--locks] [--json]
 
 Three real brokers on this machine, topics with three copies, acks=all. One after the other, in
 turns: a plain produce of the same bytes, a put and a read behind a barrier, both through a group's
 leader and its log. Then the same with 100 puts at a time, which share entries, and what an idle
 group writes. No HTTP, no link.
+
+With --locks, a contended lock beside etcd instead: see `benchmarks.lock_handoffs`.
 """
 
 import argparse
@@ -21,6 +23,7 @@ from typing import Any, Final
 from rich.console import Console
 from rich.table import Table
 
+from benchmarks.lock_handoffs import measure_locks
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
@@ -112,17 +115,36 @@ def main() -> None:
     """Measure and report."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
     parser.add_argument("--seconds", type=float, default=30.0)
+    parser.add_argument("--locks", action="store_true")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    report = asyncio.run(measure(options.seconds))
+    report = (_report_locks if options.locks else _report_delays)(options.seconds)
+    if options.json:
+        sys.stdout.write(json.dumps(report) + "\n")
+
+
+def _report_locks(seconds: float) -> dict[str, Any]:
+    with tempfile.TemporaryDirectory(prefix="dwcp-locks-") as folder:
+        rows = asyncio.run(measure_locks(Path(folder), seconds))
+    table = Table(*rows[0], box=None)
+    for row in rows:
+        table.add_row(*map(str, row.values()))
+    console.print(table)
+    for ours, etcd in zip(rows[::2], rows[1::2], strict=True):
+        ratio = ours["p50_ms"] / etcd["p50_ms"]
+        console.print(f"{ours['waiters']} waiters: {ratio:.1f} times etcd's handoff; the aim is 3")
+    return {"locks": rows, "machine": machine("aiokafka", kafka=KAFKA_VERSION)}
+
+
+def _report_delays(seconds: float) -> dict[str, Any]:
+    report = asyncio.run(measure(seconds))
     table = Table("", "count", "p50 ms", "p99 ms", box=None)
     for row in report["rows"]:
         table.add_row(*map(str, row.values()))
     console.print(table)
     console.print(f"{report['puts_per_s']:,} puts/s, {AT_ONCE} at a time")
     console.print(f"{report['idle_bytes_per_s']} bytes/s of an idle group, in its log")
-    if options.json:
-        sys.stdout.write(json.dumps(report) + "\n")
+    return report
 
 
 if __name__ == "__main__":
