@@ -25,7 +25,7 @@ var answerFields = map[string][]string{
 	"baselines":  {"baseline", "held"},
 	"keys":       {"keys"},
 	"federation": {"region", "regions", "peers", "granted_by", "released"},
-	"kv":         {"value"},
+	"kv":         {"value", "keys"},
 	"links":      {"shapes"},
 	"logs":       {"last_index"},
 	"sessions":   {"session"},

@@ -5,6 +5,8 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"iter"
+	"net/http"
 	"net/url"
 	"strings"
 	"sync"
@@ -39,6 +41,44 @@ func (k *Keys) String() string { return k.client.String() }
 // Get reads a key, such as jobs/next. The part before the first slash is its key-space.
 func (k *Keys) Get(ctx context.Context, key string) (KeyValue, error) {
 	return k.send(ctx, key, keyRequest(key, nil, keyTimeout))
+}
+
+// KeyEntry is a key with its content.
+type KeyEntry struct {
+	Key string
+	KeyValue
+}
+
+// Scan yields the keys that begin with a prefix, in the order of their names, and ends after an
+// error. A page is fetched when the loop needs it, so a long result is not a snapshot. Global
+// key-spaces are entities: use [Client.Query] for them.
+func (k *Keys) Scan(ctx context.Context, prefix string) iter.Seq2[KeyEntry, error] {
+	type page struct {
+		Keys []KeyEntry
+		Next string
+	}
+	return func(yield func(KeyEntry, error) bool) {
+		for query := (url.Values{"prefix": {prefix}}); ; {
+			found, err := ask[page](ctx, &k.client, request{path: "/kv?" + query.Encode(), isIdempotent: true, timeout: keyTimeout})
+			var refusal *Error
+			if errors.As(err, &refusal) && refusal.Status == http.StatusNotFound {
+				err = tooOld("list keys")
+			}
+			if err != nil {
+				yield(KeyEntry{}, err)
+				return
+			}
+			for _, entry := range found.Keys {
+				if !yield(entry, nil) {
+					return
+				}
+			}
+			if found.Next == "" {
+				return
+			}
+			query.Set("after", found.Next)
+		}
+	}
 }
 
 // Put writes a value as JSON; nil deletes the key. With a ttl other than 0, the key expires.

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 Examples:
   dwcp kv put jobs/next 7
   dwcp kv get jobs/next
+  dwcp kv get --prefix jobs/
   dwcp kv cas jobs/next 12 8     # only if its version is still 12
   dwcp kv dump --source eu-west --bootstrap kafka.us:9092 > keys.jsonl
 """
@@ -34,10 +35,16 @@ def kv() -> None:
 
 @kv.command()
 @click.argument("name", metavar="KEY")
+@click.option(
+    "--prefix", "is_prefix", is_flag=True, help="List the keys that begin with KEY, as JSON lines."
+)
 @asks_node
-def get(name: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
+def get(name: str, url: str, access: NodeAccess, *, is_prefix: bool, as_json: bool) -> None:
     """Show the value and version of KEY; version 0 means absent."""
-    _do(name, url, access, lambda keys: keys.get(name), as_json=as_json)
+    if is_prefix:
+        asyncio.run(_list(name, url, access, as_json=as_json))
+    else:
+        _do(name, url, access, lambda keys: keys.get(name), as_json=as_json)
 
 
 @kv.command()
@@ -101,6 +108,19 @@ def dump(source: str, client: dict[str, Any], *, as_json: bool) -> None:
     for key, item in sorted(items):
         emit_json({"key": key, "value": json.loads(item.value), "version": item.version})
     progress_console.print(f"{len(items):,} keys")
+
+
+async def _list(prefix: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
+    from dwcp.client.keys import Keys  # noqa: PLC0415 - `dwcp --help` stays fast
+
+    async with Keys(url, access) as keys:
+        rows = [{"key": key, **found._asdict()} async for key, found in keys.scan(prefix)]
+    if as_json:
+        emit_json({"keys": rows})
+        return
+    for row in rows:
+        emit_json(row)
+    progress_console.print(f"{len(rows):,} keys")
 
 
 def _do(

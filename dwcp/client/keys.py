@@ -114,6 +114,12 @@ class Keys:
         with _translated(key):
             return Found(*await self._commands.get(key))
 
+    async def scan(self, prefix: str = "") -> AsyncIterator[tuple[str, Found]]:
+        """Yield the keys that begin with a prefix, in the order of their names; see `get`."""
+        with _translated(prefix):
+            async for key, found in self._commands.scan(prefix):
+                yield key, Found(*found)
+
     async def put(
         self, key: str, value: Any, *, expected: int | None = None, ttl_s: float = 0
     ) -> Found:

@@ -199,7 +199,11 @@ _PLACES: Final = {
     ),
     "keys.watching": (
         "streams.web.consensus:WAITING_MAX",
-        "clients waiting for a key or lock; more get 503 and retry",
+        "requests held for a key or lock; further watches get 503, and further waiters poll",
+    ),
+    "keys.queued": (
+        "streams.consensus.lock_queues:WAITERS_MAX",
+        "waiters in all lock queues of a node; more wait in no order",
     ),
     "http.body_bytes": (
         "streams.worker.app:BODY_BYTES_MAX",

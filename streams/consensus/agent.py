@@ -18,6 +18,7 @@ from streams.consensus.machine import Answer, Command
 from streams.consensus.member import Member, Request
 from streams.consensus.numbering import EPOCHS_KEY, client_items, epoch_commands, numbering_of
 from streams.consensus.scopes import Scope
+from streams.consensus.usage import GroupUsage, usage_of
 
 log = structlog.get_logger(__name__)
 
@@ -172,6 +173,10 @@ class GroupAgent:
         return {
             key.removeprefix(prefix): items[key].value for key in items if key.startswith(prefix)
         }
+
+    def usage(self) -> GroupUsage:
+        """Return how full the group is, as this node last read it."""
+        return usage_of(self.name, self._group.machine)
 
     def unavailable(self) -> UnavailableError:
         """Return what to raise when nobody leads."""

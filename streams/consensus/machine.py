@@ -84,6 +84,11 @@ class Machine:
         self._chars = 0
         self._next_expiry_ms = 0
 
+    @property
+    def used_chars(self) -> int:
+        """The size of all keys and values, which `STATE_CHARS_MAX` limits."""
+        return self._chars
+
     def advance(self, elapsed_ms: int) -> None:
         """Let time pass, and drop keys whose leases have ended."""
         self.clock_ms += elapsed_ms

@@ -50,7 +50,16 @@ class KeySpaces:
         if not space or not name:
             raise InvalidChangeError("key", key, "write KEY-SPACE/NAME, such as locks/scheduler")
         check_entity_id(key)
-        return self.place_in(self._scopes.get(space, Scope.REGIONAL), key)
+        return self.place_in(self.scope_of(space), key)
+
+    def is_at(self, key: str, place: Place) -> bool:
+        """Tell whether a stored key is one that clients reach at a place."""
+        space, _, name = key.partition("/")
+        return bool(name) and self.place_in(self.scope_of(space), key) == place
+
+    def scope_of(self, space: str) -> Scope:
+        """Return a key-space's scope."""
+        return self._scopes.get(space, Scope.REGIONAL)
 
     def place_in(self, scope: Scope, key: str) -> Place:
         """Return where a key would be if its key-space had this scope."""

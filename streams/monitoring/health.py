@@ -36,7 +36,7 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
         "encoding": _encoding(status["links_out"]),
         "state": _state(status),
         "mirror": _mirror(status),
-        "consensus": _groups(status.get("groups", ())),
+        "consensus": _groups(status.get("groups", ()), status.get("consensus_usage", ())),
         "service_logs": (DEGRADED, _service_logs(status.get("service_logs", ()))),
         "forecast": (OK, []),  # a fault of it ends the node
         "placement": (
@@ -181,9 +181,17 @@ def _mirror(status: Json) -> tuple[str, list[str]]:
     return DEGRADED, texts
 
 
-def _groups(groups: Iterable[Json]) -> tuple[str, list[str]]:
-    return FAILED, [
+def _groups(groups: Iterable[Json], usages: Iterable[Json]) -> tuple[str, list[str]]:
+    stopped = [
         f"{one['group']}: {one['trouble'] or 'no leader'}"
         for one in groups
         if one["trouble"] or not one["leader"]
     ]
+    filling = [
+        f"{usage['group']} is {100 * usage['used_chars'] // usage['limit_chars']} % full, and a "
+        f"full group refuses writes and locks: delete keys, of which {space}/ takes the most room "
+        "(`dwcp kv get --prefix` lists them)"
+        for usage in usages
+        if (space := usage["largest_key_space"]) is not None
+    ]
+    return (FAILED if stopped else DEGRADED), stopped + filling

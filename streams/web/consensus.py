@@ -7,6 +7,7 @@ GET  /kv/{key}                       {"key", "scope", "value", "version"}; versi
 GET  /kv/{key}?stale=true            what this node has read, with its "age_s"; always answers
 GET  /kv/{key}?changed_from=VERSION  the same, as soon as the version is another one, or after
                                      `wait_s`
+GET  /kv?prefix=&after=&limit=       {"keys", "next"}: a page of keys, each as above
 POST /kv/{key}                       writes; 409 `Conflict` where `expected` is not the version
 POST /kv/{key}?waiter=NAME           takes a lock in its turn: see `streams.web.lock_waits`
 POST /sessions/{key-space}           {"session"}: makes commands safe to send again
@@ -28,6 +29,7 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Self
+from urllib.parse import urlencode
 
 import aiohttp
 from aiohttp import web
@@ -42,8 +44,10 @@ from streams.consensus.numbering import NO_SESSION
 from streams.consensus.scopes import KeySpaces, Place, Scope
 from streams.resources.io.lending import ACCOUNTS
 from streams.web.answers.common import Problem
-from streams.web.answers.keys import Key, KeyRefusedError, Session
+from streams.web.answers.keys import Key, KeyPage, KeyRefusedError, Session
+from streams.web.key_lists import KeyQuery, group_page, merged_page
 from streams.web.lock_waits import LOOK_S, LockRequest, LockWaits
+from streams.web.server.access import json_error
 from streams.web.server.body import read_json
 from streams.web.server.bounds import is_small_key_write
 from streams.web.server.demands import refuse_freshness
@@ -105,6 +109,7 @@ class KeyRoutes:
     def add_to(self, app: web.Application, global_keys: GlobalKeys) -> None:
         """Add the routes; `global_keys` answer for global key-spaces."""
         self._converging = global_keys
+        app.router.add_get("/kv", self.list_keys)
         app.router.add_get(r"/kv/{key:[\s\S]+}", self.get)
         app.router.add_post(r"/kv/{key:[\s\S]+}", self.post)
         app.router.add_post("/sessions/{space:[^/]+}", self.open_session)
@@ -134,6 +139,22 @@ class KeyRoutes:
             return web.json_response(_shown(key, place, answer))
 
         return await self._decide(await _Call.of(request), agent, Command("get", key), answered)
+
+    async def list_keys(self, request: web.Request) -> web.Response:
+        """Answer with a page of keys. Each group's part is linearizable."""
+        query, is_forwarded = KeyQuery.of(request), FORWARDED in request.headers
+        page = KeyPage(keys=[], next=None)
+        for place in self._places_of(query.prefix):
+            if is_forwarded and request.query.get("group") != self._agent(place).name:
+                continue
+            response = await self._list_group(query, place, is_forwarded=is_forwarded)
+            if response.status == HTTPStatus.NOT_FOUND:
+                text = f"the leader of group {self._agent(place).name} cannot list keys: upgrade it"
+                return json_error(404, "ModuleOff", text)
+            if response.status != HTTPStatus.OK:
+                return response
+            page = merged_page([page, json.loads(response.text or "")], query.limit)
+        return web.json_response(page)
 
     async def post(self, request: web.Request) -> web.Response:
         """Write a key."""
@@ -219,6 +240,29 @@ class KeyRoutes:
         if place.scope not in self._groups:
             raise UnavailableError(f"no group of scope {place.scope.value} is configured here")
         return self._groups[place.scope][place.group]
+
+    def _places_of(self, prefix: str) -> list[Place]:
+        """Return the groups that can have keys with a prefix."""
+        space, slash, _ = prefix.partition("/")
+        if not slash:
+            scopes = sorted({Scope.REGIONAL, *self._groups})
+            counts = {scope: len(self._groups.get(scope, ())) or 1 for scope in scopes}
+            return [Place(scope, group) for scope in scopes for group in range(counts[scope])]
+        if (scope := self._spaces.scope_of(space)) is Scope.GLOBAL:
+            raise InvalidChangeError("prefix", prefix, "list global keys with GET /state?prefix=")
+        return [self._spaces.place_in(scope, prefix)]
+
+    async def _list_group(
+        self, query: KeyQuery, place: Place, *, is_forwarded: bool
+    ) -> web.Response:
+        agent = self._agent(place)
+        path = f"/kv?{urlencode(query._asdict() | {'group': agent.name})}"
+
+        def answered(_: Answer) -> web.Response:
+            return web.json_response(group_page(query, agent, place, self._spaces))
+
+        call = _Call("GET", path, b"", is_forwarded)
+        return await self._decide(call, agent, Command("get"), answered)
 
     def _other_agents(self, key: str, place: Place) -> list[GroupAgent]:
         """Return the groups that would have a key under another scope."""
@@ -403,7 +447,8 @@ def _explained(key: str, answer: Answer) -> str:
     texts = {
         "Conflict": f"{key} has version {answer.version}",
         "NotANumber": f"{key} holds no whole number, or the sum is too large",
-        "Full": "the consensus group is full: delete keys, or store large values in /state",
+        "Full": "the consensus group is full: delete keys (`dwcp kv get --prefix` lists them), or "
+        "store large values in /state",
         "SessionExpired": "open another session",
         "SequencePassed": "the session has sent a later command: use a higher sequence number",
     }

@@ -8,6 +8,7 @@ from prometheus_client.registry import Collector
 
 from schemas.errors import DwcpError, EventError, ProtocolError
 from streams.monitoring.health import STATES
+from streams.web.consensus_metrics import consensus_metrics
 from streams.web.deprecated import deprecated_metrics
 from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metrics
 from streams.web.service_log_metrics import service_log_metrics
@@ -133,6 +134,7 @@ class StatusCollector(Collector):
             yield GaugeMetricFamily("dwcp_merge_rules", text, in_force)
         yield from merged_metrics(status.get("merged_topic"))
         yield from service_log_metrics(status.get("service_logs", ()))
+        yield from consensus_metrics(status.get("consensus_usage", ()))
         yield from _flows(status)
         yield from deprecated_metrics(status)
         yield from _clear_text(status.get("clear_text", {}))

@@ -558,6 +558,17 @@ paths:
         "200": {json: [GraphAccepted]}
         "202": {json: [GraphAccepted]}
         "400": {json: [Error], description: "The graph is invalid"}
+  /kv:
+    get:
+      summary: Linearizable keys by prefix, in pages
+      parameters:
+        - {name: prefix, in: query, description: "Without a slash it spans key-spaces, except global ones", schema: {type: string}}
+        - {name: after, in: query, description: "`next` of the page before", schema: {type: string}}
+        - {name: limit, in: query, description: A page of large values has fewer keys, schema: {type: integer, minimum: 1, maximum: 1000}}
+      responses:
+        "200": {json: [KeyPage]}
+        "400": {json: [Error], description: "`InvalidChange`"}
+        "503": {json: [Error], description: "`Unavailable`: a group has no leader"}
   /kv/{key}:
     get:
       summary: A linearizable key
@@ -572,7 +583,12 @@ paths:
         "503": {json: [Error], description: "`Unavailable`: the group has no leader"}
     post:
       summary: Write a linearizable key; 409 where `expected` is not its version
-      parameters: [{$ref: "#/components/parameters/key"}]
+      parameters:
+        - {$ref: "#/components/parameters/key"}
+        - {name: waiter, in: query, description: "Take a lock in its turn, under this name of the client's choice", schema: {type: string, pattern: "^[A-Za-z0-9_-]{1,64}$"}}
+        - {name: ticket, in: query, description: From the waiter's last refusal, schema: {type: integer}}
+        - {name: wait_s, in: query, description: When the waiter gives up its place; by default never, schema: {type: number}}
+        - {name: Prefer, in: header, description: "`wait=5` lets the node hold a waiter's request for up to 5 s", schema: {type: string}}
       requestBody: {content: {application/json: {schema: {type: object}, example: {value: a, expected: 0}}}}
       responses:
         "200": {json: [Key]}

@@ -56,3 +56,12 @@ def test_a_peer_that_is_too_old_is_named_until_it_links():
 
     assert "us-1 of us is too old" in health(links_out=[closed], links_in=[refused])["links"][1]
     assert health(links_in=[refused]) == {}
+
+
+def test_a_filling_group_is_degraded_until_it_has_no_leader():
+    usage = {"group": "local", "used_chars": 90, "limit_chars": 100, "largest_key_space": "jobs"}
+    leaderless = [{"group": "local", "leader": "", "trouble": ""}]
+
+    assert health(consensus_usage=[usage | {"largest_key_space": None}]) == {}
+    assert health(consensus_usage=[usage])["consensus"][0] == "degraded"
+    assert health(consensus_usage=[usage], groups=leaderless)["consensus"][0] == "failed"

@@ -15,7 +15,7 @@ _END_HEADER: Final = "Dwcp-End-Marker"
 _FIELDS: Final = {
     "baselines": ("baseline",),
     "federation": ("region", "regions", "peers", "granted_by", "released"),
-    "kv": ("value",),
+    "kv": ("value", "keys"),
     "links": ("shapes",),
     "logs": ("last_index",),
     "mirror": ("target",),

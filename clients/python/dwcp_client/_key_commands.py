@@ -3,7 +3,9 @@
 import asyncio
 import math
 from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable
+from dataclasses import replace
+from http import HTTPStatus
 from typing import Any, Final, NamedTuple
 
 from ._nodes import Json, Nodes, Request, segment
@@ -32,6 +34,23 @@ class KeyCommands:
     async def get(self, key: str) -> KeyValue:
         """Read a key."""
         return await self.send(self.request(key_path(key)))
+
+    async def scan(self, prefix: str) -> AsyncIterator[tuple[str, KeyValue]]:
+        """Yield the keys with a prefix, a page at a time."""
+        segment(prefix)  # raises unless it is Unicode
+        after: str | None = ""
+        while after is not None:
+            request = replace(self.request("/kv"), params={"prefix": prefix, "after": after})
+            try:
+                page = await self._nodes.ask(request)
+            except DwcpError as error:
+                if error.status != HTTPStatus.NOT_FOUND:
+                    raise
+                text = f"this region cannot list keys: upgrade its nodes ({error})"
+                raise DwcpError("ModuleOff", text, error.status) from error
+            for found in page["keys"]:
+                yield found["key"], KeyValue(found["value"], found["version"])
+            after = page["next"]
 
     async def put(self, key: str, value: Any, expected: int | None, ttl_s: float = 0) -> KeyValue:
         """Write a key, or delete it."""

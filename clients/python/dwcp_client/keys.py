@@ -30,6 +30,14 @@ class Keys:
         """Read a key, such as `jobs/next`. The part before the first slash is its key-space."""
         return await self._commands.get(key)
 
+    def scan(self, prefix: str = "") -> AsyncIterator[tuple[str, KeyValue]]:
+        """Yield the keys that begin with a prefix, with their content, in the order of their names.
+
+        A page is fetched when the loop needs it, so a long result is not a snapshot. Global
+        key-spaces are entities: use `query` for them.
+        """
+        return self._commands.scan(prefix)
+
     async def put(
         self, key: str, value: Any, *, expected: int | None = None, ttl_s: float = 0
     ) -> KeyValue:

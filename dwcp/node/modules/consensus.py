@@ -64,6 +64,11 @@ class ConsensusModule(Module):
         """See `Module`."""
         self.keys.add_to(server.web, self._state.global_keys)
 
+    def status(self) -> Json:
+        """See `Module`."""
+        usage = [agent.usage() for agents in self._groups.values() for agent in agents]
+        return {"consensus_usage": usage}
+
     def troubles(self) -> Json:
         """See `Module`."""
         return {"groups": self.keys.to_json()}

@@ -20,6 +20,14 @@ class Key(TypedDict):
     """With `stale` or `changed_from`: how old the answer may be"""
 
 
+class KeyPage(TypedDict):
+    """Keys in the order of their names."""
+
+    keys: list[Key]
+    next: str | None
+    """`after` for the next page; null on the last one"""
+
+
 class KeyRefusedError(Error):
     """`Conflict`, `NotANumber`, `Full`, `SessionExpired` or `SequencePassed`."""
 

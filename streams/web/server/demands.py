@@ -60,6 +60,7 @@ _WRITE_CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 _OWN_NAMES: Final = {
     "POST /state": ("If-Match", "If-None-Match"),
     "GET /state": ("after",),  # an id; elsewhere it is a token under the CLI's name
+    "GET /kv": ("after",),
     "GET /state/{entity}": ("If-Match",),
 }
 _FILES: Final = "/console/{name}"  # aiohttp evaluates conditions on files

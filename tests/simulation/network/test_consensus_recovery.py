@@ -161,6 +161,29 @@ async def test_a_client_of_a_formerly_global_key_space_opens_a_session(server, c
     assert len((await server.logs[Scope.REGIONAL].replay()).machine.sessions) == 1
 
 
+@pytest.mark.parametrize("limit", [1, 2, 1_000])
+async def test_a_list_spans_groups_without_what_a_change_of_scope_left(
+    server, clients, node, limit
+):
+    keys, _ = clients
+    await server.restart()
+    await keys.put("jobs/left", 1)
+    await server.restart(Scope.LOCAL)
+    names = ["a/1", "a/2", "a/3", "jobs/1", "jobs/2", "jobs/3", "z/1"]
+    written = {name: (await keys.put(name, name)).version for name in names}
+
+    listed, after = [], ""
+    while after is not None:
+        params = {"limit": limit, "after": after}
+        async with node.client.session.get(f"{server.url}/kv", params=params) as response:
+            page = await response.json()
+        assert 0 < len(page["keys"]) <= limit
+        listed += [(key["key"], key["version"]) for key in page["keys"]]
+        after = page["next"]
+
+    assert listed == list(written.items())
+
+
 async def test_other_key_spaces_keep_their_sessions_and_versions(server, clients):
     keys, _ = clients
     await server.restart()

@@ -36,6 +36,26 @@ async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(nodes: list[
         assert await keys.put("patients/17", None) == Found(None, 0)
 
 
+@pytest.mark.parametrize("prefix", ["", "jo", "jobs/", "jobs/a", "jobs/a b&", "jobs/z", "/"])
+async def test_keys_are_listed_by_prefix(nodes: list[WebNode], prefix: str, monkeypatch) -> None:
+    monkeypatch.setattr("streams.web.key_lists.PAGE_CHARS_MAX", 100)
+    names = ["job/x", "jobs/a", "jobs/a b&c=+%2F", "jobs/a/../b", "jobs/ä", "other/a"]
+    async with Keys(nodes[0].url) as leader, Keys(nodes[1].url) as follower:
+        written = [(name, await follower.put(name, [name])) for name in names]
+        for keys in (leader, follower):
+            listed = [pair async for pair in keys.scan(prefix)]
+
+            assert listed == [pair for pair in written if pair[0].startswith(prefix)]
+
+
+@pytest.mark.parametrize(
+    ("query", "status"),
+    [("limit=0", 400), ("limit=1001", 400), ("prefix=shared/", 400), ("prefix=host/", 503)],
+)
+async def test_a_list_that_cannot_be_given_is_refused(nodes, query: str, status: int) -> None:
+    assert (await nodes[1].get(f"/kv?{query}"))[0] == status
+
+
 async def test_a_client_goes_on_with_another_node(nodes: list[WebNode]) -> None:
     gone = f"http://{LOOPBACK}:{free_port()}"
     async with Keys(f"{gone},{nodes[0].url}, {nodes[1].url}") as keys:

@@ -133,6 +133,22 @@ async def test_clear_text_is_reported_withheld_and_found_by_erase(regions):
     assert not (await get_json(west.url, "/status", ACCESS))["contradictions"]
 
 
+async def test_a_filling_consensus_group_shows_in_health_and_metrics(regions):
+    south = regions["south"]
+    async with client(south) as dwcp:
+        for number in range(14):
+            await dwcp.keys.put(f"bulk/{number}", "x" * 250_000)
+        health = (await dwcp.health()).modules["consensus"]
+        metrics = await get_text(south.url, "/metrics", ACCESS)
+        async for key, _ in dwcp.keys.scan("bulk/"):
+            await dwcp.keys.put(key, None)
+
+        assert (await dwcp.health()).modules["consensus"]["health"] == "ok"
+    assert health["health"] == "degraded"
+    assert re.match("regional-0 is 83 % full.* bulk/ takes", health["cause"])
+    assert 'dwcp_consensus_used_chars{group="regional-0"} 3.50' in metrics
+
+
 def test_go_raft_log_is_equal_after_a_cut_and_a_leader_change(regions):
     urls, lines = [region.url for region in regions.values()], []
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 1}
@@ -191,6 +207,8 @@ def calls_of_services(silent_address):
         (409, "/kv/api/lease", {"value": "b", "expected": 0}),
         (200, "/kv/api/lease?stale=true"),
         (200, "/kv/api/none"),
+        (200, "/kv?prefix=api/"),
+        (409, "/kv/api/lease?waiter=b", {"value": "b", "expected": 0, "ttl_ms": 1_000}),
         (404, "/federation/grant", grant),
         (200, "/state", {"entity": "requests/api", "document": amount}),
         (200, "/federation/sync/requests/api?wait_s=50"),

@@ -197,6 +197,7 @@ CALLS = {
         "put": lambda keys, _: keys.put("jobs/c", 1),
         "add": lambda keys, _: keys.add("jobs/c", 1),
         "get": lambda keys, _: keys.get("jobs/c"),
+        "scan": lambda keys, _: first(keys.scan("jobs/")),
         "renew": renew,
         "lock": wait_for_lock,
     },
