@@ -70,7 +70,8 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 		if errors.Is(failed.err, errSilent) {
 			timeout *= 2 // all nodes may just be slow
 		}
-		isSafe := isRepeatable || hasOthers && failed.isUnsent || Reason(failed.err) == "TooManyRequests" && !isUpload
+		isBusy := Reason(failed.err) == "TooManyRequests" || Reason(failed.err) == "TooManyConnections"
+		isSafe := isRepeatable || hasOthers && failed.isUnsent || isBusy && !isUpload
 		givesUp := slices.Contains(r.givesUpOn, Reason(failed.err)) && !mayBeApplied
 		if !failed.isTransient || !isSafe || givesUp {
 			return nil, withOutcome(failed.err, mayBeApplied)

@@ -1,23 +1,20 @@
-"""Talks to a node's HTTP API."""
+"""Talks to a node's HTTP API: the requests of `dwcp_client`, with the errors of `schemas`."""
 
 import asyncio
+import contextlib
 import getpass
-import json
+import math
 import os
 import socket
 import ssl
-from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import quote
 
-import aiohttp
-
-from connectors.json_lines import WITH_END_MARKER, read_lines
-from connectors.urls import exact_url, path_headers
-from dwcp.client.answers import parse_answer, parse_refusal, redirect_guard
-from dwcp.client.shared import Credentials, Nodes
+from dwcp.client.shared import ClientError, Credentials, Nodes, Request, is_unsent
 from schemas.errors import ConfigError, NodeError
 
 
@@ -101,10 +98,9 @@ class NodeClient(Nodes):
 _NOTHING: Final = NodeAccess()
 STATUS_S: Final = 5.0
 REDIRECTS_AS_GET: Final = (HTTPStatus.MOVED_PERMANENTLY, HTTPStatus.FOUND, HTTPStatus.SEE_OTHER)
-_FILTERS: Final = {
-    "/state": ("where", "limit", "after"),
-    "/watch": ("where", "type"),
-}  # since 0.4.0
+_CONNECT_S: Final = 5.0
+_SILENCE_S: Final = 60.0
+_URL_SYNTAX: Final = "!$%&'()*+,/:;=?@[]"
 
 
 async def get_json(url: str, path: str, access: NodeAccess = _NOTHING) -> dict[str, Any]:
@@ -113,7 +109,8 @@ async def get_json(url: str, path: str, access: NodeAccess = _NOTHING) -> dict[s
     Raises:
         NodeError: The node cannot be reached or answers with an error.
     """
-    return await _ask("GET", url, path, None, access)
+    async with connected(url, path, access) as node:
+        return await node.ask(Request(_encoded(path)))
 
 
 async def get_from_all(
@@ -152,62 +149,14 @@ async def post_json(
     headers: Mapping[str, str] | None = None,
 ) -> dict[str, Any]:
     """POST one JSON object; see `get_json`."""
-    return await _ask("POST", url, path, value, access, headers)
+    async with connected(url, path, access) as node:
+        return await node.ask(Request(_encoded(path), value or {}, headers=headers or {}))
 
 
 async def get_text(url: str, path: str, access: NodeAccess = _NOTHING) -> str:
     """GET any text; see `get_json`."""
-    return await _ask_text("GET", url, path, None, access)
-
-
-async def _ask(
-    method: str,
-    url: str,
-    path: str,
-    value: dict[str, Any] | None,
-    access: NodeAccess,
-    headers: Mapping[str, str] | None = None,
-) -> dict[str, Any]:
-    text = await _ask_text(method, url, path, value, access, headers)
-    try:
-        return parse_answer(path, text)
-    except ValueError as error:
-        raise _silent(url, error) from error
-
-
-async def _ask_text(
-    method: str,
-    url: str,
-    path: str,
-    value: dict[str, Any] | None,
-    access: NodeAccess,
-    headers: Mapping[str, str] | None = None,
-) -> str:
-    headers = {**(headers or {}), **path_headers(path)}
-    async with _session(access, url, method) as session:
-        try:
-            target = exact_url(url.rstrip("/") + path)
-            async with session.request(method, target, json=value, headers=headers) as answer:
-                await _raise_for_status(url, path, answer)
-                return await answer.text()
-        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-            raise _silent(url, error) from error
-
-
-async def _raise_for_status(url: str, path: str, answer: aiohttp.ClientResponse) -> None:
-    if answer.status < HTTPStatus.MULTIPLE_CHOICES:
-        return
-    text = await answer.text(errors="replace")
-    refusal = parse_refusal(text)
-    if refusal is None:
-        raise _silent(url, ValueError(f"HTTP {answer.status}: {text!r:.200}"), answer.status)
-    reason = refusal["error"]["reason"]
-    raise NodeError(
-        f"{url.rstrip('/')}{path}: {refusal['error']['message']}",
-        status=answer.status,
-        answered_reason=reason,
-        may_be_done=reason in ("OutcomeUnknown", "AnswerLost"),
-    )
+    async with connected(url, path, access) as node, node.stream(Request(_encoded(path))) as answer:
+        return await answer.text()
 
 
 async def get_lines(
@@ -222,32 +171,53 @@ async def get_lines(
     Raises:
         NodeError: As `get_json`, or the lines are cut off or end with an error.
     """
-    method = "GET" if body is None else "POST"
-    async with _session(access, url, method) as session:
-        try:
-            async with session.request(
-                method, url.rstrip("/") + path, params=params, json=body, headers=WITH_END_MARKER
-            ) as answer:
-                await _raise_for_status(url, path, answer)
-                is_filtered = any(params.get(name) for name in _FILTERS.get(path, ()))
-                if is_filtered and "Dwcp-Filtered" not in answer.headers:
-                    raise NodeError(f"{url} cannot filter or page: upgrade it")
-                async for line in read_lines(answer):
-                    if line.strip():
-                        value = json.loads(line)
-                        if "error" in value:
-                            raise NodeError(f"{url}{path}: {value['error']['message']}")
-                        yield value
-        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-            raise _silent(url, error) from error
+    async with (
+        connected(url, path, access) as node,
+        contextlib.aclosing(node.lines(Request(_encoded(path), body, params))) as lines,
+    ):
+        async for line in lines:
+            yield line
 
 
-def _silent(url: str, error: Exception, status: int | None = None) -> NodeError:
-    is_absent = "//127.0.0.1:" in url and isinstance(error, aiohttp.ClientConnectorError)
+@contextlib.asynccontextmanager
+async def connected(
+    url: str, path: str, access: NodeAccess, retry_s: float = 0
+) -> AsyncIterator[NodeClient]:
+    """Give a client for requests to one path of a node, and raise its errors as `NodeError`."""
+    node = NodeClient([url], access, timeout_s=math.inf, retry_s=retry_s)
+    node.connect_s, node.silence_s = _CONNECT_S, _SILENCE_S
+    node.open()
+    try:
+        yield node
+    except ClientError as error:
+        raise node_error(url, path, error) from error
+    finally:
+        await node.close()
+
+
+def node_error(url: str, path: str, error: ClientError) -> NodeError:
+    """Return what the commands raise for an error of the client."""
+    status = error.status or None
+    if error.reason == "ModuleOff" and not status:  # the client's own verdict on an old node
+        return NodeError(str(error))
+    if error.reason != "Unreachable":
+        return NodeError(
+            f"{url.rstrip('/')}{path}: {error}",
+            status=status,
+            answered_reason=error.reason if error.details else "",
+            may_be_done=error.reason in ("OutcomeUnknown", "AnswerLost"),
+        )
+    if status in REDIRECTS_AS_GET:
+        return NodeError(str(error), status=status, may_be_done=status == HTTPStatus.SEE_OTHER)
+    is_absent = "//127.0.0.1:" in url and is_unsent(error)
     hint = " Or start regions on this machine: `dwcp up`" if is_absent else ""
-    unsent = (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError, aiohttp.InvalidURL)
-    text = f"{url}: {error}: is the node running?{hint}"
-    return NodeError(text, status=status, may_be_done=not isinstance(error, unsent))
+    text = f"{error}: is the node running?{hint}"
+    return NodeError(text, status=status, may_be_done=not is_unsent(error))
+
+
+def _encoded(path: str) -> str:
+    """Escape what a URL cannot hold, and keep what is escaped already."""
+    return quote(path, safe=_URL_SYNTAX, errors="surrogatepass")
 
 
 def user_name() -> str:
@@ -257,18 +227,3 @@ def user_name() -> str:
     except (KeyError, OSError):  # a container's user may have no name
         name = str(os.getuid())
     return f"{name}@{socket.gethostname()}"
-
-
-def _session(access: NodeAccess, url: str, method: str = "GET") -> aiohttp.ClientSession:
-    access = access.at(url)
-    headers = {"From": user_name(), **access.headers(method)}
-    connector = aiohttp.TCPConnector(ssl=access.context()) if url.startswith("https:") else None
-    # A document has up to 16 MiB and stands on one line.
-    timeout = aiohttp.ClientTimeout(total=None, connect=5, sock_read=60)
-    return aiohttp.ClientSession(
-        timeout=timeout,
-        read_bufsize=16 << 20,
-        headers=headers,
-        connector=connector,
-        trace_configs=[redirect_guard()],
-    )

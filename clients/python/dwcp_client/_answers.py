@@ -11,23 +11,54 @@ import aiohttp
 from ._values import DwcpError
 
 _END_HEADER: Final = "Dwcp-End-Marker"
-# Every release answers with one of these fields, by the first segment of the path.
+# Every release answers a route with one of these fields. `/*` stands for all other paths below.
 _FIELDS: Final = {
-    "baselines": ("baseline",),
-    "federation": ("region", "regions", "peers", "granted_by", "released"),
-    "kv": ("value", "keys"),
-    "links": ("shapes",),
-    "logs": ("last_index",),
-    "mirror": ("target",),
-    "sessions": ("session",),
-    "state": ("token",),
-    "status": ("is_ready",),
+    "/baselines": ("baseline", "held"),
+    "/config": ("kafka",),
+    "/federation": ("peers", "region"),
+    "/federation/*": ("region", "regions", "peers", "granted_by", "released"),
+    "/keys/destroy": ("keys",),
+    "/keys/rewrap": ("keys",),
+    "/kv": ("keys",),
+    "/kv/*": ("value",),
+    "/links": ("links",),
+    "/links/shape": ("shapes",),
+    "/logs/*": ("log", "last_index"),
+    "/mirror": ("topics", "target"),
+    "/mirror/checksum": ("sum",),
+    "/mirror/cutover": ("warnings", "problems"),
+    "/mirror/failback": ("moved", "reports", "is_single", "rules"),
+    "/mirror/failover": ("moved", "reports", "is_single", "rules"),
+    "/mirror/fence": ("acls",),
+    "/mirror/forget-acls": ("forgotten",),
+    "/mirror/groups": ("groups", "group"),
+    "/mirror/groups/remove": ("group",),
+    "/mirror/pause": ("topic",),
+    "/mirror/promote": ("topic",),
+    "/mirror/ranges": ("ranges",),
+    "/mirror/readiness": ("views", "verdict", "region", "groups"),
+    "/mirror/reconcile": ("findings",),
+    "/mirror/remove": ("topic",),
+    "/mirror/repeats": ("repeats",),
+    "/mirror/resume": ("topic",),
+    "/mirror/reverse": ("topic", "settings"),
+    "/mirror/settings/undo": ("warnings",),
+    "/mirror/stranded": ("records",),
+    "/mirror/translate": ("partitions",),
+    "/moves": ("moves", "path"),
+    "/moves/cancel": ("path",),
+    "/sessions/*": ("session",),
+    "/state": ("stored", "token", "entity", "ahead"),
+    "/state/*": ("document", "token", "is_equal"),
+    "/status": ("region", "is_ready"),
 }
 _NAME_FIELDS: Final = {"state": "entity", "kv": "key"}
+_OF_ENTITIES: Final = ("/state", "/watch")
 
 
-def checking_headers(path: str) -> dict[str, str]:
+def checking_headers(target: str) -> dict[str, str]:
     """Ask the node to mark the end of a list, and to refuse a path that a proxy has normalised."""
+    path = target.partition("?")[0]
     headers = {_END_HEADER: "true"}
     if "//" in unquote(path) or "/." in unquote(path):
         headers["Dwcp-Path"] = path
@@ -46,11 +77,13 @@ async def refuse_change_of_method(
         raise DwcpError("Unreachable", text, status)
 
 
-def parse_answer(path: str, text: bytes) -> dict[str, Any]:
+def parse_answer(target: str, text: bytes | str) -> dict[str, Any]:
     """Return the body of a successful request; raises `ValueError` if it is not a node's."""
+    path = target.partition("?")[0]
     root, _, name = path.removeprefix("/").partition("/")
+    fields = _FIELDS.get(path, _FIELDS.get(f"/{root}/*") if name else None)
     answer = json.loads(text)
-    if not isinstance(answer, dict) or answer.keys().isdisjoint(_FIELDS[root]):
+    if not isinstance(answer, dict) or (fields and answer.keys().isdisjoint(fields)):
         raise ValueError(f"this is not a node's answer: {text[:200]!r}")
     answered = answer.get(_NAME_FIELDS.get(root))
     if name and answered not in (None, unquote(name)):
@@ -59,7 +92,9 @@ def parse_answer(path: str, text: bytes) -> dict[str, Any]:
     return answer
 
 
-async def parse_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[dict[str, Any], None]:
+async def parse_lines(
+    path: str, response: aiohttp.ClientResponse
+) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the lines of a list or watch; raises `ValueError` if it is cut off or not a node's."""
     is_from_node = response.content_type == "application/x-ndjson"
     is_whole = _END_HEADER not in response.headers
@@ -74,6 +109,8 @@ async def parse_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[dict[s
                 raise DwcpError(reason, message)
             case {"end": True}:
                 is_whole = True
+            case dict() if is_from_node and path not in _OF_ENTITIES:
+                yield line
             case _:
                 raise ValueError(f"this is not a node's answer: {raw[:200]!r}")
         is_from_node = True

@@ -41,7 +41,7 @@ LINE_BYTES_MAX: Final = 16 << 20  # one entity is one line
 RETRY_S_MAX: Final = 300.0  # half the time for which a region remembers an idempotency key
 _ANSWER_S: Final = 10.0
 _SILENCE_S: Final = 60.0
-_FILTERS: Final = frozenset({"type", "where", "limit"})
+_FILTERS: Final = {"/state": ("where", "limit", "after"), "/watch": ("where", "type")}
 _UNSENT: Final = (
     aiohttp.ClientConnectorError,
     aiohttp.ConnectionTimeoutError,
@@ -49,6 +49,7 @@ _UNSENT: Final = (
     aiohttp.NonHttpUrlClientError,
 )
 _MISCONFIGURED: Final = (aiohttp.ClientSSLError, aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError)
+_BUSY: Final = ("TooManyConnections", "TooManyRequests")  # given before a request is looked at
 # Reasons of a 503 that a node gives before it writes.
 _BEFORE_WRITING: Final = frozenset(
     {"ClockTooFar", "NotYet", "PartitionNotHeld", "TooManyConnections", "Unavailable"}
@@ -62,6 +63,7 @@ class Request:
     Attributes:
         is_idempotent: Retry it even if a node may have applied it.
         gives_up_on: Reasons that end the retries, unless it may have been applied.
+        waits_for_node: Retry it while no node can be connected to.
         is_stream: Its answer may go on for ever, but not in silence.
         wait_s: How long the node is asked to wait before it answers.
         answer_s: When to give up on the first node, if another may be asked.
@@ -74,6 +76,7 @@ class Request:
     headers: Mapping[str, str] = field(default_factory=dict)
     is_idempotent: bool = False
     gives_up_on: Sequence[str] = ()
+    waits_for_node: bool = True
     is_stream: bool = False
     wait_s: float = 0.0
     answer_s: float = _ANSWER_S
@@ -109,7 +112,12 @@ class Backoff:
 
 @dataclass(repr=False)  # it would show the tokens
 class Nodes:
-    """The nodes of one region; see `Client` for the settings."""
+    """The nodes of one region; see `Client` for the settings.
+
+    Attributes:
+        connect_s: How long any request may wait for a connection, beside `timeout_s`.
+        silence_s: How long for the next byte of any answer.
+    """
 
     urls: Sequence[str]
     read_token: str | None
@@ -118,6 +126,8 @@ class Nodes:
     timeout_s: float
     retry_s: float
     session: aiohttp.ClientSession | None = None
+    connect_s: float | None = None
+    silence_s: float | None = None
     _first: int = field(default=0, init=False)
 
     def open(self) -> None:
@@ -183,7 +193,7 @@ class Nodes:
         answer_s = request.answer_s if can_switch else self.timeout_s
         # Once: the caller may change its document while we wait.
         body = request.body
-        content = json.dumps(body).encode() if isinstance(body, dict) else body
+        content = body if isinstance(body, Upload | None) else json.dumps(body).encode()
         turn = request.turn or contextlib.nullcontext()
         node, backoff, may_be_applied = self._first, Backoff(self.retry_s), False
         while True:
@@ -196,14 +206,14 @@ class Nodes:
             except DwcpError as error:
                 may_be_applied |= is_write and _may_be_applied(error)
                 error.is_outcome_unknown = may_be_applied and not _is_verdict(error)
-                gives_up = error.reason in request.gives_up_on and not may_be_applied
+                gives_up = _gives_up(request, error) and not may_be_applied
                 if gives_up or not is_transient(error, is_write=is_write):
                     raise
                 node = self._first = (node + 1) % len(self.urls)
                 if isinstance(error.__cause__, TimeoutError):
                     answer_s *= 2  # all nodes may just be slow
-                is_unsent = has_others and isinstance(error.__cause__, _UNSENT)
-                is_safe = is_repeatable or is_unsent or error.reason == "TooManyRequests"
+                tries_another = has_others and is_unsent(error)
+                is_safe = is_repeatable or tries_another or error.reason in _BUSY
                 if not is_safe or not await backoff.wait():
                     raise
 
@@ -229,8 +239,9 @@ class Nodes:
             headers=headers,
             ssl=credentials.context or True,
             timeout=aiohttp.ClientTimeout(
+                connect=self.connect_s,
                 sock_connect=_ANSWER_S if len(self.urls) > 1 else None,
-                sock_read=_SILENCE_S if request.is_stream else None,
+                sock_read=_SILENCE_S if request.is_stream else self.silence_s,
             ),
         )
         if response.status < HTTPStatus.MULTIPLE_CHOICES:
@@ -247,6 +258,11 @@ def is_transient(error: DwcpError, *, is_write: bool) -> bool:
         return False
     status = error.status
     return status in (0, HTTPStatus.TOO_MANY_REQUESTS) or status >= HTTPStatus.BAD_GATEWAY
+
+
+def is_unsent(error: DwcpError) -> bool:
+    """Tell whether an attempt failed before it had a connection."""
+    return isinstance(error.__cause__, _UNSENT)
 
 
 def segment(name: str) -> str:
@@ -279,9 +295,13 @@ def _payload(
     return None if content is None else io.BytesIO(content)  # aiohttp warns of large bytes
 
 
+def _gives_up(request: Request, error: DwcpError) -> bool:
+    return error.reason in request.gives_up_on or (is_unsent(error) and not request.waits_for_node)
+
+
 def _may_be_applied(error: DwcpError) -> bool:
     if not error.status:
-        return not isinstance(error.__cause__, _UNSENT)
+        return not is_unsent(error)
     if error.status in (HTTPStatus.OK, HTTPStatus.SEE_OTHER):  # a gateway has passed it on
         return True
     if "held_by" in error.details and error.reason == "NotOrigin":  # taken over while it waited
@@ -320,10 +340,10 @@ async def _lines_of(
 ) -> AsyncGenerator[Json, None]:
     async with response:
         # Older nodes ignore these parameters, and would send every entity.
-        is_filtered = any(request.params.get(name) is not None for name in _FILTERS)
+        is_filtered = any(request.params.get(name) for name in _FILTERS.get(request.path, ()))
         if is_filtered and response.headers.get("Dwcp-Filtered") != "true":
-            text = f"{response.url.origin()} cannot answer queries: upgrade it"
+            text = f"{response.url.origin()} cannot filter or page: upgrade it"
             raise DwcpError("ModuleOff", text)
-        async with contextlib.aclosing(parse_lines(response)) as lines:
+        async with contextlib.aclosing(parse_lines(request.path, response)) as lines:
             async for line in lines:
                 yield line

@@ -8,8 +8,9 @@ import ssl
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Self
 
+from dwcp_client._guarded import post_guarded
 from dwcp_client._logs import Logs
 from dwcp_client._nodes import LINE_BYTES_MAX, RETRY_S_MAX, Nodes, Request, segment
 from dwcp_client._reads import Reads
@@ -38,9 +39,6 @@ __all__ = [
     "Wait",
     "member_lists",
 ]
-
-# These hold up a write with a key, as behind an open Kafka transaction, but not one without.
-_KEY_OBSTACLES: Final = ("NotYet", "TooManyIdempotencyKeys")
 
 
 class Client(Reads, Writes, Logs):
@@ -245,28 +243,9 @@ class Client(Reads, Writes, Logs):
         return region
 
     async def _post_change(self, change: dict[str, Any], headers: dict[str, str]) -> str:
-        automatic = {"Idempotency-Key": secrets.token_hex(16)} if self._nodes.retry_s > 0 else {}
-        if guards := automatic | headers:
-            request = Request(
-                "/state",
-                change | {"guarded": True},  # older nodes ignore the headers, but refuse this
-                headers=guards,
-                is_idempotent="Idempotency-Key" in guards,
-                gives_up_on=() if headers else _KEY_OBSTACLES,
-            )
-            try:
-                return token_of(await self._nodes.ask(request))
-            except DwcpError as error:
-                is_old_node = str(error).startswith("guarded = ")
-                needs_guards = headers or error.is_outcome_unknown
-                if is_old_node and needs_guards:
-                    text = "this node cannot keep a condition or an idempotency key: upgrade it"
-                    refusal = DwcpError("ModuleOff", text, error.status)
-                    refusal.is_outcome_unknown = error.is_outcome_unknown
-                    raise refusal from error
-                if needs_guards or not (is_old_node or error.reason in _KEY_OBSTACLES):
-                    raise
-        return token_of(await self._ask("/state", change))
+        key = secrets.token_hex(16) if self._nodes.retry_s > 0 else None
+        write = Request("/state", change, headers=headers)
+        return token_of(await post_guarded(self._nodes, write, key))
 
     async def _ask(self, path: str, body: Document | None = None, **options: Any) -> dict[str, Any]:
         return await self._nodes.ask(Request(path, body, **options))

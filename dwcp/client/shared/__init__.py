@@ -8,20 +8,25 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from dwcp_client._answers import parse_answer
+    from dwcp_client._guarded import KEY_OBSTACLES, post_guarded
     from dwcp_client._key_commands import ANSWER_S, KeyCommands
     from dwcp_client._locks import LOCKS, STOP_SHARE, Lock, Locks, lock_key
-    from dwcp_client._nodes import Credentials, Nodes
+    from dwcp_client._nodes import Credentials, Nodes, Request, is_unsent
     from dwcp_client._values import DwcpError as ClientError
 else:
     __path__.append(str(Path(__file__).resolve().parents[3] / "clients/python/dwcp_client"))
 
+    from dwcp.client.shared._answers import parse_answer
+    from dwcp.client.shared._guarded import KEY_OBSTACLES, post_guarded
     from dwcp.client.shared._key_commands import ANSWER_S, KeyCommands
     from dwcp.client.shared._locks import LOCKS, STOP_SHARE, Lock, Locks, lock_key
-    from dwcp.client.shared._nodes import Credentials, Nodes
+    from dwcp.client.shared._nodes import Credentials, Nodes, Request, is_unsent
     from dwcp.client.shared._values import DwcpError as ClientError
 
 __all__ = [
     "ANSWER_S",
+    "KEY_OBSTACLES",
     "LOCKS",
     "STOP_SHARE",
     "ClientError",
@@ -30,5 +35,9 @@ __all__ = [
     "Lock",
     "Locks",
     "Nodes",
+    "Request",
+    "is_unsent",
     "lock_key",
+    "parse_answer",
+    "post_guarded",
 ]

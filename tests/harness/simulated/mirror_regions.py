@@ -18,7 +18,7 @@ from aiohttp.test_utils import make_mocked_request
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog, MemoryWriter
-from dwcp.client.answers import parse_answer
+from dwcp.client.shared import parse_answer
 from dwcp.config.mirror import MirrorConfig
 from streams import topics
 from streams.mirror.groups.homes import Home
