@@ -46,6 +46,7 @@ test-soak: $(VENV)/.dev warm-up ## Long system tests and kill runs, more seeds, 
 
 test-go: $(VENV)/.dev warm-up ## The Go client and its examples against real regions; part of test-slow.
 	$(BIN)/python -m pytest tests/system/state/test_service_calls.py tests/system/state/test_fleet_example.py tests/system/service_calls -k "test_go or fleet" $(ARGS)
+	$(BIN)/python -m pytest tests/system/web/test_client_contract.py $(ARGS)
 
 test-install: $(VENV)/.dev ## The quick start and guides from a wheel, an sdist, a git URL and a clone.
 	DWCP_INSTALLS="wheel sdist git clone" $(BIN)/python -m pytest tests/system/programs/test_first_hour.py $(ARGS)

@@ -156,6 +156,12 @@ func TestAnOlderNodeIgnoresNothing(t *testing.T) {
 		equal(t, Reason(err), "ModuleOff")
 	}
 	equal(t, Reason(old.Follow(ctx, filter, nil)), "ModuleOff")
+	keys := NewKeys(old)
+	for _, err := range keys.Scan(ctx, "") {
+		equal(t, Reason(err), "ModuleOff")
+	}
+	first := must(keys.Put(ctx, "locks/go", "first", time.Second))
+	equal(t, must(keys.Lock(ctx, "go", LockOptions{})).Fence > first.Version, true)
 	read = must(old.Get(ctx, "go", ReadOptions{Token: must(old.Write(ctx, change, ""))}))
 	equal(t, sorted(read.Document), `{"n":2}`)
 }

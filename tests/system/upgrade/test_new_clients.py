@@ -1,5 +1,6 @@
 """Today's clients at a node of 0.3.0, which ignores filters, conditions and idempotency keys."""
 
+import asyncio
 import os
 import subprocess
 
@@ -36,6 +37,19 @@ async def test_python_writes_once_and_refuses_what_the_node_would_ignore(url):
 
         token = await dwcp.add("vm", {"/n": 1})
         assert (await dwcp.get("vm", token=token)).document == {"n": 2}
+
+
+async def test_python_waits_for_a_lock_without_a_queue_and_cannot_list_keys(url):
+    async def hold(keys):
+        async with keys.lock("python") as lock:
+            assert (await keys.get(lock.key)).version == lock.fence
+            return lock.fence
+
+    async with Client(url) as dwcp:
+        await dwcp.keys.put("locks/python", "first", ttl_s=1)
+        assert len(set(await asyncio.gather(hold(dwcp.keys), hold(dwcp.keys)))) == 2
+        with pytest.raises(DwcpError, match="upgrade"):
+            await anext(dwcp.keys.scan())
 
 
 def test_go_does_the_same(url):
