@@ -129,19 +129,22 @@ func (k *Keys) askInTurn(ctx context.Context, key string, command object, place 
 	if errors.As(err, &refusal) && refusal.Reason == "Conflict" {
 		place.Ticket = 0
 		_ = json.Unmarshal(refusal.body, place) // it has been decoded before
-	} else if errors.Is(err, ErrOutcomeUnknown) && ctx.Err() != nil {
-		k.leaveQueue(ctx, key, last)
+	} else if errors.Is(err, ErrOutcomeUnknown) && ctx.Err() != nil && k.leaveQueue(ctx, key, last) {
+		err = fmt.Errorf("dwcp: waiting for %s: %w", key, ctx.Err())
 	}
 	return taken, err
 }
 
 // leaveQueue repeats a cancelled request without a wait, to learn whether it has taken the lock.
-func (k *Keys) leaveQueue(ctx context.Context, key string, last request) {
+// It reports whether the lock is known not to be ours; otherwise a lease may have to run out.
+func (k *Keys) leaveQueue(ctx context.Context, key string, last request) bool {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
 	defer cancel()
-	if taken, err := k.send(ctx, key, last); err == nil {
-		_, _ = k.CompareAndSwap(ctx, key, taken.Version, nil, 0) // or else its lease runs out
+	taken, err := k.send(ctx, key, last)
+	if err == nil {
+		_, err = k.CompareAndSwap(ctx, key, taken.Version, nil, 0)
 	}
+	return err == nil || Reason(err) == "Conflict"
 }
 
 func (k *Keys) take(ctx context.Context, key string, options LockOptions, place *waiter) (*Lock, int64, error) {

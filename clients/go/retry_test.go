@@ -149,6 +149,23 @@ func TestALockThatCannotBeRenewedIsLost(t *testing.T) {
 	equal(t, errors.Is(context.Cause(lock.Context()), ErrLockLost), true)
 }
 
+func TestAWaiterKeepsItsTicketAndFreesALockThatCameTooLate(t *testing.T) {
+	queued := `409 {"error": {"reason": "Conflict"}, "version": 2, "ticket": 7}`
+	client, requests := scripted(t, `200 {"session": 1}`, queued, stall,
+		`200 {"value": "", "version": 3}`, `200 {"session": 2}`, `200 {"value": null, "version": 0}`)
+	ctx, cancel := context.WithCancel(t.Context())
+	go func() {
+		for len(requests()) < 3 {
+			time.Sleep(time.Millisecond)
+		}
+		cancel()
+	}()
+	_, err := NewKeys(client).Lock(ctx, "scheduler", LockOptions{})
+	equal(t, errors.Is(err, context.Canceled) && !errors.Is(err, ErrOutcomeUnknown), true)
+	equal(t, strings.Replace(requests()[2], "&ticket=7", "&ticket=7&wait_s=0", 1), requests()[3])
+	equal(t, strings.Contains(requests()[5], `"expected":3`), true)
+}
+
 func TestAPageThatBreaksOffIsAskedForAgain(t *testing.T) {
 	client, _ := scripted(t, `200 {"entity": "a"} {"error": {"reason": "Node"}}`, `200 {"entity": "a"} {"entity": "b"}`, "200 ")
 	client.URL += "," + client.URL

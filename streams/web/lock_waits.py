@@ -158,13 +158,13 @@ class LockWaits:
             now_s = time.monotonic()
             is_first = self._queues.first(key, now_s) is waiter
             is_free = request.is_invited or not agent.look(key)[0].version
+            if now_s >= request.gives_up_s:
+                return is_first  # the log has the last word
             if is_first and not request.is_fresh:
                 return False
             if is_first and is_free and (not request.hold_s or agent.has_led_for(RETURN_S)):
                 return True
-            if not request.hold_s:
-                return is_first and now_s >= request.gives_up_s  # the log has the last word
-            if self._queues.count_ahead(key, waiter) >= HELD_PER_LOCK_MAX:
+            if not request.hold_s or self._queues.count_ahead(key, waiter) >= HELD_PER_LOCK_MAX:
                 return False
             request.is_invited = False
             request.woken.clear()

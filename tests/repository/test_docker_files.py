@@ -78,6 +78,7 @@ def test_a_dockerfile_is_well_formed(path: Path) -> None:
 def test_the_build_context_has_what_the_wheel_needs_and_nothing_of_the_host():
     is_ignored = PatternMatcher((ROOT / ".dockerignore").read_text().splitlines()).matches
     needed = ["pyproject.toml", "hatch_build.py", "requirements.lock", "README.md", "LICENSE"]
+    needed.append("clients/python/dwcp_client/_nodes.py")
     private = ["certs/ca.key", "mm2.properties", ".venv/bin/python", "connectors/kernel/old.so"]
 
     assert not [*filter(is_ignored, [*needed, *map(name_of, shipped_files())])]

@@ -190,6 +190,16 @@ async def test_a_waiter_that_has_given_up_keeps_no_place(nodes):
             assert lock.fence
 
 
+async def test_a_try_that_had_to_wait_for_a_leader_gets_a_free_lock(nodes):
+    await nodes[0].leave_group()
+    await nodes[1].leave_group()
+    trying = nodes[1].spawn(nodes[1].post(f"{PATH}?waiter=trying&wait_s=0", TAKE))
+    await asyncio.sleep(FRESH_S)
+    nodes[1].spawn(nodes[1].agent.run())
+
+    assert (await trying)[0] == 200
+
+
 async def test_a_try_overtakes_nobody_but_an_older_client_may(nodes):
     async with held(nodes[0]):
         _, refusal = await nodes[0].post(f"{PATH}?waiter=polling", TAKE)
