@@ -51,4 +51,5 @@ def idle_status() -> dict[str, Any]:
         "drills": [],
         "copies": [],
         "service_logs": [],
+        "consensus_usage": [],
     }
