@@ -203,7 +203,9 @@ def test_the_wheel_has_the_files_that_are_checked_as_shipped(stranger):
         names = {name for name in wheel.namelist() if ".dist-info/" not in name}
 
     libraries = [*map(library_of, sources())] * HAS_COMPILER
-    assert names == {*map(name_of, [*shipped_files(), *libraries])}
+    client_modules = (ROOT / "clients/python/dwcp_client").glob("_[a-z]*.py")
+    shared = [f"dwcp/client/shared/{module.name}" for module in client_modules]
+    assert names == {*map(name_of, [*shipped_files(), *libraries]), *shared}
 
 
 def test_the_benchmarks_of_the_first_release_run(stranger):
