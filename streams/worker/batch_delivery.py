@@ -95,7 +95,7 @@ class DeliveryReader:
         await self._pace.wait()
         results = await self._reader.read()
         if all(result.to_offset >= result.end_offset for result in results):  # no backlog
-            self._pace.add_pause(ROUND_S)
+            self._pace.add_round(ROUND_S)
         fetched_s = time.monotonic()
         deliveries = []
         for result in results:

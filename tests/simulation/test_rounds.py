@@ -1,12 +1,14 @@
 """What paces a node's fetches, and when a tail may take them."""
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
 from connectors.batches.record_batch import build_batch
 from connectors.kafka.consumer.shared_reader import ReadPosition, Subscription
 from connectors.log import FetchedBatches, NewRecord
+from transport.aio import pace as paces
 from transport.aio.pace import Pace
 
 TP = ("t", 0)
@@ -34,6 +36,19 @@ async def test_a_waiter_ends_the_pause_and_leaves_no_debt():
 
     asyncio.get_running_loop().call_later(0.25, pace.hurry)
     assert await waits_s(pace, 2) == [0.25, 1]
+
+
+@pytest.mark.parametrize(("cores", "pause_s"), [(0.1, 1), (0.4, 2), (1.0, 3)])
+async def test_rounds_grow_while_the_event_loop_is_busy(monkeypatch, cores, pause_s):
+    loop, pace = asyncio.get_running_loop(), Pace()
+    monkeypatch.setattr(paces, "time", SimpleNamespace(thread_time=lambda: cores * loop.time()))
+
+    for _ in range(2):
+        began_s = loop.time()
+        pace.add_round(1)
+        await pace.wait()
+
+    assert loop.time() - began_s == pytest.approx(pause_s, abs=0.01)
 
 
 def fetched(offsets, leader_epoch):

@@ -2,6 +2,12 @@
 
 import asyncio
 import math
+import time
+from typing import Final
+
+BUSY_SHARE: Final = 0.2  # of a core; the more the event loop takes beyond it, the longer a round
+STRETCH_MAX: Final = 3.0
+SAMPLE_S: Final = 0.5
 
 
 class Pace:
@@ -18,6 +24,18 @@ class Pace:
         self._due_s = -math.inf
         self._pause: asyncio.Future[None] | None = None
         self._is_hurried = False
+        self._stretch = 1.0
+        self._sampled_s, self._sampled_cpu_s = -math.inf, 0.0
+
+    def add_round(self, round_s: float) -> None:
+        """Put the next round off by `round_s`, and by more while the event loop is busy."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._sampled_s + SAMPLE_S:
+            cpu_s = time.thread_time()
+            share = (cpu_s - self._sampled_cpu_s) / (now_s - self._sampled_s)
+            self._stretch = min(STRETCH_MAX, max(1.0, share / BUSY_SHARE))
+            self._sampled_s, self._sampled_cpu_s = now_s, cpu_s
+        self.add_pause(self._stretch * round_s)
 
     def add_pause(self, pause_s: float) -> None:
         """Put the next round off."""

@@ -72,7 +72,7 @@ class Rounds:
         return await self._next_check()
 
     async def _note_round(self) -> None:
-        self._pace.add_pause(ROUND_S)
+        self._pace.add_round(ROUND_S)
 
     async def _check_all(self) -> TopicCheck:
         partitions, self._checked = self._checked, set()
