@@ -111,25 +111,12 @@ class RegionNode:
     def status(self) -> Json:
         """Return the node's status. Its keys are the same whichever modules are on."""
         config = self._config
-        status = {
-            "region": config.region,
-            "node": config.node_name,
-            "namesakes": [owner._asdict() for owner in self._namesakes],
-            "version": dwcp.__version__,
-            "batch_kernel": kernel_name().value,
-            "is_ready": self.is_ready,
-            "uptime_s": round(time.monotonic() - self._began, 1),
-            "kafka": self._bootstrap,
-            "memory": memory_json(config.memory.budget_mib),
-            "refused_requests": dict(self._guard.access.refused),
-            **idle_status(),
-        }
+        status = self._status_of(self._modules) | {"memory": memory_json(config.memory.budget_mib)}
         troubles = {
             "kafka_trouble": self._probe.trouble,
             "name_troubles": describe(self._namesakes),
         }
         for module in self._modules:
-            status |= module.status()
             troubles |= module.troubles()
         return status | {"modules": module_health(status | troubles, modules_on(config))}
 
@@ -163,9 +150,21 @@ class RegionNode:
             stopping.cancel()
             await asyncio.gather(loading, stopping, return_exceptions=True)
 
-    def _console_status(self, modules: Iterable[Module]) -> Json:
-        """The console looks each second, and records neither memory nor health."""
-        status = {"node": self._config.node_name, **idle_status()}
+    def _status_of(self, modules: Iterable[Module]) -> Json:
+        """Leave out memory and health: the console looks each second, and records neither."""
+        config = self._config
+        status = {
+            "region": config.region,
+            "node": config.node_name,
+            "namesakes": [owner._asdict() for owner in self._namesakes],
+            "version": dwcp.__version__,
+            "batch_kernel": kernel_name().value,
+            "is_ready": self.is_ready,
+            "uptime_s": round(time.monotonic() - self._began, 1),
+            "kafka": self._bootstrap,
+            "refused_requests": dict(self._guard.access.refused),
+            **idle_status(),
+        }
         for module in modules:
             status |= module.status()
         return status
@@ -197,7 +196,7 @@ class RegionNode:
         rebalances = self._node.rebalances
         neighbours = neighbours_of(config, partial(owners, app), rebalances, partial(nodes, app))
         cheap = [module for module in self._modules if module.has_cheap_status]
-        console = Sources(app, config.region, partial(self._console_status, cheap))
+        console = Sources(app, config.region, partial(self._status_of, cheap))
         server = Server(app, neighbours, Forwarder(neighbours), console)
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
