@@ -4,7 +4,7 @@ import asyncio
 import gc
 import itertools
 import sys
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,7 +17,6 @@ from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog, prepare_topics
 from streams.consensus.member import HEARTBEAT_MS, SILENCE_MS, Member
 from streams.mirror.model.timing import now_s
-from streams.mirror.target.committer import Committer
 from streams.state.partitions.maintenance import EXPIRY_S
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.queries.search import FREE_S, Search
@@ -122,15 +121,6 @@ async def test_members_of_a_group_wake_for_heartbeats_and_claim_in_time(calls_of
 async def test_a_search_without_indexes_sleeps(region):
     async with in_background(Search(region.manager.view).run()):
         assert await turns_in(FREE_S - 1) <= 3
-
-
-async def test_the_slots_of_a_mirror_without_partitions_sleep(monkeypatch, calls_of):
-    monkeypatch.setattr(Committer, "_write_round", AsyncMock(return_value=0))
-    store, attempts = Mock(duty=Mock(slot_count=12)), calls_of(Committer, "_attempt")
-    committer = Committer(lambda: store, Mock(), Mock(), 0.1, Mock())
-    async with in_background(committer.run()):
-        await asyncio.sleep(5)
-    assert attempts == []
 
 
 @pytest.mark.parametrize(

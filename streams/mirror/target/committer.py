@@ -46,7 +46,6 @@ class _Slot:
     committed_s: float = 0.0
     loading: asyncio.Lock = field(default_factory=asyncio.Lock)
     load_wanted: asyncio.Event = field(default_factory=asyncio.Event)
-    was_used: asyncio.Event = field(default_factory=asyncio.Event)
     start_wanted: Wakeup = field(default_factory=Wakeup)
 
     def doubt(self) -> None:
@@ -86,9 +85,7 @@ class Committer:
 
     def add(self, partition: Partition) -> None:
         """Start a partition whenever it is due."""
-        slot = self._slot_of(partition)
-        slot.partitions[partition.tp] = partition
-        slot.was_used.set()
+        self._slot_of(partition).partitions[partition.tp] = partition
 
     def remove(self, partition: Partition) -> None:
         """Write no more of a partition."""
@@ -288,7 +285,6 @@ class Committer:
             await self._attempt(self._load, slot)
 
     async def _keep_starting(self, slot: _Slot) -> NoReturn:
-        await slot.was_used.wait()  # many nodes mirror nothing
         while True:
             await slot.start_wanted.sleep(RETRY_S)
             await self._attempt(self._start_due, slot)
