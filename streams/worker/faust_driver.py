@@ -104,6 +104,7 @@ class _Consumer(faust_consumer.Consumer):
 
     @cached_property
     def _reader(self) -> DeliveryReader:
+        self.transport.kafka.shared_reader.use_client_id(self.app.conf.broker_client_id)
         return DeliveryReader(self.transport.kafka, self.transport.pace)
 
     def close_partitions(self) -> None:

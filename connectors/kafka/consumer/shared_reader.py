@@ -93,6 +93,10 @@ class SharedReader:
         self._is_stalled = True
         self._has_reader = asyncio.Event()
 
+    def use_client_id(self, client_id: str) -> None:
+        """Connect as the consumer that it fetches for, which quotas may name; call it first."""
+        self._client = {**self._client, "client_id": client_id}
+
     def follow(self, tp: TopicPartition, offset: int) -> None:
         """Read a partition from an offset on, whichever topic has that name now."""
         if self._reader is None:
