@@ -44,8 +44,8 @@ _APPENDING: Final = "streams.state.gossip.receiving.replica_writer:ReplicaWriter
 _TORN_BUCKETS: Final = Mutant(
     "each chunk has a transaction of its own",
     f"{_SNAPSHOTS}._write_buckets",
-    "await self._append(records)",
-    "for record in records: await self._append([record])",
+    "await self._append(previews + records)",
+    "for record in previews + records: await self._append([record])",
 )
 
 # Bugs that the simulation found in the real code, planted again.
@@ -390,9 +390,9 @@ MUTANTS: Final = (
     Mutant(
         "manifest read after the buckets",
         f"{_SNAPSHOTS}._write",
-        "[NewRecord(MANIFEST_KEY, manifest, headers)]",
-        "[NewRecord(MANIFEST_KEY, encode_manifest("
-        "state.floor(), self._region, positions[REPLICA]), headers)]",
+        "NewRecord(MANIFEST_KEY, manifest, headers)",
+        "NewRecord(MANIFEST_KEY, encode_manifest("
+        "state.floor(), self._region, positions[REPLICA]), headers)",
     ),
     Mutant(
         "snapshots leave fields out",
