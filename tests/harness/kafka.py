@@ -6,8 +6,9 @@ import pytest
 
 from connectors.embedded.host import free_port
 from tests.harness.regions import new_broker, running
+from tests.harness.waiting import until
 
-__all__ = ["free_port", "kafka_broker", "unique_topic"]
+__all__ = ["free_port", "kafka_broker", "unique_topic", "until_decided"]
 
 
 @pytest.fixture(scope="session")
@@ -21,3 +22,13 @@ def kafka_broker(tmp_path_factory):
 def unique_topic(stem: str) -> str:
     """Name a topic that no other test uses."""
     return f"{stem}-{os.urandom(4).hex()}"
+
+
+async def until_decided(log, topic):
+    """Wait for the markers in a topic's first partition; they follow the coordinator's answer."""
+
+    async def is_decided():
+        offsets = (await log.partition_offsets([(topic, 0)]))[topic, 0]
+        return offsets.last_stable_offset == offsets.high_watermark
+
+    await until(is_decided, 60, "the transaction's marker")

@@ -6,8 +6,7 @@ from connectors.batches.record_batch import rebuilt
 from connectors.log import Append, LogRecord, NewRecord
 from schemas.errors import WriterFencedError
 from tests.harness.clusters import new_topic
-from tests.harness.kafka import unique_topic
-from tests.harness.waiting import until
+from tests.harness.kafka import unique_topic, until_decided
 
 
 @pytest.fixture
@@ -40,17 +39,10 @@ async def test_a_key_that_another_writer_has_written_fences(log, slot, siblings,
     with pytest.raises(WriterFencedError):
         await writer.append_some(batches, [(slot, 0)], lambda _: [position(b"theirs")])
 
-    async def until_decided(topic):
-        async def is_decided():
-            offsets = (await log.partition_offsets([(topic, 0)]))[topic, 0]
-            return offsets.last_stable_offset == offsets.high_watermark
-
-        await until(is_decided, 60, "the transaction's marker")
-
-    await until_decided(slot)  # until it is aborted, that record fences the sibling too
+    await until_decided(log, slot)  # until it is aborted, that record fences the sibling too
     await sibling.append(slot, 0, position(b"theirs"))
     (last,) = await sibling.append(copy, 0, position(b"last"))
-    await until_decided(copy)
+    await until_decided(log, copy)
     assert [record.key for record in (await log.read(copy, 0, 0, last + 1)).records] == [b"last"]
 
 

@@ -17,7 +17,7 @@ from streams.ownership.assignment import CAPABILITIES, Member
 from streams.ownership.io.assignor import SharingAssignor
 from streams.worker.app import follow_assignment
 from streams.worker.faust_driver import PromptTransport
-from tests.harness.kafka import unique_topic
+from tests.harness.kafka import unique_topic, until_decided
 from tests.harness.position_stores import Writers, lone_store
 from tests.harness.waiting import until
 
@@ -56,6 +56,7 @@ async def test_a_position_fences_after_compaction_has_removed_its_writers_claim(
         await idle.append(topic, 0, [NewRecord(b"untouched", b"1")])
         with pytest.raises(WriterFencedError):
             await idle.append(topic, 0, [NewRecord(b"taken", b"1")])
+        await until_decided(log, topic)  # until it is aborted, that record fences the sibling too
         await sibling.append(topic, 0, [NewRecord(b"taken", b"10")])
 
 
@@ -94,6 +95,7 @@ async def test_a_fenced_node_claims_again_only_as_a_member(log, kafka_broker, tm
         await rival.claim(0)
         with pytest.raises(WriterFencedError):
             await commit(store)
+        await until_decided(log, topics.MIRROR)
 
     node, rival = Writers(log, region), lone_store(log, f"{region}-rival", source)
     follow_assignment(app, node.assign)
