@@ -818,11 +818,12 @@ class Log(Protocol):
         ...
 
     async def check_positions(
-        self, positions: Mapping[TopicPartition, EpochOffset]
+        self, positions: Mapping[TopicPartition, EpochOffset], *, needs_commit: bool = True
     ) -> dict[TopicPartition, LogError]:
         """Check that no leader election has removed records before these positions.
 
-        Each position follows a committed record. Losing its commit marker counts as a removal.
+        With `needs_commit`, each position follows a committed record, and losing its commit marker
+        counts as a removal.
 
         Returns:
             `LogDivergedError` where one has, another error where that is unknown, and no entry

@@ -108,12 +108,16 @@ func (c *Client) page(ctx context.Context, filter Filter, options QueryOptions) 
 // WatchQuery is [Client.WatchFrom] with a filter. An entity that stops matching arrives as
 // [Entity.Deleted], and so may one that never matched. A position is valid only with its filter.
 func (c *Client) WatchQuery(ctx context.Context, filter Filter, from Position) (*Stream, error) {
+	return c.watchQuery(ctx, filter, from, nil)
+}
+
+func (c *Client) watchQuery(ctx context.Context, filter Filter, from Position, header http.Header) (*Stream, error) {
 	query, err := filter.values()
 	if err != nil {
 		return nil, err
 	}
 	query.Set("from", string(from))
-	return c.stream(ctx, "/watch", query)
+	return c.stream(ctx, "/watch", query, header)
 }
 
 // Follow keeps a table of the matching entities by id. It calls onChange when the table has
@@ -170,7 +174,7 @@ func (q *liveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err
 	defer cancel(nil)
 	silence := time.AfterFunc(watchSilence, func() { cancel(errSilent) })
 	defer silence.Stop()
-	stream, err := c.WatchQuery(ctx, q.filter, q.position)
+	stream, err := c.watchQuery(ctx, q.filter, q.position, q.holdsHeader())
 	if err != nil {
 		return false, err
 	}
@@ -195,6 +199,18 @@ func (q *liveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err
 			q.onChange(q.table)
 		}
 	}
+}
+
+// holdsHeader names a small table, so that the node need not find out which removals it needs.
+func (q *liveQuery) holdsHeader() http.Header {
+	const maxBytes = 6000 // proxies take 8 kB of headers
+	text := fmt.Sprintf("count=%d", len(q.table))
+	for id := range q.table {
+		if text += "&id=" + url.QueryEscape(id); len(text) > maxBytes {
+			return nil
+		}
+	}
+	return http.Header{"Dwcp-Holds": {text}}
 }
 
 func (q *liveQuery) apply(entity Entity) (isChanged bool) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/http"
+	"net/url"
 	"slices"
 	"strings"
 	"sync"
@@ -38,8 +39,8 @@ type request struct {
 
 func (c *Client) urls() []string {
 	urls := strings.Split(c.URL, ",")
-	for i, url := range urls {
-		urls[i] = strings.TrimRight(strings.TrimSpace(url), "/")
+	for i, address := range urls {
+		urls[i] = strings.TrimRight(strings.TrimSpace(address), "/")
 	}
 	return urls
 }
@@ -71,7 +72,8 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 			timeout *= 2 // all nodes may just be slow
 		}
 		isBusy := Reason(failed.err) == "TooManyRequests" || Reason(failed.err) == "TooManyConnections"
-		isSafe := isRepeatable || hasOthers && failed.isUnsent || isBusy && !isUpload
+		isSafe := isRepeatable || hasOthers && failed.isUnsent || isBusy && !isUpload ||
+			r.body == nil && isPassing(failed)
 		givesUp := slices.Contains(r.givesUpOn, Reason(failed.err)) && !mayBeApplied
 		if !failed.isTransient || !isSafe || givesUp {
 			return nil, withOutcome(failed.err, mayBeApplied)
@@ -80,6 +82,18 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 			return nil, withOutcome(err, mayBeApplied)
 		}
 	}
+}
+
+// isPassing reports whether a read may succeed at the same address, which may be a proxy with
+// other nodes.
+func isPassing(failed *failure) bool {
+	var refusal *Error
+	if !errors.As(failed.err, &refusal) {
+		var noAnswer *url.Error
+		return errors.As(failed.err, &noAnswer) && !noAnswer.Timeout() && !failed.isUnsent
+	}
+	hasNoUpstream := refusal.Status == http.StatusBadGateway || refusal.Status == http.StatusServiceUnavailable
+	return refusal.Reason == "PartitionNotHeld" || refusal.Reason == "BadAnswer" && hasNoUpstream
 }
 
 // isVerdict reports whether a node refused a write after it had looked for earlier attempts.

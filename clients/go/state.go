@@ -110,24 +110,24 @@ type Stream struct {
 
 // Entities lists the entities whose ids begin with prefix.
 func (c *Client) Entities(ctx context.Context, prefix string) (*Stream, error) {
-	return c.stream(ctx, "/state", url.Values{"prefix": {prefix}})
+	return c.stream(ctx, "/state", url.Values{"prefix": {prefix}}, nil)
 }
 
 // Watch follows the entities that change after it returns. After an error from Next, changes may
 // have been missed: watch again, then read [Client.Entities].
 func (c *Client) Watch(ctx context.Context, prefix string) (*Stream, error) {
-	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}})
+	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}}, nil)
 }
 
 // WatchFrom follows entities with their versions. After an error, call it again with the same
 // prefix and the last position, at any node of the region. If the [Reason] is PositionExpired,
 // discard what you hold and watch FromStart.
 func (c *Client) WatchFrom(ctx context.Context, prefix string, from Position) (*Stream, error) {
-	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}, "from": {string(from)}})
+	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}, "from": {string(from)}}, nil)
 }
 
-func (c *Client) stream(ctx context.Context, path string, query url.Values) (*Stream, error) {
-	response, err := c.do(ctx, request{path: path + "?" + query.Encode()})
+func (c *Client) stream(ctx context.Context, path string, query url.Values, header http.Header) (*Stream, error) {
+	response, err := c.do(ctx, request{path: path + "?" + query.Encode(), header: header})
 	if err != nil {
 		return nil, err
 	}

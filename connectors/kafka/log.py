@@ -360,11 +360,13 @@ class KafkaLog:
         return KafkaOffsetWatch(self._cluster)
 
     async def check_positions(
-        self, positions: Mapping[tuple[str, int], EpochOffset]
+        self, positions: Mapping[tuple[str, int], EpochOffset], *, needs_commit: bool = True
     ) -> dict[tuple[str, int], LogError]:
         """See `Log`."""
         with mapped("ask for leader epochs"):
-            return await leaders.check_positions(self._cluster, positions)
+            return await leaders.check_positions(
+                self._cluster, positions, needs_commit=needs_commit
+            )
 
     async def transactional_producer(
         self, tp: tuple[str, int], offset: int

@@ -280,9 +280,10 @@ class MemoryLog:
         return MemoryOffsetWatch(self)
 
     async def check_positions(
-        self, positions: Mapping[TopicPartition, EpochOffset]
+        self, positions: Mapping[TopicPartition, EpochOffset], *, needs_commit: bool = True
     ) -> dict[TopicPartition, LogError]:
-        """See `Log`."""
+        """See `Log`; this log has no markers to lose."""
+        del needs_commit
         failures = {}
         for tp, position in positions.items():
             try:

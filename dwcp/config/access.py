@@ -145,9 +145,13 @@ class WebConfig(Section):
     write_token_reads: bool = Field(
         default=False, description="whether the write token may also read"
     )
-    connections_max: int = Field(256, ge=1, description="connections that have rights")
-    reads_max: int = Field(64, ge=1, description="requests that read, at once; further get 429")
-    writes_max: int = Field(32, ge=1, description="requests that write, at once; further get 429")
+    connections_max: int = Field(
+        4_000, ge=1, description="authenticated connections, as far as the file limit allows"
+    )
+    reads_max: int = Field(64, ge=1, description="requests that read, at once; further ones queue")
+    writes_max: int = Field(
+        32, ge=1, description="requests that write, at once; further ones queue"
+    )
 
     @field_validator("advertise", "regions", "demo")
     @classmethod

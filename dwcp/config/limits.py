@@ -248,6 +248,10 @@ _PLACES: Final = {
         "streams.state.queries.client_table:IDS_MAX",
         "ids that a filtered watch remembers; beyond them it sends needless removals",
     ),
+    "http.all_watch_ids": (
+        "streams.state.queries.client_table:SHARED_IDS_MAX",
+        "those ids, of all watches with `from` and of all without; each may still keep 256",
+    ),
     "http.watchers": (
         "streams.web.state.routes:WATCHERS_MAX",
         "watching clients; more get 503",
@@ -260,12 +264,29 @@ _PLACES: Final = {
         "streams.web.state.watching:WATCH_PENDING_BYTES_MAX",
         "unread lines from other nodes per watcher; then its watch ends",
     ),
+    "http.all_watch_pending_bytes": (
+        "streams.web.state.watching:SHARED_PENDING_BYTES_MAX",
+        "unread lines of all those watchers; then each that is 64 KiB behind ends",
+    ),
     "http.resumable_watchers": (
         "streams.web.state.resuming:RESUMABLE_MAX",
-        "clients watching with `from`, each with a Kafka reader; more get 503",
+        "clients watching with `from`; more get 503",
+    ),
+    "http.watch_readers": (
+        "streams.web.state.live.feeds:FEEDS_MAX",
+        "Kafka readers that they share; further groups wait to catch up",
+    ),
+    "http.queue_s": ("streams.web.server.bounds:QUEUE_S", "wait for a place; then 429"),
+    "http.queued_bytes": (
+        "streams.web.server.bounds:QUEUED_BYTES_MAX",
+        "buffered bodies of requests that wait for a place; further ones above 4 KiB get 429",
+    ),
+    "http.large_waiting": (
+        "streams.web.server.admission:LARGE_WAITING_MAX",
+        "unauthenticated connections that have sent over 16 KiB; the oldest is closed",
     ),
     "http.waiting": (
-        "streams.web.server.site:WAITING_MAX",
+        "streams.web.server.admission:WAITING_MAX",
         "unauthenticated connections; the oldest is closed",
     ),
     "file.settings_bytes": (

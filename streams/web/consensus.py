@@ -46,10 +46,12 @@ from streams.resources.io.lending import ACCOUNTS
 from streams.web.answers.common import Problem
 from streams.web.answers.keys import Key, KeyPage, KeyRefusedError, Session
 from streams.web.key_lists import KeyQuery, group_page, merged_page
+from streams.web.key_waits import KeyWaits
 from streams.web.lock_waits import LOOK_S, LockRequest, LockWaits
 from streams.web.server.access import json_error
 from streams.web.server.body import read_json
 from streams.web.server.bounds import is_small_key_write
+from streams.web.server.connection import cancelled_on_hang_up
 from streams.web.server.demands import refuse_freshness
 from streams.web.server.forwarding import FORWARDED
 from streams.web.state.global_keys import GlobalKeys
@@ -61,12 +63,11 @@ FORWARD_S: Final = 2.5
 WAIT_S_MAX: Final = 60.0
 VALUE_CHARS_MAX: Final = 256 << 10
 _LOOK_S: Final = 0.1
-_HANG_UP_S: Final = 0.02  # how soon a leader learns that a waiter whom it might grant has hung up
 _UNAVAILABLE: Final = '"reason": "Unavailable"'
 _ONLY_ON_STATE: Final = "/kv would ignore it: use /state for this global key"
 _FIELDS: Final = ("value", "add", "renew", "expected", "ttl_ms", "session", "sequence")
 NUMBER_MAX: Final = (1 << 53) - 1  # what JSON numbers are good for everywhere
-WAITING_MAX: Final = 128
+WAITING_MAX: Final = 10_000
 
 
 class _Call(NamedTuple):
@@ -104,6 +105,7 @@ class KeyRoutes:
         self._encrypted = frozenset(encrypted)
         self._converging: GlobalKeys
         self._waiting = 0
+        self._key_waits = KeyWaits()
         self._locks = LockWaits()
 
     def add_to(self, app: web.Application, global_keys: GlobalKeys) -> None:
@@ -285,8 +287,8 @@ class KeyRoutes:
         """Wait until a key changes; only so many may do so."""
         if self._waiting >= WAITING_MAX:
             raise UnavailableError(f"{WAITING_MAX} clients are already waiting for keys")
-        with self._counted_as_waiting():
-            await _until_changed(agent, key, query)
+        with self._counted_as_waiting(), cancelled_on_hang_up():
+            await self._key_waits.until_changed(agent, key, *_watched(query))
 
     @contextlib.contextmanager
     def _counted_as_waiting(self) -> Iterator[None]:
@@ -346,7 +348,6 @@ class KeyRoutes:
                 call.method,
                 f"{url}{call.path}",
                 data=call.body,
-                is_held=hold_s > 0,
                 headers={"Prefer": f"wait={hold_s}"} if hold_s else None,
                 timeout=aiohttp.ClientTimeout(total=hold_s + timeout_s),
             ) as response:
@@ -375,25 +376,20 @@ async def _while_wanted(
                 raise AnswerLostError("the waiter has hung up")
             if agent.is_leader or agent.leader_url not in ("", leader_url):
                 raise AnswerLostError(f"{leader_url} no longer leads: send the request again")
-            await asyncio.wait([task], timeout=_HANG_UP_S if lock.is_fresh else LOOK_S)
+            with cancelled_on_hang_up():
+                await asyncio.wait([task], timeout=LOOK_S)
         return task.result()
     finally:
         task.cancel()
 
 
-async def _until_changed(agent: GroupAgent, key: str, query: Mapping[str, str]) -> None:
-    """Wait until a key has another version."""
+def _watched(query: Mapping[str, str]) -> tuple[int, float]:
+    """Return the version that a watcher knows, and how long it waits for another."""
     try:
         version, wait_s = int(query["changed_from"]), float(query.get("wait_s", WAIT_S_MAX))
     except ValueError as error:
         raise InvalidChangeError("changed_from, wait_s", dict(query), "write numbers") from error
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(min(wait_s, WAIT_S_MAX)):
-            while True:
-                changed = agent.changed
-                if agent.look(key)[0].version != version:
-                    return
-                await changed.wait()
+    return version, min(wait_s, WAIT_S_MAX)
 
 
 def _command(key: str, body: Any) -> Command:

@@ -13,7 +13,7 @@ Errors of all routes are {"error": {"reason", "message"}}.
 """
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 from urllib.parse import unquote
 
 from aiohttp import web
@@ -27,9 +27,7 @@ from streams.web.deprecated import with_deprecated_fields
 from streams.web.server.access import Handler, json_error
 from streams.web.server.demands import refuse_ignored_demands
 from streams.web.server.residency import add_residency
-from streams.web.server.statuses import status_of
-
-_CLIENT_CLOSED: Final = 499  # as nginx logs it; nobody receives it
+from streams.web.server.statuses import CLIENT_CLOSED, status_of
 
 
 def add_routes(
@@ -70,7 +68,7 @@ async def _client_may_leave(request: web.Request, handler: Any) -> web.StreamRes
     except ConnectionError:
         if request.transport is not None and not request.transport.is_closing():
             raise
-        return web.Response(status=_CLIENT_CLOSED)
+        return web.Response(status=CLIENT_CLOSED)
     return response
 
 

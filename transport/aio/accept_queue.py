@@ -1,15 +1,9 @@
 """Connections that have not said yet who they are: few, and the oldest of the busiest goes."""
 
-from collections import Counter
 from collections.abc import Callable, Hashable
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, TypeVar
 
 C = TypeVar("C", bound=Hashable)
-
-
-class _Waiting(NamedTuple):
-    host: str
-    push_out: Callable[[], None]
 
 
 class AcceptQueue(Generic[C]):
@@ -24,7 +18,8 @@ class AcceptQueue(Generic[C]):
 
     def __init__(self, count_max: int) -> None:
         self._count_max = count_max
-        self._waiting: dict[C, _Waiting] = {}  # the oldest first
+        self._waiting: dict[C, str] = {}  # with its host
+        self._by_host: dict[str, dict[C, Callable[[], None]]] = {}  # the oldest first
 
     def __len__(self) -> int:
         return len(self._waiting)
@@ -35,11 +30,16 @@ class AcceptQueue(Generic[C]):
     def add(self, one: C, host: str, push_out: Callable[[], None]) -> None:
         """Take one in; `push_out` ends it when there is no more room."""
         if len(self._waiting) >= self._count_max:
-            ((busiest, _),) = Counter(each.host for each in self._waiting.values()).most_common(1)
-            oldest = next(key for key, each in self._waiting.items() if each.host == busiest)
-            self._waiting.pop(oldest).push_out()
-        self._waiting[one] = _Waiting(host, push_out)
+            busiest = max(self._by_host.values(), key=len)
+            oldest, push_out_oldest = next(iter(busiest.items()))
+            self.discard(oldest)
+            push_out_oldest()
+        self._waiting[one] = host
+        self._by_host.setdefault(host, {})[one] = push_out
 
     def discard(self, one: C) -> None:
         """Let one go: it has said who it is, or has left; nothing happens when it is not there."""
-        self._waiting.pop(one, None)
+        if (host := self._waiting.pop(one, None)) is not None:
+            del self._by_host[host][one]
+            if not self._by_host[host]:
+                del self._by_host[host]

@@ -1,11 +1,13 @@
 """Listening sockets whose connections are handed over bare, as they come."""
 
 import asyncio
+import itertools
 import socket
 from collections.abc import Callable
 from typing import Any, Final
 
-BACKLOG: Final = 512
+BACKLOG: Final = 4_096
+ACCEPTS_PER_TURN: Final = 64  # of the event loop
 NO_DESCRIPTORS_S: Final = 0.5  # as asyncio does: what is short now may not be then
 
 
@@ -54,7 +56,9 @@ class Listening:
 
     async def _accept_all(self, listener: socket.socket) -> None:
         # Not `loop.sock_accept`: when cancelled, it drops a connection that it has just accepted.
-        while True:
+        for count in itertools.count(1):
+            if count % ACCEPTS_PER_TURN == 0:
+                await asyncio.sleep(0)
             try:
                 connection, address = listener.accept()
             except BlockingIOError:

@@ -49,6 +49,8 @@ _UNSENT: Final = (
     aiohttp.NonHttpUrlClientError,
 )
 _MISCONFIGURED: Final = (aiohttp.ClientSSLError, aiohttp.InvalidURL, aiohttp.NonHttpUrlClientError)
+_CUT_OFF: Final = (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError)
+_NO_UPSTREAM: Final = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE)
 _BUSY: Final = ("TooManyConnections", "TooManyRequests")  # given before a request is looked at
 # Reasons of a 503 that a node gives before it writes.
 _BEFORE_WRITING: Final = frozenset(
@@ -130,11 +132,15 @@ class Nodes:
     silence_s: float | None = None
     _first: int = field(default=0, init=False)
 
-    def open(self) -> None:
-        """Get ready; connections are made when they are needed."""
+    def open(self, *, connections_max: int = 100) -> None:
+        """Get ready; connections are made when they are needed. 0 is no limit."""
         hooks = aiohttp.TraceConfig()
         hooks.on_request_redirect.append(refuse_change_of_method)
-        self.session = aiohttp.ClientSession(read_bufsize=LINE_BYTES_MAX, trace_configs=[hooks])
+        self.session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=connections_max),
+            read_bufsize=LINE_BYTES_MAX,
+            trace_configs=[hooks],
+        )
 
     async def close(self) -> None:
         """Close all connections."""
@@ -213,7 +219,7 @@ class Nodes:
                 if isinstance(error.__cause__, TimeoutError):
                     answer_s *= 2  # all nodes may just be slow
                 tries_another = has_others and is_unsent(error)
-                is_safe = is_repeatable or tries_another or error.reason in _BUSY
+                is_safe = is_repeatable or tries_another or _asks_for_retry(request, error)
                 if not is_safe or not await backoff.wait():
                     raise
 
@@ -293,6 +299,17 @@ def _payload(
     if isinstance(content, Upload):
         return _Sending(content, timeout, limit_s)
     return None if content is None else io.BytesIO(content)  # aiohttp warns of large bytes
+
+
+def _asks_for_retry(request: Request, error: DwcpError) -> bool:
+    """Tell whether to try the same address again, which may be a proxy with other nodes."""
+    if error.reason in _BUSY:
+        return True
+    if request.body is not None or is_unsent(error):
+        return False
+    is_from_gateway = error.reason == "Unreachable" and error.status in _NO_UPSTREAM
+    is_cut_off = isinstance(error.__cause__, _CUT_OFF)
+    return is_from_gateway or is_cut_off or error.reason == "PartitionNotHeld"
 
 
 def _gives_up(request: Request, error: DwcpError) -> bool:

@@ -3,21 +3,24 @@
 
 import contextlib
 import json
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Any, Final
+from urllib.parse import urlencode
 
 from ._nodes import Backoff, Json, Nodes, Request, is_transient, segment
 from ._values import DwcpError, Entity, OnStale, Progress, invalid
 
 _PAGE_S: Final = 30.0  # a field without an index is scanned
+_HOLDS_BYTES_MAX: Final = 6_000  # proxies take 8 kB of headers
 
 
 class Reads:
     """A part of `Client`."""
 
     _nodes: Nodes
+    _follower_nodes: Nodes
 
     async def get(
         self,
@@ -136,7 +139,7 @@ class Reads:
             DwcpError: `PositionExpired`: discard what you hold, and watch from `"start"`.
         """
         params = filter_params(prefix, type, where)
-        async with contextlib.aclosing(self._watch(params, start)) as events:
+        async with contextlib.aclosing(self._watch(params, start, {})) as events:
             async for event in events:
                 if isinstance(event, Entity):
                     yield event
@@ -167,8 +170,9 @@ class Reads:
         while True:
             failure = DwcpError("Unreachable", "the node has ended the watch")
             table.is_caught_up = has_advanced = False
+            events = self._watch(params, table.position, _holds_header(table.view))
             try:
-                async with contextlib.aclosing(self._watch(params, table.position)) as events:
+                async with contextlib.aclosing(events):
                     async for event in events:
                         has_advanced |= isinstance(event, Entity) or event.caught_up
                         if table.apply(event):
@@ -185,10 +189,10 @@ class Reads:
                 raise failure
 
     async def _watch(
-        self, params: Json, start: str | None
+        self, params: Json, start: str | None, headers: Mapping[str, str]
     ) -> AsyncGenerator[Entity | Progress, None]:
-        request = Request("/watch", params=params | {"from": start})
-        async with contextlib.aclosing(self._nodes.lines(request)) as lines:
+        request = Request("/watch", params=params | {"from": start}, headers=headers)
+        async with contextlib.aclosing(self._follower_nodes.lines(request)) as lines:
             async for line in lines:
                 if start is not None and "position" not in line:
                     raise DwcpError("ModuleOff", "this node cannot resume a watch: upgrade it")
@@ -239,6 +243,14 @@ def filter_params(prefix: str, type: str | None, where: Mapping[str, Any] | None
         except ValueError as error:
             raise invalid(path, value, "give a JSON value") from error
     return {"prefix": prefix, "type": type, "where": conditions or None}
+
+
+def _holds_header(entity_ids: Collection[str]) -> dict[str, str]:
+    """Name a small table, so that the node need not find out which removals it needs."""
+    if len(entity_ids) > _HOLDS_BYTES_MAX:
+        return {}
+    text = urlencode({"count": len(entity_ids), "id": [*entity_ids]}, doseq=True)
+    return {"Dwcp-Holds": text} if len(text) <= _HOLDS_BYTES_MAX else {}
 
 
 def _entity(line: Json) -> Entity:

@@ -90,13 +90,13 @@ class Client(Reads, Writes, Logs):
         # With their own connections, so that other calls cannot delay the renewal of a lock.
         self._key_nodes = replace(self._nodes)
         self.keys = Keys(self._key_nodes)
-        self._follower_nodes = replace(self._nodes)  # nor followers an append
+        self._follower_nodes = replace(self._nodes)  # nor watches and followers a write
 
     async def __aenter__(self) -> Self:
         """Open the client; connections are made when they are needed."""
         self._nodes.open()
         self._key_nodes.open()
-        self._follower_nodes.open()
+        self._follower_nodes.open(connections_max=0)
         return self
 
     async def __aexit__(

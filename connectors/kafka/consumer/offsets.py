@@ -163,6 +163,7 @@ async def check_positions(
     cluster: Cluster,
     positions: Mapping[TopicPartition, EpochOffset],
     *,
+    needs_commit: bool = True,
     is_patient: bool = False,
     before_retry: Callable[[], None] = lambda: None,
 ) -> dict[TopicPartition, LogError]:
@@ -197,7 +198,8 @@ async def check_positions(
     results: dict[TopicPartition, LogError | None] = await ask_leaders(
         cluster, positions, ask, **options
     )
-    await gather_or_cancel(map(check_commit, elected))
+    if needs_commit:
+        await gather_or_cancel(map(check_commit, elected))
     return {tp: error for tp, error in results.items() if error is not None}
 
 

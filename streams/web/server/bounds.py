@@ -1,21 +1,28 @@
 """How much is served at once, and how long a body may take."""
 
 import asyncio
-from collections import Counter
+import contextlib
+import enum
+import json
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, NamedTuple
+from weakref import WeakValueDictionary
 
 from aiohttp import web
 
 from schemas.partitioning import key_space_of
 from streams.web.server.access import PROBES, READING, Handler, json_error
+from streams.web.server.forwarding import FORWARDED, REGION
 from streams.web.server.log_queues import LogQueues
+from streams.web.server.statuses import CLIENT_CLOSED
 
 BODY_S: Final = 30.0
+QUEUE_S: Final = 3.0
+QUEUED_BYTES_MAX: Final = 128 << 20
 LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
+_BUFFERED_BYTES: Final = 512 << 10  # of a body, before aiohttp stops reading
 _RENEWAL_BYTES_MAX: Final = 4_096
 _READ_BY_HANDLER: Final = frozenset({"/logs/{log}", "/logs/{log}/snapshot"})  # large bodies
-_LONG_LIVED: Final = frozenset({"/watch"})  # has a limit of its own, as who waits for a key
 
 
 @dataclass(frozen=True, slots=True)
@@ -23,27 +30,44 @@ class WebLimits:
     """Limits of the web server.
 
     Attributes:
-        connections_max: Connections that have rights here, idle ones included.
+        connections_max: Authenticated connections, idle ones included.
         reads_max: Requests that read, at once; watches are counted for themselves.
         writes_max: Requests that write, at once: each may hold a whole body.
     """
 
-    connections_max: int = 256
+    connections_max: int = 4_000
     reads_max: int = 64
     writes_max: int = 32
 
 
-class Bounds:
-    """A middleware that answers 429 at the limit; for requests that have the right.
+class _Sender(enum.Enum):
+    """Two nodes that forward to each other must not wait for each other's places."""
 
-    Small writes of keys are counted by key-space, so that one whose group is stuck costs no other
-    its locks. Requests about a service log queue instead, by route. The number of connections
-    bounds both.
+    CLIENT = enum.auto()
+    NODE = enum.auto()
+    REGION = enum.auto()
+    ANYBODY = enum.auto()  # needs no token
+
+
+class _Lane(NamedTuple):
+    """Requests that share places. A key-space whose group is stuck costs no other its locks."""
+
+    sender: _Sender
+    is_reading: bool
+    key_space: str | None
+
+
+class Bounds:
+    """A middleware that lets requests queue for a place, and answers 429 after `QUEUE_S`.
+
+    Requests about a service log wait without that deadline, by route. Probes, renewals and
+    requests that only wait need no place: the number of connections bounds them.
     """
 
     def __init__(self, limits: WebLimits) -> None:
         self._limits = {True: limits.reads_max, False: limits.writes_max}
-        self._busy: Counter[tuple[bool, str | None]] = Counter()
+        self._places: WeakValueDictionary[_Lane, asyncio.Semaphore] = WeakValueDictionary()
+        self._queued_bytes = 0
         self._log_queues = LogQueues()
 
     def add_to(self, app: web.Application) -> None:
@@ -57,38 +81,59 @@ class Bounds:
         app.on_shutdown.append(self._log_queues.stop)
 
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        is_waiting = request.path.startswith("/kv/") and "changed_from" in request.query
-        if is_waiting or request.path in _LONG_LIVED | PROBES:  # a refused probe restarts a node
+        if is_small_key_write(request) and (refusal := await refused_body(request)):
+            return refusal
+        if _only_waits(request) or await is_urgent(request):
             return await handler(request)
-        if "waiter" in request.query and is_small_key_write(request):  # has a limit of its own
-            return await refused_body(request) or await handler(request)
-        is_reading = request.method in READING
-        limit = self._limits[is_reading]
-        if "log" in request.match_info:
-            return await self._queued(request, handler, limit)
-        kind = is_reading, _key_space(request)
-        if self._busy[kind] >= limit:
-            response = json_error(
-                429, "TooManyRequests", f"{limit} requests are in progress: try later"
-            )
-            response.headers["Retry-After"] = "1"
-            return response
-        self._busy[kind] += 1
-        try:
-            return await refused_body(request) or await handler(request)
-        finally:
-            self._busy[kind] -= 1
-            if not self._busy[kind]:
-                del self._busy[kind]
-
-    async def _queued(
-        self, request: web.Request, handler: Handler, limit: int
-    ) -> web.StreamResponse:
-        resource = request.match_info.route.resource
-        async with self._log_queues.place(request, limit):
+        limit = self._limits[request.method in READING]
+        async with contextlib.AsyncExitStack() as places:
+            try:
+                await self._take_place(request, limit, places)
+            except (TimeoutError, asyncio.QueueFull):
+                return try_later(429, "TooManyRequests", f"{limit} requests are in progress")
+            resource = request.match_info.route.resource
             if resource is not None and resource.canonical in _READ_BY_HANDLER:
                 return await handler(request)
             return await refused_body(request) or await handler(request)
+
+    async def _take_place(
+        self, request: web.Request, limit: int, places: contextlib.AsyncExitStack
+    ) -> None:
+        size_bytes = _buffered_bytes(request)
+        if size_bytes > _RENEWAL_BYTES_MAX and self._queued_bytes >= QUEUED_BYTES_MAX:
+            raise asyncio.QueueFull
+        self._queued_bytes += size_bytes
+        try:
+            if "log" in request.match_info:
+                await places.enter_async_context(self._log_queues.place(request, limit))
+                return
+            lane = _lane_of(request)
+            queue = self._places.setdefault(lane, asyncio.Semaphore(limit))
+            wait_s = 0 if lane.sender is _Sender.ANYBODY else QUEUE_S
+            async with asyncio.timeout(wait_s if queue.locked() else None):
+                await places.enter_async_context(queue)
+        finally:
+            self._queued_bytes -= size_bytes
+
+
+async def is_urgent(request: web.Request) -> bool:
+    """Tell whether it is a probe, whose refusal restarts a node, or the renewal of a lease."""
+    if not is_small_key_write(request):
+        return request.method in READING and request.path in PROBES
+    if await refused_body(request):
+        return False
+    try:
+        command = json.loads(await request.read())
+    except (ValueError, RecursionError):
+        return False
+    return isinstance(command, dict) and "renew" in command
+
+
+def try_later(status: int, reason: str, cause: str) -> web.Response:
+    """Refuse a request that has had no effect."""
+    response = json_error(status, reason, f"{cause}: try later")
+    response.headers["Retry-After"] = "1"
+    return response
 
 
 def is_small_key_write(request: web.Request) -> bool:
@@ -98,8 +143,33 @@ def is_small_key_write(request: web.Request) -> bool:
     return request.method == "POST" and request.path.startswith("/kv/") and is_small and is_plain
 
 
-def _key_space(request: web.Request) -> str | None:
-    return key_space_of(request.path.removeprefix("/kv/")) if is_small_key_write(request) else None
+def _only_waits(request: web.Request) -> bool:
+    if request.method not in READING:
+        return "waiter" in request.query and is_small_key_write(request)
+    is_key_watch = request.path.startswith("/kv/") and "changed_from" in request.query
+    return is_key_watch or request.path == "/watch"
+
+
+def _lane_of(request: web.Request) -> _Lane:
+    sender = _Sender.CLIENT
+    if request.path == "/login" or (request.method in READING and request.body_exists):
+        sender = _Sender.ANYBODY  # a slow body for a file of the console would hold a place
+    elif FORWARDED in request.headers:
+        sender = _Sender.NODE
+    elif REGION in request.headers:
+        sender = _Sender.REGION
+    key = request.path.removeprefix("/kv/")
+    key_space = key_space_of(key) if is_small_key_write(request) else None
+    return _Lane(sender, request.method in READING, key_space)
+
+
+def _buffered_bytes(request: web.Request) -> int:
+    """Return how much of a body may be in memory before its request has a place."""
+    if not request.body_exists:
+        return 0
+    if request.content_length is None or "Content-Encoding" in request.headers:
+        return _BUFFERED_BYTES
+    return min(request.content_length, _BUFFERED_BYTES)
 
 
 async def refused_body(request: web.Request, too_large: str = "") -> web.Response | None:
@@ -113,6 +183,8 @@ async def refused_body(request: web.Request, too_large: str = "") -> web.Respons
         response = json_error(413, "BodyTooLarge", too_large or str(error.text))
     except web.RequestPayloadError as error:
         response = json_error(400, "BadBody", f"the body cannot be read: {error}")
+    except ConnectionError:
+        response = web.Response(status=CLIENT_CLOSED)
     else:
         return None
     response.force_close()

@@ -37,7 +37,9 @@ CONNECT_S: Final = 3.0
 SILENCE_S: Final = 30.0  # watches say something every 15 s
 KNOWN_S: Final = 3.0  # for an answer that a node only has to look up
 LINE_BYTES_MAX: Final = 16 << 20  # a document stands on one line
-_UNWRITTEN: Final = frozenset({"PartitionNotHeld", "Unauthorized", "Forbidden", "TooManyRequests"})
+_UNWRITTEN: Final = frozenset(
+    {"PartitionNotHeld", "Unauthorized", "Forbidden", "TooManyRequests", "TooManyConnections"}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +90,6 @@ class Forwarder:
         self.moves = neighbours.moves
         self.residency = neighbours.residency
         self._session: aiohttp.ClientSession | None = None
-        self._held_session: aiohttp.ClientSession | None = None
 
     @property
     def lacks_state_nodes(self) -> bool:
@@ -261,6 +262,7 @@ class Forwarder:
         partitions: Iterable[int],
         *,
         is_filtered: bool = False,
+        on_begun: Callable[[], None] = lambda: None,
     ) -> AsyncGenerator[bytes, None]:
         """Yield the lines that another node gives for some of its partitions.
 
@@ -277,6 +279,7 @@ class Forwarder:
                     raise NodeError(f"{url}: {await answer.text()}")
                 if is_filtered and FILTERED not in answer.headers:
                     raise NodeError(f"{url} cannot filter or page: upgrade it")
+                on_begun()
                 async for line in read_lines(answer):
                     if line.startswith(b'{"error":'):
                         raise NodeError(f"{url}: {line.decode(errors='replace').strip()}")
@@ -287,22 +290,23 @@ class Forwarder:
 
     async def close(self) -> None:
         """Release all connections."""
-        for session in filter(None, (self._session, self._held_session)):
-            await session.close()
+        if self._session is not None:
+            await self._session.close()
 
     def request(
-        self, method: str, url: str, *, is_here: bool = True, is_held: bool = False, **content: Any
+        self, method: str, url: str, *, is_here: bool = True, **content: Any
     ) -> "aiohttp.client._RequestContextManager":
         """Ask another node; one of another region (not `is_here`) may pass the question on once.
 
-        Requests that the other node holds have a pool of their own, so that they delay no others.
-        Their callers bound their number.
+        The pool has no limit, or watches would take it from renewals. Our callers' number has one.
         """
-        if is_held and self._held_session is None:
-            self._held_session = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0))
         if self._session is None:
             timeout = aiohttp.ClientTimeout(total=None, connect=CONNECT_S, sock_read=SILENCE_S)
-            self._session = aiohttp.ClientSession(timeout=timeout, read_bufsize=LINE_BYTES_MAX)
+            self._session = aiohttp.ClientSession(
+                connector=aiohttp.TCPConnector(limit=0),
+                timeout=timeout,
+                read_bufsize=LINE_BYTES_MAX,
+            )
         ours, context = self._neighbours, self._neighbours.context
         token = ours.token if method == "GET" else ours.write_token
         headers = {FORWARDED: ours.node or "unnamed"} if is_here else {REGION: ours.region}
@@ -311,8 +315,7 @@ class Forwarder:
             headers[HEADER] = trace
         if token is not None:
             headers["Authorization"] = f"Bearer {token}"
-        session = self._held_session if is_held and self._held_session else self._session
-        return session.request(
+        return self._session.request(
             method,
             exact_url(url),
             **content,

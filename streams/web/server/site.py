@@ -1,28 +1,28 @@
-"""The web server's connections: bounded in number, and in how long they may say nothing.
+"""Where the web server listens. aiohttp itself bounds neither connections nor their silence.
 
-aiohttp bounds neither. A connection waits in the crowd until one of its requests is let in; the
-crowd is small and pushes out the oldest of the busiest address, so silence and wrong tokens keep
-nobody else out. At the limit a connection stays in the crowd, where only a probe is answered.
+A connection that `admission` has no room for gets one answer: a probe or the renewal of a lease is
+served, and anything else is told to come later.
 """
 
 import asyncio
-import contextlib
 import socket
 import ssl
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Final
 
 import structlog
 from aiohttp import web
 
-from streams.web.server.access import PROBES, READING, Handler, json_error
-from transport.aio.accept_queue import AcceptQueue
+from streams.web.server.access import Handler
+from streams.web.server.admission import WAITING_MAX, WAITING_S, Admission
+from streams.web.server.bounds import is_urgent, try_later
+from streams.web.server.connection import CONNECTION, Connection
+from streams.web.server.file_limit import Capacity, raise_file_limit
+from streams.web.server.statuses import CLIENT_CLOSED
 from transport.aio.listening import Listening
 
 log = structlog.get_logger(__name__)
 
-WAITING_MAX: Final = 256  # a service may open all of its connections at once
-WAITING_S: Final = 10.0
 IDLE_S: Final = 75.0
 
 
@@ -32,15 +32,15 @@ class BoundedSite(web.BaseSite):
     Args:
         runner: The server's runner; set up.
         address: Host and port.
-        connections_max: How many there may be, beside those in the crowd.
+        connections_max: How many there may be, beside those that wait to be authenticated.
         context: Returns how to encrypt, asked at each connection; None: plain.
     """
 
     __slots__ = (
         "_address",
-        "_connections_max",
+        "_admission",
+        "_connections",
         "_context",
-        "_crowd",
         "_listening",
         "_tasks",
         "_web_server",
@@ -56,9 +56,9 @@ class BoundedSite(web.BaseSite):
         super().__init__(runner)
         self._web_server = runner.server
         self._address = address
-        self._connections_max = connections_max
+        self._admission = Admission(_capacity(connections_max))
         self._context = context
-        self._crowd: AcceptQueue[Any] = AcceptQueue(WAITING_MAX)
+        self._connections: dict[asyncio.Protocol, Connection] = {}
         self._listening = Listening(self._connected, _not_accepted)
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -76,68 +76,82 @@ class BoundedSite(web.BaseSite):
     async def stop(self) -> None:
         """Accept nothing more; the runner ends what there is."""
         await self._listening.stop()
-        for task in self._tasks:
+        waiting = (connection.waiting for connection in self._connections.values())
+        for task in (*self._tasks, *filter(None, waiting)):
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await super().stop()
 
     def let_in(self, request: web.Request) -> None:
-        """Note that a connection has rights here, if there is room for it."""
-        if request.protocol in self._crowd and not self._is_full():
-            self._crowd.discard(request.protocol)
+        """Note that a request is authenticated."""
+        if connection := self._connections.get(request.protocol):
+            self._admission.admit(connection)
 
     async def serve_or_refuse(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Answer 503 on a connection for which there is no room; after `let_in`."""
-        if request.protocol not in self._crowd or not self._is_full():
+        if (connection := self._connections.get(request.protocol)) is None:
+            return web.Response(status=CLIENT_CLOSED)
+        if connection not in self._admission:
+            response = await self._serve_once(connection, request, handler)
+            response.force_close()  # its deadline would cut a later request off
+            return response
+        CONNECTION.set(connection)
+        self._admission.note_busy(connection)
+        try:
             return await handler(request)
-        if request.method in READING and request.path in PROBES:
-            response = await handler(request)
-        else:
-            text = f"{self._connections_max} connections are open: try later"
-            response = json_error(503, "TooManyConnections", text)
-            response.headers["Retry-After"] = "1"
-        response.force_close()
-        return response
+        finally:
+            self._admission.note_idle(connection)
 
-    def _is_full(self) -> bool:
-        assert self._web_server is not None, "the runner was set up"
-        count = sum(handler not in self._crowd for handler in self._web_server.connections)
-        return count >= self._connections_max
+    async def _serve_once(
+        self, connection: Connection, request: web.Request, handler: Handler
+    ) -> web.StreamResponse:
+        is_public = not connection.is_authenticated  # otherwise `Access` would have refused it
+        if is_public or await is_urgent(request):
+            return await handler(request)
+        text = f"{self._admission.capacity.admitted} connections are open"
+        return try_later(503, "TooManyConnections", text)
 
-    def _connected(self, connection: socket.socket, host: str) -> None:
-        task = asyncio.ensure_future(self._serve(connection, host))
+    def _connected(self, accepted: socket.socket, host: str) -> None:
+        server = self._web_server
+        assert isinstance(server, web.Server), "the runner was set up"
+        connection = Connection(accepted, host, server(), self._admission.note_data, self._forget)
+        self._connections[connection.http] = connection
+        self._admission.add(connection)
+        task = asyncio.ensure_future(self._shake_hands(connection))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _serve(self, connection: socket.socket, host: str) -> None:
-        server = self._web_server
-        assert isinstance(server, web.Server), "the runner was set up"
-        handler = server()
-        self._crowd.add(handler, host, lambda: _hang_up(connection))
+    async def _shake_hands(self, connection: Connection) -> None:
         loop = asyncio.get_running_loop()
         context = self._context() if self._context is not None else None
         timeout_s = WAITING_S if context is not None else None
         try:
             await loop.connect_accepted_socket(
-                lambda: handler, connection, ssl=context, ssl_handshake_timeout=timeout_s
+                lambda: connection, connection.socket, ssl=context, ssl_handshake_timeout=timeout_s
             )
         except OSError as error:
-            self._crowd.discard(handler)
-            connection.close()
-            log.debug("web.not_encrypted", peer=host, error=str(error))
-            return
-        loop.call_later(WAITING_S, self._end_waiting, handler, connection)
+            self._forget(connection)
+            connection.socket.close()
+            log.debug("web.not_encrypted", peer=connection.host, error=str(error))
+        else:
+            self._admission.set_deadline(connection)
 
-    def _end_waiting(self, handler: Any, connection: socket.socket) -> None:
-        if handler in self._crowd:
-            self._crowd.discard(handler)
-            _hang_up(connection)
+    def _forget(self, connection: Connection) -> None:
+        self._connections.pop(connection.http, None)
+        self._admission.remove(connection)
 
 
-def _hang_up(connection: socket.socket) -> None:
-    """End a connection whoever reads from it now: that one sees its end."""
-    with contextlib.suppress(OSError):  # it is gone already
-        connection.shutdown(socket.SHUT_RDWR)
+def _capacity(connections_max: int) -> Capacity:
+    wanted = Capacity(connections_max, WAITING_MAX)
+    files = raise_file_limit(wanted.files)
+    capacity = wanted.within(files)
+    if capacity.admitted < connections_max:
+        text = (
+            f"a limit of {files} open files allows {capacity.admitted} connections, not "
+            f"web.connections_max = {connections_max}: raise `ulimit -Hn` to {wanted.files}"
+        )
+        log.warning("web.few_files", text=text)
+    return capacity
 
 
 def _not_accepted(error: OSError) -> None:

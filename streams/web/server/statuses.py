@@ -12,6 +12,7 @@ from schemas.errors import (
     PreconditionFailedError,
 )
 
+CLIENT_CLOSED: Final = 499  # as nginx logs it; nobody receives it
 _CLIENT_ERRORS: Final = {
     InvalidChangeError: HTTPStatus.BAD_REQUEST,
     ConflictError: HTTPStatus.CONFLICT,

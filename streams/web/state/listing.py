@@ -21,14 +21,13 @@ from streams.state.partitions.view import StateView
 from streams.state.queries.filters import Filter
 from streams.state.queries.search import Search
 from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder
-from streams.web.server.lines import begin_lines, end_marker, error_line
+from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S, begin_lines, end_marker, error_line
 from streams.web.state.documents import (
     entity_json,
     entity_or_expired_json,
     entity_or_tombstone_json,
     merged_json,
 )
-from streams.web.state.watching import CHUNK_BYTES, KEEP_ALIVE_S
 
 PAGE_MAX: Final = 10_000
 _ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line

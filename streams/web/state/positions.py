@@ -9,8 +9,9 @@ As text a position is its region, a dot, and base64url of LEB128 numbers and the
 
 import base64
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Final, NamedTuple, Self
 
 from schemas.errors import DwcpError, InvalidChangeError
@@ -60,10 +61,8 @@ class Position:
     cursors: list[Cursor]
 
     def __str__(self) -> str:
-        numbers = [_FORMAT, self.topic_hash, self.prefix_hash, self.complete_s, self.retention_s]
-        for offset, epoch in self.cursors:
-            numbers += offset, 0 if epoch is None else epoch + 1
-        data = _packed(numbers)
+        head = _FORMAT, self.topic_hash, self.prefix_hash, self.complete_s, self.retention_s
+        data = _packed_head(head) + _packed_cursors(tuple(self.cursors))
         text = base64.urlsafe_b64encode(data + _crc(self.region, data)).decode()
         return f"{self.region}.{text.rstrip('=')}"
 
@@ -113,7 +112,20 @@ def _crc(region: str, data: bytes) -> bytes:
     return zlib.crc32(data, hash_of(region)).to_bytes(_CRC_BYTES)
 
 
-def _packed(numbers: list[int]) -> bytes:
+@lru_cache(maxsize=8_192)  # a watch keeps it for many lines
+def _packed_head(numbers: tuple[int, ...]) -> bytes:
+    return _packed(numbers)
+
+
+@lru_cache(maxsize=1)  # the watches that get one record share it
+def _packed_cursors(cursors: tuple[Cursor, ...]) -> bytes:
+    numbers: list[int] = []
+    for offset, epoch in cursors:
+        numbers += offset, 0 if epoch is None else epoch + 1
+    return _packed(numbers)
+
+
+def _packed(numbers: Iterable[int]) -> bytes:
     data = bytearray()
     for number in numbers:
         rest = number

@@ -33,16 +33,18 @@ from streams.state.partitions.manager import PartitionManager
 from streams.state.queries.search import Search
 from streams.web.server.access import json_error
 from streams.web.server.body import is_dry_run
+from streams.web.server.connection import cancelled_on_hang_up
 from streams.web.server.forwarding import FORWARDED, PARTITIONS, Forwarder
 from streams.web.state.freshness import Demands, Freshness
 from streams.web.state.listing import Listing, filter_of
+from streams.web.state.plain_watches import PlainWatches
 from streams.web.state.positions import FROM
 from streams.web.state.reading import EntityReader
 from streams.web.state.resuming import ResumableWatches
 from streams.web.state.watching import Watching
 from streams.web.state.writing import StateWriter
 
-WATCHERS_MAX: Final = 64
+WATCHERS_MAX: Final = 20_000
 
 
 class StateRoutes:
@@ -66,6 +68,7 @@ class StateRoutes:
         self.resumable: ResumableWatches | None = None
         self.search = Search(view, indexes)
         self._view = view
+        self._plain = PlainWatches(view)
         self._reader = EntityReader(view, forwarder)
         self._freshness = Freshness(view, forwarder)
         self.writer = StateWriter(partitions, producer, forwarder)
@@ -98,6 +101,10 @@ class StateRoutes:
 
     async def watch(self, request: web.Request) -> web.StreamResponse:
         """Send every entity that changes, for as long as the client reads."""
+        with cancelled_on_hang_up():
+            return await self._watch(request)
+
+    async def _watch(self, request: web.Request) -> web.StreamResponse:
         demands = Demands.of(request.query, self._view.store.partition_count)
         wanted = filter_of(request)
         if FROM in request.query:
@@ -109,17 +116,15 @@ class StateRoutes:
                 text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
                 return json_error(404, "ModuleOff", text)
             return await self.resumable.serve(request, wanted)
-        if len(self._view.watchers) >= WATCHERS_MAX:
+        if len(self._plain.watches) >= WATCHERS_MAX:
             return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} watches are open: try later")
         here, elsewhere = self._split(request)
-        watching = Watching(request, here, self._view, wanted)
-        self._view.watchers.add(watching.note)
-        try:
+        next_move = self.forwarder.moves.next()
+        watching = Watching(request, here, wanted, self._plain.budgets)
+        async with self._plain.serving(watching):
             await self._freshness.meet_in_region(request, here, elsewhere, may_forward=False)
             keep_bound = functools.partial(self._freshness.keep_bound, here, demands)
-            return await watching.run(self.forwarder, elsewhere, keep_bound)
-        finally:
-            self._view.watchers.discard(watching.note)
+            return await watching.run(self.forwarder, elsewhere, keep_bound, next_move)
 
     def _split(self, request: web.Request) -> tuple[frozenset[int], dict[str, list[int]]]:
         """Return which of the wanted partitions are here, and where to fetch the others."""

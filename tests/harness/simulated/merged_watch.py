@@ -9,15 +9,23 @@ from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.state.resuming import ResumableWatches
 
 
-async def lines_of(region, start, prefix=""):
+def watches_of(region):
     node = region.node
-    watches = ResumableWatches(
+    return ResumableWatches(
         MemoryLog(region.cluster), node.manager.view, Forwarder(Neighbours()), node.merged.to_json
     )
-    watch = await watches.open(start, Filter(prefix))
-    async with contextlib.aclosing(watch.chunks()) as chunks:
+
+
+def lines_of(region, start, prefix=""):
+    return lines_from(watches_of(region), start, Filter(prefix))
+
+
+async def lines_from(watches, start, wanted):
+    rest = b""
+    async with contextlib.aclosing(await watches.open(start, wanted)) as chunks:
         async for chunk in chunks:
-            for line in chunk.splitlines():
+            *lines, rest = (rest + chunk).split(b"\n")
+            for line in lines:
                 yield json.loads(line)
 
 

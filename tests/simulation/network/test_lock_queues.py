@@ -143,6 +143,8 @@ async def seconds_until_done(contenders):
 
 @pytest.mark.parametrize("node", [0, 1])
 async def test_a_waiter_that_hangs_up_loses_its_place_at_once(nodes, contenders, node):
+    # As `cancelled_on_hang_up` does for a forwarded waiter; see test_many_connections.py.
+    nodes[1].client.server.runner.server.handler_cancellation = True
     async with held(nodes[0]):
         killed = nodes[0].spawn(nodes[node].post(f"{PATH}?waiter=killed", TAKE, HELD))
         await asyncio.sleep(0.05)

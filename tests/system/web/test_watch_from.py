@@ -17,8 +17,9 @@ from streams.ownership.assignment import MERGED_TOPIC, Assignment
 from streams.state.merged.topic import MergedTopic
 from streams.state.queries.filters import Filter
 from streams.web.state import resuming, watching
+from streams.web.state.live import feed
 from tests.harness.waiting import until
-from tests.harness.web_node import WebNode, entity
+from tests.harness.web_node import WebNode
 
 
 @pytest.fixture
@@ -121,7 +122,7 @@ async def test_watches_are_limited_and_one_that_left_makes_room(publishing, monk
         return await status() == 200
 
     monkeypatch.setattr(resuming, "RESUMABLE_MAX", 1)
-    monkeypatch.setattr(resuming, "KEEP_ALIVE_S", 0.02)
+    monkeypatch.setattr(feed, "KEEP_ALIVE_S", 0.02)
     publishing.server.runner.server.handler_cancellation = False  # as in a node
     async with publishing.get("/watch?from=now"):
         assert await status() == 503
@@ -136,7 +137,7 @@ async def test_a_server_that_stops_ends_its_watches(publishing):
 
 @pytest.mark.parametrize("is_forwarded", [False, True])
 async def test_a_plain_watch_keeps_nothing_for_a_client_that_is_too_far_behind(
-    node, monkeypatch, is_forwarded
+    monkeypatch, is_forwarded
 ):
     async def lines(*_, **__):
         for number in range(50):
@@ -145,10 +146,11 @@ async def test_a_plain_watch_keeps_nothing_for_a_client_that_is_too_far_behind(
     monkeypatch.setattr(
         watching, "WATCH_PENDING_BYTES_MAX" if is_forwarded else "WATCH_PENDING_MAX", 30
     )
-    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), node.manager.view, Filter())
+    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), Filter(), watching.Budgets())
     if is_forwarded:
-        await unread._follow(SimpleNamespace(lines=lines), "url", [])
+        await unread._follow(SimpleNamespace(lines=lines), "url", [], asyncio.Event())
     else:
-        unread.note([entity(f"vm-{number}", "{}") for number in range(50)])
+        for number in range(50):
+            unread.queue_own(0, f"vm-{number}", b"{}")
 
     assert (unread._pending, unread._end[0]) == ({}, "TooSlow")

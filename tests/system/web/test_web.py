@@ -148,16 +148,12 @@ async def test_a_watcher_that_left_is_forgotten(
     await until(lambda: not node.manager.view.watchers, 60, "the watcher's end")
 
 
-async def test_too_many_watchers_are_told_so(node: WebNode) -> None:
-    def watcher(_: object) -> None:
-        pass
-
-    others: list[Any] = [lambda entities, n=n: watcher((entities, n)) for n in range(64)]
-    node.manager.view.watchers.update(others)
-    status, body = await node.get("/watch")
+async def test_too_many_watchers_are_told_so(node, monkeypatch):
+    monkeypatch.setattr("streams.web.state.routes.WATCHERS_MAX", 1)
+    async with node.client.get("/watch"):
+        status, body = await node.get("/watch")
 
     assert (status, body["error"]["reason"]) == (503, "TooManyWatchers")
-    assert len(node.manager.view.watchers) == 64
 
 
 async def test_a_watcher_that_reads_too_slowly_is_told_so(
@@ -169,7 +165,7 @@ async def test_a_watcher_that_reads_too_slowly_is_told_so(
         (watcher,) = node.manager.view.watchers
         document = json.dumps({"text": "x" * 5_000_000})
         watcher([entity(f"large-{n}", document) for n in range(5)])
-        await until(lambda: unsent_bytes(node) > 1_000_000, 60, "a full buffer")
+        await until(lambda: unsent_bytes(node) > 60_000, 60, "a full buffer")
         watcher([entity(f"small-{n}", "{}") for n in range(6)])
         async with asyncio.timeout(60):
             lines = (await response.text()).splitlines()

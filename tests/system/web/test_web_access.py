@@ -14,7 +14,7 @@ import aiohttp
 import pytest
 from aiohttp import web
 
-from streams.web.server import bounds, site
+from streams.web.server import admission, bounds
 from streams.web.server.access import AccessSettings, Right, client_uri, rights_of
 from streams.web.server.bounds import WebLimits
 from streams.web.server.guard import Guard, GuardSettings
@@ -258,7 +258,8 @@ async def test_a_body_that_takes_for_ever_ends(monkeypatch: pytest.MonkeyPatch) 
         assert (await server.ask("POST", "/state", WRITE))[0] == 200
 
 
-async def test_more_requests_than_allowed_are_told_to_come_later() -> None:
+async def test_more_requests_than_allowed_are_told_to_come_later(monkeypatch) -> None:
+    monkeypatch.setattr(bounds, "QUEUE_S", 0.05)
     limits = WebLimits(reads_max=3, writes_max=2)
     async with serving(GUARDED, limits) as server:
         reads = [asyncio.ensure_future(server.ask("GET", "/slow", READ)) for _ in range(3)]
@@ -280,7 +281,7 @@ async def test_a_thousand_silent_connections_keep_nobody_out() -> None:
 
 
 async def test_a_connection_that_says_nothing_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(site, "WAITING_S", 0.1)
+    monkeypatch.setattr(admission, "WAITING_S", 0.1)
     async with serving(GUARDED) as server:
         host, port = server.address.split(":")
         reader, writer = await asyncio.open_connection(host, int(port))

@@ -1,0 +1,1 @@
+"""How the records of `dwcp.merged` reach the watches with `from`; start with `feeds`."""

@@ -1,0 +1,233 @@
+"""One reader of `dwcp.merged`, which turns records into the lines of its watches.
+
+Lines without an entity tell how far a watch has got: its position would otherwise expire while
+nothing that matches changes. For them the feed asks for the topic's ends, and reads up to those.
+"""
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final, NamedTuple
+
+from connectors.log import BatchReader, FetchedBatches, LogRecord
+from schemas.errors import DwcpError, LogUnavailableError
+from streams.state.merged.records import entity_id_of
+from streams.topics import MERGED
+from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S
+from streams.web.state.live.audience import Audience
+from streams.web.state.live.recent import RecentResults, size_bytes
+from streams.web.state.live.source import Source, TopicEnds, now_s, read_for, records_in
+from streams.web.state.live.watch import TopicWatch
+from streams.web.state.positions import Cursor, PositionExpiredError
+
+STEP_WORK: Final = 1_000  # records and lines, between which the node does other things
+OUTAGE_S: Final = 30.0  # without the topic's ends; a broker's restart should end no watch
+STALL_S: Final = 5.0  # how long a reader is kept for clients that all read nothing
+_ASK_AGAIN_S: Final = 2.0  # while the topic is not filled, or Kafka does not answer
+_READ_S: Final = 1.0
+_LOOK_S: Final = 0.1
+
+
+class _Goal(NamedTuple):
+    """Reaching it makes positions as young as it is; `watches` were here before it was asked."""
+
+    ends: TopicEnds
+    is_filled: bool
+    watches: list[TopicWatch]
+
+
+class Feed:
+    """Its methods raise a DwcpError that has to end all of its watches.
+
+    Args:
+        source: The topic.
+        may_wait: Asked when all clients are too slow: whether waiting for them delays nobody else.
+
+    Attributes:
+        ends: As last asked, from `begin` on.
+        has_caught_up: It has reached its first goal.
+    """
+
+    ends: TopicEnds
+
+    def __init__(self, source: Source, may_wait: Callable[["Feed"], bool]) -> None:
+        self.audience = Audience()
+        self.has_caught_up = False
+        self.recent = RecentResults()
+        self._source = source
+        self._may_wait = may_wait
+        self._reader: BatchReader | None = None
+        self._goal: _Goal | None = None
+        self._ask_at_s = math.inf
+        self._give_up_at_s = math.inf
+        self._ages_checked_s = 0
+        self._work = 0
+
+    async def begin(self, watches: Iterable[TopicWatch]) -> None:
+        """Check each watch's position, and choose where to read from."""
+        for watch in watches:
+            self.audience.watches.add(watch)
+        await self._ask_ends()
+        for partition, bounds in enumerate(self.ends.partitions):
+            cursors = {watch: watch.position.cursors[partition] for watch in self.audience.watches}
+            await self._fail_diverged(partition, cursors, bounds.leader_epoch)
+        self.audience.begin()
+
+    async def step(self) -> None:
+        """Deliver one fetch, or wait a while for it."""
+        if self._reader is None:
+            self._reader = await self._source.open_reader(self.ends.topic_id, self.audience.cursors)
+        results = await read_for(self._reader, max(0.001, min(_READ_S, self._ask_at_s - _time())))
+        with self._holding_back(self._reader, results):
+            await self.deliver(results)
+        if _time() >= self._ask_at_s:
+            await self._ask_ends_again()
+        self.report_progress()
+
+    async def deliver(self, results: list[FetchedBatches]) -> None:
+        """Queue the lines of the records beyond the cursors."""
+        self._check_ages()  # after the fetch: what it returned had all tombstones until then
+        for fetched in results:
+            is_new = fetched.to_offset > self.audience.cursors[fetched.partition].offset
+            if is_new or fetched.error:
+                await self._deliver_partition(fetched)
+
+    def report_progress(self) -> None:
+        """Tell the clients if it has reached its goal."""
+        goal, audience = self._goal, self.audience
+        if goal is None or goal.ends.lag(audience.cursors):
+            return
+        self._goal, self.has_caught_up = None, True
+        for watch in goal.watches:
+            if watch in audience.watches and watch.has_room.is_set():
+                audience.update_position(watch)
+                watch.position.complete_s = goal.ends.asked_s
+                watch.position.retention_s = goal.ends.retention_s
+                watch.is_filled |= goal.is_filled
+                watch.queue_progress(is_caught_up=watch.is_filled)
+
+    def is_behind(self, cursors: Iterable[Cursor]) -> bool:
+        """Tell whether it has yet to reach some cursors in any partition."""
+        pairs = zip(self.audience.cursors, cursors, strict=True)
+        return any(own.offset < other.offset for own, other in pairs)
+
+    def take_over(self, other: "Feed") -> None:
+        """Take all watches of a feed that is not behind this one."""
+        for watch in other.audience.watches:
+            other.audience.remove(watch)
+            self.audience.add(watch)
+            if not watch.is_filled:
+                self._ask_soon()
+
+    async def close(self) -> None:
+        """Release the reader."""
+        if self._reader is not None:
+            await self._reader.close()
+
+    async def _deliver_partition(self, fetched: FetchedBatches) -> None:
+        audience, partition = self.audience, fetched.partition
+        if audience.ahead[partition] and fetched.leader_epoch is not None:
+            # The reader checks only its own position.
+            cursors = dict(audience.ahead[partition])
+            await self._fail_diverged(partition, cursors, fetched.leader_epoch)
+        if self.has_caught_up:
+            self.recent.add(fetched)
+        for record in records_in(fetched, audience.cursors[partition].offset):
+            if not audience.watches:
+                break
+            self._work += 1 + self._deliver_record(fetched, record)
+            if audience.full:
+                await self._make_room()
+            if self._work >= STEP_WORK:
+                self._work = 0
+                await asyncio.sleep(0)
+        audience.advance(partition, Cursor(fetched.to_offset, fetched.leader_epoch))
+
+    def _deliver_record(self, fetched: FetchedBatches, record: LogRecord) -> int:
+        audience, entity_id = self.audience, entity_id_of(record.key)
+        after = Cursor(record.offset + 1, fetched.leader_epoch)
+        try:
+            if audience.watches.covers(entity_id) and (versioned := self._source.change_in(record)):
+                return audience.deliver(fetched.partition, after, *versioned)
+        except DwcpError as error:
+            for watch in audience.watches:
+                is_past = watch.position.cursors[fetched.partition].offset > record.offset
+                if entity_id.startswith(watch.filter.prefix) and not is_past:
+                    audience.fail([watch], error)
+        return 0
+
+    async def _make_room(self) -> None:
+        """Let handlers write, and drop the watches whose connections take no more."""
+        audience, deadline_s = self.audience, _time() + STALL_S
+        await asyncio.sleep(0)
+        while slow := [watch for watch in audience.full if not watch.has_room.is_set()]:
+            are_all_slow = len(slow) == len(audience.watches)
+            if not (are_all_slow and _time() < deadline_s and self._may_wait(self)):
+                break
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_LOOK_S):
+                    await slow[0].has_room.wait()
+        for watch in slow:
+            audience.remove(watch)
+            watch.needs_feed = True
+        audience.full.clear()
+
+    @contextlib.contextmanager
+    def _holding_back(self, reader: BatchReader, results: list[FetchedBatches]) -> Iterator[None]:
+        """Fetch nothing while a backlog is written; after a small fetch the reader waits anyway."""
+        is_backlog = sum(map(size_bytes, results)) > CHUNK_BYTES
+        partitions = range(len(self.audience.cursors) if is_backlog else 0)
+        for partition in partitions:
+            reader.pause(MERGED, partition)
+        yield
+        for partition in partitions:
+            reader.resume(MERGED, partition)
+
+    async def _ask_ends(self) -> None:
+        self._ask_at_s = _time() + KEEP_ALIVE_S
+        watches = [*self.audience.watches]
+        for watch in watches:
+            self.audience.update_position(watch)
+        is_filled = all(watch.is_filled for watch in watches) or await self._source.is_filled()
+        ends = await self._source.ends()
+        self.audience.check(watches, ends.check)
+        if self.audience.cursors and not ends.is_of_topic(self.ends):
+            raise PositionExpiredError(f"{MERGED} was recreated or repartitioned")
+        self.ends = ends
+        if self._goal is None:  # a goal that kept moving might never be reached
+            self._goal = _Goal(ends, is_filled, watches)
+        if not self._goal.is_filled:
+            self._ask_soon()
+
+    async def _ask_ends_again(self) -> None:
+        try:
+            await self._ask_ends()
+        except LogUnavailableError:
+            self._give_up_at_s = min(self._give_up_at_s, _time() + OUTAGE_S)
+            if _time() >= self._give_up_at_s:
+                raise
+            self._ask_soon()
+        else:
+            self._give_up_at_s = math.inf
+
+    def _ask_soon(self) -> None:
+        self._ask_at_s = min(self._ask_at_s, _time() + _ASK_AGAIN_S)
+
+    def _check_ages(self) -> None:
+        if (checked_s := now_s()) != self._ages_checked_s:
+            self._ages_checked_s = checked_s
+            retention_s, audience = self.ends.retention_s, self.audience
+            audience.check(audience.watches, lambda at: at.check_age(checked_s, retention_s))
+
+    async def _fail_diverged(
+        self, partition: int, cursors: Mapping[TopicWatch, Cursor], leader_epoch: int
+    ) -> None:
+        errors = await self._source.diverged(partition, cursors.values(), leader_epoch)
+        for watch, cursor in cursors.items() if errors else ():
+            if cursor in errors:
+                self.audience.fail([watch], PositionExpiredError(str(errors[cursor])))
+
+
+def _time() -> float:
+    return asyncio.get_running_loop().time()

@@ -1,0 +1,214 @@
+"""`dwcp.merged` as watches see it: its ends, its records as changes, and its lost records."""
+
+import asyncio
+import contextlib
+import json
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple
+
+from connectors.batches.record_batch import read_records
+from connectors.ciphertext.encrypted_parts import open_document
+from connectors.errors import LogDivergedError, TopicIdChangedError
+from connectors.log import (
+    BatchReader,
+    EpochOffset,
+    FetchedBatches,
+    Log,
+    LogRecord,
+    PartitionOffsets,
+    plain_headers,
+)
+from schemas.absence import absence_in
+from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
+from schemas.framing import merged_entity
+from streams.state.crdt.documents import parse_value
+from streams.state.merged.records import entity_id_of, version_of
+from streams.state.partitions.view import StateView
+from streams.state.queries.watch_index import EntityChange
+from streams.topics import MERGED
+from streams.web.server.forwarding import KNOWN_S, Forwarder
+from streams.web.state.positions import Cursor, Position, PositionExpiredError, hash_of
+
+
+class TopicEnds(NamedTuple):
+    """The topic at one moment; `asked_s` is the Unix time before Kafka was asked."""
+
+    asked_s: int
+    topic_id: str
+    retention_s: int
+    partitions: list[PartitionOffsets]
+
+    @property
+    def first_cursors(self) -> list[Cursor]:
+        """Where the topic begins."""
+        return [Cursor(bounds.start_offset) for bounds in self.partitions]
+
+    @property
+    def last_cursors(self) -> list[Cursor]:
+        """Where its committed records end."""
+        return [Cursor(b.last_stable_offset, b.leader_epoch) for b in self.partitions]
+
+    @property
+    def size(self) -> int:
+        """Its offsets; compaction may have left far fewer records."""
+        return self.lag(self.first_cursors)
+
+    def is_of_topic(self, other: "TopicEnds") -> bool:
+        """Tell whether both are of one topic, with the same partitions."""
+        return self.topic_id == other.topic_id and len(self.partitions) == len(other.partitions)
+
+    def lag(self, cursors: Sequence[Cursor]) -> int:
+        """Return by how many offsets some cursors are behind."""
+        pairs = zip(self.partitions, cursors, strict=False)
+        return sum(max(0, bounds.last_stable_offset - cursor.offset) for bounds, cursor in pairs)
+
+    def check(self, position: Position) -> None:
+        """Raise PositionExpiredError unless the topic has all changes since an earlier position."""
+        is_same = position.topic_hash == hash_of(self.topic_id)
+        if not is_same or len(position.cursors) != len(self.partitions):
+            cause = f"{MERGED} was recreated or repartitioned since this position"
+            raise PositionExpiredError(cause)
+        for partition, bounds in enumerate(self.partitions):
+            offset = position.cursors[partition].offset
+            if not bounds.start_offset <= offset <= bounds.high_watermark:
+                raise PositionExpiredError(f"{MERGED}/{partition} no longer has offset {offset}")
+        position.check_age(now_s(), self.retention_s)
+
+
+class Source:
+    """The topic of one region; see `ResumableWatches` for the arguments."""
+
+    def __init__(
+        self,
+        log_: Log,
+        view: StateView,
+        forwarder: Forwarder,
+        status: Callable[[], dict[str, Any] | None],
+    ) -> None:
+        self._log = log_
+        self._view = view
+        self._forwarder = forwarder
+        self._status = status
+        self._asking = asyncio.Lock()
+        self._question_count = 0
+        self._answer: tuple[int, TopicEnds | LogError] | None = None  # with its question's number
+
+    async def is_filled(self) -> bool:
+        """Ask the owners whether the topic has all entities, not only those written so far."""
+        others = await self._forwarder.ask_others("/status", within_s=KNOWN_S)
+        statuses = filter(None, (self._status(), *(s.get("merged_topic") for s in others)))
+        filled = {partition for status in statuses for partition in status["publishing"]}
+        return len(filled) == self._view.store.partition_count
+
+    async def ends(self) -> TopicEnds:
+        """Ask Kafka; callers that come during one question share the next. Raises LogError."""
+        asked_before = self._question_count
+        async with self._asking:
+            if self._answer is None or self._answer[0] <= asked_before:
+                self._question_count += 1
+                try:
+                    self._answer = self._question_count, await self._ask_kafka()
+                except LogError as error:
+                    self._answer = self._question_count, error
+            _, ends = self._answer
+        if isinstance(ends, LogError):
+            raise ends.with_traceback(None)
+        return ends
+
+    async def diverged(
+        self, partition: int, cursors: Iterable[Cursor], leader_epoch: int
+    ) -> dict[Cursor, LogError]:
+        """Return the cursors before which an election has removed records. Raises LogError."""
+        tp = MERGED, partition
+        errors: dict[Cursor, LogError] = {}
+        intact_epochs = set()
+        for cursor in sorted(set(cursors), key=lambda cursor: -cursor.offset):
+            offset, epoch = cursor
+            if epoch is None or epoch >= leader_epoch or epoch in intact_epochs:
+                continue
+            position = {tp: EpochOffset(offset, epoch)}
+            error = (await self._log.check_positions(position, needs_commit=False)).get(tp)
+            if error is None:
+                intact_epochs.add(epoch)
+            elif isinstance(error, LogDivergedError):
+                errors[cursor] = error
+            else:
+                raise error
+        return errors
+
+    async def open_reader(self, topic_id: str, cursors: Sequence[Cursor]) -> BatchReader:
+        """Follow all partitions."""
+        reader = await self._log.open_batches(is_joining=False)
+        for partition, (offset, epoch) in enumerate(cursors):
+            reader.follow(MERGED, partition, offset, topic_id=topic_id, leader_epoch=epoch)
+        return reader
+
+    def change_in(self, record: LogRecord) -> tuple[EntityChange, int] | None:
+        """Return a record's change and version; None for a stranger's. Raises EventError."""
+        entity_id, headers = entity_id_of(record.key), plain_headers(record.headers)
+        if (version := version_of(headers)) is None:
+            return None
+        if record.value is None:
+            return EntityChange(entity_id, absence=absence_in(headers)), version
+        entity = merged_entity(record.value)
+        text = entity["document"]
+
+        def read_document() -> Any:
+            return open_document(entity_id, _parse(text), self._view.opened)
+
+        return EntityChange(entity_id, entity["entity_type"], read_document, text=text), version
+
+    async def _ask_kafka(self) -> TopicEnds:
+        asked_s = now_s()
+        description = (await self._log.inspect_topics([MERGED])).get(MERGED)
+        if description is None:
+            raise LogUnavailableError(f"there is no {MERGED} yet: see `dwcp status`, and try later")
+        if isinstance(description, LogError):
+            raise description
+        wanted = [(MERGED, partition) for partition in range(description.info.partition_count)]
+        answers, partitions = await self._log.partition_offsets(wanted), []
+        for tp in wanted:
+            if isinstance(bounds := answers[tp], LogError):
+                raise bounds
+            partitions.append(bounds)
+        retention_ms = description.effective_settings.get("delete.retention.ms")
+        if retention_ms is None:
+            raise LogUnavailableError(f"Kafka does not tell the delete.retention.ms of {MERGED}")
+        retention_s = int(retention_ms) // 1_000
+        return TopicEnds(asked_s, description.info.topic_id, retention_s, partitions)
+
+
+async def read_for(reader: BatchReader, wait_s: float) -> list[FetchedBatches]:
+    """Return the next results, or none after a while."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(wait_s):
+            return await reader.read()
+    return []
+
+
+def batches_of(fetched: FetchedBatches) -> list[bytes]:
+    """Return a result's batches; raises PositionExpiredError or LogError."""
+    if isinstance(fetched.error, OffsetOutOfRangeError | TopicIdChangedError):
+        raise PositionExpiredError(str(fetched.error))
+    if fetched.error is not None:
+        raise fetched.error
+    return fetched.batches
+
+
+def records_in(fetched: FetchedBatches, from_offset: int) -> Iterator[LogRecord]:
+    """Yield a result's records from an offset on; raises as `batches_of`."""
+    for batch in batches_of(fetched):
+        yield from (record for record in read_records(batch) if record.offset >= from_offset)
+
+
+def now_s() -> int:
+    """Return the Unix time as positions hold it."""
+    return time.time_ns() // 1_000_000_000
+
+
+def _parse(text: str) -> Any:
+    try:
+        return parse_value(text)
+    except ValueError:  # a merge function's result can hold what only the slower parser takes
+        return json.loads(text)

@@ -1,0 +1,95 @@
+"""One client's watch: its position, and the lines that wait to be written."""
+
+import asyncio
+import contextlib
+import json
+from collections.abc import Iterator
+from typing import Any, Final
+
+from schemas.errors import DwcpError
+from streams.state.queries.client_table import ClientTable
+from streams.state.queries.filters import Filter
+from streams.state.queries.watch_index import EntityChange
+from streams.web.server.lines import WRITE_BYTES, in_chunks
+from streams.web.state.positions import Position
+
+_to_json: Final = json.JSONEncoder(separators=(",", ":")).encode
+
+
+class TopicWatch:
+    """A feed queues its lines, and its request's handler takes them.
+
+    Attributes:
+        position: At or after its last queued line.
+        is_filled: The topic was found to have all entities since the watch began.
+        needs_feed: It is new, or was too slow for its last feed.
+        error: Ends the watch after its queued lines.
+        has_room: Clear while a feed should queue no more.
+    """
+
+    def __init__(self, wanted: Filter, position: Position, table: ClientTable) -> None:
+        self.filter = wanted
+        self.position = position
+        self.table = table
+        self.is_filled = False
+        self.needs_feed = True
+        self.error: DwcpError | None = None
+        self.has_room = asyncio.Event()
+        self._pieces: list[bytes] = []  # a line's head is shared by all watches that get it
+        self._size_bytes = 0
+        self._has_news = asyncio.Event()
+        self.has_room.set()
+
+    @property
+    def has_lines(self) -> bool:
+        """Whether `take` would return any."""
+        return bool(self._pieces)
+
+    def queue(self, head: bytes) -> None:
+        """Queue a line that ends with the present position."""
+        tail = f',"position":{_to_json(str(self.position))}}}\n'.encode()
+        self._pieces += head, tail
+        self._size_bytes += len(head) + len(tail)
+        if self._size_bytes >= WRITE_BYTES:
+            self.has_room.clear()
+        self._has_news.set()
+
+    def queue_progress(self, *, is_caught_up: bool) -> None:
+        """Queue a line without an entity."""
+        self.queue(_head({"caught_up": is_caught_up}))
+
+    def fail(self, error: DwcpError) -> None:
+        """End the watch."""
+        self.error = error
+        self._has_news.set()
+
+    async def wait(self, silence_s: float) -> None:
+        """Wait for a line or an error. Clients take a longer silence for a dead node."""
+        self._has_news.clear()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(silence_s):
+                await self._has_news.wait()
+        if not self._has_news.is_set():
+            self.queue_progress(is_caught_up=False)
+
+    def take(self) -> Iterator[bytes]:
+        """Return the queued lines."""
+        pieces, self._pieces, self._size_bytes = self._pieces, [], 0
+        self.has_room.set()
+        return in_chunks(pieces)
+
+
+def document_head(change: EntityChange, version: int) -> bytes:
+    """Return the line of an entity that matches, up to its position."""
+    line = {"entity": change.entity_id, "type": change.entity_type, "document": change.document}
+    return _head(line | {"version": version})
+
+
+def removal_head(change: EntityChange, version: int) -> bytes:
+    """Return the line of an entity that does not match, up to its position."""
+    line = {"entity": change.entity_id, "type": "", "document": None, "version": version}
+    return _head(line if change.absence is None else line | {"absence": change.absence})
+
+
+def _head(line: dict[str, Any]) -> bytes:
+    return _to_json(line).removesuffix("}").encode()
