@@ -4,21 +4,32 @@ PySyncObj never syncs to disk and speaks pickle: for coordination near by, among
 each other. After a change of its leader it may apply entries again: only their first copy counts.
 """
 
+import _socket
 import asyncio
+import ipaddress
+import socket
 import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 
+import structlog
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, SyncObjConsumer, replicated
+from pysyncobj.transport import TCPTransport
 
 from schemas.errors import OffsetOutOfRangeError, OutcomeUnknownError
 from streams.consensus.log import Part, Written
+
+log = structlog.get_logger(__name__)
+
+# Importing PySyncObj replaces it, for the whole process, with one that works only on Windows.
+socket.inet_ntop = _socket.inet_ntop
 
 APPEND_S: Final = 3.0
 TICK_S: Final = 0.005
 RECORDS_MAX: Final = 1_000
 """Of one step of a tail."""
+_REASONS: Final = {code: name for name, code in vars(FAIL_REASON).items() if name.isupper()}
 
 
 class RaftLog:
@@ -40,18 +51,32 @@ class RaftLog:
         def wake() -> None:
             loop.call_soon_threadsafe(self._appended.set)
 
+        def open_transport(*arguments: Any) -> TCPTransport:
+            self._transport = TCPTransport(*arguments)
+            return self._transport
+
+        self._unbound = (
+            f"cannot listen on {listen}: free that port, or change consensus.local.listen"
+        )
+        listen, peers = _without_brackets(listen), [*map(_without_brackets, peers)]
         folder.mkdir(parents=True, exist_ok=True)
         settings = SyncObjConf(
             journalFile=str(folder / "journal"),
             fullDumpFile=str(folder / "dump"),
             password=password,
+            # By default it listens on all interfaces, which only a password makes safe.
+            bindAddress=listen if _is_loopback(listen) else None,
             autoTickPeriod=TICK_S,
             appendEntriesPeriod=0.05,
             connectionRetryTime=0.5,
             useFork=False,  # a node has threads
         )
         self._records = _Records(wake)
-        self._raft = SyncObj(listen, list(peers), settings, consumers=[self._records])
+        self._raft = SyncObj(
+            listen, peers, settings, consumers=[self._records], transportClass=open_transport
+        )
+        if not self._transport.ready:  # PySyncObj keeps trying, silently
+            log.error("consensus.unbound", error=self._unbound)
 
     async def append(self, data: bytes) -> None:
         """See `GroupLog`."""
@@ -103,7 +128,17 @@ class RaftLog:
         except TimeoutError:
             reason = FAIL_REASON.UNKNOWN_OUTCOME
         if reason != FAIL_REASON.SUCCESS:
-            raise OutcomeUnknownError(f"the Raft group rejected the entry: reason {reason}")
+            cause = _REASONS[reason] if self._transport.ready else self._unbound
+            raise OutcomeUnknownError(f"the Raft group did not confirm the entry: {cause}")
+
+
+def _without_brackets(address: str) -> str:
+    """PySyncObj would look `[::1]` up as a host name."""
+    return address.replace("[", "").replace("]", "")
+
+
+def _is_loopback(address: str) -> bool:
+    return ipaddress.ip_address(address.rpartition(":")[0]).is_loopback
 
 
 class _Records(SyncObjConsumer):  # type: ignore[misc] # PySyncObj has no types

@@ -3,15 +3,18 @@
 import asyncio
 import contextlib
 import itertools
+import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.kafka.log import KafkaLog
 from connectors.log import Log
 from connectors.memory import MemoryCluster, MemoryLog
+from schemas.errors import OutcomeUnknownError
 from streams.consensus import agent as shell
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.raft import RaftLog
@@ -224,3 +227,31 @@ async def test_what_a_stranger_writes_into_the_log_is_left_out(nodes: Nodes) -> 
     await nodes.logs[0].append(b"not ours")
 
     assert (await nodes.ask("get", "a")).value == "1"
+
+
+def listening_hosts(port):
+    sockets = psutil.Process().net_connections()
+    return [s.laddr.ip for s in sockets if s.status == psutil.CONN_LISTEN and s.laddr.port == port]
+
+
+# Brackets are for IPv6, which not every machine has.
+@pytest.mark.parametrize("host", [LOOPBACK, f"[{LOOPBACK}]"])
+async def test_raft_on_loopback_listens_nowhere_else(tmp_path, host):
+    port = free_port()
+    log = RaftLog(f"{host}:{port}", [], tmp_path)
+    try:
+        assert listening_hosts(port) == [LOOPBACK]
+    finally:
+        await log.close()
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # PySyncObj drops a socket at each try
+async def test_raft_says_that_its_port_is_taken_and_waits_for_it(tmp_path):
+    port = free_port()
+    async with contextlib.AsyncExitStack() as stack:
+        with socket.create_server((LOOPBACK, port)):
+            log = RaftLog(f"{LOOPBACK}:{port}", [], tmp_path)
+            stack.push_async_callback(log.close)
+            with pytest.raises(OutcomeUnknownError, match=f"cannot listen on {LOOPBACK}:{port}"):
+                await log.append(b"entry")
+        await until(lambda: listening_hosts(port), ANSWER_S, "the port to be bound")
