@@ -568,6 +568,10 @@ class OffsetWatch(Protocol):
         """Return their present bounds. Naming those `written` since the last call saves bytes."""
         ...
 
+    async def close(self) -> None:
+        """Free what the brokers keep for it; a later call begins anew."""
+        ...
+
 
 GroupOffsets = dict[tuple[str, int], int]
 """The next offset that a consumer group reads, by topic and partition."""

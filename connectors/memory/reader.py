@@ -49,6 +49,9 @@ class MemoryOffsetWatch(NamedTuple):
         del written
         return await self.log.partition_offsets(partitions)
 
+    async def close(self) -> None:
+        """See `OffsetWatch`."""
+
 
 class MemoryBatchReader:
     """See `BatchReader`; a result holds all that is new in a partition."""

@@ -40,6 +40,7 @@ from connectors.kafka.consumer.fetch_session import SESSION_ERRORS, FetchSession
 from connectors.kafka.consumer.followed import Followed, FollowedPartitions
 from connectors.kafka.consumer.leader_finder import LeaderFinder
 from connectors.kafka.consumer.rounds import Channel, Fetches, Round, Rounds
+from connectors.kafka.consumer.session_closing import close_sessions
 from connectors.kafka.errors import leader_error
 from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.fetch import (
@@ -222,6 +223,8 @@ class KafkaBatchReader:
             task.cancel()
         try:
             await asyncio.gather(*self._tasks, return_exceptions=True)
+            sessions = [(address, session) for (address, _), session in self._sessions.items()]
+            await close_sessions(self._cluster.connections, sessions)
         finally:
             await (self._pool.give_back(self._cluster) if self._pool else self._cluster.close())
 

@@ -85,6 +85,11 @@ class FetchSession:
             rack=rack,
         )
 
+    def closing_request(self) -> Fetch | None:
+        """Forget the session, and return the request that ends it at the broker, if it has one."""
+        session_id, self._id, self._next_epoch = self._id, 0, 0
+        return Fetch([], 0, 0, session=(session_id, NO_SESSION[1])) if session_id else None
+
     def complete(self, response: FetchResponse) -> dict[TopicPartition, PartitionData]:
         """Return what a full response would have held."""
         if response.error_code:

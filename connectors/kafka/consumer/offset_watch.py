@@ -16,6 +16,7 @@ from connectors.kafka.connections import FAILURES, Address, Lane, gather_or_canc
 from connectors.kafka.consumer.by_name import is_by_name
 from connectors.kafka.consumer.fetch_session import FetchSession
 from connectors.kafka.consumer.offsets import ANSWER_S, partition_offsets
+from connectors.kafka.consumer.session_closing import close_sessions
 from connectors.kafka.errors import mapped
 from connectors.kafka.protocol.fetch import PartitionData, PartitionFetch
 from connectors.log import PartitionOffsets, TopicPartition
@@ -53,6 +54,10 @@ class KafkaOffsetWatch:
                     self._note_idle(tp, offsets)
         self._last = bounds | asked
         return self._last
+
+    async def close(self) -> None:
+        """See `OffsetWatch`."""
+        await close_sessions(self._cluster.connections, self._sessions.items())
 
     def _note_idle(self, tp: TopicPartition, offsets: PartitionOffsets) -> None:
         leader, (_, stable, end, epoch) = self._cluster.leader(tp), offsets

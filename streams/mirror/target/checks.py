@@ -145,15 +145,20 @@ class TargetChecks:
 
     async def keep_watching(self, partitions: Collection[Partition]) -> None:
         """Renew the evidence that the mirror partitions are intact, until cancelled."""
-        while True:
-            await asyncio.sleep(WATCH_S)
-            copying = [partition for partition in partitions if partition.phase is Phase.COPYING]
-            try:
-                if copying:
-                    await self._watch(copying)
-            except LogError as error:
-                for partition in copying:
-                    partition.note_check(Problem.of(error))
+        try:
+            while True:
+                await asyncio.sleep(WATCH_S)
+                copying = [
+                    partition for partition in partitions if partition.phase is Phase.COPYING
+                ]
+                try:
+                    if copying:
+                        await self._watch(copying)
+                except LogError as error:
+                    for partition in copying:
+                        partition.note_check(Problem.of(error))
+        finally:
+            await self._offsets.close()
 
     async def _watch(self, partitions: Sequence[Partition]) -> None:
         asked_s = now_s()

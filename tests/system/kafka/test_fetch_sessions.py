@@ -6,8 +6,10 @@ from confluent_kafka import TopicPartition
 from confluent_kafka.admin import AdminClient
 
 from connectors.errors import TopicIdChangedError
+from connectors.kafka.connections import Lane
 from connectors.kafka.consumer import offset_watch
 from connectors.kafka.log import KafkaLog
+from connectors.kafka.protocol.fetch import Fetch
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import LogError, UnknownPartitionError
 from tests.harness.kafka import unique_topic
@@ -15,6 +17,33 @@ from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
 COUNT = 12
+SESSION_ID_NOT_FOUND = 70
+
+
+async def is_at_broker(log, session_id):
+    """Ask with a wrong epoch, which changes no session."""
+    (address,) = log._cluster.brokers.values()
+    request = Fetch([], 0, 1, session=(session_id, 1_000_000))
+    response = await log._cluster.connections.send(address, request, Lane.QUICK)
+    return response.error_code != SESSION_ID_NOT_FOUND
+
+
+async def test_a_closed_reader_leaves_no_session_at_the_broker(kafka_broker):
+    spec = TopicSpec(unique_topic("wide"), COUNT)
+    async with KafkaLog({"bootstrap_servers": kafka_broker.bootstrap}) as log:
+        await log.create_topics([spec])
+        await log.end_offsets(spec.name)
+        await log.append(spec.name, 0, [NewRecord(None, b"v")])
+        reader = await log.open_batches()
+        for partition in range(COUNT):
+            reader.follow(spec.name, partition, 0)
+        await reader.read()
+        (session_id,) = (session._id for session in reader._sessions.values())
+        assert await is_at_broker(log, session_id)
+
+        await reader.close()
+
+        assert not await is_at_broker(log, session_id)
 
 
 async def test_a_session_survives_pauses_and_eviction_and_notices_a_new_topic(kafka_broker):
@@ -93,5 +122,9 @@ async def test_a_watch_asks_only_about_partitions_that_have_changed(kafka_broker
         del admin
         assert 3 in await asked()
         await until(is_settled, 60, "the new start")
+        (session_id,) = (session._id for session in watch._sessions.values())
+        await watch.close()
+        assert not await is_at_broker(log, session_id)
+        await until(is_settled, 60, "a new session")
         stock.delete(spec.name)
         await until(is_deleted, 60, "the topic's deletion")
