@@ -132,9 +132,9 @@ def tier(rtt_ms: float | None) -> dict[str, str]:
         return {"name": "unknown", "reason": "no round trip yet"}
     name, limit = next(
         ((name, f"below {most}") for name, most in _TIERS.items() if rtt_ms < most),
-        ("global", f"{max(_TIERS.values())} or more"),
+        ("global", f"at least {max(_TIERS.values())}"),
     )
-    return {"name": name, "reason": f"a round trip of {rtt_ms:.1f} ms is {limit} ms"}
+    return {"name": name, "reason": f"round trip {rtt_ms:.1f} ms; {name} means {limit} ms"}
 
 
 @dataclass(slots=True)

@@ -114,8 +114,10 @@ def _state(status: Json) -> tuple[str, list[str]]:
         texts.append(f"entities differed from a peer's (repaired: {repaired:,}): see the log")
     texts += _transactions(status.get("open_transactions", ()))
     texts += _clocks(status["clocks"]) if "clocks" in status else []
+    is_working = bool(ownership["holds"])
     if not status["is_ready"] and not texts:
         texts.append("partitions are being loaded")
+        is_working |= not status.get("kafka_trouble")
     texts += (status.get("merge_rules") or {}).get("troubles", ())
     texts += (status.get("merged_topic") or {}).get("troubles", ())
     for space, counts in status.get("clear_text", {}).items():
@@ -125,7 +127,7 @@ def _state(status: Json) -> tuple[str, list[str]]:
                 f"clear text in the encrypted key-space {space} (entities: {counts['entities']:,}, "
                 f"changes: {counts['changes']:,}{writer})"
             )
-    return (DEGRADED if ownership["holds"] else FAILED), texts
+    return (DEGRADED if is_working else FAILED), texts
 
 
 def _clocks(clocks: Json) -> list[str]:

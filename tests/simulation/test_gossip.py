@@ -171,6 +171,26 @@ async def test_a_node_restarted_without_links_still_waits_for_every_origin():
     assert line["a"].node.manager.view.regions == line["a"].node.manager.view.members == set("abcd")
 
 
+@simulated
+async def test_eviction_is_not_suggested_for_a_linked_peer_that_holds_no_partition_yet():
+    pair = Federation(["ab"])
+    pair["b"].shares = [()]
+    pair.start()
+    await pair.sleep(3)
+
+    assert pair["a"].origin("b")["reason"].startswith("its link is up")
+
+
+@simulated
+async def test_eviction_is_not_suggested_for_a_peer_that_has_yet_to_connect():
+    pair = Federation(["ab"])
+    pair.cut("a", "b")
+    pair.start()
+    await pair.sleep(3)
+
+    assert pair["a"].origin("b")["reason"].startswith("it has not connected to a yet")
+
+
 @pytest.mark.parametrize(("state", "members"), [(LEFT, "abcd"), (EVICTED, "abc")])
 @simulated
 async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, members):

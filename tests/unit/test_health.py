@@ -65,3 +65,10 @@ def test_a_filling_group_is_degraded_until_it_has_no_leader():
     assert health(consensus_usage=[usage | {"largest_key_space": None}]) == {}
     assert health(consensus_usage=[usage])["consensus"][0] == "degraded"
     assert health(consensus_usage=[usage], groups=leaderless)["consensus"][0] == "failed"
+
+
+def test_a_node_that_loads_its_first_partitions_has_not_failed():
+    loading = {"is_ready": False, "ownership": {"holds": [], "troubles": {}}}
+
+    assert health(**loading) == {"state": ("degraded", "partitions are being loaded")}
+    assert health(**loading, kafka_trouble="no broker answers")["state"][0] == "failed"

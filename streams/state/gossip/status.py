@@ -96,6 +96,12 @@ def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s
             remedy = f"add {untrusted[0]} to `peers`"
         remedy += f" in {region}, or link with {origin}"
         return f"{untrusted[0]} has them but may not forward: {remedy}"
+    if origin in exchange.linked:
+        return (
+            f"its link is up, but it offers none yet: if that lasts, see `dwcp status` in {origin}"
+        )
+    if origin in exchange.peers.linked and origin not in exchange.directory.entries:
+        return f"it has not connected to {region} yet: check its nodes, and its `peers`"
     return (
         f"no neighbour receives them: check the nodes, links and `gossip.enabled` on the way, or "
         f"run `dwcp federation evict {origin}` if it is gone for good"
