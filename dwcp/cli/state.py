@@ -58,7 +58,9 @@ def state() -> None:
 @state.command()
 @click.argument("entity")
 @click.option(
-    "--after", default="", help="Token of an earlier read or write; the result is at least as new."
+    "--after",
+    default="",
+    help="Consistency token of an earlier read or write; the result is at least as new.",
 )
 @click.option(
     "--max-staleness-s", type=click.FloatRange(min=0), help="Maximum staleness in seconds."
@@ -68,7 +70,7 @@ def state() -> None:
     type=click.Choice(["wait", "forward", "serve", "fail"]),
     default="wait",
     show_default=True,
-    help="What to do if the token or staleness bound is not met.",
+    help="What to do if --after or the staleness bound is not met.",
 )
 @click.option(
     "--versions", type=click.IntRange(0, 5), default=0, help="Also show this many recent writes."
@@ -305,7 +307,9 @@ def _writes(change_of: Callable[..., dict[str, Any]]) -> Callable[..., None]:
 
     @click.argument("entity")
     @click.option("--type", "kind", default="", help="Entity type, such as vm.")
-    @click.option("--after", default="", help="Token of the read that this write is based on.")
+    @click.option(
+        "--after", default="", help="Consistency token of the read that this write is based on."
+    )
     @click.option(
         "--ttl-s",
         metavar="SECONDS|null",
@@ -372,10 +376,14 @@ def remove(paths: tuple[str, ...]) -> dict[str, Any]:
     return {"remove": paths}
 
 
+_VALUES = """A VALUE is JSON, or else text. So 1.10 and 12e45 are numbers; to keep one as text,
+write '/version="1.10"'."""
+
+
 def _add_write(operation: str, text: str) -> None:
     """Add a command that writes fields by one operation."""
 
-    @state.command(operation, help=text)
+    @state.command(operation, help=f"{text}\n\n{_VALUES}")
     @_writes
     @click.argument("fields", nargs=-1, required=True, metavar="/PATH=VALUE...")
     def write(fields: tuple[str, ...]) -> dict[str, Any]:

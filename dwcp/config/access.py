@@ -106,7 +106,9 @@ class TlsConfig(Section):
 class WebTlsConfig(Section):
     """PEM files of the web server's encryption."""
 
-    ca: Path | None = Field(None, description="CA for client certificates; enables mutual TLS")
+    ca: Path | None = Field(
+        None, description="CA of clients' and other nodes' certificates; bearer tokens still work"
+    )
     cert: Path | None = Field(None, description="the server's certificate; read anew on change")
     key: Path | None = Field(None, description="its key, unencrypted")
 

@@ -219,7 +219,7 @@ _PLACES: Final = {
     ),
     "http.wait_s": (
         "streams.web.state.freshness:WAIT_S",
-        "wait for a read's token or staleness bound; then 503",
+        "wait for a consistency token or staleness bound; then 503",
     ),
     "http.versions": (
         "streams.state.crdt.packing:PLACES_MAX",
@@ -232,17 +232,21 @@ _PLACES: Final = {
     "http.where": ("streams.state.queries.filters:WHERE_MAX", "`where` parameters; more get 400"),
     "http.page": ("streams.web.state.listing:PAGE_MAX", "largest `limit` sent to other nodes"),
     "http.ttl_s": ("schemas.lifetimes:TTL_S_MAX", "lifetime of an entity; a longer one gets 400"),
+    "http.idempotency_key_chars": (
+        "streams.web.state.guards:KEY_CHARS_MAX",
+        "idempotency key; a longer one gets 400",
+    ),
     "http.idempotency_s": (
         "streams.state.snapshots.receipts:WINDOW_S",
         "time for which an idempotency key is remembered",
     ),
     "http.idempotency_keys": (
         "streams.state.snapshots.receipts:RECEIPTS_MAX",
-        "requests with a key per partition in that time; more get 503",
+        "idempotency keys per partition in that time; more get 503",
     ),
     "http.idempotency_changes": (
         "streams.state.snapshots.receipts:CHANGES_MAX",
-        "changes in those requests; more get 503",
+        "changes under those keys; more get 503",
     ),
     "http.watch_ids": (
         "streams.state.queries.client_table:IDS_MAX",

@@ -69,8 +69,10 @@ paths:
         - {$ref: "#/components/parameters/max_staleness_s"}
         - {$ref: "#/components/parameters/on_stale"}
         - {name: versions, in: query, description: How many of the last writes to show, schema: {type: integer, maximum: 5}}
+        - {name: If-None-Match, in: header, description: The ETag of an earlier read, schema: {type: string}}
       responses:
         "200": {json: [EntityRead], headers: {ETag: {$ref: "#/components/headers/ETag"}}}
+        "304": {description: The entity still has the ETag of `If-None-Match`}
         "400": {json: [Error], description: "`InvalidChange`"}
         "404": {json: [EntityAbsentError]}
         "503": {json: [Error], description: "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"}

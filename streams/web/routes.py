@@ -56,10 +56,16 @@ def add_routes(
     app.middlewares.extend(
         (_client_may_leave, errors_as_json, _refuse_changed_path, refuse_ignored_demands)
     )
+    app.on_response_prepare.append(_forbid_caching)
     add_residency(app, residency)
     app.router.add_get("/status", show_status)
     app.router.add_get("/ready", show_ready)
     app.router.add_get("/metrics", show_metrics)
+
+
+async def _forbid_caching(_: web.Request, response: web.StreamResponse) -> None:
+    """A cache may otherwise reuse an answer (RFC 9111, 4.2.2), even a linearizable read."""
+    response.headers.setdefault("Cache-Control", "no-store")
 
 
 @web.middleware

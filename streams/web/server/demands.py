@@ -1,4 +1,4 @@
-"""Refuses a token, bound, filter, condition or dry run that a route would ignore.
+"""Refuses a token, bound, filter, condition, lifetime or dry run that a route would ignore.
 
 Other unknown parameters and headers are accepted: programs send them, and lose nothing.
 """
@@ -13,6 +13,7 @@ from aiohttp import web
 from schemas.errors import InvalidChangeError
 from schemas.tokens import read_token
 from streams.web.server.access import READING, Handler
+from streams.web.server.body import read_json
 
 DRY_RUN_ROUTES: Final = (
     "/state",
@@ -63,6 +64,12 @@ _OWN_NAMES: Final = {
     "GET /kv": ("after",),
     "GET /state/{entity}": ("If-Match",),
 }
+# The fields of a write that hold its lifetime, and its content.
+_LIFETIME_FIELDS: Final = {
+    "POST /state": ("ttl_s", "document"),
+    "POST /kv/{key}": ("ttl_ms", "value"),
+}
+_LIFETIME: Final = re.compile(r"ttl[_-]?(s|ms|seconds)?", re.IGNORECASE)
 _FILES: Final = "/console/{name}"  # aiohttp evaluates conditions on files
 
 
@@ -80,7 +87,20 @@ async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.
         for name, value in request.query.items():
             if name not in own_names:
                 _check_parameter(asked, name, value)
+            if asked in _LIFETIME_FIELDS and _LIFETIME.fullmatch(name):
+                _check_lifetime(asked, name, value, await read_json(request))
     return await handler(request)
+
+
+def _check_lifetime(asked: str, name: str, value: str, body: object) -> None:
+    """Refuse a lifetime in the URL, unless each write has its own or is a delete."""
+    if value in ("", "0", "null") or not isinstance(body, dict):
+        return
+    lifetime, content = _LIFETIME_FIELDS[asked]
+    writes = body.get("changes")
+    for write in writes if isinstance(writes, list) else [body]:
+        if isinstance(write, dict) and lifetime not in write and write.get(content, "") is not None:
+            raise InvalidChangeError(name, value, f'give "{lifetime}" in the body, not in the URL')
 
 
 def _conditions(request: web.Request) -> list[str]:

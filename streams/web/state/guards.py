@@ -15,9 +15,16 @@ IF_MATCH: Final = "If-Match"
 IF_NONE_MATCH: Final = "If-None-Match"
 GUARDED: Final = "guarded"
 """A field of a change. Release 0.3.0 ignores the headers, but refuses an unknown field."""
+KEY_CHARS_MAX: Final = 255
 _FORMS: Final = {
-    KEY: (r"[ -~]{1,255}", "give 1 to 255 printable ASCII characters, such as a UUID"),
-    IF_MATCH: (r'\*|"[!#-~]*"(?: *, *"[!#-~]*")*', "give a read's ETag, with its quotes, or *"),
+    KEY: (
+        rf"[ -~]{{1,{KEY_CHARS_MAX}}}",
+        f"give 1 to {KEY_CHARS_MAX} printable ASCII characters, such as a UUID",
+    ),
+    IF_MATCH: (
+        r'\*|"[!#-~]*"(?: *, *"[!#-~]*")*',
+        "give * or the `etag` in a read's body, with its quotes; proxies may weaken the header",
+    ),
     IF_NONE_MATCH: (r"\*", "give *, to write only if there is no such entity"),
 }
 

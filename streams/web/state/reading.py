@@ -41,6 +41,10 @@ class EntityReader:
         etag = response.headers.get("ETag")
         if wanted != "*" and etag is not None and etag not in wanted:
             raise PreconditionFailedError(f"If-Match = {wanted!r:.200}: the ETag is now {etag}")
+        # The ETag does not cover `versions`, which also lists writes that have lost.
+        known = "" if "versions" in request.query else request.headers.get("If-None-Match", "")
+        if etag is not None and etag in known:
+            return web.Response(status=304, headers={"ETag": etag})
         return response
 
     async def _read(self, request: web.Request) -> web.Response:

@@ -75,6 +75,34 @@ async def test_a_read_whose_condition_holds_succeeds(node):
         assert (await ask(node, path, headers=headers))[0] == status
 
 
+async def test_an_unchanged_entity_is_not_sent_again_by_any_node(two_nodes):
+    _, written = await two_nodes[0].post("/state", put("e", {}))
+    etag = (await two_nodes[0].read(f"/state/e?token={written['token']}"))["etag"]
+
+    for node in two_nodes:
+        for path, known, status in [
+            ("/state/e", etag, 304),
+            ("/state/e", f'"other", W/{etag}', 304),
+            ("/state/e", '"other"', 200),
+            ("/state/e?versions=5", etag, 200),
+        ]:
+            async with node.client.get(path, headers={"If-None-Match": known}) as answer:
+                assert (answer.status, answer.headers["ETag"]) == (status, etag)
+
+
+async def test_a_weakened_etag_is_refused_with_the_place_of_the_strong_one(node):
+    status, answer = await ask(node, "/state", put("e", {}), {"If-Match": 'W/"1"'})
+
+    assert status == 400
+    assert "`etag` in a read's body" in answer["error"]["message"]
+
+
+async def test_no_cache_may_keep_an_answer(nodes):
+    for path in ("/kv/jobs/e", "/kv", "/state/absent", "/state", "/ready"):
+        async with nodes[0].client.get(path) as answer:
+            assert answer.headers.get("Cache-Control") == "no-store", path
+
+
 async def test_a_read_refuses_only_the_conditions_that_a_whole_answer_does_not_meet(nodes):
     await assert_refused(nodes[0], "If-Match", "/state", headers={"If-Match": '"1"'})
     cached = {"If-None-Match": '"1"', "Idempotency-Key": "a1"}
@@ -101,6 +129,9 @@ async def test_a_read_refuses_only_the_conditions_that_a_whole_answer_does_not_m
         ("/state?dry_run=1", put("e", {})),
         ("/state?dry_run", put("e", {})),
         ("/state?dryRun=true", put("e", {})),
+        ("/state?ttl_s=3", put("e", {})),
+        ("/state?ttl=3", {"changes": [put("e", {})]}),
+        ("/kv/jobs/e?ttl_ms=3000", {"value": 2}),
     ],
 )
 async def test_a_misspelt_or_inapplicable_parameter_is_refused(nodes, target, body):
@@ -120,6 +151,10 @@ async def test_a_misspelt_or_inapplicable_parameter_is_refused(nodes, target, bo
         ("/state?limit=2147483647", None),
         ("/kv/jobs/e?token=&max_staleness_s=", None),
         ("/kv/jobs/e?dry_run=false&trace=1", {"value": 2}),
+        ("/kv/jobs/e?ttl_ms=3000", {"value": 2, "ttl_ms": 3000}),
+        ("/state?ttl_s=", put("e", {})),
+        ("/state?ttl_s=3", {"entity": "e", "document": None}),
+        ("/state?ttl_s=3", None),
     ],
 )
 async def test_harmless_parameters_are_accepted(nodes, target, body):
