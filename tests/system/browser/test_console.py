@@ -125,3 +125,32 @@ async def test_an_error_stays_on_its_page_and_control_characters_are_spelled_out
             word = (await browser.text()).split()[-1]  # of the command to copy
     pasted = await asyncio.to_thread(subprocess.check_output, ["bash", "-c", f"printf %s {word}"])
     assert pasted.decode() == name
+
+
+async def test_long_integers_stay_exact_and_the_menu_whole():
+    ids = {"id": 2**53 + 1, "ids": [-(2**64) - 1, 0.5], "modulus": 10**30 + 1}
+    write_back = """return import("/console/files/kit.js").then(async ({ get, post }) => {
+        const { document } = (await get("/state/vm-1")).data;
+        return (await post("/state", { entity: "copy", document })).data.token })"""
+    hidden_px = (
+        "const nav = document.querySelector('nav'); return nav.scrollWidth - nav.clientWidth"
+    )
+    node = WebNode(MemoryRegion("east"))
+    node.add_console(status(0, 0, other={"links_out": []}), {})
+    async with node:
+        await node.write(put("vm-1", ids))
+        with chromium(node.url) as browser:
+            await browser.open("state")
+            await browser.fill("[name=prefix]", "vm-\n")
+            await browser.until_text("modulus")
+            listed = await browser.text()
+            await browser.click("vm-1")
+            await browser.until_text("Last versions")
+            for text in (listed, await browser.text()):
+                assert "9007199254740993" in text
+                assert "[-18446744073709551617,0.5]" in text
+            token = await asyncio.to_thread(browser.driver.execute_script, write_back)
+            for width in (1150, 800):
+                await asyncio.to_thread(browser.driver.set_window_size, width, 800)
+                assert await asyncio.to_thread(browser.driver.execute_script, hidden_px) == 0
+        assert (await node.read(f"/state/copy?token={token}"))["document"] == ids

@@ -1,5 +1,6 @@
 // What pages are made of: live data, states, units, tables. A page imports from here only.
 import { useEffect, useMemo, useRef, useState } from "/console/vendor/htm/standalone.module.js";
+import { parseJson } from "./json.js";
 import { html, shellWord, visible } from "./markup.js";
 
 export { html, useEffect, useMemo, useRef, useState, visible };
@@ -14,7 +15,7 @@ const END_MARKER = "Dwcp-End-Marker"; // behind a proxy, only that line shows th
 /** An answer of JSON lines as a list; its last line may be an error. */
 async function linesOf(response) {
   try {
-    const lines = (await response.text()).split("\n").filter(Boolean).map((line) => JSON.parse(line));
+    const lines = (await response.text()).split("\n").filter(Boolean).map(parseJson);
     const error = lines.at(-1)?.error?.message ?? "";
     if (!error && response.headers.has(END_MARKER) && !lines.pop()?.end) throw new Error("cut off");
     return { status: response.status, data: error ? null : lines, error };
@@ -33,7 +34,7 @@ async function ask(method, path, body, signal) {
     return { status: 0, data: null, error: "The node does not answer." };
   }
   if (response.headers.get("Content-Type") === "application/x-ndjson") return linesOf(response);
-  const data = await response.json().catch(() => null);
+  const data = await response.text().then(parseJson).catch(() => null);
   if (response.status === 401 || data?.error?.reason === "Forbidden") {
     access.onDenied(response.status === 401 || method === "GET" ? "read" : "write");
   }

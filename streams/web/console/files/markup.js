@@ -1,5 +1,6 @@
 // Templates in which users' text can neither hide characters nor reverse its neighbours.
 import { html as rawHtml } from "/console/vendor/htm/standalone.module.js";
+import { LongInteger } from "./json.js";
 
 // As in the commands: C0 and C1 controls, line separators and bidirectional overrides.
 const UNSAFE = /[\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069]/g;
@@ -12,6 +13,7 @@ const escaped = (code) => (code < 256 ? "\\x" : "\\u") + code.toString(16).padSt
 /** Spell out the control characters of a text, or of the texts in a list. */
 export function visible(value) {
   if (Array.isArray(value)) return value.map(visible);
+  if (value instanceof LongInteger) return String(value);
   if (typeof value !== "string") return value;
   return value.replace(UNSAFE, (character) => NAMED[character] ?? escaped(character.charCodeAt(0)));
 }

@@ -55,7 +55,7 @@ function Node({ row, node, rates }) {
           ${node.agents.map(
             ({ agent, topics, waiting, received }) => html`<tr key=${agent}>
               <td><b>${agent}</b></td>
-              <td class="below">${topics.join(", ")}</td>
+              <td class="below">${topics.join(", ") || html`<span class="note">none: the node feeds it</span>`}</td>
               <td class="number">
                 ${count(rates[`${row}/${node.node}/${agent}`])}<span class="phone"> a second</span>
               </td>
