@@ -14,8 +14,8 @@ def fenced(text, *languages):
 
 
 def saved_files(text):
-    """Return the Python blocks that a page tells its reader to save, by file name."""
-    return dict(re.findall(r"\sas\s`(\w+\.py)`:\n\n```python\n(.*?)```", text, re.DOTALL))
+    """Return the blocks that a page tells its reader to save, by file name."""
+    return dict(re.findall(r"\sas\s`(\w+\.\w+)`:\n\n```\w+\n(.*?)```", text, re.DOTALL))
 
 
 def transcript(text):

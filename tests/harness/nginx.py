@@ -19,7 +19,7 @@ _BUFFERS = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 @contextlib.asynccontextmanager
 async def nginx(folder, upstream_url):
     """Run one process on loopback, with its files in a folder, and yield its URL."""
-    program = _program()
+    program = nginx_program()
     port, config = free_port(), folder / "nginx.conf"
     config.write_text(_config(folder, port, upstream_url))
     options = ["-e", "stderr", "-g", "daemon off; master_process off;"]
@@ -33,16 +33,20 @@ async def nginx(folder, upstream_url):
         await process.wait()
 
 
-def _program():
+def nginx_program():
     program = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
     if program is None or not SHIPPED.exists():
         pytest.skip("Debian's nginx is not installed")
     return program
 
 
+def temp_paths(folder):
+    return [f"{kind}_temp_path {folder / kind};" for kind in _BUFFERS]
+
+
 def _config(folder, port, upstream_url):
     """Change only where it listens and writes."""
-    site = [f"{kind}_temp_path {folder / kind};" for kind in _BUFFERS]
+    site = temp_paths(folder)
     site.append(
         f"server {{ listen {LOOPBACK}:{port}; location / {{ proxy_pass {upstream_url}; }} }}"
     )

@@ -16,14 +16,18 @@ import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
+from connectors.embedded.host import free_port
 from dwcp.client.http import post_json
 from dwcp.local import KAFKA_PORT, WEB_PORT
 from schemas.kernels import library_of, sources
 from tests.harness.installing import lend_dependencies
 from tests.harness.kernels import HAS_COMPILER
 from tests.harness.markdown import fenced, saved_files, transcript
+from tests.harness.nginx import nginx_program, temp_paths
+from tests.harness.regions import new_broker, running
 from tests.harness.repository import PACKAGES, ROOT, name_of, shipped_files
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until, wait_until
@@ -42,6 +46,7 @@ INSTALLS = {
 
 _UNLESS_IT_HANGS = ("timeout", "--signal=ABRT", "600")  # Python then says where it stood
 TUTORIAL = ROOT / "docs" / "tutorial.md"
+OWN_KAFKA = "## 8. Start nodes on your own Kafka"
 GUIDES = [
     path
     for path in sorted({*ROOT.glob("docs/**/*.md")} - {TUTORIAL})
@@ -122,6 +127,11 @@ def stranger(request, tmp_path_factory) -> Iterator[Stranger]:
 
 
 @pytest.fixture(scope="module")
+def python_client(stranger):
+    stranger.types(f"cd ../dwcp && {_OUR_PIP} --no-compile --no-deps ./clients/python")
+
+
+@pytest.fixture(scope="module")
 def regions(stranger):
     """The two regions as the README's quick start leaves them."""
     stranger.follows(transcript((ROOT / "README.md").read_text()))
@@ -181,9 +191,10 @@ def test_the_readme_s_faust_agent_prints_a_write_of_the_other_region(stranger, r
         os.kill(int(pid), signal.SIGKILL)
 
 
+@pytest.mark.usefixtures("python_client")
 def test_the_tutorial_works_as_written(stranger, regions):
-    """Its last step, a test with regions of its own, runs in `tests.harness.plugin`."""
-    text = with_addresses(TUTORIAL, regions)
+    """Its test with regions of its own runs in `tests.harness.plugin`, and its end below."""
+    text, _ = with_addresses(TUTORIAL, regions).split(OWN_KAFKA)
     (folder := stranger.home / "fleet").mkdir()
     for name, code in saved_files(text).items():
         (folder / name).write_text(code)
@@ -228,3 +239,60 @@ def test_the_deployment_guide_gives_a_valid_configuration(stranger):
     output = stranger.types(f"cd deployment\n{fenced(text, 'sh')[0]}")
 
     assert "region eu-west, peers us-east" in output
+
+
+def fleet_proxy(folder, port, node_port):
+    """Return the deployment guide's nginx.conf for a folder; its first node is down."""
+    (text,) = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
+    for theirs, ours in {
+        "user www-data;": "",
+        "worker_processes auto": "worker_processes 1",
+        "/run/nginx.pid": "fleet.pid",
+        "/var/log/nginx/error.log": "stderr",
+        "http {": "\n".join(["http {", *temp_paths(folder)]),
+        "10.0.1.1:6066": f"127.0.0.1:{free_port()}",
+        "10.0.1.2:6066": f"127.0.0.1:{node_port}",
+        "listen 443": f"listen 127.0.0.1:{port}",
+        "/etc/dwcp/proxy": "certs/paris",
+        "/etc/dwcp/ca": "certs/ca",
+        "dwcp.eu": "localhost",
+    }.items():
+        assert theirs in text
+        text = text.replace(theirs, ours)
+    return text
+
+
+def stop_processes_in(folder):
+    """Stop what the pid files name. nginx needs SIGTERM to stop its workers."""
+    for path in folder.glob("*.pid"):
+        with contextlib.suppress(FileNotFoundError, psutil.Error):
+            if (process := psutil.Process(int(path.read_text()))).cwd() == str(folder):
+                process.send_signal(signal.SIGTERM if "nginx" in process.name() else signal.SIGKILL)
+
+
+@pytest.mark.usefixtures("python_client")
+def test_the_tutorial_ends_on_the_reader_s_own_kafka(stranger, tmp_path):
+    """The last test, because it stops the regions of `dwcp up`, as the reader has by then."""
+    program = nginx_program()
+    stranger.types("dwcp down")
+    ports = {port: free_port() for port in (9092, 9192, 7501, 7502, 6501, 6502, 8443)}
+    _, text = TUTORIAL.read_text().split(OWN_KAFKA)
+    text = re.sub("|".join(map(str, ports)), lambda match: str(ports[int(match[0])]), text)
+    fleet_port = free_port()
+    files = saved_files(text) | {"fleet.conf": fleet_proxy(tmp_path, fleet_port, ports[6501])}
+    for name, content in files.items():
+        (tmp_path / name).write_text(content)
+    setup, ending = map(transcript, text.split("To finish,"))
+    access = f"--url https://localhost:{fleet_port} --ca certs/ca.pem --token $(cat bearer-token)"
+    through_the_fleet_proxy = [
+        (f'{program} -p "$PWD" -c fleet.conf 2> fleet.log', ""),
+        (f"dwcp state put a//b '{{}}' {access}", ""),
+        (f"dwcp state watch --prefix a/ --from start --count 1 {access}", '"entity": "a//b"'),
+    ]
+
+    with running(*(new_broker(tmp_path / str(port), port=ports[port]) for port in (9092, 9192))):
+        try:
+            steps = [*setup, *through_the_fleet_proxy, *ending]
+            stranger.follows((f"cd {tmp_path}; {command}", output) for command, output in steps)
+        finally:
+            stop_processes_in(tmp_path)
