@@ -92,6 +92,11 @@ class Module:
         """Whether it has taken up the work that the group assigned."""
         return True
 
+    @property
+    def is_serving(self) -> bool:
+        """Whether a load balancer should send it requests."""
+        return self.is_ready
+
     def unverified_sources(self) -> list[str]:
         """Return the clusters for which this node's settings are not known to have worked."""
         return []

@@ -169,8 +169,10 @@ class RegionNode:
             status |= module.status()
         return status
 
-    def _unverified_sources(self) -> list[str]:
-        return [name for module in self._modules for name in module.unverified_sources()]
+    def _is_serving(self, needs_sources: bool) -> bool:  # noqa: FBT001 - a callback
+        if needs_sources and any(module.unverified_sources() for module in self._modules):
+            return False
+        return self._is_assigned and all(module.is_serving for module in self._modules)
 
     def _member(self) -> Member:
         config = self._config
@@ -201,9 +203,7 @@ class RegionNode:
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
         ProcessCollector(registry=registry)
-        routes.add_routes(
-            server.web, self.status, registry, neighbours.residency, self._unverified_sources
-        )
+        routes.add_routes(server.web, self.status, registry, neighbours.residency, self._is_serving)
         add_config_route(server.web, config.model_dump(mode="json"))
         faust_pages.add_routes(server.web, app)
         follow_assignment(app, self._note_namesakes)

@@ -4,7 +4,7 @@
 route                         answer
 ============================  ==========================================================
 GET  /status                  what the node knows of itself and its links
-GET  /ready                   200 when it holds its partitions, else 503; for anybody
+GET  /ready                   200 once it has held its partitions, else 503; for anybody
 GET  /ready?sources=true      also needs settings that have worked for each direct source
 GET  /metrics                 the status for Prometheus
 ============================  ==========================================================
@@ -35,9 +35,12 @@ def add_routes(
     status: Callable[[], dict[str, Any]],
     registry: CollectorRegistry,
     residency: Residency,
-    unverified_sources: Callable[[], list[str]] = list,
+    is_serving: Callable[[bool], bool] = lambda _: True,
 ) -> None:
-    """Add the routes, and the middlewares that all other routes rely on."""
+    """Add the routes, and the middlewares that all other routes rely on.
+
+    `is_serving` is told whether the direct sources count.
+    """
 
     async def show_status(_: web.Request) -> web.Response:
         return web.json_response(with_deprecated_fields(status()))
@@ -45,7 +48,7 @@ def add_routes(
     async def show_ready(request: web.Request) -> web.Response:
         if (sources := request.query.get("sources", "false")) not in ("true", "false"):
             raise InvalidChangeError("sources", sources, "write true or false")
-        is_ready = status()["is_ready"] and not (sources == "true" and unverified_sources())
+        is_ready = is_serving(sources == "true")
         return web.json_response(Readiness(is_ready=is_ready), status=200 if is_ready else 503)
 
     async def show_metrics(_: web.Request) -> web.Response:

@@ -279,3 +279,17 @@ async def test_a_node_is_ready_once_each_partition_was_recovered_or_needs_an_ope
     manager._on_lost(1, LogUnavailableError("a write failed"))
     await fail_with(outage)
     assert is_ready(site)
+
+
+async def test_a_node_keeps_serving_while_it_takes_over_partitions(site):
+    def is_serving():
+        module = SimpleNamespace(partitions=site.manager, is_ready=is_ready(site))
+        return StateModule.is_serving.fget(module)
+
+    site.manager.assign(set())
+    site.manager.assign({0})
+    assert not is_serving()
+    await until_holds(site, 0)
+
+    site.manager.assign({0, 1})
+    assert (is_ready(site), is_serving()) == (False, True)

@@ -136,6 +136,11 @@ class StateModule(Module):
         """See `Module`."""
         return self.partitions.is_ready
 
+    @property
+    def is_serving(self) -> bool:
+        """Also while it takes over from a node that has stopped, or the region would have none."""
+        return self.partitions.has_served or self.is_ready
+
     def status(self) -> Json:
         """See `Module`."""
         view, context, held = self.view, self.partitions.context, [*self.view.store.partitions]

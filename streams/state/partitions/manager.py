@@ -92,6 +92,7 @@ class PartitionManager:
         troubles: Why a partition is not active, by partition.
         log_id: The topic id of our `dwcp.state`; empty until a partition has been recovered.
         recovery_costs: Of each partition's last recovery.
+        has_served: It has been ready with some partitions.
     """
 
     def __init__(
@@ -117,6 +118,7 @@ class PartitionManager:
         self.log_id = ""
         self.recovery_costs: dict[int, dict[str, float]] = {}
         self.is_leaving = False
+        self.has_served = False
         self._on_moved = on_moved
         self._fail = fail
         self._assignments: dict[int, _Assignment] = {}
@@ -327,6 +329,7 @@ class PartitionManager:
     def _announce_active(self) -> None:
         if self.is_settled and not self.is_leaving:
             self._announce(self.assigned.intersection(self.active))
+            self.has_served |= bool(self.announced) and self.is_ready
 
     def _announce(self, numbers: frozenset[int]) -> None:
         if numbers != self.announced:
