@@ -12,6 +12,8 @@ It exits with 1 if a region or its merged topic differs from what was written.
 `kinds` is one node without peers, with and without the merged topic, written by `StateProducer`.
 
 `queries` is a lone node with two indexes beside one without, and beside that of `--release`.
+
+`live` is a lone node with a live query for each of 1,000 hosts, beside the same node with one.
 """
 
 import argparse
@@ -22,7 +24,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.state_rates import kinds, queries
+from benchmarks.state_rates import kinds, live_queries, queries
 from benchmarks.state_rates.aims import judge, judge_everyday
 from benchmarks.state_rates.everyday import Load
 from benchmarks.state_rates.fleet import Shape
@@ -36,6 +38,7 @@ DEFAULTS: dict[str, dict[str, Any]] = {
     "kinds": {"changes": 30_000, "rounds": 3, "delays": 200},
     "fleet": {"changes": 60_000, "rounds": 1, "delays": 6_000},  # a whole snapshot interval
     "queries": {"changes": 20_000, "rounds": 3, "fleets": [1_000_000]},
+    "live": {"changes": 3_000, "rounds": 3, "fleets": [20_000]},
 }
 
 
@@ -51,6 +54,10 @@ def main() -> None:
         if (size := options.fleets[-1]) <= queries.HOST_VMS:
             parser.error(f"--fleets {size}: give more than {queries.HOST_VMS}")
         report |= asyncio.run(queries.run(size, options.changes, options.rounds, options.release))
+    elif options.part == "live":
+        if (size := options.fleets[-1]) < live_queries.HOSTS:
+            parser.error(f"--fleets {size}: give at least {live_queries.HOSTS}")
+        report |= asyncio.run(live_queries.run(size, options.changes, options.rounds))
     else:
         options.everyday_partitions = options.partitions
         options.partitions = options.partitions[0]

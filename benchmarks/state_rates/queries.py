@@ -43,7 +43,7 @@ _QUERY: Final = "100 by an indexed field"
 console = Console(stderr=True)
 
 
-class _Site:
+class Site:
     """A running node, and a producer to its Kafka."""
 
     def __init__(self, node: NodeProcess, producer: Any) -> None:
@@ -52,6 +52,7 @@ class _Site:
         self.producer = producer
 
     async def cpu_s_of(self, messages: Sequence[Message], change_count: int) -> float:
+        """Write messages, and return the node's CPU time until it has settled."""
         before_s = sum(self.process.cpu_times()[:2])
         await asyncio.to_thread(produce, self.producer, STATE, messages)
         await self.settle(change_count)
@@ -73,11 +74,13 @@ async def run(size: int, change_count: int, rounds: int, commit: str | None) -> 
     """Measure and print; with a commit, also its node without an index."""
     async with contextlib.AsyncExitStack() as stack:
         sites = {
-            PLAIN: await stack.enter_async_context(_site({}, None)),
-            INDEXED: await stack.enter_async_context(_site({"indexes": ["/host", "/power"]}, None)),
+            PLAIN: await stack.enter_async_context(lone_node({}, None)),
+            INDEXED: await stack.enter_async_context(
+                lone_node({"indexes": ["/host", "/power"]}, None)
+            ),
         }
         if commit:
-            sites[commit] = await stack.enter_async_context(_site({}, commit))
+            sites[commit] = await stack.enter_async_context(lone_node({}, commit))
         fleet = Fleet(size, ORIGIN, PARTITION_COUNT, host_vms=HOST_VMS)
         for start in range(0, size, _SLICE):
             console.print(f"writing VMs from {start:,} of {size:,}")
@@ -106,7 +109,8 @@ async def run(size: int, change_count: int, rounds: int, commit: str | None) -> 
 
 
 @contextlib.asynccontextmanager
-async def _site(state: dict[str, Any], commit: str | None) -> AsyncIterator[_Site]:
+async def lone_node(state: dict[str, Any], commit: str | None) -> AsyncIterator[Site]:
+    """Run a broker, and a node of a commit or of this tree with more `state` settings."""
     with tempfile.TemporaryDirectory(prefix="dwcp-queries-") as folder:
         async with KafkaBroker(Path(folder) / "kafka", port=free_port()) as broker:
             config = {
@@ -120,7 +124,7 @@ async def _site(state: dict[str, Any], commit: str | None) -> AsyncIterator[_Sit
                 await node.start(config)
             try:
                 with stock_producer(broker.bootstrap, STATE) as producer:
-                    site = _Site(node, producer)
+                    site = Site(node, producer)
                     await site.settle(0)
                     yield site
             finally:
@@ -129,7 +133,7 @@ async def _site(state: dict[str, Any], commit: str | None) -> AsyncIterator[_Sit
 
 
 async def _reads_ms(
-    session: aiohttp.ClientSession, sites: Mapping[str, _Site], fleet: Fleet
+    session: aiohttp.ClientSession, sites: Mapping[str, Site], fleet: Fleet
 ) -> dict[str, float]:
     async def timed(case: str, path: str, line_count: int) -> float:
         began_s = time.perf_counter()
@@ -175,7 +179,7 @@ async def _writes_ms(session: aiohttp.ClientSession, url: str) -> dict[str, floa
 
 
 async def _change_row(
-    sites: Mapping[str, _Site], fleet: Fleet, shape: Shape | None, change_count: int, rounds: int
+    sites: Mapping[str, Site], fleet: Fleet, shape: Shape | None, change_count: int, rounds: int
 ) -> dict[str, Any]:
     """Without a shape, each change patches an indexed field."""
     turns = []
