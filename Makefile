@@ -103,6 +103,9 @@ kills-counts: $(VENV)/.dev ## Counters and sets of three regions under faults: A
 kills-leaders: $(VENV)/.dev ## The mirror on three brokers whose leaders die: ARGS="--kills 20 --seed 1 --json".
 	@$(BIN)/python -m tests.soak.kills.leaders $(ARGS)
 
+kills-hosts: $(VENV)/.dev ## 1,000 hosts behind nginx while nodes and brokers restart: ARGS="--kill --json".
+	@PYTHONPATH=clients/python $(BIN)/python -m tests.soak.kills.hosts $(ARGS)
+
 kills-replicas: $(VENV)/.dev ## Stall of other partitions when one loses its replicas: ARGS="--replicas 1 --json".
 	@$(BIN)/python -m tests.soak.kills.replicas $(ARGS)
 

@@ -71,6 +71,21 @@ func TestAWriteIsRetriedUnderOneKey(t *testing.T) {
 	equal(t, len(slices.Compact(requests())), 2)
 }
 
+func TestAReadIsRetriedAtASingleAddress(t *testing.T) {
+	client, requests := scripted(t, hangUp, "502 <html>", noOwner, `200 {"entity": "vm"}`)
+	must(client.Entities(t.Context(), "")).Close()
+	equal(t, len(requests()), 4)
+}
+
+func TestAResumedTableNamesItsIDsWhileTheyFit(t *testing.T) {
+	live := liveQuery{table: map[string]Entity{"a &b": {}}}
+	equal(t, live.holdsHeader().Get("Dwcp-Holds"), "count=1&id=a+%26b")
+	for n := range 1000 {
+		live.table[strconv.Itoa(n)] = Entity{}
+	}
+	equal(t, len(live.holdsHeader()), 0)
+}
+
 func TestSubmitTellsAnUnreviewedWrite(t *testing.T) {
 	client, _ := scripted(t, stored, `200 {"token": "t", "unreviewed": [0]}`)
 	for _, isUnreviewed := range []bool{false, true} {

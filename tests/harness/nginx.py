@@ -1,4 +1,4 @@
-"""Debian's nginx with the settings that it ships with, and a bare `proxy_pass`."""
+"""Debian's nginx as it ships, with a bare `proxy_pass`; or as the manual sets it up for a fleet."""
 
 import asyncio
 import contextlib
@@ -10,6 +10,8 @@ from pathlib import Path
 import pytest
 
 from connectors.embedded.host import LOOPBACK, free_port
+from tests.harness.markdown import fenced
+from tests.harness.repository import ROOT
 from tests.harness.waiting import until
 
 SHIPPED = Path("/etc/nginx/nginx.conf")
@@ -19,14 +21,50 @@ _BUFFERS = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 @contextlib.asynccontextmanager
 async def nginx(folder, upstream_url):
     """Run one process on loopback, with its files in a folder, and yield its URL."""
-    program = nginx_program()
-    port, config = free_port(), folder / "nginx.conf"
-    config.write_text(_config(folder, port, upstream_url))
+    nginx_program()
+    port = free_port()
+    async with _running(folder, _config(folder, port, upstream_url)):
+        yield f"http://{LOOPBACK}:{port}"
+
+
+@contextlib.asynccontextmanager
+async def fleet_nginx(folder, node_ports, certificate):
+    """As `nginx`, with `fleet_config`."""
+    port = free_port()
+    async with _running(folder, fleet_config(folder / "nginx.pid", port, node_ports, certificate)):
+        yield f"https://{LOOPBACK}:{port}"
+
+
+def fleet_config(pid_path, port, node_ports, certificate):
+    """Return the deployment guide's nginx.conf; ca.pem and the key lie beside the certificate."""
+    (text,) = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
+    for theirs, ours in {
+        "user www-data;": "",
+        "worker_processes auto": "worker_processes 1",
+        "/run/nginx.pid": str(pid_path),
+        "/var/log/nginx/error.log": str(pid_path.with_suffix(".errors")),
+        "http {": "\n".join(["http {", *_temp_paths(pid_path.parent)]),
+        "10.0.1.1:6066": f"{LOOPBACK}:{node_ports[0]}",
+        "10.0.1.2:6066": f"{LOOPBACK}:{node_ports[1]}",
+        "listen 443": f"listen {LOOPBACK}:{port}",
+        "/etc/dwcp/proxy": str(certificate.with_suffix("")),
+        "/etc/dwcp/ca": str(certificate.with_name("ca")),
+        "dwcp.eu": "localhost",
+    }.items():
+        assert theirs in text
+        text = text.replace(theirs, ours)
+    return text
+
+
+@contextlib.asynccontextmanager
+async def _running(folder, text):
+    program, config = nginx_program(), folder / "nginx.conf"
+    config.write_text(text)
     options = ["-e", "stderr", "-g", "daemon off; master_process off;"]
     process = await asyncio.create_subprocess_exec(program, "-c", config, *options)
     try:
         await until((folder / "nginx.pid").exists, 60, "nginx")  # it listens by then
-        yield f"http://{LOOPBACK}:{port}"
+        yield
     finally:
         if process.returncode is None:
             process.kill()
@@ -40,13 +78,13 @@ def nginx_program():
     return program
 
 
-def temp_paths(folder):
+def _temp_paths(folder):
     return [f"{kind}_temp_path {folder / kind};" for kind in _BUFFERS]
 
 
 def _config(folder, port, upstream_url):
     """Change only where it listens and writes."""
-    site = temp_paths(folder)
+    site = _temp_paths(folder)
     site.append(
         f"server {{ listen {LOOPBACK}:{port}; location / {{ proxy_pass {upstream_url}; }} }}"
     )

@@ -20,9 +20,9 @@ def lines_of(region, start, prefix=""):
     return lines_from(watches_of(region), start, Filter(prefix))
 
 
-async def lines_from(watches, start, wanted):
+async def lines_from(watches, start, wanted, held_ids=None):
     rest = b""
-    async with contextlib.aclosing(await watches.open(start, wanted)) as chunks:
+    async with contextlib.aclosing(await watches.open(start, wanted, held_ids)) as chunks:
         async for chunk in chunks:
             *lines, rest = (rest + chunk).split(b"\n")
             for line in lines:

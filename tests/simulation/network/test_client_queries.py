@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 import math
+from unittest.mock import AsyncMock
 
 import pytest
 from dwcp_client import Client, DwcpError, FakeClient
@@ -148,3 +149,30 @@ async def test_a_followed_table_is_whole_after_a_break(server, monkeypatch, has_
 
         assert await next_table(tables) == ["b", "c"]
         assert ("start" in starts) == has_expired
+
+
+async def test_a_resumed_table_names_its_ids(server, monkeypatch):
+    watches, name = server.routes.resumable, "é &id=+%"
+    monkeypatch.setattr(watches, "open", AsyncMock(wraps=watches.open))
+    async with Client(server.url) as dwcp, contextlib.aclosing(dwcp.follow(type="vm")) as tables:
+        await dwcp.put(name, {}, type="vm")
+        await advance(dwcp, 2)
+        assert await next_table(tables) == [name]
+        await watches.stop(None)
+        await dwcp.delete(name)
+        await advance(dwcp, 2)
+
+        assert await next_table(tables) == []
+        assert watches.open.call_args.args[-1] == [name]
+
+
+async def test_the_live_queries_of_one_client_leave_it_connections(server):
+    async with Client(server.url) as dwcp, contextlib.AsyncExitStack() as stack:
+        queries = [dwcp.follow(where={"/host": host}) for host in range(120)]
+        for tables in queries:
+            stack.push_async_callback(tables.aclose)
+        await asyncio.gather(*map(next_table, queries))
+
+        await dwcp.put("a", {"host": 119})
+
+        assert await next_table(queries[119]) == ["a"]

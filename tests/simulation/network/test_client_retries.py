@@ -19,12 +19,14 @@ class Proxy:
 
     def __init__(self, node):
         self.node, self.faults, self.is_silent = node, [], False
+        self.read_faults = []
 
     async def handle(self, request):
         if self.is_silent or request.path.startswith("/kv/stuck/"):
             await asyncio.sleep(3_600)
         is_write = request.method == "POST" and request.path in WRITES
-        fault = self.faults.pop(0) if is_write and self.faults else ""
+        faults = self.faults if is_write else self.read_faults
+        fault = faults.pop(0) if faults else ""
         body = await request.read()
         if fault == "older node":
             error = {"reason": "InvalidChange", "message": "guarded = True: known are entity"}
@@ -187,3 +189,10 @@ async def test_a_leader_that_is_cut_off_is_told_before_its_successor_leads(proxy
 
         assert await successor > lock.fence
         assert time.monotonic() - lost_s > 2.9
+
+
+@pytest.mark.parametrize("fault", ["hang up", "bad gateway"])
+async def test_a_read_is_retried_at_a_single_address(proxy, fault):
+    proxy.read_faults = [fault] * 3
+    async with Client(proxy.url) as dwcp:
+        assert await dwcp.get("vm") is None

@@ -257,3 +257,18 @@ async def test_a_wrong_wait_is_explained(nodes, query, body, field):
     status, answer = await nodes[1].post(f"{PATH}?{query}", body)
 
     assert (status, answer["error"]["message"].split()[0]) == (400, field)
+
+
+async def test_hundreds_watch_keys_and_a_write_answers_only_its_watcher(nodes):
+    async def watch(number):
+        async with session.get(f"{nodes[1].url}/kv/jobs/{number}?changed_from=0") as answer:
+            return await answer.json()
+
+    async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
+        watches = [asyncio.ensure_future(watch(number)) for number in range(200)]
+        await asyncio.sleep(1)
+        await nodes[0].post("/kv/jobs/199", {"value": 1})
+        await asyncio.sleep(0.1)
+
+        assert [task.result().get("value") for task in watches if task.done()] == [1]
+        await asyncio.gather(*watches)

@@ -132,6 +132,34 @@ async def test_resumed_live_queries_equal_the_model(monkeypatch, ids_max):
                 assert table == model.matches(*wanted)
 
 
+async def test_many_watches_without_from_get_only_their_own_removals():
+    async def collect(answer, lines):
+        async for line in answer.content:
+            lines += [json.loads(line)] if line.strip() else []
+
+    async with WebRegion() as region:
+        node, lines_by_host = region.nodes[0], [[] for _ in range(80)]
+        for host in range(80):
+            await region.produce(put(f"vm-{host}", {"host": host}))
+        await asyncio.sleep(1)
+        for host, lines in enumerate(lines_by_host):
+            node.spawn(collect(await node.client.get(f"/watch?where=/host={host}"), lines))
+        for host in range(80):
+            await region.produce(put(f"vm-{host}", {"host": host + 1}))
+        await asyncio.sleep(1)
+
+    for host, lines in [*enumerate(lines_by_host)][1:-2]:  # the last two may guess
+        documents = {line["entity"]: line["document"] for line in lines}
+        assert documents == {f"vm-{host}": None, f"vm-{host - 1}": {"host": host}}
+
+
+async def test_a_watch_refuses_an_incomplete_list_of_held_ids():
+    async with WebRegion() as region:
+        headers = {"Dwcp-Holds": "count=2&id=a"}
+        async with region.nodes[0].client.get("/watch?from=now", headers=headers) as answer:
+            assert (answer.status, "name all ids" in await answer.text()) == (400, True)
+
+
 async def test_a_live_query_is_silent_about_others_and_keeps_its_filter():
     async with WebRegion() as region:
         node, query = region.nodes[0], "where=/host=h3&where=/on=true&from="

@@ -26,7 +26,7 @@ from schemas.kernels import library_of, sources
 from tests.harness.installing import lend_dependencies
 from tests.harness.kernels import HAS_COMPILER
 from tests.harness.markdown import fenced, saved_files, transcript
-from tests.harness.nginx import nginx_program, temp_paths
+from tests.harness.nginx import fleet_config, nginx_program
 from tests.harness.regions import new_broker, running
 from tests.harness.repository import PACKAGES, ROOT, name_of, shipped_files
 from tests.harness.stock import StockKafka
@@ -241,27 +241,6 @@ def test_the_deployment_guide_gives_a_valid_configuration(stranger):
     assert "region eu-west, peers us-east" in output
 
 
-def fleet_proxy(folder, port, node_port):
-    """Return the deployment guide's nginx.conf for a folder; its first node is down."""
-    (text,) = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
-    for theirs, ours in {
-        "user www-data;": "",
-        "worker_processes auto": "worker_processes 1",
-        "/run/nginx.pid": "fleet.pid",
-        "/var/log/nginx/error.log": "stderr",
-        "http {": "\n".join(["http {", *temp_paths(folder)]),
-        "10.0.1.1:6066": f"127.0.0.1:{free_port()}",
-        "10.0.1.2:6066": f"127.0.0.1:{node_port}",
-        "listen 443": f"listen 127.0.0.1:{port}",
-        "/etc/dwcp/proxy": "certs/paris",
-        "/etc/dwcp/ca": "certs/ca",
-        "dwcp.eu": "localhost",
-    }.items():
-        assert theirs in text
-        text = text.replace(theirs, ours)
-    return text
-
-
 def stop_processes_in(folder):
     """Stop what the pid files name. nginx needs SIGTERM to stop its workers."""
     for path in folder.glob("*.pid"):
@@ -279,7 +258,11 @@ def test_the_tutorial_ends_on_the_reader_s_own_kafka(stranger, tmp_path):
     _, text = TUTORIAL.read_text().split(OWN_KAFKA)
     text = re.sub("|".join(map(str, ports)), lambda match: str(ports[int(match[0])]), text)
     fleet_port = free_port()
-    files = saved_files(text) | {"fleet.conf": fleet_proxy(tmp_path, fleet_port, ports[6501])}
+    upstreams = free_port(), ports[6501]  # the first is down
+    fleet = fleet_config(
+        tmp_path / "fleet.pid", fleet_port, upstreams, tmp_path / "certs/paris.pem"
+    )
+    files = saved_files(text) | {"fleet.conf": fleet}
     for name, content in files.items():
         (tmp_path / name).write_text(content)
     setup, ending = map(transcript, text.split("To finish,"))

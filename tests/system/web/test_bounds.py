@@ -45,7 +45,8 @@ async def server_with_two_places():
             release.set()
 
 
-async def test_a_stuck_key_space_keeps_no_other_from_renewing_its_locks():
+async def test_a_stuck_key_space_keeps_no_other_from_renewing_its_locks(monkeypatch):
+    monkeypatch.setattr("streams.web.server.bounds.QUEUE_S", 0.05)
     async with server_with_two_places() as server:
         stuck = asyncio.gather(*(server.post(f"/kv/regional/{n}?stuck") for n in range(2)))
         await until(lambda: len(server.entered) == 2, 10, "both writes")
