@@ -40,6 +40,9 @@ NO_PARTITIONS: Final = ("self", "self.transitions", "copy", "topic")
 # Hosts that may be named in a URL: everybody's, or nobody's.
 HOSTS: Final = {
     "127.0.0.1": "this machine",
+    "localhost": "this machine",
+    "dwcp": "the name of an upstream in nginx",
+    "eu.example.com": "an example",
     "www.apache.org": "the licence",
     "compute.example.com": "an example",
     "login.example.com": "an example",

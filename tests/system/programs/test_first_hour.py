@@ -255,7 +255,7 @@ def fleet_proxy(folder, port, node_port):
         "listen 443": f"listen 127.0.0.1:{port}",
         "/etc/dwcp/proxy": "certs/paris",
         "/etc/dwcp/ca": "certs/ca",
-        "dwcp.eu": "localhost",
+        "eu.example.com": "localhost",
     }.items():
         assert theirs in text
         text = text.replace(theirs, ours)
