@@ -49,7 +49,7 @@ def fleet_config(pid_path, port, node_ports, certificate):
         "listen 443": f"listen {LOOPBACK}:{port}",
         "/etc/dwcp/proxy": str(certificate.with_suffix("")),
         "/etc/dwcp/ca": str(certificate.with_name("ca")),
-        "dwcp.eu": "localhost",
+        "eu.example.com": "localhost",
     }.items():
         assert theirs in text
         text = text.replace(theirs, ours)

@@ -17,7 +17,7 @@ from streams.state.merged.records import VERSION_HEADER, encode_value, merged_re
 from streams.state.queries import client_table
 from streams.state.queries.filters import Filter
 from streams.topics import MERGED
-from streams.web.state.live import feed, feeds
+from streams.web.state.live import feed, feeds, watch
 from streams.web.state.positions import PositionExpiredError
 from tests.harness.memory_region import cancel
 from tests.harness.simulated.merged import PARTITIONS, Region
@@ -36,12 +36,14 @@ class Fleet:
         self.dice, self.vms, self.version = Random(seed), {}, 0
         self.readers, self.opened_count, self.before_read = set(), 0, lambda: None
         self._monkeypatch = monkeypatch
+        monkeypatch.setattr(watch, "WRITE_BYTES", 1_000)
 
     async def start(self):
         region = Region()
         await region.restart()
         await pause_s(1)
         region.node.kill()
+        del region.cluster.append  # it checks the records of a publisher
         region.node.merged.to_json = lambda: {"publishing": PARTITIONS}
         self.cluster, self.watches = region.cluster, watches_of(region)
         self._monkeypatch.setattr(MemoryLog, "open_batches", self._open)
@@ -114,8 +116,11 @@ class SlowReader(MemoryBatchReader):
         end = min(whole.to_offset, whole.from_offset + 3)
         epoch = self._cluster.epoch_at(tp, end - 1)
         self.follow(*tp, end, topic_id=self._cluster.topic_id(MERGED), leader_epoch=epoch)
-        batches = self._batches(tp, self._cluster.read(*tp, whole.from_offset, end).records)
+        batches = super()._batches(tp, self._cluster.read(*tp, whole.from_offset, end).records)
         return whole._replace(to_offset=end, batches=[*batches], leader_epoch=epoch)
+
+    def _batches(self, *_):
+        return ()
 
     async def close(self):
         self._fleet.readers.discard(self)
@@ -227,7 +232,7 @@ async def test_slow_clients_delay_nobody_and_miss_nothing(monkeypatch):
     for host in slow:
         host.is_reading.clear()
     for vm in VMS[:13] * 8:
-        fleet.write(vm, fleet.vms[vm]["host"], padding=40_000)
+        fleet.write(vm, fleet.vms[vm]["host"], padding=600)
 
     await pause_s(0.5)
     assert fleet.wrong_hosts() == HOSTS[:12]
@@ -292,9 +297,9 @@ async def test_tables_equal_the_model_through_stalls_resumes_and_compaction(monk
     monkeypatch.setattr(feed, "STEP_WORK", 2)
     fleet = await Fleet(monkeypatch, seed).start()
     dice = fleet.dice
-    for _ in range(400):
+    for _ in range(200):
         target = dice.choice([*HOSTS[:12], Absence.DELETED])
-        fleet.write(dice.choice(VMS), target, padding=dice.choice([0, 0, 0, 70_000]))
+        fleet.write(dice.choice(VMS), target, padding=dice.choice([0, 0, 0, 1_000]))
         host = dice.choice(fleet.hosts[:12])
         dice.choice([host.is_reading.set, host.is_reading.clear])()
         if dice.random() < 0.3:

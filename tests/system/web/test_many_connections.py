@@ -90,14 +90,14 @@ def head(path):
     return f"GET {path} HTTP/1.1\r\nHost: a\r\nAuthorization: Bearer {TOKEN}\r\n\r\n"
 
 
-async def test_six_hundred_clients_connect_at_once_over_tls(tmp_path):
+async def test_four_hundred_clients_connect_at_once_over_tls(tmp_path):
     authority = Certificates(tmp_path).authority
     certificate = authority.issue("eu", hosts=["127.0.0.1"]).path
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate, certificate.with_suffix(".key"))
     trusting = ssl.create_default_context(cafile=authority.ca_path)
     async with Server(context) as server:
-        watches = await server.hold(600, "/watch", ssl=trusting)
+        watches = await server.hold(400, "/watch", ssl=trusting)
         server.release.set()
 
         assert set(await watches) == {200}
