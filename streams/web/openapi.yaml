@@ -84,6 +84,7 @@ paths:
         - {name: type, in: query, schema: {type: string}}
         - {$ref: "#/components/parameters/where"}
         - {name: from, in: query, description: "`start` for all entities first, `now`, or the position of an earlier line. Needs `state.merged_topic`, and takes no token or bound", schema: {type: string}}
+        - {name: Dwcp-Holds, in: header, description: "With `from`: all ids in your table, URL-encoded, as `count=2&id=a&id=b`. Other entities are then not removed", schema: {type: string}}
         - {$ref: "#/components/parameters/token"}
         - {$ref: "#/components/parameters/max_staleness_s"}
         - {$ref: "#/components/parameters/on_stale"}

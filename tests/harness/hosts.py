@@ -29,7 +29,8 @@ from tests.harness.waiting import pause_s, until
 
 LEASE_S = 30
 HEARTBEAT_S = 10
-HOST_VMS = 10
+HOST_VMS = 5
+STARTS_PER_S = 20  # one process makes the TLS handshakes of all hosts
 MOVES_PER_S = 20
 PROBE_S = {"/": 10, "/ready": 5}  # the chart's timeouts
 WAIT_S = 180
@@ -39,7 +40,6 @@ WAIT_S = 180
 class Report:
     hosts: int
     restarts: list = field(default_factory=list)
-    start_s: float = 0.0
     heartbeats: int = 0
     moves: int = 0
     probes: int = 0
@@ -196,17 +196,20 @@ async def _run(region, new_client, plan, say):
         scheduler = Scheduler(client, names, report)
         await scheduler.fill()
         hosts = [Host(n, await stack.enter_async_context(new_client()), report) for n in names]
-        say(f"{len(hosts):,} hosts start at once")
-        began_s = time.monotonic()
-        works = [work() for host in hosts for work in (host.beat, host.hold_lease, host.follow)]
-        works += [on_server_loop(_keep_probing(node, report)) for node in region.nodes]
+        say(f"starting {len(hosts):,} hosts")
+        works = [on_server_loop(_keep_probing(node, report)) for node in region.nodes]
         tasks = [asyncio.create_task(_noting_failure(work, report)) for work in works]
         tasks.append(moving := asyncio.create_task(scheduler.keep_moving()))
         stack.push_async_callback(_cancel, tasks)
+        for host in hosts:
+            works = host.beat(), host.hold_lease(), host.follow()
+            tasks += [asyncio.create_task(_noting_failure(work, report)) for work in works]
+            await pause_s(1 / STARTS_PER_S)
         await until(lambda: all(h.lock and h.table is not None for h in hosts), WAIT_S, "all hosts")
-        report.start_s = round(time.monotonic() - began_s, 1)
         for server in [*region.nodes, *(region.broker.brokers if plan.has_three_brokers else ())]:
-            say(f"restarting {server.name}")
+            say(
+                f"restarting {server.name}; leases lost: {sum(h.lock.lost.is_set() for h in hosts)}"
+            )
             await on_server_loop(_restart(region, server, plan))
             report.restarts.append(server.name)
             await pause_s(plan.calm_s)
@@ -236,7 +239,7 @@ async def _restart(region, server, plan):
 
 async def _keep_probing(node, report):
     while True:
-        await pause_s(0.5)
+        await pause_s(1)
         for path in PROBE_S if node.is_serving else ():
             began_s = time.monotonic()
             failure = await node.probe(path)

@@ -21,9 +21,10 @@ from connectors.embedded.settings import (
     format_command,
     new_cluster_id,
 )
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 START_S: Final = 180.0
+ASK_S: Final = 0.3  # each question opens connections, which takes CPU from a starting broker
 REPLICATED: Final = {
     "offsets.topic.replication.factor": "3",
     "transaction.state.log.replication.factor": "3",
@@ -111,6 +112,7 @@ class ThreeBrokers:
         await asyncio.gather(*(broker.stop() for broker in self.brokers))
 
     async def _is_in_sync(self) -> bool:
+        await pause_s(ASK_S)
         admin = AIOKafkaAdminClient(bootstrap_servers=self.bootstrap, request_timeout_ms=2_000)
         try:
             await admin.start()
@@ -123,6 +125,7 @@ class ThreeBrokers:
         return all(len(one["isr"]) == len(one["replicas"]) for one in partitions)
 
     async def _are_all_there(self) -> bool:
+        await pause_s(ASK_S)
         counts = await asyncio.gather(*(self._count_known(one.port) for one in self.brokers))
         return counts == [len(self.brokers)] * len(self.brokers)
 

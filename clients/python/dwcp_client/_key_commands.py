@@ -66,7 +66,9 @@ class KeyCommands:
         # A repeat does no harm, so it needs no session. A silent node must leave time for another.
         answer_s = min(ANSWER_S, max(ttl_s, 1) / 4)
         command = {"renew": version, "ttl_ms": milliseconds(ttl_s)}
-        await self.send(Request(key_path(key), command, is_idempotent=True, answer_s=answer_s))
+        await self.send(
+            Request(key_path(key), command, is_idempotent=True, answer_s=answer_s, is_urgent=True)
+        )
 
     async def write(
         self, key: str, command: Json, send: Callable[[Request], Awaitable[KeyValue]]

@@ -69,6 +69,7 @@ class Request:
         is_stream: Its answer may go on for ever, but not in silence.
         wait_s: How long the node is asked to wait before it answers.
         answer_s: When to give up on the first node, if another may be asked.
+        is_urgent: `answer_s` also holds for a single address, which may be a proxy.
         turn: Held during each attempt, to limit the connections that such requests take.
     """
 
@@ -82,6 +83,7 @@ class Request:
     is_stream: bool = False
     wait_s: float = 0.0
     answer_s: float = _ANSWER_S
+    is_urgent: bool = False
     turn: asyncio.Semaphore | None = None
 
 
@@ -195,7 +197,7 @@ class Nodes:
     ) -> T:
         is_write, has_others = request.body is not None, len(self.urls) > 1
         is_repeatable = request.is_idempotent or (has_others and not is_write)
-        can_switch = is_repeatable and has_others and self.retry_s > 0
+        can_switch = is_repeatable and (has_others or request.is_urgent) and self.retry_s > 0
         answer_s = request.answer_s if can_switch else self.timeout_s
         # Once: the caller may change its document while we wait.
         body = request.body

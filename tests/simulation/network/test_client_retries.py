@@ -196,3 +196,11 @@ async def test_a_read_is_retried_at_a_single_address(proxy, fault):
     proxy.read_faults = [fault] * 3
     async with Client(proxy.url) as dwcp:
         assert await dwcp.get("vm") is None
+
+
+async def test_a_lock_outlasts_a_silent_node_behind_a_proxy(proxy):
+    async with Client(proxy.url) as dwcp, dwcp.keys.lock("jobs/n") as lock:
+        proxy.faults = ["stall"]
+        await asyncio.sleep(40)
+
+        assert (proxy.faults, lock.lost.is_set()) == ([], False)

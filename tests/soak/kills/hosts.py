@@ -1,5 +1,6 @@
 """Command: `python -m tests.soak.kills.hosts`, as `make kills-hosts` calls it."""
 
+import logging
 import sys
 import tempfile
 from dataclasses import asdict
@@ -19,6 +20,9 @@ from tests.harness.hosts import Plan, run
 @json_option
 def main(*, hosts, kill, folder, as_json):
     """Restart two nodes and three brokers in turn, under a fleet behind nginx."""
+    logging.getLogger("aiokafka").setLevel(
+        logging.CRITICAL
+    )  # it logs each look at a stopped broker
     plan = Plan(hosts, calm_s=15, has_three_brokers=True, kills=kill)
     with tempfile.TemporaryDirectory(prefix="dwcp-hosts-") as scratch:
         report = uvloop.run(run((folder or Path(scratch)).resolve(), plan, console.log))
