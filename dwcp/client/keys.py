@@ -94,7 +94,7 @@ class Keys:
         )
         self._commands = KeyCommands(self._nodes)
         self._locks = Locks(self._commands)
-        self._nodes.open()
+        self._nodes.open(connections_max=0)
         return self
 
     async def __aexit__(

@@ -152,7 +152,7 @@ class WebConfig(Section):
     )
     reads_max: int = Field(64, ge=1, description="requests that read, at once; further ones queue")
     writes_max: int = Field(
-        32, ge=1, description="requests that write, at once; further ones queue"
+        32, ge=1, description="requests that write, at once; if unset, also 256 of up to 4 KiB"
     )
 
     @field_validator("advertise", "regions", "demo")

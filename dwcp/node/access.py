@@ -14,7 +14,7 @@ from schemas.errors import ConfigError
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.web.server.access import AccessSettings, Right
-from streams.web.server.bounds import WebLimits
+from streams.web.server.bounds import SMALL_WRITES_MAX, WebLimits
 from streams.web.server.forwarding import Neighbours
 from streams.web.server.guard import Guard, GuardSettings
 from transport.aio.reloaded import Reloaded
@@ -62,6 +62,7 @@ def web_guard(config: RegionConfig) -> Guard:
     tokens = {right: token for right, token in found.items() if token is not None}
     if not web.is_local and web.tls.cert is None:
         log.warning("web.PLAIN", bind=web.bind, text="tokens and state travel unencrypted: web.tls")
+    small_writes_max = None if "writes_max" in web.model_fields_set else SMALL_WRITES_MAX
     return Guard(
         GuardSettings(
             (web.bind, web.port),
@@ -71,7 +72,7 @@ def web_guard(config: RegionConfig) -> Guard:
                 takes_certificates=web.tls.ca is not None,
                 write_token_reads=web.write_token_reads,
             ),
-            WebLimits(web.connections_max, web.reads_max, web.writes_max),
+            WebLimits(web.connections_max, web.reads_max, web.writes_max, small_writes_max),
             _web_contexts(web).get if web.tls.cert is not None else None,
         )
     )

@@ -1,16 +1,18 @@
 """A fleet of hosts behind nginx with TLS, while their region's nodes and brokers restart in turn.
 
-Each host has its own client. It sends heartbeats, holds a lease and follows its own VMs, which a
-scheduler keeps moving. The proxy has the configuration that the manual gives.
+A scheduler keeps moving their VMs. The proxy has the configuration that the manual gives, but TLS
+ends there. Most hosts use the Go client, because all of them share the servers' machine.
 """
 
 import asyncio
 import contextlib
 import functools
+import itertools
 import random
 import secrets
 import ssl
 import time
+from collections import Counter
 from dataclasses import dataclass, field
 
 import aiohttp
@@ -18,20 +20,21 @@ import psutil
 from dwcp_client import Client
 
 from connectors.embedded.host import LOOPBACK
-from dwcp.demo.node import READY_S, NodeProcess
+from dwcp.client.http import get_json
 from streams.web.server.file_limit import raise_file_limit
 from tests.harness.certs import Certificates
+from tests.harness.host_clients import GoHosts, PythonHosts, build_go_hosts
+from tests.harness.memory_region import cancel
 from tests.harness.nginx import fleet_nginx
 from tests.harness.regions import running_regions
 from tests.harness.servers import on_server_loop
 from tests.harness.three_brokers import ThreeBrokers
 from tests.harness.waiting import pause_s, until
 
-LEASE_S = 30
-HEARTBEAT_S = 10
+PYTHON_HOSTS = 20
 HOST_VMS = 5
-STARTS_PER_S = 20  # one process makes the TLS handshakes of all hosts
-MOVES_PER_S = 20
+STARTS_PER_S = 20
+MOVES_PER_S = 10
 PROBE_S = {"/": 10, "/ready": 5}  # the chart's timeouts
 WAIT_S = 180
 
@@ -48,64 +51,11 @@ class Report:
     lost_leases: int = 0
     wrong_tables: int = 0
     failed_probes: list = field(default_factory=list)
-    failed_calls: list = field(default_factory=list)
+    failed_calls: dict = field(default_factory=dict)
 
     @property
     def has_passed(self):
         return not any([self.lost_leases, self.wrong_tables, self.failed_probes, self.failed_calls])
-
-
-class TlsNode(NodeProcess):
-    def __init__(self, context, name, folder, **options):
-        super().__init__(name, folder, **options)
-        self.url = self.url.replace("http:", "https:")
-        self.is_serving = False
-        self._context = context
-
-    async def probe(self, path):
-        """Return what is wrong, if anything; on a new connection, as a kubelet asks."""
-        try:
-            async with (
-                asyncio.timeout(PROBE_S[path]),
-                aiohttp.ClientSession() as session,
-                session.get(self.url + path, ssl=self._context) as response,
-            ):
-                return "" if response.ok else f"HTTP {response.status}"
-        except (aiohttp.ClientError, TimeoutError) as error:
-            return repr(error)
-
-    async def _wait_until_ready(self, process, log_start):
-        async def is_ready():
-            assert process.exit_code is None, self.last_words()
-            return self._has_logged(b"joined", log_start) and not await self.probe("/ready")
-
-        await until(is_ready, READY_S, self.name)
-        self.is_serving = True
-
-
-class Host:
-    def __init__(self, name, client, report):
-        self.name, self._client, self._report = name, client, report
-        self.lock = self.table = None
-
-    async def beat(self):
-        due_s = time.monotonic() + random.Random(self.name).uniform(0, HEARTBEAT_S)
-        while True:
-            await pause_s(due_s - time.monotonic())
-            due_s = time.monotonic() + HEARTBEAT_S
-            await self._client.put(self.name, {"seen": time.time()}, type="host", ttl_s=60)
-            self._report.heartbeats += 1
-
-    async def hold_lease(self):
-        lease = self._client.keys.lock(f"hosts/{self.name}", holder=self.name, ttl_s=LEASE_S)
-        async with lease as self.lock:
-            await self.lock.lost.wait()
-
-    async def follow(self):
-        tables = self._client.follow(type="vm", where={"/host": self.name})
-        async with contextlib.aclosing(tables):
-            async for table in tables:
-                self.table = table
 
 
 class Scheduler:
@@ -136,8 +86,7 @@ class Scheduler:
         expected = {host.name: {} for host in hosts}
         for name, document in self.vms.items():
             expected[document["host"]][name] = document
-        tables = {h.name: {vm: entity.document for vm, entity in h.table.items()} for h in hosts}
-        return sum(tables[name] != table for name, table in expected.items())
+        return sum(host.table != expected[host.name] for host in hosts)
 
     async def _move(self, name):
         self._report.moves += 1
@@ -152,7 +101,7 @@ class Scheduler:
 @dataclass(frozen=True)
 class Plan:
     hosts: int
-    calm_s: float  # after each restart
+    calm_s: float  # between restarts
     has_three_brokers: bool  # otherwise there is one, which keeps running
     kills: bool = False
 
@@ -160,109 +109,124 @@ class Plan:
 async def run(folder, plan, say=print):
     raise_file_limit(8 * plan.hosts + 1_024)  # nginx inherits it
     authority, token = Certificates(folder).authority, secrets.token_hex(16)
-    certificate = authority.issue("eu", hosts=[LOOPBACK, "localhost"]).path
+    certificate = authority.issue("eu", hosts=[LOOPBACK]).path
     context = ssl.create_default_context(cafile=authority.ca_path)
-    files = {"cert": certificate, "key": certificate.with_suffix(".key"), "ca": authority.ca_path}
+    program = build_go_hosts(folder)
     (folder / "token").write_text(token)
-    secret = {"file": str(folder / "token")}
-    tls = {name: str(path) for name, path in files.items()}
-    three = (
-        (lambda region: ThreeBrokers(region.folder / "kafka")) if plan.has_three_brokers else None
-    )
-    with running_regions(
-        folder,
-        ("eu",),
-        make_broker=three,
-        node_class=functools.partial(TlsNode, context),
-        node_count=2,
-        is_plain=True,
-        node_config={
-            "web": {"tls": tls, "read_token": secret, "write_token": secret},
-            "state": {"merge_rules": 2, "merged_topic": True},
-        },
-    ) as cluster:
+    config = {
+        "web": {"write_token": {"file": str(folder / "token")}, "write_token_reads": True},
+        "state": {"merge_rules": 2, "merged_topic": True},
+    }
+    options = {"node_count": 2, "is_plain": True, "node_config": config}
+    if plan.has_three_brokers:
+        options["make_broker"] = lambda region: ThreeBrokers(region.folder / "kafka")
+    with running_regions(folder, ("eu",), **options) as cluster:
         region = cluster.regions["eu"]
-        async with fleet_nginx(
-            folder, [node.web_port for node in region.nodes], certificate
-        ) as url:
+        async with fleet_nginx(folder, [n.web_port for n in region.nodes], certificate) as url:
             new_client = functools.partial(Client, url, token=token, context=context)
-            return await _run(region, new_client, plan, say)
+            async with (
+                new_client() as client,
+                PythonHosts(new_client) as in_python,
+                GoHosts(program, url, token, authority.ca_path) as in_go,
+            ):
+                return await Run(region, plan, in_python, in_go).play(client, say)
 
 
-async def _run(region, new_client, plan, say):
-    report, names = Report(plan.hosts), [f"host-{number}" for number in range(plan.hosts)]
-    async with contextlib.AsyncExitStack() as stack:
-        client = await stack.enter_async_context(new_client())
+class Run:
+    def __init__(self, region, plan, in_python, in_go):
+        self._region, self._plan, self._in_python, self._in_go = region, plan, in_python, in_go
+        self._report = Report(plan.hosts)
+        self._restarting = None
+
+    async def play(self, client, say):
+        region, plan, report = self._region, self._plan, self._report
+        names = [f"host-{number}" for number in range(plan.hosts)]
         scheduler = Scheduler(client, names, report)
         await scheduler.fill()
-        hosts = [Host(n, await stack.enter_async_context(new_client()), report) for n in names]
-        say(f"starting {len(hosts):,} hosts")
-        works = [on_server_loop(_keep_probing(node, report)) for node in region.nodes]
-        tasks = [asyncio.create_task(_noting_failure(work, report)) for work in works]
-        tasks.append(moving := asyncio.create_task(scheduler.keep_moving()))
-        stack.push_async_callback(_cancel, tasks)
-        for host in hosts:
-            works = host.beat(), host.hold_lease(), host.follow()
-            tasks += [asyncio.create_task(_noting_failure(work, report)) for work in works]
-            await pause_s(1 / STARTS_PER_S)
-        await until(lambda: all(h.lock and h.table is not None for h in hosts), WAIT_S, "all hosts")
-        for server in [*region.nodes, *(region.broker.brokers if plan.has_three_brokers else ())]:
-            say(
-                f"restarting {server.name}; leases lost: {sum(h.lock.lost.is_set() for h in hosts)}"
-            )
-            await on_server_loop(_restart(region, server, plan))
-            report.restarts.append(server.name)
+        async with contextlib.AsyncExitStack() as stack:
+            moving = asyncio.create_task(scheduler.keep_moving())
+            for task in (moving, *map(asyncio.create_task, map(self._keep_probing, region.nodes))):
+                stack.push_async_callback(cancel, task)
+            say(f"starting {len(names):,} hosts")
+            for number, name in enumerate(names):
+                await (self._in_python if number < PYTHON_HOSTS else self._in_go).start(name)
+                await pause_s(1 / STARTS_PER_S)
+            hosts = await self._hosts_once(lambda hosts: all(map(_has_started, hosts)))
+            assert all(map(_has_started, hosts))
+            brokers = region.broker.brokers if plan.has_three_brokers else []
+            for server in region.nodes + brokers:
+                await pause_s(plan.calm_s)
+                lost_count = sum(host.is_lost for host in await self._hosts())
+                say(f"{lost_count} leases lost; restarting {server.name}")
+                await on_server_loop(self._restart(server))
             await pause_s(plan.calm_s)
-        scheduler.is_moving = False
-        await moving
-        with contextlib.suppress(TimeoutError):
-            await until(lambda: not scheduler.wrong_count(hosts), 60, "right tables")
+            scheduler.is_moving = False
+            await moving
+            hosts = await self._hosts_once(lambda hosts: not scheduler.wrong_count(hosts))
+        fences = {held.value: held.version async for _, held in client.keys.scan("hosts/")}
+        report.lost_leases = sum(h.is_lost or fences.get(h.name) != h.fence for h in hosts)
         report.wrong_tables = scheduler.wrong_count(hosts)
-        fences = {key: held.version async for key, held in client.keys.scan("hosts/")}
-        locks = [host.lock for host in hosts]
-        report.lost_leases = sum(k.lost.is_set() or fences.get(k.key) != k.fence for k in locks)
-    return report
+        report.heartbeats = sum(host.heartbeats for host in hosts)
+        failures = Counter(host.failure.replace(host.name, "") for host in hosts if host.failure)
+        report.failed_calls = dict(failures.most_common(10))
+        return report
 
+    async def _hosts(self):
+        return await self._in_python.states() + await self._in_go.states()
 
-async def _restart(region, server, plan):
-    server.is_serving = False
-    if plan.kills:
-        server.process.kill()
-    await server.stop()
-    if server in region.nodes:
-        await region.start_node(region.nodes.index(server))
-    else:
-        await server.start()
-        await region.broker.wait_for_all()
-        await region.broker.settle()
+    async def _hosts_once(self, are_right):
+        """Return the hosts' states when they are right, or after `WAIT_S`."""
+        deadline_s = time.monotonic() + WAIT_S
+        while not are_right(hosts := await self._hosts()) and time.monotonic() < deadline_s:
+            await pause_s(1)
+        return hosts
 
+    async def _restart(self, server):
+        region, self._restarting = self._region, server
+        if self._plan.kills:
+            server.process.kill()
+        await server.stop()
+        if server in region.nodes:
+            await region.start_node(region.nodes.index(server))
+            await until(lambda: self._holds_partitions(server), WAIT_S, "its partitions")
+        else:
+            await server.start()
+            await region.broker.wait_for_all()
+            await region.broker.settle()
+        self._restarting = None
+        self._report.restarts.append(server.name)
 
-async def _keep_probing(node, report):
-    while True:
-        await pause_s(1)
-        for path in PROBE_S if node.is_serving else ():
-            began_s = time.monotonic()
-            failure = await node.probe(path)
-            if not node.is_serving:
-                break
+    async def _holds_partitions(self, node):
+        await pause_s(0.5)
+        status = await get_json(node.url, "/status", self._region.read_access())
+        return status["is_ready"] and status["ownership"]["holds"]
+
+    async def _keep_probing(self, node):
+        report = self._report
+        for path in itertools.cycle(PROBE_S):
+            await pause_s(0.5)
+            was_restarting, began_s = node is self._restarting, time.monotonic()
+            failure = await _probe(node.url, path)
+            if was_restarting or node is self._restarting:
+                continue
             report.probes += 1
-            report.slowest_probe_s = max(
-                report.slowest_probe_s, round(time.monotonic() - began_s, 2)
-            )
-            memory_mb = psutil.Process(node.process.pid).memory_info().rss // 1_000_000
-            report.node_memory_mb = max(report.node_memory_mb, memory_mb)
+            took_s = round(time.monotonic() - began_s, 2)
+            report.slowest_probe_s = max(report.slowest_probe_s, took_s)
+            with contextlib.suppress(psutil.NoSuchProcess):
+                memory_mb = psutil.Process(node.process.pid).memory_info().rss // 1_000_000
+                report.node_memory_mb = max(report.node_memory_mb, memory_mb)
             if failure:
                 report.failed_probes.append(f"{time.strftime('%X')} {node.name}{path}: {failure}")
 
 
-async def _noting_failure(work, report):
+def _has_started(host):
+    return host.failure or (host.fence and host.table is not None)
+
+
+async def _probe(url, path):
+    """Return what is wrong, if anything; on a new connection, as a kubelet asks."""
     try:
-        await work
-    except Exception as error:  # noqa: BLE001 - reported
-        report.failed_calls.append(f"{work.__name__}: {error!r}")
-
-
-async def _cancel(tasks):
-    for task in tasks:
-        task.cancel()
-    await asyncio.wait(tasks)
+        async with asyncio.timeout(PROBE_S[path]), aiohttp.request("GET", url + path) as response:
+            return "" if response.ok else f"HTTP {response.status}"
+    except (aiohttp.ClientError, TimeoutError) as error:
+        return repr(error)

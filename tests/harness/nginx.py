@@ -29,9 +29,10 @@ async def nginx(folder, upstream_url):
 
 @contextlib.asynccontextmanager
 async def fleet_nginx(folder, node_ports, certificate):
-    """As `nginx`, with `fleet_config`."""
+    """As `nginx`, with `fleet_config`, before nodes without TLS."""
     port = free_port()
-    async with _running(folder, fleet_config(folder / "nginx.pid", port, node_ports, certificate)):
+    text = fleet_config(folder / "nginx.pid", port, node_ports, certificate)
+    async with _running(folder, text.replace("proxy_pass https:", "proxy_pass http:")):
         yield f"https://{LOOPBACK}:{port}"
 
 

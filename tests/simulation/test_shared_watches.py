@@ -17,7 +17,7 @@ from streams.state.merged.records import VERSION_HEADER, encode_value, merged_re
 from streams.state.queries import client_table
 from streams.state.queries.filters import Filter
 from streams.topics import MERGED
-from streams.web.state.live import feed, feeds, watch
+from streams.web.state.live import feed, watch
 from streams.web.state.positions import PositionExpiredError
 from tests.harness.memory_region import cancel
 from tests.harness.simulated.merged import PARTITIONS, Region
@@ -218,6 +218,7 @@ async def test_a_resumed_client_learns_what_became_of_an_unheard_entity(monkeypa
     await fleet.disconnect()
     fleet.compact()
     await fleet.connect()
+    assert fleet.watches._id_budget.used < len(VMS)  # not once for each host
 
     fleet.write("vm-7", Absence.EXPIRED)
     await pause_s(1)
@@ -289,10 +290,47 @@ async def test_an_unreadable_record_ends_only_the_watches_of_its_prefix(monkeypa
     assert bystander.table == fleet.vms
 
 
+@pytest.mark.parametrize("turns", [3, 6])
+@simulated
+async def test_a_watch_that_joins_during_a_fetch_gets_what_nobody_else_wanted(monkeypatch, turns):
+    async def write_before_it_joins(*_):
+        for name in () if "job-0" in fleet.vms else jobs:
+            fleet.write(name, "h1")
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        return {}
+
+    fleet, jobs = await Fleet(monkeypatch).start(), [f"job-{number}" for number in range(60)]
+    await fleet.disconnect()
+    monkeypatch.undo()  # whole fetches, at once
+    monkeypatch.setattr(feed, "STEP_WORK", 1)
+    resident, newcomer = Host(fleet, "a"), Host(fleet, "b")
+    resident.filter, newcomer.filter, newcomer.position = Filter("vm-"), Filter("job-"), "now"
+    resident.connect()
+    await pause_s(3)
+    monkeypatch.setattr(fleet.watches._source, "diverged", write_before_it_joins)
+
+    newcomer.connect()
+    await pause_s(3)
+
+    assert newcomer.table.keys() == {*jobs}
+
+
+@simulated
+async def test_a_newcomer_that_waits_for_a_silent_node_delays_nobody(monkeypatch):
+    fleet = await Fleet(monkeypatch).start()
+    monkeypatch.setattr(fleet.watches._source, "is_filled", lambda: asyncio.sleep(3, result=False))
+    Host(fleet, "h1").connect()
+
+    for _ in range(60):
+        fleet.write("vm-1", "h1")
+        await pause_s(0.2)
+        assert fleet.wrong_hosts() == []
+
+
 @pytest.mark.parametrize("seed", range(6))
 @simulated
 async def test_tables_equal_the_model_through_stalls_resumes_and_compaction(monkeypatch, seed):
-    monkeypatch.setattr(feeds, "DOUBTS_MAX", [10, 10_000][seed % 2])
     monkeypatch.setattr(client_table, "IDS_MAX", [5, 1_000, 1_000][seed % 3])
     monkeypatch.setattr(feed, "STEP_WORK", 2)
     fleet = await Fleet(monkeypatch, seed).start()

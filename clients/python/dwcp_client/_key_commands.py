@@ -12,7 +12,8 @@ from ._nodes import Json, Nodes, Request, segment
 from ._values import DwcpError, invalid
 
 ANSWER_S: Final = 6.0  # a node looks for a leader for 5 s
-_CALLS_MAX: Final = 90  # of aiohttp's 100 connections; the rest is left to renewals
+_CALLS_MAX: Final = 90  # at once, and as many renewals
+_TWO_ATTEMPTS_S: Final = 10.0  # with a shorter lease, a slow node would pass for a silent one
 
 
 class KeyValue(NamedTuple):
@@ -28,6 +29,7 @@ class KeyCommands:
     def __init__(self, nodes: Nodes) -> None:
         self._nodes = nodes
         self._calls = asyncio.Semaphore(_CALLS_MAX)
+        self._renewals = asyncio.Semaphore(_CALLS_MAX)
         # A session remembers only its last command, so concurrent writes each take their own.
         self._idle_sessions: defaultdict[str, list[Json]] = defaultdict(list)
 
@@ -67,7 +69,14 @@ class KeyCommands:
         answer_s = min(ANSWER_S, max(ttl_s, 1) / 4)
         command = {"renew": version, "ttl_ms": milliseconds(ttl_s)}
         await self.send(
-            Request(key_path(key), command, is_idempotent=True, answer_s=answer_s, is_urgent=True)
+            Request(
+                key_path(key),
+                command,
+                is_idempotent=True,
+                answer_s=answer_s,
+                is_urgent=ttl_s >= _TWO_ATTEMPTS_S,
+                turn=self._renewals,
+            )
         )
 
     async def write(

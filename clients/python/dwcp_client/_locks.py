@@ -24,7 +24,7 @@ _HOLD_S: Final = 5  # how long a node may keep a waiter's request
 _WATCH_S: Final = 20.0
 _POLL_S: Final = 1.0
 _LEAVE_S: Final = 1.0
-_WAITS_MAX: Final = 64  # further standbys poll
+_WAITS_MAX: Final = 512  # half of a usual limit of open files; further standbys poll
 _REFUSED: Final = (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
 
 
@@ -121,7 +121,9 @@ class Locks:
         with self._room_to_wait() as has_room:
             if has_room and waiter.left_s:
                 prefer = {"Prefer": f"wait={_HOLD_S}"}
-                request = replace(request, headers=prefer, wait_s=min(waiter.left_s, _HOLD_S))
+                request = replace(
+                    request, headers=prefer, wait_s=min(waiter.left_s, _HOLD_S), turn=None
+                )
             try:
                 return await self._commands.send(request)
             except asyncio.CancelledError:
@@ -141,6 +143,7 @@ class Locks:
             self._commands.request(key_path(key)),
             params={"changed_from": version, "wait_s": wait_s},
             wait_s=wait_s,
+            turn=None,
             is_idempotent=False,  # the next put is the better retry
         )
         with self._room_to_wait() as has_room:

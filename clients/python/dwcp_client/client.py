@@ -95,7 +95,7 @@ class Client(Reads, Writes, Logs):
     async def __aenter__(self) -> Self:
         """Open the client; connections are made when they are needed."""
         self._nodes.open()
-        self._key_nodes.open()
+        self._key_nodes.open(connections_max=0)
         self._follower_nodes.open(connections_max=0)
         return self
 

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, Generic, TypeVar
 
 from schemas.absence import Absence
-from streams.state.queries.client_table import ClientTable, IdBudget, Knowledge
+from streams.state.queries.client_table import ClientTable, Doubts, IdBudget, Knowledge
 from streams.state.queries.filters import Filter
 from streams.state.queries.watch_index import EntityChange, Watch, WatchIndex
 
@@ -68,25 +68,16 @@ class Census(Generic[_W]):
         """Note that states may be missing between those that were noted."""
         self._known.clear()
 
-    def doubt_count(self) -> int:
-        """Return about how many needless removals remain, of all watches together."""
-        return len(self._doubtful()) * len(self._query_of)
-
     def finish(self, watches: WatchIndex[_W]) -> None:
         """Complete the tables of those that are still in their index."""
-        doubtful = self._doubtful()
+        doubts = Doubts(self._doubtful())
         for watch, query in self._query_of.items():
             if watch not in watches:
                 continue
             if query.table.knowledge is Knowledge.FORGOTTEN:
                 watches.forget(watch)
-                continue
-            wanted = watch.filter
-            any_type = wanted.entity_type or ""
-            own = (
-                name for name, kind in doubtful.items() if wanted.selects(name, kind or any_type)
-            )
-            watches.complete(watch, [*query.table.present, *own])
+            else:
+                watches.complete(watch, query.table.present, doubts)
 
     def _doubtful(self) -> dict[str, str]:
         """An entity without an earlier state is new, or compaction has removed that state."""

@@ -5,6 +5,7 @@ the filter. So a watch remembers what it has sent, as far as its memory goes.
 """
 
 import enum
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,7 +20,7 @@ _ABSENT_SHARE: Final = 0.1  # absent ids only save lines, so they leave room for
 class Knowledge(enum.Enum):
     """What the client may hold beside a table's `present` ids."""
 
-    COMPLETE = enum.auto()  # nothing
+    COMPLETE = enum.auto()  # nothing but its `doubts`
     PARTIAL = enum.auto()  # what matched before the watch began; a `Census` can tell
     FORGOTTEN = enum.auto()  # anything: there were too many ids
 
@@ -31,12 +32,20 @@ class IdBudget:
     used: int = 0
 
 
+@dataclass(frozen=True, eq=False)
+class Doubts:
+    """Entities that any client of one census may hold: by id, their type if that is known."""
+
+    types: Mapping[str, str]
+
+
 class ClientTable:
     """What a watch knows of its client's table: all of it if that `is_empty` at first."""
 
     def __init__(self, budget: IdBudget, *, is_empty: bool) -> None:
         self.knowledge = Knowledge.COMPLETE if is_empty else Knowledge.PARTIAL
         self.present: set[str] = set()
+        self.doubts: Doubts | None = None
         self._absent: set[str] = set()
         self._budget = budget
 
@@ -66,14 +75,16 @@ class ClientTable:
             self._budget.used += 1
         return True
 
-    def complete(self) -> None:
-        """Note that the client holds nothing but `present`."""
+    def complete(self, doubts: Doubts | None = None) -> None:
+        """Note that the client holds nothing but `present` and perhaps these."""
+        self.doubts = doubts
         self.knowledge = Knowledge.COMPLETE
         self._clear(self._absent)
 
     def forget(self) -> None:
         """Return all ids to the budget."""
         self.knowledge = Knowledge.FORGOTTEN
+        self.doubts = None
         self._clear(self.present)
         self._clear(self._absent)
 

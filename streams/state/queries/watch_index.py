@@ -16,7 +16,7 @@ from typing import Any, Final, Generic, NamedTuple, Protocol, TypeVar
 
 from schemas.absence import Absence
 from schemas.patching import segments
-from streams.state.queries.client_table import ClientTable, Knowledge
+from streams.state.queries.client_table import ClientTable, Doubts, Knowledge
 from streams.state.queries.filters import Filter
 from streams.state.queries.value_hashes import value_hash
 
@@ -31,6 +31,7 @@ class Watch(Protocol):
 
 
 _W = TypeVar("_W", bound=Watch)
+_V = TypeVar("_V", bound=Hashable)
 _K = TypeVar("_K", bound=Hashable)
 
 
@@ -151,6 +152,35 @@ class _PrefixGroup(Generic[_W]):
             yield from self._by_value.find(change.document)
 
 
+class _Doubters(Generic[_W]):
+    """Watches by their doubts. Filing each id under each watch would cost their product."""
+
+    def __init__(self) -> None:
+        self._watches: dict[Doubts, dict[_W, None]] = {}
+        self._by_id: dict[str, dict[Doubts, None]] = {}
+
+    def add(self, watch: _W, doubts: Doubts) -> None:
+        for entity_id in () if doubts in self._watches else doubts.types:
+            _file(self._by_id, entity_id, doubts)
+        _file(self._watches, doubts, watch)
+
+    def remove(self, watch: _W, doubts: Doubts) -> None:
+        _unfile(self._watches, doubts, watch)
+        for entity_id in () if doubts in self._watches else doubts.types:
+            _unfile(self._by_id, entity_id, doubts)
+
+    def pop(self, entity_id: str) -> list[_W]:
+        """Return the watches that may hold an entity, only at its first change."""
+        return [
+            watch
+            for doubts in self._by_id.pop(entity_id, ())
+            for watch in self._watches[doubts]
+            if entity_id.startswith(watch.filter.prefix)
+            if not doubts.types[entity_id]
+            or watch.filter.selects(entity_id, doubts.types[entity_id])
+        ]
+
+
 class WatchIndex(Generic[_W]):
     """A set of watches.
 
@@ -163,6 +193,7 @@ class WatchIndex(Generic[_W]):
         self._watches: dict[_W, None] = {}
         self._groups: dict[str, _PrefixGroup[_W]] = {}
         self._prefix_lengths: Counter[int] = Counter()
+        self._doubters: _Doubters[_W] = _Doubters()
         self._holders: dict[str, dict[_W, None]] = {}
 
     def __len__(self) -> int:
@@ -183,6 +214,8 @@ class WatchIndex(Generic[_W]):
             self.guessing[watch] = None
         self._prefix_lengths[len(prefix)] += 1
         self._groups.setdefault(prefix, _PrefixGroup()).add(watch)
+        if watch.table.doubts is not None:
+            self._doubters.add(watch, watch.table.doubts)
         for entity_id in watch.table.present:
             _file(self._holders, entity_id, watch)
 
@@ -195,6 +228,8 @@ class WatchIndex(Generic[_W]):
         self._groups[prefix].remove(watch)
         if self._groups[prefix].is_empty:
             del self._groups[prefix]
+        if watch.table.doubts is not None:
+            self._doubters.remove(watch, watch.table.doubts)
         for entity_id in watch.table.present:
             _unfile(self._holders, entity_id, watch)
 
@@ -204,6 +239,8 @@ class WatchIndex(Generic[_W]):
 
     def route(self, change: EntityChange, skipped: Container[_W] = ()) -> Recipients[_W]:
         """Return whom to tell of a change, and note it in their tables."""
+        for watch in self._doubters.pop(change.entity_id):
+            self._hold(watch, change.entity_id)
         others = dict(self._holders.get(change.entity_id, {}))
         for group in self._groups_of(change.entity_id):
             others |= group.may_hold_any
@@ -226,14 +263,14 @@ class WatchIndex(Generic[_W]):
                 self._hold(watch, entity_id)
         return matching
 
-    def complete(self, watch: _W, entity_ids: Iterable[str]) -> None:
+    def complete(self, watch: _W, entity_ids: Iterable[str], doubts: Doubts) -> None:
         """Note that a client holds at most these entities, beside those that it was sent."""
         for entity_id in entity_ids:
             self._hold(watch, entity_id)
-        if watch in self.guessing:
-            del self.guessing[watch]
-            watch.table.complete()
-            del self._groups[watch.filter.prefix].may_hold_any[watch]
+        if watch.table.knowledge is not Knowledge.FORGOTTEN:
+            self.remove(watch)
+            watch.table.complete(doubts)
+            self.add(watch)
 
     def forget(self, watch: _W) -> None:
         """Give up on knowing what a client holds."""
@@ -269,12 +306,12 @@ def is_guessing(watch: Watch) -> bool:
     return watch.table.knowledge is Knowledge.PARTIAL and not watch.filter.is_by_id
 
 
-def _file(files: dict[_K, dict[_W, None]], key: _K, watch: _W) -> None:
-    files.setdefault(key, {})[watch] = None
+def _file(files: dict[_K, dict[_V, None]], key: _K, member: _V) -> None:
+    files.setdefault(key, {})[member] = None
 
 
-def _unfile(files: dict[_K, dict[_W, None]], key: _K, watch: _W) -> None:
+def _unfile(files: dict[_K, dict[_V, None]], key: _K, member: _V) -> None:
     if key in files:
-        files[key].pop(watch, None)
+        files[key].pop(member, None)
         if not files[key]:
             del files[key]

@@ -4,7 +4,9 @@ import asyncio
 import contextlib
 import enum
 import json
+import math
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
@@ -17,11 +19,15 @@ from streams.web.server.log_queues import LogQueues
 from streams.web.server.statuses import CLIENT_CLOSED
 
 BODY_S: Final = 30.0
+SMALL_WRITES_MAX: Final = 256  # they share commits, so places per commit time are their rate
 QUEUE_S: Final = 3.0
+REFUSALS_PER_S: Final = 25
+_REFUSAL_BURST_S: Final = 4.0
 QUEUED_BYTES_MAX: Final = 128 << 20
 LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
 _BUFFERED_BYTES: Final = 512 << 10  # of a body, before aiohttp stops reading
-_RENEWAL_BYTES_MAX: Final = 4_096
+_SMALL_BYTES_MAX: Final = 4_096
+_SMALL_WRITES: Final = ("/state", "/kv/", "/sessions/")
 _READ_BY_HANDLER: Final = frozenset({"/logs/{log}", "/logs/{log}/snapshot"})  # large bodies
 
 
@@ -33,11 +39,13 @@ class WebLimits:
         connections_max: Authenticated connections, idle ones included.
         reads_max: Requests that read, at once; watches are counted for themselves.
         writes_max: Requests that write, at once: each may hold a whole body.
+        small_writes_max: If given, writes of up to 4 KiB have so many places of their own.
     """
 
     connections_max: int = 4_000
     reads_max: int = 64
     writes_max: int = 32
+    small_writes_max: int | None = None
 
 
 class _Sender(enum.Enum):
@@ -54,6 +62,7 @@ class _Lane(NamedTuple):
 
     sender: _Sender
     is_reading: bool
+    size: int
     key_space: str | None
 
 
@@ -65,9 +74,10 @@ class Bounds:
     """
 
     def __init__(self, limits: WebLimits) -> None:
-        self._limits = {True: limits.reads_max, False: limits.writes_max}
+        self._limits = limits
         self._places: WeakValueDictionary[_Lane, asyncio.Semaphore] = WeakValueDictionary()
         self._queued_bytes = 0
+        self._last_refusal_s = -math.inf
         self._log_queues = LogQueues()
 
     def add_to(self, app: web.Application) -> None:
@@ -83,9 +93,24 @@ class Bounds:
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if is_small_key_write(request) and (refusal := await refused_body(request)):
             return refusal
-        if _only_waits(request) or await is_urgent(request):
+        if only_waits(request) or await is_urgent(request):
             return await handler(request)
-        limit = self._limits[request.method in READING]
+        response = await self._serve_in_place(request, handler)
+        if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
+            await self._pace_refusal(request)
+        return response
+
+    async def _pace_refusal(self, request: web.Request) -> None:
+        """Slow a flood of them: a fleet's retries would starve the recovery that they await."""
+        if FORWARDED in request.headers or _buffered_bytes(request) > _SMALL_BYTES_MAX:
+            return
+        now_s = asyncio.get_running_loop().time()
+        due_s = max(self._last_refusal_s, now_s - _REFUSAL_BURST_S) + 1 / REFUSALS_PER_S
+        self._last_refusal_s = min(due_s, now_s + QUEUE_S)
+        await asyncio.sleep(self._last_refusal_s - now_s)
+
+    async def _serve_in_place(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        limit = self._limit_of(request)
         async with contextlib.AsyncExitStack() as places:
             try:
                 await self._take_place(request, limit, places)
@@ -96,18 +121,27 @@ class Bounds:
                 return await handler(request)
             return await refused_body(request) or await handler(request)
 
+    def _limit_of(self, request: web.Request) -> int:
+        if request.method in READING:
+            return self._limits.reads_max
+        is_small = _buffered_bytes(request) <= _SMALL_BYTES_MAX
+        is_data = request.path.startswith(_SMALL_WRITES)
+        if is_small and is_data and self._limits.small_writes_max is not None:
+            return self._limits.small_writes_max
+        return self._limits.writes_max
+
     async def _take_place(
         self, request: web.Request, limit: int, places: contextlib.AsyncExitStack
     ) -> None:
         size_bytes = _buffered_bytes(request)
-        if size_bytes > _RENEWAL_BYTES_MAX and self._queued_bytes >= QUEUED_BYTES_MAX:
+        if size_bytes > _SMALL_BYTES_MAX and self._queued_bytes >= QUEUED_BYTES_MAX:
             raise asyncio.QueueFull
         self._queued_bytes += size_bytes
         try:
             if "log" in request.match_info:
                 await places.enter_async_context(self._log_queues.place(request, limit))
                 return
-            lane = _lane_of(request)
+            lane = _lane_of(request, limit)
             queue = self._places.setdefault(lane, asyncio.Semaphore(limit))
             wait_s = 0 if lane.sender is _Sender.ANYBODY else QUEUE_S
             async with asyncio.timeout(wait_s if queue.locked() else None):
@@ -138,19 +172,20 @@ def try_later(status: int, reason: str, cause: str) -> web.Response:
 
 def is_small_key_write(request: web.Request) -> bool:
     """Tell whether a request is about a key, and has a body no larger than a lock's."""
-    is_small = 0 < (request.content_length or 0) <= _RENEWAL_BYTES_MAX
+    is_small = 0 < (request.content_length or 0) <= _SMALL_BYTES_MAX
     is_plain = "Content-Encoding" not in request.headers
     return request.method == "POST" and request.path.startswith("/kv/") and is_small and is_plain
 
 
-def _only_waits(request: web.Request) -> bool:
+def only_waits(request: web.Request) -> bool:
+    """Tell whether it is a watch, or waits for a key or lock."""
     if request.method not in READING:
         return "waiter" in request.query and is_small_key_write(request)
     is_key_watch = request.path.startswith("/kv/") and "changed_from" in request.query
     return is_key_watch or request.path == "/watch"
 
 
-def _lane_of(request: web.Request) -> _Lane:
+def _lane_of(request: web.Request, size: int) -> _Lane:
     sender = _Sender.CLIENT
     if request.path == "/login" or (request.method in READING and request.body_exists):
         sender = _Sender.ANYBODY  # a slow body for a file of the console would hold a place
@@ -160,7 +195,7 @@ def _lane_of(request: web.Request) -> _Lane:
         sender = _Sender.REGION
     key = request.path.removeprefix("/kv/")
     key_space = key_space_of(key) if is_small_key_write(request) else None
-    return _Lane(sender, request.method in READING, key_space)
+    return _Lane(sender, request.method in READING, size, key_space)
 
 
 def _buffered_bytes(request: web.Request) -> int:

@@ -1,7 +1,7 @@
 """Where the web server listens. aiohttp itself bounds neither connections nor their silence.
 
-A connection that `admission` has no room for gets one answer: a probe or the renewal of a lease is
-served, and anything else is told to come later.
+A connection that `admission` has no room for gets one answer. Probes, metrics, renewals of leases
+and other nodes' short requests are served, and anything else is told to come later.
 """
 
 import asyncio
@@ -15,15 +15,17 @@ from aiohttp import web
 
 from streams.web.server.access import Handler
 from streams.web.server.admission import WAITING_MAX, WAITING_S, Admission
-from streams.web.server.bounds import is_urgent, try_later
+from streams.web.server.bounds import is_urgent, only_waits, try_later
 from streams.web.server.connection import CONNECTION, Connection
 from streams.web.server.file_limit import Capacity, raise_file_limit
+from streams.web.server.forwarding import FORWARDED
 from streams.web.server.statuses import CLIENT_CLOSED
 from transport.aio.listening import Listening
 
 log = structlog.get_logger(__name__)
 
 IDLE_S: Final = 75.0
+_SPARE_FILES_FACTOR: Final = 8  # a watch without `from` has a connection to each other node
 
 
 class BoundedSite(web.BaseSite):
@@ -106,7 +108,8 @@ class BoundedSite(web.BaseSite):
         self, connection: Connection, request: web.Request, handler: Handler
     ) -> web.StreamResponse:
         is_public = not connection.is_authenticated  # otherwise `Access` would have refused it
-        if is_public or await is_urgent(request):
+        is_for_region = FORWARDED in request.headers and not only_waits(request)
+        if is_public or is_for_region or request.path == "/metrics" or await is_urgent(request):
             return await handler(request)
         text = f"{self._admission.capacity.admitted} connections are open"
         return try_later(503, "TooManyConnections", text)
@@ -143,7 +146,7 @@ class BoundedSite(web.BaseSite):
 
 def _capacity(connections_max: int) -> Capacity:
     wanted = Capacity(connections_max, WAITING_MAX)
-    files = raise_file_limit(wanted.files)
+    files = raise_file_limit(_SPARE_FILES_FACTOR * wanted.files)
     capacity = wanted.within(files)
     if capacity.admitted < connections_max:
         text = (

@@ -20,7 +20,7 @@ from streams.web.state.watching import Budgets, Watching
 
 log = structlog.get_logger(__name__)
 
-STEP_WORK: Final = 500  # entities and lines, between which the node does other things
+STEP_WORK: Final = 100  # entities and lines, between which the node does other things
 
 
 class PlainWatches:

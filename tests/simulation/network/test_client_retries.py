@@ -9,6 +9,8 @@ from aiohttp.test_utils import TestServer
 from dwcp_client import Client, DwcpError, KeyValue, Leader
 
 from dwcp.client.keys import Keys
+from streams.web.server.access import json_error
+from streams.web.server.bounds import Bounds, WebLimits
 
 GONE = "http://127.0.0.1:1"  # on the virtual network
 WRITES = ("/state", "/kv/jobs/n")
@@ -204,3 +206,20 @@ async def test_a_lock_outlasts_a_silent_node_behind_a_proxy(proxy):
         await asyncio.sleep(40)
 
         assert (proxy.faults, lock.lost.is_set()) == ([], False)
+
+
+async def test_a_node_slows_the_retries_of_a_crowd_but_not_of_one_client():
+    async def refuse(_):
+        attempts.append(time.monotonic())
+        return json_error(503, "PartitionNotHeld", "")
+
+    attempts, app = [], web.Application()
+    app.router.add_post("/state", refuse)
+    Bounds(WebLimits()).add_to(app)
+    async with TestServer(app) as server, Client(str(server.make_url("")), retry_s=10) as dwcp:
+        await refusal(dwcp.put("a", {}))
+        alone = len(attempts)
+        await asyncio.gather(*(refusal(dwcp.put("a", {})) for _ in range(90)))
+
+    assert attempts[1] - attempts[0] < 0.1
+    assert len(attempts) < 90 * alone / 2

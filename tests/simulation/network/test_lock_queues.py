@@ -272,3 +272,21 @@ async def test_hundreds_watch_keys_and_a_write_answers_only_its_watcher(nodes):
 
         assert [task.result().get("value") for task in watches if task.done()] == [1]
         await asyncio.gather(*watches)
+
+
+async def test_a_client_that_stands_by_for_many_locks_hands_another_over_at_once(nodes):
+    async def take_turns(name):
+        for _ in range(5):
+            async with client.keys.lock(name):
+                await asyncio.sleep(0.01)
+
+    async with Client(nodes[0].url) as client, contextlib.AsyncExitStack() as stack:
+        for number in range(70):
+            await nodes[0].post(f"/kv/locks/{number}", TAKE)
+            stack.push_async_callback(cancel, asyncio.create_task(take_turns(str(number))))
+        await asyncio.sleep(0.5)
+        began_s = time.monotonic()
+
+        await asyncio.gather(*(take_turns("shared") for _ in range(3)))
+
+        assert time.monotonic() - began_s < 0.5

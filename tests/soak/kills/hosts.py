@@ -1,5 +1,6 @@
 """Command: `python -m tests.soak.kills.hosts`, as `make kills-hosts` calls it."""
 
+import asyncio
 import logging
 import sys
 import tempfile
@@ -7,7 +8,6 @@ from dataclasses import asdict
 from pathlib import Path
 
 import click
-import uvloop
 
 from dwcp.cli.output import console, emit_json, json_option
 from tests.harness.hosts import Plan, run
@@ -25,7 +25,7 @@ def main(*, hosts, kill, folder, as_json):
     )  # it logs each look at a stopped broker
     plan = Plan(hosts, calm_s=15, has_three_brokers=True, kills=kill)
     with tempfile.TemporaryDirectory(prefix="dwcp-hosts-") as scratch:
-        report = uvloop.run(run((folder or Path(scratch)).resolve(), plan, console.log))
+        report = asyncio.run(run((folder or Path(scratch)).resolve(), plan, console.log))
     for name, value in asdict(report).items():
         console.print(f"{name}: {value}", markup=False)
     if as_json:

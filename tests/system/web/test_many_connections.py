@@ -113,6 +113,15 @@ async def test_large_first_requests_queue_for_a_place():
         assert set(await held + await queued) == {200}
 
 
+async def test_small_writes_have_more_places():
+    async with Server(writes_max=1, small_writes_max=5) as server:
+        held = await server.hold(5, "/state", {})
+
+        assert await server.status("/state", "x" * 5_000) == 200
+        server.release.set()
+        await held
+
+
 async def test_the_bodies_in_a_queue_are_bounded(monkeypatch):
     monkeypatch.setattr(bounds, "QUEUED_BYTES_MAX", 100_000)
     async with Server(writes_max=1) as server:
@@ -132,6 +141,7 @@ async def test_probes_and_renewals_pass_at_a_limit(monkeypatch, limit, refusal):
 
         assert await server.status("/kv/locks/b", {"value": "renew"}) == refusal
         assert await server.status("/kv/locks/b", RENEWAL) == 200
+        assert await server.status("/kv/locks/b", {}, headers={FORWARDED: "other"}) == 200
         assert await server.status("/ready") == 200
         server.release.set()
         await held

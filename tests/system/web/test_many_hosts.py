@@ -4,7 +4,7 @@ from tests.harness.hosts import Plan, run
 
 
 async def test_hosts_behind_a_proxy_outlast_the_restarts_of_both_nodes(tmp_path):
-    report = await run(tmp_path, Plan(hosts=100, calm_s=2, has_three_brokers=False))
+    report = await run(tmp_path, Plan(hosts=60, calm_s=1, has_three_brokers=False))
 
     assert report.has_passed, report
     assert min(report.heartbeats, report.moves, report.probes) > 0

@@ -68,11 +68,13 @@ class Audience:
                 self.remove(watch)
                 watch.fail(error)
 
-    def check(self, watches: Iterable[TopicWatch], check: Callable[[Position], None]) -> None:
+    def check(
+        self, positions: Mapping[TopicWatch, Position], check: Callable[[Position], None]
+    ) -> None:
         """End the watches for whose position `check` raises PositionExpiredError."""
-        for watch in watches:
+        for watch, position in positions.items():
             try:
-                check(watch.position)
+                check(position)
             except PositionExpiredError as error:
                 self.fail([watch], error)
 

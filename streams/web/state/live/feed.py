@@ -8,10 +8,12 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import replace
 from typing import Final, NamedTuple
 
+from connectors.kafka.connections import shared_task
 from connectors.log import BatchReader, FetchedBatches, LogRecord
-from schemas.errors import DwcpError, LogUnavailableError
+from schemas.errors import DwcpError, LogError, LogUnavailableError
 from streams.state.merged.records import entity_id_of
 from streams.topics import MERGED
 from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S
@@ -19,9 +21,9 @@ from streams.web.state.live.audience import Audience
 from streams.web.state.live.recent import RecentResults, size_bytes
 from streams.web.state.live.source import Source, TopicEnds, now_s, read_for, records_in
 from streams.web.state.live.watch import TopicWatch
-from streams.web.state.positions import Cursor, PositionExpiredError
+from streams.web.state.positions import Cursor, Position, PositionExpiredError
 
-STEP_WORK: Final = 1_000  # records and lines, between which the node does other things
+STEP_WORK: Final = 50  # records and lines in a turn of the event loop; a renewal needs dozens
 OUTAGE_S: Final = 30.0  # without the topic's ends; a broker's restart should end no watch
 STALL_S: Final = 5.0  # how long a reader is kept for clients that all read nothing
 _ASK_AGAIN_S: Final = 2.0  # while the topic is not filled, or Kafka does not answer
@@ -30,11 +32,11 @@ _LOOK_S: Final = 0.1
 
 
 class _Goal(NamedTuple):
-    """Reaching it makes positions as young as it is; `watches` were here before it was asked."""
+    """Reaching it makes positions as young as it is; `positions` are from before it was asked."""
 
     ends: TopicEnds
     is_filled: bool
-    watches: list[TopicWatch]
+    positions: dict[TopicWatch, Position]
 
 
 class Feed:
@@ -53,12 +55,14 @@ class Feed:
 
     def __init__(self, source: Source, may_wait: Callable[["Feed"], bool]) -> None:
         self.audience = Audience()
+        self.began_s = _time()
         self.has_caught_up = False
         self.recent = RecentResults()
         self._source = source
         self._may_wait = may_wait
         self._reader: BatchReader | None = None
         self._goal: _Goal | None = None
+        self._asking: asyncio.Future[_Goal] | None = None
         self._ask_at_s = math.inf
         self._give_up_at_s = math.inf
         self._ages_checked_s = 0
@@ -68,7 +72,8 @@ class Feed:
         """Check each watch's position, and choose where to read from."""
         for watch in watches:
             self.audience.watches.add(watch)
-        await self._ask_ends()
+        self._ask_at_s = _time() + KEEP_ALIVE_S
+        self._set_goal(await self._ask_for_goal())
         for partition, bounds in enumerate(self.ends.partitions):
             cursors = {watch: watch.position.cursors[partition] for watch in self.audience.watches}
             await self._fail_diverged(partition, cursors, bounds.leader_epoch)
@@ -78,11 +83,11 @@ class Feed:
         """Deliver one fetch, or wait a while for it."""
         if self._reader is None:
             self._reader = await self._source.open_reader(self.ends.topic_id, self.audience.cursors)
-        results = await read_for(self._reader, max(0.001, min(_READ_S, self._ask_at_s - _time())))
+        wait_s = _LOOK_S if self._asking else min(_READ_S, self._ask_at_s - _time())
+        results = await read_for(self._reader, max(_LOOK_S, wait_s))
         with self._holding_back(self._reader, results):
             await self.deliver(results)
-        if _time() >= self._ask_at_s:
-            await self._ask_ends_again()
+        self._renew_goal()
         self.report_progress()
 
     async def deliver(self, results: list[FetchedBatches]) -> None:
@@ -99,7 +104,7 @@ class Feed:
         if goal is None or goal.ends.lag(audience.cursors):
             return
         self._goal, self.has_caught_up = None, True
-        for watch in goal.watches:
+        for watch in goal.positions:
             if watch in audience.watches and watch.has_room.is_set():
                 audience.update_position(watch)
                 watch.position.complete_s = goal.ends.asked_s
@@ -122,6 +127,8 @@ class Feed:
 
     async def close(self) -> None:
         """Release the reader."""
+        if self._asking is not None:
+            self._asking.cancel()
         if self._reader is not None:
             await self._reader.close()
 
@@ -136,7 +143,9 @@ class Feed:
         for record in records_in(fetched, audience.cursors[partition].offset):
             if not audience.watches:
                 break
-            self._work += 1 + self._deliver_record(fetched, record)
+            after = Cursor(record.offset + 1, fetched.leader_epoch)
+            self._work += 1 + self._deliver_record(partition, after, record)
+            audience.cursors[partition] = after  # also if nobody wanted it: a newcomer may
             if audience.full:
                 await self._make_room()
             if self._work >= STEP_WORK:
@@ -144,15 +153,14 @@ class Feed:
                 await asyncio.sleep(0)
         audience.advance(partition, Cursor(fetched.to_offset, fetched.leader_epoch))
 
-    def _deliver_record(self, fetched: FetchedBatches, record: LogRecord) -> int:
+    def _deliver_record(self, partition: int, after: Cursor, record: LogRecord) -> int:
         audience, entity_id = self.audience, entity_id_of(record.key)
-        after = Cursor(record.offset + 1, fetched.leader_epoch)
         try:
             if audience.watches.covers(entity_id) and (versioned := self._source.change_in(record)):
-                return audience.deliver(fetched.partition, after, *versioned)
+                return audience.deliver(partition, after, *versioned)
         except DwcpError as error:
             for watch in audience.watches:
-                is_past = watch.position.cursors[fetched.partition].offset > record.offset
+                is_past = watch.position.cursors[partition].offset > record.offset
                 if entity_id.startswith(watch.filter.prefix) and not is_past:
                     audience.fail([watch], error)
         return 0
@@ -184,32 +192,39 @@ class Feed:
         for partition in partitions:
             reader.resume(MERGED, partition)
 
-    async def _ask_ends(self) -> None:
-        self._ask_at_s = _time() + KEEP_ALIVE_S
+    async def _ask_for_goal(self) -> _Goal:
         watches = [*self.audience.watches]
         for watch in watches:
             self.audience.update_position(watch)
+        # Copies, because the watches may pass the ends before those arrive.
+        positions = {watch: replace(watch.position) for watch in watches}
         is_filled = all(watch.is_filled for watch in watches) or await self._source.is_filled()
-        ends = await self._source.ends()
-        self.audience.check(watches, ends.check)
-        if self.audience.cursors and not ends.is_of_topic(self.ends):
+        return _Goal(await self._source.ends(), is_filled, positions)
+
+    def _set_goal(self, goal: _Goal) -> None:
+        if self.audience.cursors and not goal.ends.is_of_topic(self.ends):
             raise PositionExpiredError(f"{MERGED} was recreated or repartitioned")
-        self.ends = ends
-        if self._goal is None:  # a goal that kept moving might never be reached
-            self._goal = _Goal(ends, is_filled, watches)
+        self.ends = goal.ends
+        self.audience.check(goal.positions, goal.ends.check)
+        self._goal = self._goal or goal  # a goal that kept moving might never be reached
+        self._give_up_at_s = math.inf
         if not self._goal.is_filled:
             self._ask_soon()
 
-    async def _ask_ends_again(self) -> None:
-        try:
-            await self._ask_ends()
-        except LogUnavailableError:
-            self._give_up_at_s = min(self._give_up_at_s, _time() + OUTAGE_S)
-            if _time() >= self._give_up_at_s:
-                raise
-            self._ask_soon()
-        else:
-            self._give_up_at_s = math.inf
+    def _renew_goal(self) -> None:
+        """Ask in the background, because a silent node or broker must delay no record."""
+        if self._asking is None and _time() >= self._ask_at_s:
+            self._ask_at_s = _time() + KEEP_ALIVE_S
+            self._asking = shared_task(self._ask_for_goal())
+        elif self._asking is not None and self._asking.done():
+            asked, self._asking = self._asking, None
+            try:
+                self._set_goal(asked.result())
+            except LogUnavailableError:
+                self._give_up_at_s = min(self._give_up_at_s, _time() + OUTAGE_S)
+                if _time() >= self._give_up_at_s:
+                    raise
+                self._ask_soon()
 
     def _ask_soon(self) -> None:
         self._ask_at_s = min(self._ask_at_s, _time() + _ASK_AGAIN_S)
@@ -218,12 +233,17 @@ class Feed:
         if (checked_s := now_s()) != self._ages_checked_s:
             self._ages_checked_s = checked_s
             retention_s, audience = self.ends.retention_s, self.audience
-            audience.check(audience.watches, lambda at: at.check_age(checked_s, retention_s))
+            positions = {watch: watch.position for watch in audience.watches}
+            audience.check(positions, lambda at: at.check_age(checked_s, retention_s))
 
     async def _fail_diverged(
         self, partition: int, cursors: Mapping[TopicWatch, Cursor], leader_epoch: int
     ) -> None:
-        errors = await self._source.diverged(partition, cursors.values(), leader_epoch)
+        try:
+            errors = await self._source.diverged(partition, cursors.values(), leader_epoch)
+        except LogError as error:
+            self.audience.fail(cursors, error)
+            return
         for watch, cursor in cursors.items() if errors else ():
             if cursor in errors:
                 self.audience.fail([watch], PositionExpiredError(str(errors[cursor])))

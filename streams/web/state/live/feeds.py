@@ -30,12 +30,12 @@ from streams.web.state.live.watch import TopicWatch
 log = structlog.get_logger(__name__)
 
 FEEDS_MAX: Final = 8
+TURN_S: Final = 2.0  # before a feed of slow clients yields its place, and discards what it fetched
 SILENCE_S: Final = KEEP_ALIVE_S + 5  # a feed that keeps up reports sooner
 _SMALL_LAG: Final = 4_096
 _CLASS_BITS: Final = 3  # lags in one class differ at most eightfold
 _GATHER_S: Final = 0.25
 _GATHER_ROUNDS: Final = 8
-DOUBTS_MAX: Final = 500_000  # a census with more is taken again, once its watches have caught up
 
 
 class _Class(NamedTuple):
@@ -133,7 +133,8 @@ class Feeds:
     def _may_wait(self, feed: Feed) -> bool:
         self._let_next_start(feed)
         is_place_wanted = bool(self._waiting) and len(self._tasks) >= FEEDS_MAX
-        return feed is not self._live and not is_place_wanted
+        has_had_turn = asyncio.get_running_loop().time() - feed.began_s > TURN_S
+        return feed is not self._live and not (is_place_wanted and has_had_turn)
 
     def _on_ended(self, feed: Feed) -> None:
         task = self._tasks.pop(feed)
@@ -149,12 +150,8 @@ class Feeds:
         try:
             await feed.begin(await self._gather(lag_class))
             if lag_class.needs_census:
-                await self._take_census(feed, DOUBTS_MAX)
+                await self._take_census(feed)
             feed.report_progress()
-            while watches and not feed.has_caught_up:
-                await feed.step()
-            if lag_class.needs_census:
-                await self._take_census(feed, math.inf)
             await self._go_live(feed)
             while watches:
                 await feed.step()
@@ -180,7 +177,7 @@ class Feeds:
                 watches.append(watch)
         return watches
 
-    async def _take_census(self, feed: Feed, doubts_max: float) -> None:
+    async def _take_census(self, feed: Feed) -> None:
         watches, cursors = feed.audience.watches, feed.audience.cursors
         if not watches.guessing:
             return
@@ -188,13 +185,12 @@ class Feeds:
             census = await take_census(self._source, feed.ends, watches.guessing, cursors)
         except (EventError, CorruptBatchError) as error:  # the watches may be past that record
             log.warning("watches.census_failed", error=str(error))
-            return
-        if census.doubt_count() <= doubts_max:
+        else:
             census.finish(watches)
 
     async def _go_live(self, feed: Feed) -> None:
         """Hand the watches of a feed that has caught up to the live feed, or become that."""
-        while feed.audience.watches and feed is not self._live:
+        while feed.has_caught_up and feed.audience.watches and feed is not self._live:
             self._let_next_start(feed)
             live = self._live
             if live is None or not live.audience.watches:  # a feed without watches is ending
