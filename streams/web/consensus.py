@@ -34,6 +34,7 @@ from urllib.parse import urlencode
 import aiohttp
 from aiohttp import web
 
+from connectors.kafka.connections import shared_task
 from connectors.urls import named_path
 from schemas.changes import dump_value
 from schemas.consensus_errors import AnswerLostError, UnavailableError
@@ -368,7 +369,7 @@ async def _while_wanted(
     forwarding: Coroutine[None, None, web.Response | None], lock: LockRequest, agent: GroupAgent
 ) -> web.Response | None:
     """Hang up on the leader when the waiter does, or when another node leads."""
-    task = asyncio.create_task(forwarding)
+    task = shared_task(forwarding)
     leader_url = agent.leader_url
     try:
         while not task.done():
