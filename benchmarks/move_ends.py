@@ -17,7 +17,7 @@ from benchmarks.link.worker import BLOCK_BYTES, answer_marks, run_end, serve_mar
 from dwcp.config.region import LinkConfig
 from dwcp.node.link_settings import stream_limits, stream_settings
 from streams.links.io.stream_count import LinkSteering, Steered
-from streams.move.io.mover import Mover
+from streams.move.mover import Mover
 from streams.move.status import MoveOrder
 from tests.harness.links import shipping
 from transport.session.events import LinkSettings

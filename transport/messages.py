@@ -19,13 +19,13 @@ DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
 RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
 PREVIEWS: Final = "previews"  # takes copies of amendments ahead of their changes
 WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
-MOVE_CHECKS: Final = "move-checks"  # a guest's target describes its disks, and keeps the run state
+MOVE_TUNNELS: Final = "move-tunnels"  # takes guests in a tunnel, units in parts, and holes
 BEHAVIOURS: Final[tuple[str, ...]] = (
     COMPACT_FRAMES,
     DEFLATED_HEARTBEATS,
     GOSSIP,
     MIRROR_WINDOW_RESTART,
-    MOVE_CHECKS,
+    MOVE_TUNNELS,
     PREVIEWS,
     RULES_SWITCH,
     WIDE_WINDOWS,

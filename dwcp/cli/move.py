@@ -1,4 +1,4 @@
-"""`dwcp move`: an image of a disk or of memory to another region."""
+"""`dwcp move`: an image or a running guest to another region."""
 
 import asyncio
 from datetime import timedelta
@@ -24,22 +24,38 @@ from dwcp.client.http import NodeAccess
 Examples:
   dwcp move vm/web.img --to us-east
   dwcp move vm/web.img --to us-east --node us-east-2 --as vm/web-copy.img
+  dwcp move vm-17/qmp.sock --to us-east --dry-run
+  dwcp move vm-17/qmp.sock --to us-east --slow-down
 """
 )
 @click.argument("path")
 @click.option("--to", required=True, help="Target region.")
 @click.option("--node", default="", help="Target node, if the region has several.")
 @click.option("--as", "target_path", default="", help="Path at the target. Default: PATH.")
+@click.option("--dry-run", is_flag=True, help="Check both ends, and change nothing.")
+@click.option("--slow-down", is_flag=True, help="Throttle a guest that outruns the link.")
 @asks_node
-def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str) -> None:
+def move(
+    path: str,
+    url: str,
+    access: NodeAccess,
+    *,
+    as_json: bool,
+    dry_run: bool,
+    slow_down: bool,
+    **order: str,
+) -> None:
     """Copy a disk image, or move a running guest, to another region.
 
     PATH is an image or a QEMU monitor socket, relative to the node's `move.folder`. Only changed
     pages are sent. The image appears at the target once its SHA-256 matches. Repeat the command to
     resume an interrupted copy.
+
+    For a guest, start a QEMU with the same options and `-incoming defer` at the target, on disks of
+    the same sizes. Ctrl-C cancels the move, and the guest stays where it is.
     """
     from dwcp.client.moves import move_image  # noqa: PLC0415 - `dwcp --help` stays fast
-    from streams.move.status import MoveOrder  # noqa: PLC0415
+    from streams.move.status import QUEUED, MoveOrder  # noqa: PLC0415
 
     columns = (
         TextColumn("{task.description}", markup=False),
@@ -53,7 +69,8 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str
         bar = progress.add_task(visible(path), total=None, left="")
 
         def show(found: dict[str, Any]) -> None:
-            text = f"{path}: {found['reason'] or found['state']}"
+            phase = None if found["state"] == QUEUED else found.get("phase")
+            text = f"{path}: {found['reason'] or phase or found['state']}"
             total = found["size_bytes"] or None
             seconds = found.get("remaining_s")
             left = "" if seconds is None else f"{timedelta(seconds=round(seconds))} left"
@@ -65,14 +82,29 @@ def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **order: str
                 left=left,
             )
 
-        found = asyncio.run(move_image(url, wanted, access, show))
+        found = asyncio.run(
+            move_image(url, wanted, access, show, dry_run=dry_run, slow_down=slow_down)
+        )
     if as_json:
         emit_json(found)
         return
-    console.print(
-        f"{wanted.target_path or path} is in {found['to']}: {found['size_bytes']:,} bytes in "
-        f"{found['duration_s']:.1f} s, {found['sent_bytes']:,} of them over the link\n"
-        f"sha256 {found['sha256']}",
-    )
+    console.print(_result(found))
     for warning in found.get("warnings", ()):
         progress_console.print(f"Warning: {warning}", style="yellow")
+
+
+def _result(move: dict[str, Any]) -> str:
+    size = f"{move['size_bytes']:,} bytes"
+    if move.get("dry_run"):
+        return f"{move['path']} can move to {move['to']}: about {size}. Nothing was changed."
+    lines = [
+        (
+            f"{move['target_path'] or move['path']} is in {move['to']}: {size} in "
+            f"{move['duration_s']:.1f} s, {move['sent_bytes']:,} of them over the link"
+        )
+    ]
+    if move["sha256"]:
+        lines.append(f"sha256 {move['sha256']}")
+    if move.get("pause_s") is not None:
+        lines.append(f"The guest was paused for {move['pause_s']:.2f} s")
+    return "\n".join(lines)

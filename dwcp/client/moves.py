@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dwcp.client.http import NodeAccess, get_json, post_json
 from schemas.errors import MoveError, NodeError
-from streams.move.status import DONE, ENDED, MoveOrder
+from streams.move.status import DONE, ENDED, MoveOptions, MoveOrder
 
 SILENT_S: Final = 120.0  # for a node that restarts
 POLL_S: Final = 0.2
@@ -23,8 +23,11 @@ async def move_image(
     order: MoveOrder,
     access: NodeAccess = NodeAccess(),  # noqa: B008 - it cannot change
     on_progress: Callable[[dict[str, Any]], None] = lambda _: None,
+    *,
+    dry_run: bool = False,
+    slow_down: bool = False,
 ) -> dict[str, Any]:
-    """Move an image and return what `GET /moves` says of it; cancelled, it cancels the move.
+    """Move an image or a guest, and return its entry of `GET /moves`. A cancel cancels the move.
 
     If the node restarts meanwhile, it is asked again and goes on with what has arrived.
 
@@ -33,12 +36,16 @@ async def move_image(
         order: What goes where.
         access: What gets us into the node.
         on_progress: Told several times a second.
+        dry_run: Only check both ends.
+        slow_down: Throttle a guest that outruns the link, instead of failing.
 
     Raises:
         MoveError: The image cannot be moved.
         NodeError: The node refuses, or is silent for two minutes.
     """
-    fields = order._asdict()
+    options = MoveOptions(dry_run, slow_down)._asdict()
+    # An older node refuses these names, so it never takes a dry run for a move.
+    fields = order._asdict() | {name: True for name, is_on in options.items() if is_on}
     await get_json(url, "/moves", access)  # begin no move that we may not follow
     move = await post_json(url, "/moves", fields, access)
     heard_s = time.monotonic()

@@ -158,16 +158,28 @@ _PLACES: Final = {
         "backoff for reading stored baselines; retries never end",
     ),
     "move.extents_ahead": (
-        "streams.move.io.receiving:AHEAD",
+        "streams.move.images.receiving:AHEAD",
         "in-flight 4 MiB extents per image; the source waits",
     ),
     "move.incoming": (
-        "streams.move.io.receiving:INCOMING_MAX",
-        "incoming images per node; more are refused",
+        "streams.move.images.receiving:INCOMING_MAX",
+        "incoming images per node; more wait",
+    ),
+    "move.arriving": (
+        "streams.move.target.arrivals:ARRIVING_MAX",
+        "incoming guests per node; more are refused",
+    ),
+    "move.outage_s": (
+        "streams.move.link.tunnel:OUTAGE_S",
+        "a running guest's move waits so long for its link; then it fails",
+    ),
+    "move.parallel": (
+        "streams.move.mover:PARALLEL_MAX",
+        "moves to one node at a time; more wait",
     ),
     "move.waiting": (
-        "streams.move.io.mover:MOVES_MAX",
-        "queued outgoing images per node; more are refused",
+        "streams.move.mover:MOVES_MAX",
+        "unfinished outgoing moves per node; more are refused",
     ),
     "link.decisions": (
         "transport.amst.stream_count:DECISIONS_MAX",

@@ -8,8 +8,8 @@ from streams.links.channel import InboundFactory, OutboundFactory
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes import tunnel as tunnelled
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
-from streams.move.io.channel import ImageReceiver, ImageSender
-from streams.move.io.mover import Mover
+from streams.move.channel import ImageReceiver, ImageSender
+from streams.move.mover import Mover
 from streams.state.gossip.exchange import Exchange, ExchangeSettings
 from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.routes import OriginPartition

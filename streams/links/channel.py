@@ -54,6 +54,9 @@ class OutboundPort(Port, Protocol):
     def submit(self, flow: int, traffic: Traffic, unit: bytes) -> None:
         """Queue a unit on the data streams. Units of a flow arrive in order."""
 
+    def room_bytes(self, flow: int) -> int:
+        """Return how much to submit now, for a flow that would rather keep its own queue."""
+
 
 class Channel:
     """One feature's part of one session. Override what the feature needs.

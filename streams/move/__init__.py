@@ -1,4 +1,12 @@
-"""Images of disks and memory, moved to another region's node.
+"""Moves images and running guests to another region's node.
 
-`pages` compares an image with what the other side holds; `io` has files, links and moves.
+Start with `model/phases.py`. Each row imports only from those below it.
+
+==============================  ===================================================
+`channel`, `mover`, `receiver`  a node's moves, and its sessions
+`source/`, `target/`            the two ends of a guest's move
+`images/`                       files, page by page
+`link/`, `host/`                the way to the other node; QEMU and files on this one
+`status`, `model/`              what users see; decisions and formats. Pure
+==============================  ===================================================
 """

@@ -3,6 +3,8 @@
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final, NamedTuple
 
+from streams.move.model.phases import Phase
+
 QUEUED: Final = "queued"
 WAITING: Final = "waiting"  # for the link
 MOVING: Final = "moving"
@@ -34,6 +36,18 @@ class MoveOrder(NamedTuple):
         return self.target_path or self.path
 
 
+class MoveOptions(NamedTuple):
+    """How it is moved.
+
+    Attributes:
+        dry_run: Only check both ends.
+        slow_down: A guest that outruns the link may be throttled.
+    """
+
+    dry_run: bool = False
+    slow_down: bool = False
+
+
 @dataclass
 class MoveStatus:
     """One move.
@@ -41,7 +55,7 @@ class MoveStatus:
     Attributes:
         state: One of the names above.
         reason: Why it failed, or what it waits for.
-        size_bytes: Size of the image.
+        size_bytes: Size of the image. For a guest, an estimate of all that is to be copied.
         done_bytes: How much of it the target has, or is being sent.
         sent_bytes: What that took on the link.
         breaks: How often the link broke.
@@ -49,8 +63,10 @@ class MoveStatus:
             back.
         sha256: Of the image, once it is done.
         duration_s: From its start, queue excluded.
-        remaining_s: Forecast time until an image has arrived; None if not known.
+        remaining_s: Forecast time until it has arrived; None if not known.
         warnings: What the user should check, although the move may succeed.
+        phase: Of a guest.
+        pause_s: How long a guest that has arrived ran nowhere; None if not known.
     """
 
     id: str
@@ -66,9 +82,12 @@ class MoveStatus:
     duration_s: float = 0.0
     remaining_s: float | None = None
     warnings: list[str] = field(default_factory=list)
+    options: MoveOptions = field(default_factory=MoveOptions)
+    phase: Phase | None = None
+    pause_s: float | None = None
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
         found = asdict(self)
-        del found["order"]
-        return found | self.order._asdict()
+        del found["order"], found["options"]
+        return found | self.order._asdict() | self.options._asdict()

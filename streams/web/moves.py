@@ -1,12 +1,12 @@
-"""HTTP routes of images that move.
+"""HTTP routes of images and guests that move.
 
 ============================  ==========================================================
 route                         answer
 ============================  ==========================================================
 GET  /moves                   the moves that this node began, the oldest first
 POST /moves                   begins one: {"path": "vm/web.img", "to": "us-east"}; also "node",
-                              where the region has several, and "target_path". The same again
-                              finds the one that is under way
+                              where the region has several, "target_path", "dry_run" and
+                              "slow_down". The same again finds the one that is under way
 POST /moves/cancel            ends one: {"id": "1f0c..."}; what has arrived stays for the next try
 ============================  ==========================================================
 
@@ -19,8 +19,8 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.move.io.mover import Mover
-from streams.move.status import MoveOrder
+from streams.move.mover import Mover
+from streams.move.status import MoveOptions, MoveOrder
 from streams.web.server.body import read_json
 
 
@@ -31,8 +31,10 @@ def add_routes(app: web.Application, mover: Mover) -> None:
         return web.json_response({"moves": mover.to_json()})
 
     async def begin(request: web.Request) -> web.Response:
-        fields = _texts(await read_json(request), ("path", "to"), ("node", "target_path"))
-        return web.json_response(mover.start(MoveOrder(**fields)).to_json())
+        body = await read_json(request)
+        fields = _texts(body, ("path", "to"), ("node", "target_path"), MoveOptions._fields)
+        options = MoveOptions(*(body.get(name, False) for name in MoveOptions._fields))
+        return web.json_response(mover.start(MoveOrder(**fields), options).to_json())
 
     async def cancel(request: web.Request) -> web.Response:
         fields = _texts(await read_json(request), ("id",))
@@ -43,14 +45,18 @@ def add_routes(app: web.Application, mover: Mover) -> None:
     app.router.add_post("/moves/cancel", cancel)
 
 
-def _texts(body: Any, needed: Sequence[str], more: Sequence[str] = ()) -> dict[str, str]:
-    """Return the fields of a body, all of them texts."""
+def _texts(
+    body: Any, needed: Sequence[str], more: Sequence[str] = (), flags: Sequence[str] = ()
+) -> dict[str, str]:
+    """Check the fields of a body, and return its texts."""
     if not isinstance(body, dict):
         raise InvalidChangeError("body", body, "send an object")
-    known = [*needed, *more]
+    known = [*needed, *more, *flags]
     for name in (*needed, *body):
         if name not in known:
             raise InvalidChangeError(name, body[name], f"known are {', '.join(known)}")
-        if not isinstance(body.get(name), str):
+        if name in flags and not isinstance(body[name], bool):
+            raise InvalidChangeError(name, body[name], "give true or false")
+        if name not in flags and not isinstance(body.get(name), str):
             raise InvalidChangeError(name, body.get(name), "give a string")
-    return body
+    return {name: value for name, value in body.items() if name not in flags}

@@ -244,11 +244,11 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
   /moves:
     get:
-      summary: Images that this node moves to other regions, the oldest first
+      summary: Images and guests that this node moves to other regions, the oldest first
       responses:
         "200": {json: [Moves]}
     post:
-      summary: Move an image; repeating the request returns the running move
+      summary: Move an image or a guest, with `dry_run` or `slow_down` in the body if wanted; repeating the request returns the running move
       requestBody: {content: {application/json: {schema: {type: object, required: [path, to]}, example: {path: vm/web.img, to: us-east}}}}
       responses:
         "200": {json: [Move]}

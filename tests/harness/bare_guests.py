@@ -7,7 +7,7 @@ import sys
 from unittest import mock
 
 import streams
-from streams.move.io.qmp import GuestGoneError, monitor
+from streams.move.host.qmp import GuestGoneError, monitor
 from streams.move.status import MoveOrder
 from tests.harness.guest import QEMU
 from tests.harness.links import WAIT_S

@@ -17,8 +17,8 @@ from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import LinkSession, OutboundSettings
 from streams.links.status import SenderStatus
-from streams.move.io.channel import ImageReceiver, ImageSender
-from streams.move.io.mover import Mover
+from streams.move.channel import ImageReceiver, ImageSender
+from streams.move.mover import Mover
 from streams.state.gossip.exchange import Exchange, ExchangeSettings
 from streams.state.gossip.receiving.kafka_fallback import KafkaFallback
 from streams.state.gossip.receiving.receiver import StateReceiver

@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from streams.move import status
-from streams.move.io.mover import Mover
+from streams.move.mover import Mover
 from streams.move.status import MoveOrder, MoveStatus
 from tests.harness.links import WAIT_S, Region, shipping
 from tests.harness.waiting import until

@@ -14,6 +14,7 @@ class OutgoingFlow:
         next_sequence: Of the next frame.
         base: All before was passed on by the receiver.
         unreported_count: Frames submitted and not reported.
+        untaken_bytes: Submitted, and never taken by a data stream.
         unreported_bytes: Bytes taken by a data stream and not reported.
         early: Sizes of frames that were reported out of turn, which the receiver keeps.
         out: Frames taken at least once and not reported.
@@ -23,6 +24,7 @@ class OutgoingFlow:
     next_sequence: int = 0
     base: int = 0
     unreported_count: int = 0
+    untaken_bytes: int = 0
     unreported_bytes: int = 0
     early_bytes: int = 0
     early: dict[int, int] = field(default_factory=dict)

@@ -32,6 +32,7 @@ from transport.amst.window import StreamWindow
 from transport.frame import FLAG_LAST
 
 _SMOOTHING: Final = 8  # as RFC 6298 smooths round trips
+_BACKLOG_PART: Final = 8  # of the window: over a tenth of a second
 _OVERTAKING_PART: Final = 64  # of the window, so that state does not delay a thin link's heartbeats
 
 
@@ -100,6 +101,7 @@ class SendScheduler:
     def submit(self, flow: int, traffic: Traffic, unit: Buffer) -> None:
         """Queue one unit; flows keep their order, classes do not wait for each other."""
         state = self._flows[flow]
+        state.untaken_bytes += len(unit)
         most = self.frame_size.within(self.window.size_bytes)
         for start in range(0, max(1, len(unit)), most):
             end = start + most
@@ -109,6 +111,10 @@ class SendScheduler:
             payload = unit if flags and not start else memoryview(unit)[start:end]
             self._enqueue(Piece((flow, sequence, flags), traffic, payload))
             state.unreported_count += 1
+
+    def room_bytes(self, flow: int) -> int:
+        """Return how much more of a flow should wait here so that no stream runs dry."""
+        return self.window.size_bytes // _BACKLOG_PART - self._flows[flow].untaken_bytes
 
     def is_flow_done(self, flow: int) -> bool:
         """Tell whether all that was submitted to a flow is reported."""
@@ -283,6 +289,7 @@ class SendScheduler:
         flow = self._flows[piece.flow]
         if piece.sequence not in flow.out:
             flow.out[piece.sequence] = piece
+            flow.untaken_bytes -= size
             flow.unreported_bytes += size
         else:
             self.counters.again[piece.traffic] += size

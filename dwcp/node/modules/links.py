@@ -31,7 +31,7 @@ from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.io.stream_count import LinkSteering, Steered
 from streams.links.status import SenderStatus
 from streams.mirror.mirror import Mirror
-from streams.move.io.mover import Mover
+from streams.move.mover import Mover
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.remote import RemoteState
 from streams.state.gossip.rules_switch import RulesSwitch

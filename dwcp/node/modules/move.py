@@ -3,7 +3,7 @@
 from contextlib import AsyncExitStack
 
 from dwcp.node.module import Module, Node, Server
-from streams.move.io.mover import Mover
+from streams.move.mover import Mover
 from streams.web.moves import add_routes
 
 

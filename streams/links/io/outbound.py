@@ -156,6 +156,10 @@ class OutboundLink:
         if is_control:
             self._streams.wake()
 
+    def room_bytes(self, flow: int) -> int:
+        """See `OutboundPort`."""
+        return self._streams.scheduler.room_bytes(flow)
+
     async def _open(self, tasks: asyncio.TaskGroup) -> bool:
         """Open the session; not when another one was opened meanwhile, perhaps with this node."""
         outgoing, status = self._outgoing, self.status

@@ -36,7 +36,7 @@ class GraphAccepted(TypedDict):
 
 
 class Move(TypedDict):
-    """An image on its way to another region; `reason` says why it waits or has failed."""
+    """An image or a guest on its way to another region; `reason` says why it waits or has failed."""
 
     id: str
     path: str
@@ -54,6 +54,12 @@ class Move(TypedDict):
     duration_s: float
     remaining_s: float | None
     warnings: NotRequired[list[str]]
+    dry_run: NotRequired[bool]
+    slow_down: NotRequired[bool]
+    phase: NotRequired[str | None]
+    """Of a guest: check, disks, memory, switchover, handover, arrived; or undo, stayed"""
+    pause_s: NotRequired[float | None]
+    """How long a guest that has arrived ran nowhere; null if not known"""
 
 
 class Moves(MayBeOff):

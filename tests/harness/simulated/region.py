@@ -22,7 +22,7 @@ from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
-from streams.move.io.channel import ImageReceiver, ImageSender
+from streams.move.channel import ImageReceiver, ImageSender
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.state.gossip.exchange import Exchange, ExchangeSettings
 from streams.state.gossip.receiving.receiver import StateReceiver

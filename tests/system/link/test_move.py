@@ -14,9 +14,9 @@ import pytest
 
 from schemas.errors import InvalidChangeError
 from streams.move import status
-from streams.move.io.files import HalfImage, SourceImage
-from streams.move.io.receiving import Halves
-from streams.move.pages import EXTENT_BYTES, PAGE_BYTES
+from streams.move.images.files import HalfImage, SourceImage
+from streams.move.images.receiving import Halves
+from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES
 from streams.move.status import MoveOrder
 from tests.harness.links import WAIT_S
 from tests.harness.movers import NAME, Movers

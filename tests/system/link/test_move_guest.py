@@ -1,6 +1,5 @@
 """A move writes only the waiting guest's disks, keeps the run state, and ends. With real QEMU."""
 
-import asyncio
 import json
 import os
 import shutil
@@ -14,10 +13,13 @@ import pytest
 import uvloop
 
 from streams.move import status
-from streams.move.disks import plan_steps
-from streams.move.io import qmp
-from streams.move.io.mover import Mover
-from streams.move.io.sending import MoveLink, SendingMove
+from streams.move.host import qmp
+from streams.move.images.sending import SendingMove
+from streams.move.link.session import MoveLink
+from streams.move.model.disks import plan_steps
+from streams.move.mover import Mover
+from streams.move.source.disk_sender import DiskSender
+from streams.move.source.route import TunnelRoute
 from tests.harness.bare_guests import DISK_BYTES, Hosts, blank, drive, filled, qcow2, released_mover
 from tests.harness.guest import QEMU
 from tests.harness.links import WAIT_S
@@ -55,20 +57,24 @@ async def hosts(request, old_mover):
 
 @pytest.fixture
 def midway(monkeypatch):
-    """Map the number of an extent of the move to what happens before it is sent.
-
-    A disk has two extents: 0 and 1 go while the guest runs, 2 and 3 during the pause.
-    """
+    """Map a point of the move to what happens there."""
     actions = {}
-    numbers = iter(range(1000))
-    send = SendingMove._send_extent
 
-    async def act_and_send(*arguments):
-        if action := actions.pop(next(numbers), None):
-            await action()
-        await send(*arguments)
+    def before(owner, method, points):
+        original = getattr(owner, method)
 
-    monkeypatch.setattr(SendingMove, "_send_extent", act_and_send)
+        async def act_and_go_on(*arguments, **keywords):
+            if action := actions.pop(next(points, None), None):
+                await action()
+            return await original(*arguments, **keywords)
+
+        monkeypatch.setattr(owner, method, act_and_go_on)
+
+    before(SendingMove, "_send_extent", iter(["first write", "copied"]))  # a disk has two
+    before(DiskSender, "write", iter(["first write"]))
+    before(TunnelRoute, "settle_disks", iter(["copied"]))
+    before(TunnelRoute, "finish_disks", iter(["paused"]))
+    before(TunnelRoute, "finish", iter(["migrated"]))
     return actions
 
 
@@ -98,6 +104,8 @@ async def is_refused(hosts, reason):
 
 
 async def migrate_by_hand(guest):
+    plain = {"capability": "pause-before-switchover", "state": False}
+    await guest.ask("migrate-set-capabilities", capabilities=[plain])
     await guest.ask("migrate", uri="exec:sleep 0.3; cat > /dev/null")
     await guest.reaches("postmigrate")
 
@@ -109,7 +117,7 @@ def are_equal(one, other):
 @ANY_PEER
 async def test_a_guest_arrives_with_its_last_write(hosts, midway):
     await hosts.pair(theirs=drive(blank(hosts.there / "web.img").name), name="web2.qmp")
-    midway[1] = lambda: hosts.guest.write(0, 7)
+    midway["copied"] = lambda: hosts.guest.write(0, 7)
     await arrives(hosts)
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
@@ -145,7 +153,7 @@ async def test_a_file_that_another_guest_uses_is_not_written(hosts, use, monkeyp
     if use == "backing file":
         alias = qcow2(hosts.outside / "overlay.qcow2", disk)
     if use == "unseen":  # as on another host
-        monkeypatch.setattr("streams.move.io.locks.qemus_using", lambda _: set())
+        monkeypatch.setattr("streams.move.host.locks.qemus_using", lambda _: set())
     locking = "file.locking=off" if use == "no locks" else "file.locking=on"
     await hosts.qemu(hosts.there / "other.qmp", *drive(alias, locking))
     await is_refused(hosts, "is in use")
@@ -158,7 +166,7 @@ async def test_no_guest_can_open_a_disk_while_it_arrives(hosts, midway):
 
     states = []
     await hosts.pair()
-    midway[1] = start_another
+    midway["copied"] = start_another
     await arrives(hosts)
     assert states == ["ended"]
 
@@ -182,7 +190,7 @@ async def test_a_file_in_both_folders_is_not_written(hosts, midway):
         states.append(await hosts.guest.state())
 
     states = []
-    midway[0] = note_state
+    midway["first write"] = note_state
     await arrives(hosts)
     assert "running" not in states
 
@@ -213,16 +221,17 @@ async def test_two_hosts_write_no_file_that_they_share(hosts, midway, monkeypatc
     async def note_state():
         states.append(await hosts.guest.state())
 
-    monkeypatch.setattr("streams.move.io.guest_disks.plan_steps", as_other_host)
-    monkeypatch.setattr("streams.move.io.locks.qemus_using", lambda _: set())
+    monkeypatch.setattr("streams.move.source.agreement.plan_steps", as_other_host)
+    monkeypatch.setattr("streams.move.host.locks.qemus_using", lambda _: set())
     if not passes_locks:
-        monkeypatch.setattr("streams.move.io.locks.find_lock", lambda *_: None)
+        monkeypatch.setattr("streams.move.host.locks.find_lock", lambda *_: None)
     os.link(filled(hosts.here / "web.img"), hosts.there / "web.img")
-    await hosts.pair(drive(hosts.here / "web.img"), drive(hosts.there / "web.img"))
+    locking = "file.locking=on" if passes_locks else "file.locking=off"
+    await hosts.pair(*(drive(end / "web.img", locking) for end in (hosts.here, hosts.there)))
     states = []
-    midway[0] = note_state
+    midway["first write"] = note_state
     await arrives(hosts)
-    assert states == ([] if passes_locks else ["postmigrate"])
+    assert states == ([] if passes_locks else ["finish-migrate"])
 
 
 @pytest.mark.parametrize("is_written", [False, True])
@@ -234,7 +243,7 @@ async def test_a_copy_outside_the_folder_serves_only_while_it_is_equal(hosts, mi
         drive(theirs) + drive(blank(hosts.there / "web.img")),
     )
     if is_written:
-        midway[0] = lambda: hosts.guest.write(DISK_BYTES - 8192, 7)
+        midway["first write"] = lambda: hosts.guest.write(DISK_BYTES - 8192, 7)
     await (fails(hosts, "shared") if is_written else arrives(hosts))
 
 
@@ -305,11 +314,6 @@ async def test_another_backing_file_is_refused(hosts):
     await is_refused(hosts, "base.img")
 
 
-async def test_only_raw_disks_are_copied(hosts):
-    await hosts.pair(drive(qcow2(hosts.here / "a.qcow2")), drive(qcow2(hosts.there / "a.qcow2")))
-    await is_refused(hosts, "is qcow2: make it raw")
-
-
 async def test_another_memory_size_is_refused(hosts):
     await hosts.pair(theirs=[*drive(blank(hosts.there / "web.img")), "-m", "32"])
     await hosts.guest.ask("stop")
@@ -329,7 +333,7 @@ async def test_a_paused_guest_is_not_started(hosts):
 
 async def test_a_guest_paused_midway_stays_paused_holds_its_disk_and_moves_back(hosts, midway):
     await hosts.pair()
-    midway[1] = lambda: hosts.guest.ask("stop")
+    midway["copied"] = lambda: hosts.guest.ask("stop")
     await arrives(hosts, "paused")
     other = await hosts.qemu(hosts.there / "other.qmp", *drive(hosts.there / "web.img"))
     assert await other.state() == "ended"
@@ -400,7 +404,7 @@ async def test_a_restart_during_the_pause_starts_only_a_guest_that_it_stopped(ho
     await hosts.pair()
     if state == "paused":
         await hosts.guest.ask("stop")
-    midway[2] = crash
+    midway["migrated"] = crash
     with mock.patch.object(Mover, "_undo"):
         await hosts.move_guest()
     (note,) = (hosts.here / ".dwcp-guests").iterdir()
@@ -417,7 +421,7 @@ async def test_a_restart_does_not_take_a_later_migration_for_one_that_broke_off(
     await hosts.pair()
     with (
         mock.patch.object(Mover, "_undo"),
-        mock.patch("streams.move.io.guests._read_block", side_effect=OSError("killed")),
+        mock.patch("streams.move.source.memory._read_block", side_effect=OSError("killed")),
     ):
         await hosts.move_guest()
     async with qmp.monitor(hosts.here / "web.qmp") as qemu:
@@ -453,9 +457,15 @@ async def test_a_paused_guest_that_the_target_cannot_load_is_not_started(hosts):
     assert await hosts.guest.state() in ("paused", "postmigrate")
 
 
-async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, midway):
+async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, monkeypatch):
+    async def unlink_and_ask(qemu, command, **arguments):
+        if command == "migrate":
+            (hosts.here / ".web.qmp.out").unlink()
+        return await ask(qemu, command, **arguments)
+
+    ask = qmp.Monitor.ask
     await hosts.pair()
-    midway[0] = lambda: asyncio.to_thread((hosts.here / ".web.qmp.out").unlink)
+    monkeypatch.setattr(qmp.Monitor, "ask", unlink_and_ask)
     await fails(hosts, "Failed to connect")
 
 
@@ -487,7 +497,7 @@ async def test_a_guest_is_resumed_once_its_monitor_answers_again(hosts, midway, 
         raise OSError("a bad sector")
 
     await hosts.pair()
-    midway[2] = freeze_and_fail
+    midway["migrated"] = freeze_and_fail
     assert "once its monitor answers" in (await hosts.move_guest()).reason
     assert "still being undone" in (await hosts.move_guest()).reason
     monkeypatch.undo()
@@ -500,9 +510,9 @@ async def test_an_image_does_not_replace_a_guest_s_disk(hosts, midway, when):
     filled(hosts.here / "web.img")
     disk = blank(hosts.there / "web.img")
     options = ["-incoming", "defer"] if when == "waiting" else []
-    midway[1] = lambda: hosts.qemu(hosts.there / "web.qmp", *drive(disk), *options)
+    midway["copied"] = lambda: hosts.qemu(hosts.there / "web.qmp", *drive(disk), *options)
     if when != "midway":
-        await midway.pop(1)()
+        await midway.pop("copied")()
     async with hosts.linked():
         move = await hosts.move("web.img")
     assert "is in use" in move.reason

@@ -6,8 +6,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from schemas.errors import BadUnitError
-from streams.move import pages
-from streams.move.pages import PAGE_BYTES, SeenPages, decode_extent, encode_extent, page_hashes
+from streams.move.model import pages
+from streams.move.model.pages import (
+    PAGE_BYTES,
+    SeenPages,
+    decode_extent,
+    encode_extent,
+    page_hashes,
+)
 
 
 def content(letters: str, rest: int) -> bytes:

@@ -5,6 +5,7 @@ import contextlib
 import json
 import socket
 import struct
+import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
@@ -22,6 +23,7 @@ STREAM_SILENT_S: Final = 60.0  # QEMU flushes the guest's disks before the last 
 RETRY_S: Final = 0.5
 POLL_S: Final = 0.01
 _ENDED: Final = (None, "none", "completed", "failed", "cancelled")
+_TWO_WAY: Final = ("multifd", "postcopy-ram", "return-path")
 _CREDENTIALS: Final = struct.Struct("iII")  # pid, uid, gid
 _NBD_NAME_BYTES_MAX: Final = 4_096
 _LINE_BYTES_MAX: Final = 1 << 20
@@ -33,6 +35,23 @@ class GuestGoneError(MoveError):
 
 class CommandError(MoveError):
     """QEMU refused a command."""
+
+
+class Memory(NamedTuple):
+    """How far a migration is with the guest's memory. Pages of zeros count in full."""
+
+    done_bytes: int = 0
+    left_bytes: int = 0
+    passes: int = 0
+    throttle_percent: int = 0
+
+
+class Moment(NamedTuple):
+    """A point in a migration, by its own clock."""
+
+    setup_ms: int
+    total_ms: int
+    passes: int
 
 
 class Migration(NamedTuple):
@@ -48,15 +67,35 @@ class Migration(NamedTuple):
     has_sent: bool
     statistics: tuple[int, ...]
     is_listening: bool
+    blockers: list[str]
+    memory: Memory
+    moment: Moment
+    downtime_ms: int
 
     @property
     def has_ended(self) -> bool:
         """Whether none is under way."""
         return self.status in _ENDED
 
+    def was_paused_at(self, moment: Moment) -> bool:
+        """Tell whether this completed migration had the guest paused at that moment."""
+        end = self.moment
+        is_within = end.total_ms - self.downtime_ms <= moment.total_ms <= end.total_ms
+        return is_within and (end.setup_ms, end.passes) == (moment.setup_ms, moment.passes + 1)
+
     def failure(self) -> MoveError:
         """Return QEMU's reason why it did not complete."""
         return MoveError(f"QEMU's migration ended: {self.error or self.status}")
+
+
+def own_name(move_id: str, number: int) -> str:
+    """Return a name for something that a move adds to a QEMU."""
+    return f"dwcp-{move_id}-{number}"
+
+
+def is_own(name: str, move_id: str) -> bool:
+    """Tell whether `own_name` made a name for this move."""
+    return name.startswith(f"dwcp-{move_id}-")
 
 
 @contextlib.asynccontextmanager
@@ -71,10 +110,15 @@ async def deadline(failure: str, timeout_s: float | None = None) -> AsyncIterato
 
 
 class Monitor:
-    """A connection to a QEMU's monitor, which serves one at a time."""
+    """A connection to a QEMU's monitor, which serves one at a time.
+
+    Attributes:
+        stopped_at_s: Unix time at which the guest was seen to stop, unless it has resumed.
+    """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
+        self.stopped_at_s: float | None = None
 
     @property
     def pid(self) -> int:
@@ -94,18 +138,20 @@ class Monitor:
             GuestGoneError: QEMU ended.
             MoveError: It refused, was silent for 30 s, or has not accepted the connection.
         """
-        words = {"execute": command, "arguments": arguments}
+        # QEMU may send us the answer that the client before us did not wait for.
+        words = {"execute": command, "arguments": arguments, "id": uuid.uuid4().hex}
         if self._writer.is_closing():  # uvloop would raise RuntimeError
             raise GuestGoneError(f"QEMU ended before {command}")
         try:
             self._writer.write(json.dumps(words).encode() + b"\n")
             async with asyncio.timeout(ANSWER_S):
                 while line := await self._reader.readline():
-                    found = json.loads(line)
+                    found = self._parse(line)
+                    if found.get("id") != words["id"]:
+                        continue
                     if "error" in found:
                         raise CommandError(f"QEMU, {command}: {found['error']['desc']}")
-                    if "return" in found:  # else an event, or the greeting
-                        return found["return"]
+                    return found["return"]
         except TimeoutError as error:
             raise MoveError(
                 f"QEMU did not answer {command}: it hangs, or another program holds its monitor"
@@ -118,6 +164,21 @@ class Monitor:
             raise MoveError(f"cannot send {command} to QEMU: {error}") from error
         raise GuestGoneError(f"QEMU ended at {command}")
 
+    async def wait_for_event(self, timeout_s: float = POLL_S) -> None:
+        """Sleep, but wake as soon as QEMU says something. The next command meets any error."""
+        with contextlib.suppress(OSError):
+            async with asyncio.timeout(timeout_s):
+                self._parse(await self._reader.readline() or b"{}")
+
+    def _parse(self, line: bytes) -> dict[str, Any]:
+        found: dict[str, Any] = json.loads(line)
+        match found:
+            case {"event": "STOP", "timestamp": time}:
+                self.stopped_at_s = time["seconds"] + time["microseconds"] / 1e6
+            case {"event": "RESUME"}:
+                self.stopped_at_s = None
+        return found
+
     async def run_state(self) -> str:
         """Return what the guest does: `running`, `paused`, `inmigrate`, `postmigrate` ..."""
         status: str = (await self.ask("query-status"))["status"]
@@ -126,14 +187,27 @@ class Monitor:
     async def migration(self) -> Migration:
         """Return the state of the latest migration, in either direction."""
         found = await self.ask("query-migrate")
-        times_ms = [found.get(name, 0) for name in ("total-time", "setup-time", "downtime")]
-        pages = [found.get("ram", {}).get(name, 0) for name in ("normal", "duplicate")]
+        total_ms = found.get("total-time", 0)
+        setup_ms = found.get("setup-time", 0)
+        downtime_ms = found.get("downtime", 0)
+        ram = found.get("ram", {})
+        pages = [ram.get(name, 0) for name in ("normal", "duplicate")]
+        memory = Memory(
+            done_bytes=sum(pages) * ram.get("page-size", 0),
+            left_bytes=ram.get("remaining", 0),
+            passes=ram.get("dirty-sync-count", 0),
+            throttle_percent=found.get("cpu-throttle-percentage", 0),
+        )
         return Migration(
             status=found.get("status"),
             error=found.get("error-desc"),
             has_sent=found.get("status") == "completed" and "ram" in found,
-            statistics=(*times_ms, *pages),
+            statistics=(total_ms, setup_ms, downtime_ms, *pages),
             is_listening="socket-address" in found,
+            blockers=found.get("blocked-reasons", []),
+            memory=memory,
+            moment=Moment(setup_ms, total_ms, memory.passes),
+            downtime_ms=downtime_ms,
         )
 
     async def ended_migration(self, statuses: Collection[str | None] = _ENDED) -> Migration:
@@ -153,6 +227,20 @@ class Monitor:
         """Switch a migration capability."""
         wanted = {"capability": name, "state": is_on}
         await self.ask("migrate-set-capabilities", capabilities=[wanted])
+
+    async def require_plain_stream(self) -> None:
+        """Raise `MoveError` if a migration would need more than one stream in one direction."""
+        for name in _TWO_WAY:
+            if await self.has_capability(name):
+                raise MoveError(f"QEMU has the migration capability {name}: turn it off")
+
+    async def downtime_limit_ms(self) -> int:
+        """Return how long a pause QEMU aims at."""
+        return int((await self.ask("query-migrate-parameters"))["downtime-limit"])
+
+    async def set_downtime_limit(self, limit_ms: int) -> None:
+        """Change that, also during a migration."""
+        await self.ask("migrate-set-parameters", **{"downtime-limit": limit_ms})
 
     async def activate_disks(self) -> None:
         """Make a paused guest take its disks after a migration, as `cont` would.

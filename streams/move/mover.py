@@ -1,35 +1,41 @@
-"""Moves images to nodes of other regions, and takes theirs in.
+"""All moves of a node: takes orders, runs them side by side, and remembers how they ended.
 
-The target asks for a few extents ahead and says what it holds there; the source answers. So the
-target bounds what is under way. A move that a break interrupts goes on where it was; after a
-restart of either end the same order finds what is on the target's disk.
+A move waits only for what it needs: its link, an earlier move of the same guest or to the same
+path, and a place at its target node.
 """
 
 import asyncio
 import contextlib
 import time
 import uuid
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Hashable
 from pathlib import Path
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from schemas.errors import DwcpError, InvalidChangeError, MoveError
-from schemas.ids import NAME_SUFFIX
 from schemas.registry import Record
 from streams.move import status
-from streams.move.io import qmp
-from streams.move.io.files import SourceImage, path_below
-from streams.move.io.guest_notes import Note, read_notes
-from streams.move.io.guests import SendingGuest
-from streams.move.io.receiving import Halves, MoveReceiver
-from streams.move.io.sending import MoveLink, SendingMove
-from streams.move.status import MoveOrder, MoveStatus
+from streams.move.host import qmp
+from streams.move.host.notes import Note, read_notes
+from streams.move.host.paths import path_below
+from streams.move.images.files import SourceImage
+from streams.move.images.receiving import Halves
+from streams.move.images.sending import SendingMove
+from streams.move.link.session import MoveLink
+from streams.move.link.sessions import Sessions
+from streams.move.model.phases import Phase
+from streams.move.receiver import MoveReceiver
+from streams.move.source.departure import Departure
+from streams.move.status import MoveOptions, MoveOrder, MoveStatus
+from streams.move.target.arrivals import Arrivals
 
-MOVES_MAX: Final = 100  # that wait, and that are remembered
+MOVES_MAX: Final = 100  # that have not ended, and that are remembered
+PARALLEL_MAX: Final = 8  # to one node
 
 
 class Mover:
-    """All moves of a node; those outwards one after the other.
+    """Sends and receives.
 
     Args:
         folder: Images are read and written below it; None: nothing is moved.
@@ -40,16 +46,18 @@ class Mover:
         self._folder = folder
         self._peers = peers
         self._halves = Halves(folder)
-        self._links: dict[tuple[str, str], MoveLink] = {}
-        self._came = asyncio.Event()
+        self._arrivals = Arrivals(folder)
+        self._sessions = Sessions()
         self._moves: dict[str, MoveStatus] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sending: dict[str, SendingMove] = {}
         self._undoing: dict[Path, asyncio.Task[str]] = {}  # by monitor
-        self._turn = asyncio.Lock()
+        self._withdrawing: dict[str, asyncio.Task[None]] = {}
+        self._turns: WeakValueDictionary[Hashable, asyncio.Semaphore] = WeakValueDictionary()
+        self._began_s: dict[str, float] = {}
 
-    def start(self, order: MoveOrder) -> MoveStatus:
-        """Begin to move an image; the same order again returns the move that is under way.
+    def start(self, order: MoveOrder, options: MoveOptions = MoveOptions()) -> MoveStatus:  # noqa: B008 - it cannot change
+        """Begin a move; the same order again returns the move that is under way.
 
         Raises:
             InvalidChangeError: Path or region are wrong.
@@ -62,13 +70,17 @@ class Mover:
             raise InvalidChangeError("to", order.to, f"name one of the peers: {known}")
         path = path_below(self._folder, order.path)
         for found in self._moves.values():
-            if found.order == order and found.state not in status.ENDED:
+            is_same = found.order == order and found.options.dry_run == options.dry_run
+            if is_same and found.state not in status.ENDED:
+                if options.slow_down and not found.options.slow_down:
+                    remedy = f"the move {found.id} runs without it: cancel that first"
+                    raise InvalidChangeError("slow_down", options.slow_down, remedy)
                 return found
         if len(self._tasks) >= MOVES_MAX:
             raise MoveError(f"{MOVES_MAX} moves are queued: try later")
         for old in [m for m in self._moves.values() if m.state in status.ENDED][: -MOVES_MAX + 1]:
             del self._moves[old.id]
-        move = MoveStatus(uuid.uuid4().hex[:12], order)
+        move = MoveStatus(uuid.uuid4().hex[:12], order, options=options)
         self._begin(
             move, self._move_guest(move) if path.is_socket() else self._move_image(move, path)
         )
@@ -76,6 +88,7 @@ class Mover:
 
     def resume(self) -> None:
         """Go on with guests that were on their way when the node ended; once, at its start."""
+        self._arrivals.resume()
         for move_id, note in read_notes(self._folder) if self._folder is not None else ():
             move = MoveStatus(move_id, note.order, is_given=note.is_given)
             self._begin(move, self._move_guest(move, note))
@@ -110,35 +123,34 @@ class Mover:
 
     def open_link(self, peer: str, node: str, submit: Callable[[bytes], None]) -> MoveLink:
         """Note that a session is open; it must be closed by `close_link`."""
-        link = self._links[peer, node] = MoveLink(node, submit)
-        self._came.set()
+        link = MoveLink(node, submit)
+        self._sessions.add(peer, link)
         return link
 
     def close_link(self, peer: str, link: MoveLink) -> None:
         """Note that a session has ended."""
         link.close()
-        if self._links.get((peer, link.node)) is link:
-            del self._links[peer, link.node]
+        self._sessions.remove(peer, link)
 
     def receive(self, answer: Callable[[Record], None]) -> MoveReceiver:
         """Return who takes in what a session brings."""
-        return MoveReceiver(self._halves, answer)
+        return MoveReceiver(self._halves, self._arrivals, answer)
 
     async def close(self) -> None:
         """End all moves; after the links."""
-        for running in (self._tasks, self._undoing):  # the next start finishes an undo
+        # The next start finishes an undo.
+        for running in (self._tasks, self._undoing, self._withdrawing):
             tasks = [*running.values()]
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
+        await self._arrivals.close()
         await self._halves.close()
 
     async def _run(self, move: MoveStatus, work: Coroutine[Any, Any, None]) -> None:
-        began_s = time.monotonic()
+        self._began_s[move.id] = time.monotonic()
         try:
-            async with self._turn:
-                began_s = time.monotonic()
-                await work
+            await work
             move.state, move.reason = status.DONE, ""
         except (DwcpError, OSError) as error:
             move.state, move.reason = status.FAILED, str(error)
@@ -146,36 +158,66 @@ class Mover:
             move.state, move.reason = status.CANCELLED, ""
             raise
         finally:
-            work.close()  # where its turn never came
-            move.duration_s = round(time.monotonic() - began_s, 3)
+            move.duration_s = round(time.monotonic() - self._began_s.pop(move.id), 3)
             move.remaining_s = 0.0 if move.state == status.DONE else None
             self._sending.pop(move.id, None)
             del self._tasks[move.id]
 
+    def _turn(self, needed: Hashable, places: int = 1) -> asyncio.Semaphore:
+        return self._turns.setdefault(needed, asyncio.Semaphore(places))
+
+    @contextlib.asynccontextmanager
+    async def _admitted(self, move: MoveStatus) -> AsyncIterator[None]:
+        """Wait for the target. A move holds nothing until that is connected."""
+        link = await self._sessions.reach(move)
+        if move.options.dry_run:
+            if not link.has_tunnels:
+                raise MoveError(f"{link.node} is too old for a dry run: upgrade that node")
+            yield
+            return
+        node = move.order.to, link.node
+        places = PARALLEL_MAX if link.has_tunnels else 1  # an older node refuses a ninth image
+        async with self._turn((node, Path(move.order.destination))), self._turn(node, places):
+            self._began_s[move.id] = time.monotonic()
+            yield
+
     async def _move_image(self, move: MoveStatus, path: Path) -> None:
-        with contextlib.closing(SourceImage(path)) as image:
-            sending = self._sending[move.id] = SendingMove(move, image)
-            while not await sending.ship(await self._link(move)):
-                move.breaks += 1
+        SourceImage(path).close()  # a wrong name fails at once
+        async with self._admitted(move):
+            with contextlib.closing(SourceImage(path)) as image:
+                sending = self._sending[move.id] = SendingMove(move, image)
+                if move.options.dry_run:
+                    await sending.check(await self._sessions.reach(move))
+                    return
+                while not await sending.ship(await self._sessions.reach(move)):
+                    move.breaks += 1
 
     async def _move_guest(self, move: MoveStatus, note: Note | None = None) -> None:
         assert self._folder is not None, "a guest of that folder"
-        guest = SendingGuest(move, self._folder, note)
-        if guest.path in self._undoing:
-            raise MoveError("the guest's last move is still being undone: free its monitor")
-        if note is not None and not note.is_given:
-            raise MoveError(f"this node was restarted; {await self._undo(guest)}")
-        try:
-            while not await guest.ship(await self._link(move)):
-                move.breaks += 1
-        except BaseException as error:
-            if not move.is_given:
-                outcome = await self._undo(guest)
-                if isinstance(error, Exception):
-                    raise MoveError(f"{error}; {outcome}") from error
-            raise
+        guest = Departure(move, self._folder, self._sessions, note)
+        if move.options.dry_run and self._turn(guest.path).locked():
+            raise MoveError("the guest is moving already")
+        admitted = self._admitted(move) if note is None else contextlib.nullcontext()
+        async with admitted, self._turn(guest.path):
+            if guest.path in self._undoing:
+                raise MoveError("the guest's last move is still being undone: free its monitor")
+            try:
+                await guest.run()
+            except BaseException as error:
+                if guest.phase is Phase.UNDO:
+                    self._withdraw(move, guest)
+                    outcome = await self._undo(guest)
+                    if isinstance(error, Exception):
+                        raise MoveError(f"{error}; {outcome}") from error
+                raise
+            if move.options.dry_run:
+                self._withdraw(move, guest)
 
-    async def _undo(self, guest: SendingGuest) -> str:
+    def _withdraw(self, move: MoveStatus, guest: Departure) -> None:
+        task = self._withdrawing[move.id] = asyncio.ensure_future(guest.withdraw())
+        task.add_done_callback(lambda _: self._withdrawing.pop(move.id))
+
+    async def _undo(self, guest: Departure) -> str:
         """Say what became of a guest that stays. A busy monitor must not hold up other moves."""
         undoing = self._undoing[guest.path] = asyncio.ensure_future(guest.undo())
         undoing.add_done_callback(lambda _: self._undoing.pop(guest.path))
@@ -183,23 +225,3 @@ class Mover:
         if not undoing.done():
             return "the guest gets its run state back once its monitor answers"
         return undoing.result()
-
-    async def _link(self, move: MoveStatus) -> MoveLink:
-        """Wait for a session with the node that the image goes to."""
-        region, node = move.order.to, move.order.node
-        while True:
-            there = [link for (to, _), link in self._links.items() if to == region]
-            found = [
-                link
-                for link in there
-                if node in ("", link.node) or link.node.startswith(node + NAME_SUFFIX)
-            ]
-            if len(found) > 1:
-                names = ", ".join(sorted(link.node for link in found))
-                raise MoveError(f"{region} has several nodes, choose one: {names}")
-            if found:
-                move.reason = ""
-                return found[0]
-            move.state, move.reason = status.WAITING, f"{node or region} is not connected"
-            self._came.clear()
-            await self._came.wait()

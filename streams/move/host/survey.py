@@ -4,9 +4,10 @@ import contextlib
 import errno
 import hashlib
 import os
+import re
 import socket
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from itertools import islice
 from pathlib import Path
 from typing import Final
@@ -15,11 +16,11 @@ import psutil
 import xxhash
 
 from schemas.errors import MoveError
-from streams.move.disks import FileFacts, Image, Survey, parse_disks
-from streams.move.io import locks, qcow2
-from streams.move.io.qmp import Monitor
-from streams.move.io.sending import in_thread
-from streams.move.pages import EXTENT_BYTES, PAGE_BYTES
+from streams.move.host import locks, qcow2
+from streams.move.host.qmp import Monitor
+from streams.move.host.tasks import in_thread
+from streams.move.model.disks import FileFacts, Image, Survey, parse_disks
+from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES
 
 _MARKS_MAX: Final = 4_096
 _BLANK_EXTENTS: Final = 64  # a disk that begins with so many extents of zeros counts as empty
@@ -39,7 +40,13 @@ async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None
             if not image.is_network:
                 await in_thread(_locate, image, qemu.pid, folder, first_mark)
         disk.images[0].may_differ = await in_thread(_is_read_only_with_data, disk.images[0])
-    return Survey(host=_host(), memory_bytes=memory.get("base-memory"), disks=disks)
+    return Survey(
+        host=_host(),
+        memory_bytes=memory.get("base-memory"),
+        machine=await qemu.ask("qom-get", path="/machine", property="type"),
+        devices=await _device_types(qemu),
+        disks=disks,
+    )
 
 
 def examine(name: str, first_mark: int | None = None) -> FileFacts:
@@ -70,15 +77,15 @@ def identity(file: os.stat_result) -> str:
     return f"{_host()}/{file.st_dev}/{file.st_ino}"
 
 
-async def digest(name: str, is_wanted: Callable[[], bool] = lambda: True) -> bytes:
-    """Hash a file's content, whichever of its zeros are holes. Stops once it is not wanted."""
+async def digest(name: str) -> bytes:
+    """Hash a file's content, whichever of its zeros are holes."""
     total = hashlib.sha256()
     with await in_thread(Path(name).open, "rb") as file:
         parts = (
             hashlib.sha256(b"%d:%b" % (offset, content)).digest() if content else b""
             for offset, content in _allocated_extents(file.fileno())
         )
-        while is_wanted() and (part := await in_thread(lambda: next(parts, None))) is not None:
+        while (part := await in_thread(lambda: next(parts, None))) is not None:
             total.update(part)
     return total.digest()
 
@@ -87,6 +94,14 @@ def is_blank(descriptor: int) -> bool:
     """Tell whether an image is as `truncate` or `qemu-img create` left it."""
     extents = islice(_allocated_extents(descriptor), _BLANK_EXTENTS)
     return qcow2.is_unwritten(descriptor) or not any(content for _, content in extents)
+
+
+async def _device_types(qemu: Monitor) -> list[str]:
+    types = ["CPU" for _ in await qemu.ask("query-cpus-fast")]
+    for container in ("/machine/peripheral", "/machine/peripheral-anon"):
+        for member in await qemu.ask("qom-list", path=container):
+            types += re.findall(r"^child<(.+)>$", member["type"])
+    return types
 
 
 def _is_read_only_with_data(image: Image) -> bool:

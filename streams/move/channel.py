@@ -1,14 +1,14 @@
-"""Carries images over a link."""
+"""Carries moves over a link."""
 
 from functools import partial
 
 from schemas.registry import Record
 from streams.links.channel import Channel, InboundPort, OutboundPort
-from streams.move.io.mover import Mover
-from streams.move.io.sending import MoveLink
+from streams.move.link.session import MoveLink
+from streams.move.mover import Mover
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
-from transport.messages import MOVE_CHECKS
+from transport.messages import MOVE_TUNNELS
 from transport.session.control import MOVE_FLOW
 
 
@@ -27,7 +27,8 @@ class ImageSender(Channel):
         submit = partial(self._port.submit, MOVE_FLOW, Traffic.BULK)
         self._link = self._mover.open_link(self._port.peer, self._port.peer_node, submit)
         self._link.transfer_s = self._port.status.control.transfer_s
-        self._link.has_checks = MOVE_CHECKS in self._port.session.capabilities
+        self._link.room_bytes = partial(self._port.room_bytes, MOVE_FLOW)
+        self._link.has_tunnels = MOVE_TUNNELS in self._port.session.capabilities
 
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""

@@ -2,6 +2,7 @@
 
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum, auto
 from typing import Any, Final, NamedTuple
@@ -10,7 +11,10 @@ from pydantic import BaseModel
 
 from schemas.errors import MoveError
 
-SHARE_OR_COPY: Final = "put it on shared storage, or as a raw file in move.folder at both ends"
+SHARE_OR_COPY: Final = "put it on shared storage, or give the waiting QEMU a file in move.folder"
+SHARE_OR_UPGRADE: Final = (
+    "put it on shared storage, or as a raw file in move.folder at both ends, or upgrade both nodes"
+)
 _RAW: Final = ("raw", "file")  # the second where QEMU was given no format
 _FILE_DRIVERS: Final = ("file", "host_device", "host_cdrom")
 _PROTOCOL: Final = re.compile(r"[^/:]+:")
@@ -62,9 +66,14 @@ class Image(BaseModel):
     may_differ: bool = False
 
     @property
+    def is_raw(self) -> bool:
+        """Whether the file is what the guest sees."""
+        return self.format in _RAW
+
+    @property
     def is_copyable(self) -> bool:
-        """Only raw files are: of another format, the waiting QEMU has read the tables already."""
-        return self.in_folder is not None and self.format in _RAW
+        """Whether it can move as a file, as it must with a node before 0.5.0."""
+        return self.in_folder is not None and self.is_raw
 
 
 class Disk(BaseModel):
@@ -74,6 +83,21 @@ class Disk(BaseModel):
     qdev: str
     size_bytes: int
     images: list[Image]
+    node: str
+    has_snapshots: bool
+
+    @property
+    def written_images(self) -> list[Image]:
+        """The files that a write to it changes: the top image, and that one's data files."""
+        top, *below = self.images
+        return [top, *(image for image in below if image.is_writable)]
+
+    @property
+    def data_bytes(self) -> int:
+        """About how much of it is no hole."""
+        if any(image.facts is None or image.facts.is_device for image in self.images):
+            return self.size_bytes
+        return min(self.size_bytes, sum(image.allocated_bytes for image in self.images))
 
     @property
     def is_flash(self) -> bool:
@@ -86,7 +110,27 @@ class Survey(BaseModel):
 
     host: str
     memory_bytes: int | None
+    machine: str
+    devices: list[str]
     disks: list[Disk]
+
+    @property
+    def images(self) -> list[Image]:
+        """Those of all disks."""
+        return [image for disk in self.disks for image in disk.images]
+
+    def disk_to_write(self, name: str) -> Disk:
+        """Return the disk with this top image. Raises `MoveError` unless a move may write it."""
+        disk = next((disk for disk in self.disks if disk.images[0].name == name), None)
+        if disk is None or not _may_be_written(disk):
+            raise MoveError(f"{name} is no disk of the waiting QEMU in move.folder")
+        uses = Counter(image.facts.identity for image in self.images if image.facts)
+        for image in disk.written_images:
+            if image.facts and uses[image.facts.identity] > 1:
+                raise MoveError(
+                    f"the waiting QEMU uses {image.name} twice: give each disk its own file"
+                )
+        return disk
 
 
 class Action(Enum):
@@ -100,11 +144,12 @@ class Action(Enum):
 
 
 class Step(NamedTuple):
-    """The plan for one image."""
+    """The plan for one image of our `disk`. Copying its top image covers all of it."""
 
     action: Action
     ours: Image
     theirs: Image
+    disk: Disk
 
 
 def parse_disks(devices: Sequence[Mapping[str, Any]]) -> list[Disk]:
@@ -115,6 +160,8 @@ def parse_disks(devices: Sequence[Mapping[str, Any]]) -> list[Disk]:
             qdev=device.get("qdev", ""),
             size_bytes=medium["image"]["virtual-size"],
             images=[*_parse_images(medium["image"], is_writable=not medium["ro"])],
+            node=medium["node-name"],
+            has_snapshots="snapshots" in medium["image"],
         )
         for device in devices
         if (medium := device.get("inserted"))
@@ -128,6 +175,11 @@ def plan_steps(ours: Survey, theirs: Survey) -> list[Step]:
             f"the guest has {ours.memory_bytes} bytes of memory and the waiting QEMU "
             f"{theirs.memory_bytes}: start both with the same options (-m)"
         )
+    if ours.machine != theirs.machine:
+        raise MoveError(
+            f"the guest is a {ours.machine} and the waiting QEMU a {theirs.machine}: "
+            "start both with the same options (-machine)"
+        )
     steps: list[Step] = []
     for disk in ours.disks:
         if (other := _partner(disk, theirs.disks)) is not None:
@@ -135,15 +187,18 @@ def plan_steps(ours: Survey, theirs: Survey) -> list[Step]:
     return steps
 
 
-def not_shared(ours: Image, theirs: Image | None = None) -> MoveError:
+def missing_devices(ours: Survey, theirs: Survey) -> list[str]:
+    """Return the types of CPUs and devices that the waiting QEMU has too few of."""
+    return sorted(Counter(ours.devices) - Counter(theirs.devices))
+
+
+def not_shared(ours: Image, theirs: Image) -> MoveError:
     """Return the refusal of an image that is neither shared nor copied."""
-    if ours.in_folder is not None and not ours.is_copyable:
-        return MoveError(
-            f"{ours.name} is {ours.format}: make it raw, `qemu-img convert -O raw`, "
-            "or put it on shared storage"
-        )
-    instead = f", and the waiting QEMU has another file at {theirs.name}" if theirs else ""
-    return MoveError(f"{ours.name} is neither copied nor shared{instead}: {SHARE_OR_COPY}")
+    remedy = SHARE_OR_COPY if theirs.in_folder is None else "share it, or make both files equal"
+    return MoveError(
+        f"{ours.name} is neither copied nor shared, "
+        f"and the waiting QEMU has another file at {theirs.name}: {remedy}"
+    )
 
 
 def differing_share(before: Sequence[int], theirs: Sequence[int], after: Sequence[int]) -> float:
@@ -217,20 +272,46 @@ def _disk_steps(disk: Disk, other: Disk, *, is_same_host: bool) -> Iterator[Step
     top = disk.images[0]
     if disk.size_bytes != other.size_bytes:
         if other.images[0].may_differ and not (top.is_writable or disk.is_flash):
-            yield Step(Action.WARN, top, other.images[0])
+            yield Step(Action.WARN, top, other.images[0], disk)
             return
         raise MoveError(f"the target's {other.images[0].name} must have {disk.size_bytes:,} bytes")
+    if _is_copied(disk, other):
+        yield Step(Action.COPY, top, other.images[0], disk)
+        return
     if len(disk.images) != len(other.images):
         raise not_shared(top, other.images[0])
+    if disk.is_flash:
+        return
     for ours, theirs in zip(disk.images, other.images, strict=True):
-        # Other overlays may depend on a backing file, so it is never written.
-        can_copy = ours is top and ours.is_copyable and theirs.is_copyable
-        if disk.is_flash and not (can_copy and ours.is_writable):
-            continue
         if ours.is_network or theirs.is_network:
-            yield Step(_network_action(ours, theirs, is_same_host=is_same_host), ours, theirs)
+            action = _network_action(ours, theirs, is_same_host=is_same_host)
         else:
-            yield Step(_file_action(ours, theirs, can_copy=can_copy), ours, theirs)
+            action = _file_action(ours, theirs)
+        yield Step(action, ours, theirs, disk)
+
+
+def _may_be_written(disk: Disk) -> bool:
+    return all(image.in_folder is not None and image.facts for image in disk.written_images)
+
+
+def _is_copied(disk: Disk, other: Disk) -> bool:
+    ours = disk.images[0]
+    theirs = other.images[0]
+    if ours.facts is None or _is_one_file(ours, theirs) or not _may_be_written(other):
+        return False
+    if ours.is_writable:
+        return True
+    # Equal read-only disks of another format can be unequal files, and serve other guests.
+    is_comparable = ours.is_copyable and theirs.is_copyable
+    return not disk.is_flash and (is_comparable or not theirs.may_differ)
+
+
+def _is_one_file(ours: Image, theirs: Image) -> bool:
+    here = ours.facts
+    there = theirs.facts
+    if here is None or there is None:
+        return False
+    return here.identity == there.identity or (here.mark is not None and here.mark == there.mark)
 
 
 def _network_action(ours: Image, theirs: Image, *, is_same_host: bool) -> Action:
@@ -244,14 +325,12 @@ def _network_action(ours: Image, theirs: Image, *, is_same_host: bool) -> Action
     )
 
 
-def _file_action(ours: Image, theirs: Image, *, can_copy: bool) -> Action:
+def _file_action(ours: Image, theirs: Image) -> Action:
+    if _is_one_file(ours, theirs):
+        return Action.NONE
     here = ours.facts
     there = theirs.facts
     if here is not None and there is not None:
-        if here.identity == there.identity or (here.mark is not None and here.mark == there.mark):
-            return Action.NONE
-        if can_copy:
-            return Action.COPY
         is_readable = here.sample is not None and there.sample is not None
         will_diverge = ours.is_writable and here.is_local and there.is_local
         if will_diverge and (ours.in_folder is not None or not is_readable):

@@ -1,17 +1,21 @@
 """Images on disk: what may be read and written, and a half one that becomes whole."""
 
 import contextlib
+import errno
 import hashlib
 import os
 import shutil
 import stat
-from pathlib import Path, PurePosixPath
+from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
-from schemas.errors import InvalidChangeError, MoveError
-from streams.move.io import locks, qcow2
-from streams.move.pages import (
+from schemas.errors import MoveError
+from streams.move.host import locks, qcow2
+from streams.move.host.paths import HALF, sync_folder
+from streams.move.model.pages import (
     EXTENT_BYTES,
+    HOLE_EXTENTS_MAX,
     PAGE_BYTES,
     changed_runs,
     decode_extent,
@@ -19,33 +23,34 @@ from streams.move.pages import (
     page_hashes,
 )
 
-_HALF: Final = ".dwcp-half"
 _BLOCK_BYTES: Final = 512  # of `st_blocks`, whatever the disk's own are (stat(2))
 
 
-def path_below(folder: Path, name: str) -> Path:
-    """Return the path of an image.
-
-    Raises:
-        InvalidChangeError: It would lie elsewhere, also by a symbolic link.
-    """
-    written = PurePosixPath(name)
-    is_plain = bool(written.parts) and "\0" not in name and ".." not in written.parts
-    if not is_plain or written.is_absolute() or name.endswith((_HALF, "/")):
-        raise InvalidChangeError("path", name, "write a path below move.folder, like vm/web.img")
-    found = (folder / written).resolve()
-    if not found.is_relative_to(folder.resolve()):
-        raise InvalidChangeError("path", name, "it leads out of move.folder")
-    return found
+def hash_zeros(update: Callable[[bytes], None], size_bytes: int) -> None:
+    """Add a hole to an image's SHA-256, which has no shortcut for it."""
+    zeros = bytes(EXTENT_BYTES)
+    for start in range(0, size_bytes, EXTENT_BYTES):
+        update(zeros[: size_bytes - start])
 
 
-def sync_folder(folder: Path) -> None:
-    """Bring the names in a folder to the disk."""
-    opened = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(opened)
-    finally:
-        os.close(opened)
+def check_target(path: Path, disk_bytes: int, *, in_place: bool = False) -> None:
+    """Raise `MoveError` or `OSError` unless an image can arrive here. Nothing is changed."""
+    if path.is_dir():
+        raise MoveError(f"{path} is a folder")
+    if path.exists() and not path.is_file():
+        raise MoveError(f"{path} is not a file")
+    folder = next(parent for parent in path.parents if parent.exists())
+    if not in_place and not (folder.is_dir() and os.access(folder, os.W_OK)):
+        raise MoveError(f"{folder} is no folder that the node may write")
+    half_path = path if in_place else _half_path(path)
+    free = shutil.disk_usage(folder).free
+    if half_path.is_file():
+        free += half_path.stat().st_blocks * _BLOCK_BYTES
+    if disk_bytes > free:
+        raise MoveError(f"{path.name} needs {disk_bytes:,} bytes, {free:,} are free in {folder}")
+    if path.exists() and not in_place:
+        with path.open("rb") as old:
+            locks.require_unused(old.fileno(), path)
 
 
 class SourceImage:
@@ -81,9 +86,16 @@ class SourceImage:
             MoveError: Somebody writes to the image.
         """
         found = os.pread(self._file.fileno(), EXTENT_BYTES, index * EXTENT_BYTES)
-        if self._stamp() != self._before and not self._may_change:
-            raise MoveError(f"{self._path} changed while it was read: stop what writes to it")
+        self._require_unchanged()
         return found
+
+    def hole_bytes(self, index: int) -> int:
+        """Return the size of the extents without data that begin with this one; see `read`."""
+        start = index * EXTENT_BYTES
+        end = min(self.size_bytes, start + HOLE_EXTENTS_MAX * EXTENT_BYTES)
+        data = _next_data(self._file.fileno(), start, end)
+        self._require_unchanged()
+        return (end if data == end else data - data % EXTENT_BYTES) - start
 
     def has_writer(self) -> bool:
         """Tell whether a QEMU has it open for writing."""
@@ -96,6 +108,10 @@ class SourceImage:
     def close(self) -> None:
         """Close the file."""
         self._file.close()
+
+    def _require_unchanged(self) -> None:
+        if self._stamp() != self._before and not self._may_change:
+            raise MoveError(f"{self._path} changed while it was read: stop what writes to it")
 
     def _stamp(self) -> tuple[int, int]:
         found = os.fstat(self._file.fileno())
@@ -121,22 +137,15 @@ class HalfImage:
     ) -> None:
         in_place = disk is not None
         self._path, self._size = path, size_bytes
-        self._half_path = path if in_place else path.with_name(f".{path.name}{_HALF}")
+        self._half_path = path if in_place else _half_path(path)
         if in_place and (not path.is_file() or path.stat().st_size != size_bytes):
             raise MoveError(f"{path} must exist and have {size_bytes:,} bytes")
         self.next_index = 0
         self.count = extent_count(size_bytes)
-        if path.is_dir():
-            raise MoveError(f"{path} is a folder")
-        if path.exists() and not path.is_file():
-            raise MoveError(f"{path} is not a file")
         try:
+            check_target(path, disk_bytes, in_place=in_place)
             path.parent.mkdir(parents=True, exist_ok=True)
-            self._check_room(disk_bytes)
             has_old = path.exists() and not in_place
-            if has_old:
-                with path.open("rb") as old:
-                    locks.require_unused(old.fileno(), path)
             flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
             self._half = os.open(self._half_path, flags, 0o600) if disk is None else os.dup(disk)
             self._old = os.open(path, os.O_RDONLY) if has_old else None
@@ -147,7 +156,8 @@ class HalfImage:
 
     def hashes(self, index: int) -> bytes:
         """Return the hashes of what is here of an extent that is still to come."""
-        return page_hashes(self._held(index))
+        held = self._held(index)
+        return b"" if held == bytes(len(held)) else page_hashes(held)  # zeros cost nothing anyway
 
     def write(self, unit: bytes) -> None:
         """Write the next extent.
@@ -168,6 +178,22 @@ class HalfImage:
         except OSError as error:
             raise MoveError(f"{self._path}: {error.strerror}") from error
         self.next_index += 1
+
+    def skip(self, size_bytes: int) -> None:
+        """Leave the next extents as a hole, or raise `MoveError`."""
+        start = self.next_index * EXTENT_BYTES
+        end = start + size_bytes
+        if not 0 < size_bytes <= min(self._size - start, HOLE_EXTENTS_MAX * EXTENT_BYTES):
+            raise MoveError(f"a hole of {size_bytes:,} bytes does not fit at {start:,}")
+        hash_zeros(self._sum.update, size_bytes)
+        while (start := _next_data(self._half, start, end)) < end:  # of an earlier try
+            before = os.pread(self._half, min(EXTENT_BYTES, end - start), start)
+            if before != bytes(len(before)):
+                os.pwrite(self._half, bytes(len(before)), start)
+            start += EXTENT_BYTES
+        if os.fstat(self._half).st_size < end:
+            os.ftruncate(self._half, end)
+        self.next_index = extent_count(end)
 
     def finish(self, sha256: bytes) -> None:
         """Give the image its name, once it is checked and on the disk.
@@ -204,16 +230,6 @@ class HalfImage:
             self._half_path.replace(self._path)
         sync_folder(self._path.parent)
 
-    def _check_room(self, disk_bytes: int) -> None:
-        free = shutil.disk_usage(self._path.parent).free
-        if self._half_path.is_file():
-            free += self._half_path.stat().st_blocks * _BLOCK_BYTES
-        if disk_bytes > free:
-            raise MoveError(
-                f"{self._path.name} needs {disk_bytes:,} bytes, {free:,} are free "
-                f"in {self._path.parent}"
-            )
-
     def _held(self, index: int) -> bytes:
         start = index * EXTENT_BYTES
         size = max(0, min(EXTENT_BYTES, self._size - start))
@@ -225,3 +241,15 @@ class HalfImage:
         if not 0 <= place < self.next_index * (EXTENT_BYTES // PAGE_BYTES):
             raise MoveError(f"page {place} is not here yet")
         return os.pread(self._half, PAGE_BYTES, place * PAGE_BYTES)
+
+
+def _half_path(path: Path) -> Path:
+    return path.with_name(f".{path.name}{HALF}")
+
+
+def _next_data(descriptor: int, start: int, end: int) -> int:
+    """Return the first offset from `start` on that may hold data, but at most `end`."""
+    try:
+        return min(os.lseek(descriptor, start, os.SEEK_DATA), end)
+    except OSError as error:
+        return end if error.errno == errno.ENXIO else start

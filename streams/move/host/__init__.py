@@ -1,0 +1,1 @@
+"""QEMU and the files on this host."""

@@ -1,0 +1,136 @@
+"""What a move has done to a QEMU, kept on disk so that a restart can finish or undo it."""
+
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from pydantic import BaseModel
+
+from schemas.errors import MoveError
+from streams.move.host.paths import sync_folder
+from streams.move.host.qmp import Moment
+from streams.move.status import MoveOrder
+
+_NOTES: Final = ".dwcp-guests"
+_ARRIVALS: Final = ".dwcp-arrivals"
+
+Limits = dict[str, int | str]  # a disk's, as QEMU names them
+
+
+class Note(BaseModel):
+    """One guest's move. The defaults stand for a note of a release before 0.5.0.
+
+    Attributes:
+        node: The one that was asked. No other knows whether the guest runs there.
+        is_given: The guest is the target's.
+        has_migrated: QEMU may have been told to migrate.
+        has_mirrors: It may have been told to copy disks.
+        was_running: The guest is to run, wherever it ends up.
+        had_auto_converge: That migration capability before the move.
+        had_pause_before_switchover: Likewise; None if the move does not touch it.
+        downtime_limit_ms: Likewise for that parameter.
+        limits: Of the devices whose writes were slowed down, before that.
+        stopped_at_s: Unix time at which the pause began.
+        paused: When our migration was seen to wait for us.
+        statistics: Those of our migration, empty until it has completed. After a restart, they
+            or else `paused` tell it from one that an operator ran meanwhile.
+    """
+
+    order: MoveOrder
+    node: str = ""
+    is_given: bool = False
+    has_migrated: bool = True
+    was_running: bool = True
+    had_auto_converge: bool = False
+    has_mirrors: bool = False
+    had_pause_before_switchover: bool | None = None
+    downtime_limit_ms: int | None = None
+    limits: dict[str, Limits] = {}
+    stopped_at_s: float | None = None
+    paused: Moment | None = None
+    statistics: tuple[int, ...] | None = None
+
+    @property
+    def target(self) -> MoveOrder:
+        """The order, bound to that node."""
+        return self.order._replace(node=self.order.node or self.node)
+
+
+def read_notes(folder: Path) -> Iterator[tuple[str, Note]]:
+    """Yield id and note of the moves that a restart of this node interrupted."""
+    for path in sorted((folder / _NOTES).glob("*[!~]")):
+        yield path.name, Note.model_validate_json(path.read_text())
+
+
+class Journal:
+    """The source's note of one move."""
+
+    def __init__(self, folder: Path, move_id: str, note: Note) -> None:
+        self.move_id = move_id
+        self.note = note
+        self._path = folder / _NOTES / move_id
+
+    def record(self, **changes: object) -> None:
+        """Change fields of the note durably, or raise `MoveError`."""
+        note = self.note.model_copy(update=changes)
+        _write(self._path, note)
+        self.note = note
+
+    def delete(self) -> None:
+        """Forget a move that has ended."""
+        self._path.unlink(missing_ok=True)
+
+
+class _ArrivalNote(BaseModel):
+    """A waiting QEMU. Another one that is started at its path makes a new socket."""
+
+    monitor: Path
+    inode: int
+    created_ns: int
+
+    @staticmethod
+    def of(monitor: Path) -> "_ArrivalNote":
+        found = monitor.stat()
+        return _ArrivalNote(monitor=monitor, inode=found.st_ino, created_ns=found.st_mtime_ns)
+
+
+class ArrivalNotes:
+    """The target's notes of the QEMUs that moves have changed, and not yet started."""
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder / _ARRIVALS
+
+    def move_ids(self) -> list[str]:
+        """Return the moves that have one."""
+        return [path.name for path in self._folder.glob("*[!~]")]
+
+    def write(self, move_id: str, monitor: Path) -> None:
+        """Note a QEMU durably, or raise `MoveError`."""
+        _write(self._folder / move_id, _ArrivalNote.of(monitor))
+
+    def monitor(self, move_id: str) -> Path | None:
+        """Return the socket of a move's QEMU, unless that is gone."""
+        try:
+            note = _ArrivalNote.model_validate_json((self._folder / move_id).read_text())
+            return note.monitor if note == _ArrivalNote.of(note.monitor) else None
+        except FileNotFoundError:
+            return None
+
+    def delete(self, move_id: str) -> None:
+        """Forget a move that has ended."""
+        (self._folder / move_id).unlink(missing_ok=True)
+
+
+def _write(path: Path, note: BaseModel) -> None:
+    new = path.with_name(f"{path.name}~")
+    try:
+        path.parent.mkdir(exist_ok=True)
+        with new.open("w") as file:
+            file.write(note.model_dump_json())
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(path)
+        sync_folder(path.parent)
+    except OSError as error:
+        raise MoveError(f"{path}: {error.strerror}") from error

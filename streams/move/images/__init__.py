@@ -1,0 +1,1 @@
+"""Copies a file, without the pages that the target has."""

@@ -1,1 +1,0 @@
-"""Files and links of images that move."""

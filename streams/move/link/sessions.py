@@ -1,0 +1,59 @@
+"""The open sessions to other regions' nodes."""
+
+import asyncio
+
+from schemas.errors import MoveError
+from schemas.ids import NAME_SUFFIX
+from streams.move import status
+from streams.move.link.session import MoveLink
+from streams.move.status import MoveOrder, MoveStatus
+
+
+class Sessions:
+    """Finds the one that an order needs. Its methods raise `MoveError` if several fit."""
+
+    def __init__(self) -> None:
+        self._links: dict[tuple[str, str], MoveLink] = {}
+        self._came = asyncio.Event()
+
+    def add(self, peer: str, link: MoveLink) -> None:
+        """Note that a session is open."""
+        self._links[peer, link.node] = link
+        self._came.set()
+
+    def remove(self, peer: str, link: MoveLink) -> None:
+        """Note that a session has ended."""
+        if self._links.get((peer, link.node)) is link:
+            del self._links[peer, link.node]
+
+    def find(self, order: MoveOrder) -> MoveLink | None:
+        """Return the session with the order's node."""
+        there = [link for (to, _), link in self._links.items() if to == order.to]
+        found = [
+            link
+            for link in there
+            if order.node in ("", link.node) or link.node.startswith(order.node + NAME_SUFFIX)
+        ]
+        if len(found) > 1:
+            names = ", ".join(sorted(link.node for link in found))
+            raise MoveError(f"{order.to} has several nodes, choose one: {names}")
+        return found[0] if found else None
+
+    async def wait(self, order: MoveOrder) -> MoveLink:
+        """Wait for that session."""
+        while (link := self.find(order)) is None:
+            self._came.clear()
+            await self._came.wait()
+        return link
+
+    async def reach(self, move: MoveStatus, order: MoveOrder | None = None) -> MoveLink:
+        """Wait for a move's session, and show that. A dry run does not wait."""
+        order = order or move.order
+        absence = f"{order.node or order.to} is not connected"
+        if move.options.dry_run and self.find(order) is None:
+            raise MoveError(f"{absence}: see `dwcp status`")
+        before = move.state
+        move.state, move.reason = status.WAITING, absence
+        link = await self.wait(order)
+        move.state, move.reason = before, ""
+        return link

@@ -1,0 +1,235 @@
+"""Takes one guest through the phases of its move; `model/phases.py` says why that is safe."""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+from schemas.errors import MoveError
+from schemas.ids import NAME_SUFFIX
+from streams.move import status
+from streams.move.host.notes import Journal, Note
+from streams.move.host.paths import path_below
+from streams.move.host.qmp import GuestGoneError, Monitor, insist, monitor
+from streams.move.host.sockets import Socket
+from streams.move.host.survey import survey_qemu
+from streams.move.host.tasks import Tasks
+from streams.move.link.session import Conversation, LinkBrokeError, MoveLink, RefusedError
+from streams.move.link.sessions import Sessions
+from streams.move.link.tunnel import OUTAGE_S, Tunnel
+from streams.move.model.disks import Survey, parse_disks
+from streams.move.model.messages import Handover, Resumed, from_body, to_body
+from streams.move.model.phases import Event, Phase, advance
+from streams.move.source.legacy import LegacyRoute
+from streams.move.source.memory import MemoryCopy, is_running
+from streams.move.source.mirrors import Mirrors
+from streams.move.source.progress import Progress
+from streams.move.source.route import Route, TunnelRoute
+from streams.move.source.undo import undo
+from streams.move.status import MoveStatus
+
+_WATCH_S: Final = 0.1
+
+
+class Departure:
+    """One guest on its way out.
+
+    Args:
+        move: Told of the progress.
+        folder: `move.folder`.
+        sessions: Lead to the target.
+        note: Of a move that a restart interrupted.
+
+    Attributes:
+        path: Socket of the guest's monitor.
+    """
+
+    def __init__(
+        self, move: MoveStatus, folder: Path, sessions: Sessions, note: Note | None = None
+    ) -> None:
+        self.path = path_below(folder, move.order.path)
+        self.phase = move.phase = Phase.HANDOVER if note and note.is_given else Phase.CHECK
+        self._move = move
+        self._folder = folder
+        self._sessions = sessions
+        self._is_restarted = note is not None
+        note = note or Note(order=move.order, has_migrated=False, statistics=())
+        self._journal = Journal(folder, move.id, note)
+        self._tasks = Tasks()
+        self._mirrors = Mirrors(move.id, self.path, self._tasks)
+        self._image_names: list[str] = []
+        self._rtt_s = 0.0
+
+    async def run(self) -> None:
+        """Move the guest. If that ends in the phase `undo`, call `withdraw` and `undo`."""
+        try:
+            if self.phase is Phase.CHECK:
+                await self._give_away()
+            while self.phase is Phase.HANDOVER:
+                await self._hand_over(await self._reach())
+        except BaseException:
+            self._advance(Event.INTERRUPTED)
+            raise
+
+    async def undo(self) -> str:
+        """Take back the move's steps here, and say what became of the guest."""
+        outcome = await undo(self.path, self._journal, is_restarted=self._is_restarted)
+        self._advance(Event.FINISHED)
+        return outcome
+
+    async def withdraw(self) -> None:
+        """Tell the target that the guest stays, for as long as it would wait for us."""
+        with contextlib.suppress(TimeoutError, MoveError):
+            async with asyncio.timeout(OUTAGE_S):
+                while (link := await self._sessions.wait(self._journal.note.target)).has_tunnels:
+                    with (
+                        contextlib.closing(Conversation(link, self._move.id)) as target,
+                        contextlib.suppress(LinkBrokeError),
+                    ):
+                        link.outbox.drop(self._move.id)
+                        target.send("withdraw")
+                        while not (await target.answer(timeout_s=None))["is_done"]:
+                            pass
+                        return
+
+    def _advance(self, event: Event) -> None:
+        self.phase = self._move.phase = advance(self.phase, event)
+        self._move.is_given = self.phase in (Phase.HANDOVER, Phase.ARRIVED)
+
+    async def _reach(self) -> MoveLink:
+        return await self._sessions.reach(self._move, self._journal.note.target)
+
+    async def _reconnect(self) -> MoveLink:
+        self._move.breaks += 1
+        self._require_patience()
+        return await self._reach()
+
+    def _require_patience(self) -> None:
+        if advance(self.phase, Event.LINK_BROKE) is Phase.UNDO:
+            raise LinkBrokeError("the link broke while the guest was paused")
+
+    @contextlib.contextmanager
+    def _route(self, link: MoveLink) -> Iterator[Route]:
+        self._journal.note.node = link.node.partition(NAME_SUFFIX)[0]
+        if link.has_tunnels:
+            tunnel = Tunnel(self._move)
+            self._tasks.start(tunnel.run(link, self._reconnect))
+            yield TunnelRoute(self._move, self.path, tunnel, self._mirrors)
+            return
+        with contextlib.closing(Conversation(link, self._move.id)) as target:
+            try:
+                yield LegacyRoute(self._move, target)
+            except BaseException as error:
+                target.abort(str(error))
+                raise
+
+    async def _give_away(self) -> None:
+        if self._is_restarted:
+            raise MoveError("this node was restarted")
+        with self._route(await self._sessions.reach(self._move)) as route:
+            await self._tasks.run(self._copy(route))
+            # In this task and without a wait, so that no cancel is under way once it is written.
+            if not self._move.options.dry_run:
+                self._journal.record(is_given=True)
+                self._advance(Event.FINISHED)
+
+    async def _copy(self, route: Route) -> None:
+        self._move.state = status.MOVING
+        ours = await self._check(route)
+        if self._move.options.dry_run:
+            return
+        progress = Progress(self._move, self._journal, self._mirrors, ours.memory_bytes or 0)
+        self._advance(Event.FINISHED)
+        await self._copy_disks(route, progress)
+        self._advance(Event.FINISHED)
+        async with monitor(self.path) as qemu:
+            memory = MemoryCopy(qemu, self._journal, route)
+            await memory.start(self.path, self._tasks, slow_down=self._move.options.slow_down)
+            await memory.until_paused(progress)
+            self._advance(Event.FINISHED)
+            await self._switch_over(qemu, route, memory)
+
+    async def _check(self, route: Route) -> Survey:
+        Socket.MEMORY_OUT.require_room(self.path)
+        async with monitor(self.path) as qemu:
+            runs = await is_running(qemu)
+            if blockers := (await qemu.migration()).blockers:
+                raise MoveError(f"QEMU cannot migrate this guest: {'; '.join(blockers)}")
+            await qemu.require_plain_stream()
+            self._image_names = await _image_names(qemu)
+            ours = await survey_qemu(qemu, self._folder)
+        if not self._move.options.dry_run:
+            self._journal.record()
+        disk_bytes = await route.agree(ours, is_running=runs)
+        self._move.size_bytes = disk_bytes + (ours.memory_bytes or 0)
+        return ours
+
+    async def _copy_disks(self, route: Route, progress: Progress) -> None:
+        """Leave the monitor free between looks, because this phase can take hours."""
+        self._journal.record(has_mirrors=True)
+        async with monitor(self.path) as qemu:
+            if not await is_running(qemu):
+                await qemu.activate_disks()
+        await route.start_disks()
+        while True:
+            async with monitor(self.path) as qemu:
+                if (await progress.observe_disks(qemu)).is_ready:
+                    break
+            await asyncio.sleep(_WATCH_S)
+        await route.settle_disks()
+
+    async def _switch_over(self, qemu: Monitor, route: Route, memory: MemoryCopy) -> None:
+        if self._move.state == status.WAITING:
+            self._require_patience()
+        await route.finish_disks(qemu)
+        await memory.finish()
+        await route.finish(was_running=self._journal.note.was_running)
+        if await qemu.run_state() != "postmigrate":
+            raise MoveError("QEMU took the guest back")
+        if await _image_names(qemu) != self._image_names:
+            raise MoveError("the guest got other disks during the move: move it again")
+        self._rtt_s = route.window.least_rtt_s
+        self._move.done_bytes = self._move.size_bytes
+
+    async def _hand_over(self, link: MoveLink) -> None:
+        self._move.state = status.CHECKING
+        handover = Handover(was_running=self._journal.note.was_running)
+        with contextlib.closing(Conversation(link, self._move.id)) as target:
+            target.send("go", path=self._move.order.destination, body=to_body(handover))
+            try:
+                answer = await target.answer(timeout_s=None)
+            except LinkBrokeError:
+                self._move.breaks += 1
+                self._advance(Event.LINK_BROKE)
+                return
+            except RefusedError:
+                self._advance(Event.REFUSED)  # also if the note cannot be written
+                self._journal.record(is_given=False)
+                raise
+        self._move.pause_s = self._pause_s(answer["held"])
+        with contextlib.suppress(GuestGoneError):
+            await insist(self.path, _quit_if_migrated)
+        self._journal.delete()
+        self._advance(Event.FINISHED)
+
+    def _pause_s(self, reply: bytes) -> float | None:
+        """Measure by our clock alone. An older target does not say when the guest resumed."""
+        note = self._journal.note
+        ago_s = from_body(Resumed, reply).ago_s if reply else 0.0
+        if note.stopped_at_s is None or ago_s is None:
+            return None
+        resumed_at_s = time.time() - ago_s - self._rtt_s / 2
+        return round(resumed_at_s - note.stopped_at_s, 3)
+
+
+async def _image_names(qemu: Monitor) -> list[str]:
+    disks = parse_disks(await qemu.ask("query-block"))
+    return [image.name for disk in disks for image in disk.images]
+
+
+async def _quit_if_migrated(qemu: Monitor) -> None:
+    """End the guest's old QEMU, but not one that has taken its socket since."""
+    if (await qemu.migration()).has_sent:
+        await qemu.ask("quit")

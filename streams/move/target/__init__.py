@@ -1,0 +1,1 @@
+"""The end at which a guest arrives."""

@@ -1,0 +1,76 @@
+"""Loads a guest's memory and devices into the waiting QEMU, and leaves it paused."""
+
+import asyncio
+import socket
+from pathlib import Path
+from typing import Final
+
+from schemas.errors import MoveError
+from streams.move.host import qmp
+from streams.move.host.qmp import GuestGoneError, Monitor
+from streams.move.host.sockets import Socket
+
+_LATE_ACTIVATION: Final = "late-block-activate"
+_CANNOT_LOAD: Final = "QEMU cannot load the guest ({}): start both with the same options"
+
+
+class Loader:
+    """One incoming migration. QEMU is told nothing before the first block."""
+
+    def __init__(self, qemu: Monitor, monitor_path: Path) -> None:
+        self.has_begun = False
+        self._qemu = qemu
+        self._address = Socket.MEMORY_IN.beside(monitor_path)
+        self._stream = socket.socket(socket.AF_UNIX)
+        self._stream.settimeout(0)
+        self._had_late_activation = False
+
+    async def write(self, block: bytes) -> None:
+        """Pass on a part of the migration stream, or raise `MoveError`."""
+        if not self.has_begun:
+            await self._begin()
+        try:
+            async with qmp.deadline("the waiting QEMU read nothing"):
+                await asyncio.get_running_loop().sock_sendall(self._stream, block)
+        except ConnectionError:  # QEMU has given up, or needs no more
+            await self._require_loaded()
+
+    async def finish(self) -> None:
+        """Wait until QEMU has the guest, or raise `MoveError`."""
+        self.close()
+        await self._require_loaded()
+        await self._qemu.set_capability(_LATE_ACTIVATION, is_on=self._had_late_activation)
+
+    def close(self) -> None:
+        """End the stream."""
+        self._stream.close()
+
+    async def _begin(self) -> None:
+        self.has_begun = True
+        qemu = self._qemu
+        self._had_late_activation = await qemu.has_capability(_LATE_ACTIVATION)
+        await qemu.set_capability(_LATE_ACTIVATION, is_on=True)  # shared disks are not ours yet
+        await qemu.ask("stop")  # it must not run when all is there, but when it is told to
+        try:
+            await qemu.ask("migrate-incoming", uri=f"unix:{self._address}")
+            await asyncio.get_running_loop().sock_connect(self._stream, str(self._address))
+        finally:
+            self._address.unlink(missing_ok=True)
+
+    async def _require_loaded(self) -> None:
+        try:
+            migration = await self._qemu.ended_migration(("completed", "failed"))
+        except GuestGoneError as error:
+            raise MoveError(_CANNOT_LOAD.format("it ended; see its standard error")) from error
+        if migration.status != "completed":
+            raise MoveError(_CANNOT_LOAD.format(migration.error or "see its standard error"))
+
+
+async def require_waiting(qemu: Monitor) -> None:
+    """Raise `MoveError` unless QEMU is free to take a guest."""
+    state = await qemu.run_state()
+    if state != "inmigrate":
+        raise MoveError(f"the waiting QEMU is {state}: start it with -incoming defer")
+    migration = await qemu.migration()
+    if migration.is_listening or not migration.has_ended:
+        raise MoveError("the waiting QEMU expects another migration: start it with -incoming defer")
