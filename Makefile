@@ -156,7 +156,7 @@ bench-placement: $(VENV)/.dev ## Bytes across the WAN by our placement and by ot
 bench-verify: $(VENV)/.dev ## Bytes to find and repair one value in 100,000 entities.
 	@$(BIN)/python -m benchmarks.verify $(ARGS)
 
-bench-move: $(VENV)/.dev ## Moving a disk image beside rsync and a plain copy: ARGS="--mib 512 --json".
+bench-move: $(VENV)/.dev ## Moving an image beside rsync, and a guest beside QEMU: ARGS="--only guest-root --json".
 	@$(BIN)/python -m benchmarks.move $(ARGS)
 
 bench-mm2: $(VENV)/.dev ## Copying topics, beside MirrorMaker 2: ARGS="shapes --json".

@@ -1,12 +1,17 @@
 """A guest moves again and again while ends are killed and the link is cut: one runs, never two.
 
-    python -m benchmarks.guest_kills [--rounds 20] [--seed 1] [--json]
+    python -m benchmarks.guest_kills [--rounds 40] [--seed 1] [--json]
 
-Each round moves a QEMU guest that counts aloud, over an emulated 400 Mbit/s and 20 ms. At a random
-moment one of these happens: the source's node is killed, the target's is, the QEMU that waits is,
-or the link is cut for 8 seconds. Nodes start again after a second. In the end one guest has to
-count on. `two` are rounds in which both counted at once, `none` those in which nobody did for a
-minute, `silence_s` is how long nothing was heard, at most.
+A QEMU guest counts aloud and on its qcow2 disk. Each round moves it to the other of two folders,
+over an emulated 400 Mbit/s and 50 ms. In one phase of the move, the source's node is killed, the
+target's is, the QEMU that waits is, or the link is cut: for 30 seconds while disks are copied, else
+for 8. Twenty rounds try each fault in each phase. If the move fails, it is repeated without one.
+
+two        both counted at once, or said the same number
+none       nobody counted for a minute, or the guest did not arrive in the end
+lost       completed writes that the disk lacks
+leftovers  jobs, nodes, exports or settings of the move, or a QEMU with half a guest
+silence_s  how long nothing was heard, at most
 """
 
 import argparse
@@ -16,26 +21,39 @@ import random
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from itertools import cycle, islice, product
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from benchmarks.link.report import Row, console, machine_and_rows
 from benchmarks.link.scenarios import Scenario
 from benchmarks.link.site import Site, Worker, open_site
 from benchmarks.wan import emulator
 from benchmarks.wan.emulator import LinkShape
+from streams.move.model.phases import Phase
 from streams.move.status import ENDED
 from tests.harness import guest
-from tests.harness.guest import Guest
+from tests.harness.guest import DISK, DISK_BYTES, Guest, qemu_img
+from tests.harness.kafka import free_port
 
-FAULTS: Final = ("nothing", "source killed", "target killed", "waiting QEMU killed", "link cut")
-FIRST_MOVE_S: Final = 5.0  # then as long as the last one took: a fault comes within it
+FAULTS: Final = ("source killed", "target killed", "waiting QEMU killed", "link cut")
+# A fault comes at most so many seconds into its phase.
+PHASES: Final = {
+    Phase.CHECK: 0.1,
+    Phase.DISKS: 0.6,
+    Phase.MEMORY: 1.0,
+    Phase.SWITCHOVER: 0.06,
+    Phase.HANDOVER: 0.04,
+}
+VERDICTS: Final = ("two", "none", "lost", "leftovers")
+DATA_BYTES: Final = 24 << 20
+DISKS_CUT_S: Final = 30.0
 DOWN_S: Final = 1.0
 CUT_S: Final = 8.0
 NONE_S: Final = 60.0
-POLL_S: Final = 0.05
-SOCKET: Final = "web.qmp"
+POLL_S: Final = 0.01
+SOCKET: Final = "qmp.sock"
 ENDS: Final = "benchmarks.move_ends"
 
 
@@ -49,42 +67,60 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
-    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     missing = why_missing()
     if missing is not None:
         sys.exit(missing)
-    rows = run(options.rounds, options.seed)
+    rows = run(islice(cycle(product(FAULTS, PHASES)), options.rounds), options.seed)
     machine_and_rows(rows, is_json=options.json)
-    sys.exit(any(row["two"] or row["none"] for row in rows))
+    sys.exit(any(row[verdict] for row in rows for verdict in VERDICTS))
 
 
-def run(rounds: int, seed: int) -> list[Row]:
-    """Move a guest so many times, and return what became of it each time."""
+def run(rounds: Iterable[tuple[str, Phase]], seed: int, *, is_proxied: bool = False) -> list[Row]:
+    """Move a guest once for each fault, and return the outcomes. A proxy serves only for nodes."""
     dice = random.Random(seed)
+    path = Scenario("", LinkShape(400, 50), is_proxied=is_proxied)
     rows: list[Row] = []
     with tempfile.TemporaryDirectory(prefix="guest-") as name:
-        here = Guest(Path(name) / "0" / SOCKET)
+        folders = [Path(name) / "a", Path(name) / "b"]
+        _make_disk(folders[0], dice)
+        here = Guest(folders[0] / SOCKET)
         try:
             _until(lambda: bool(here.counted))
-            move_s = FIRST_MOVE_S
-            for number in range(rounds):
-                there = Guest(Path(name) / str(number + 1) / SOCKET, is_waiting=True)
-                try:
-                    with open_site(Scenario("", LinkShape(400, 20))) as site:
-                        fault = FAULTS[number % len(FAULTS)]
-                        rows.append(Round(site, here, there).run(fault, dice.uniform(0, move_s)))
-                    if fault == "nothing":
-                        move_s = rows[-1]["seconds"]
-                finally:
-                    gone, here = sorted((here, there), key=lambda one: one.last_s)
-                    gone.kill()
+            for fault, phase in rounds:
+                folders.reverse()
+                if phase is Phase.DISKS or dice.getrandbits(1):  # else the older copy stays
+                    (folders[0] / DISK).unlink(missing_ok=True)
+                port = free_port()
+                with open_site(path) as site, site.reach(port) as (_, dialled_port):
+                    trial = Round(site, here, folders[0], port, dialled_port)
+                    try:
+                        rows.append(trial.run(fault, phase, dice.uniform(0, PHASES[phase])))
+                    finally:
+                        here = trial.close()
                 console.print(str(rows[-1]), style="dim")
+                if rows[-1]["none"]:
+                    break
         finally:
             here.kill()
     return rows
+
+
+def _make_disk(folder: Path, dice: random.Random) -> None:
+    folder.mkdir()
+    with tempfile.NamedTemporaryFile() as raw:
+        os.pwrite(raw.fileno(), dice.randbytes(DATA_BYTES), DISK_BYTES - DATA_BYTES)
+        qemu_img("convert", "-f", "raw", "-O", "qcow2", raw.name, folder / DISK)
+
+
+def _settings(qemu: Guest) -> list[Any]:
+    """Return what a move must leave as it found it."""
+    subjects = ("jobs", "block-exports", "migrate-capabilities", "migrate-parameters")
+    nodes = qemu.ask("query-named-block-nodes")
+    return [len(nodes), *(qemu.ask(f"query-{subject}") for subject in subjects)]
 
 
 class Round:
@@ -93,43 +129,71 @@ class Round:
     Args:
         site: With a path between the two ends.
         here: The guest that runs.
-        there: The QEMU that waits for it.
+        folder: Where it goes.
+        port: Of the target's node.
+        dialled_port: The same, as the source reaches it.
     """
 
-    def __init__(self, site: Site, here: Guest, there: Guest) -> None:
-        self._site, self._here, self._there = site, here, there
+    def __init__(self, site: Site, here: Guest, folder: Path, port: int, dialled_port: int) -> None:
+        self._port = port
+        self._dialled_port = dialled_port
+        self._site = site
+        self._here = here
+        self._there = Guest(folder / SOCKET, is_waiting=True)
+        self._qemus = [here, self._there]
+        self._settings = _settings(self._there)
         self._target = self._start_target()
         self._source = self._start_source()
-        _until(lambda: there.is_up and self._source.mark()["link"] == "up")
+        _until(lambda: self._source.mark()["link"] == "up")
 
-    def run(self, fault: str, after_s: float) -> Row:
-        """Move the guest, let the fault happen after a time, and return what became of it."""
-        here, there = self._here, self._there
+    def run(self, fault: str, phase: Phase, after_s: float) -> Row:
+        """Move the guest, let the fault happen so far into a phase, and return the outcome."""
         began_s = time.monotonic()
         self._source.ask("move", SOCKET)
-        time.sleep(0 if fault == FAULTS[0] else after_s)
-        self._strike(fault)
-        is_over = _until(self._has_ended)
+        from_then_on = [*Phase][[*Phase].index(phase) :]
+        _until(lambda: self._move()["phase"] in from_then_on)
+        time.sleep(after_s)
+        phase = Phase(self._move()["phase"])
+        self._strike(fault, phase)
+        is_one = self._settles()
         ended_s = time.monotonic()
-        is_one = _until(lambda: max(here.last_s, there.last_s) > ended_s)
-        moves = self._source.mark()["moves"]
-        self._source.close()
-        self._target.close()
-        heard = sorted(at for one in (here, there) for at in one.counted.values() if at > began_s)
-        late = max((at for at in here.counted.values() if at < there.last_s), default=0.0)
+        move = self._move()
+        has_arrived = bool(self._there.counted)
+        is_clean = _until(self._is_clean)
+        if is_one and not has_arrived:
+            is_one = self._moves_again()
+        numbers = [number for one in self._qemus for number in [*one.counted]]
+        heard = sorted(at for one in self._qemus for at in [*one.counted.values()] if at > began_s)
+        overlaps = any(at < self._here.last_s for at in [*self._there.counted.values()])
         return {
             "fault": fault,
-            "after_s": round(after_s, 1),
-            "move": moves[0]["state"] if moves else "interrupted",
+            "phase": phase.value,
+            "after_s": round(after_s, 2),
+            "move": move.get("state", "interrupted"),
             "seconds": round(ended_s - began_s, 1),
-            "runs": "there" if there.last_s > here.last_s else "here",
-            "two": late > min(there.counted.values(), default=late),
-            "none": not (is_over and is_one),
+            "sent_mb": round(move.get("sent_bytes", 0) / 1e6),
+            "runs": "there" if has_arrived else "here",
+            "two": overlaps or len(numbers) != len(set(numbers)),
+            "none": not is_one,
+            "lost": len(self._last_heard().lost_writes()),
+            "leftovers": not is_clean,
             "silence_s": round(max(map(operator.sub, heard[1:], heard)), 2),
             "load": round(os.getloadavg()[0]),
+            "reasons": [one["reason"] for one in self._source.mark()["moves"]],
         }
 
-    def _strike(self, fault: str) -> None:
+    def close(self) -> Guest:
+        """End everything but the guest that was heard last, and return that."""
+        self._source.close()
+        self._target.close()
+        survivor = self._last_heard()
+        for one in self._qemus:
+            if one is not survivor:
+                one.kill()
+        return survivor
+
+    def _strike(self, fault: str, phase: Phase) -> None:
+        wan = self._site.wan
         if fault == "source killed":
             self._source.close()
             time.sleep(DOWN_S)
@@ -138,22 +202,59 @@ class Round:
             self._target.close()
             time.sleep(DOWN_S)
             self._target = self._start_target()
-        elif fault == "waiting QEMU killed" and not self._there.counted:
-            self._there.kill()
+        elif wan is None:
+            raise ValueError(f"{fault} needs the emulated WAN")
+        elif fault == "waiting QEMU killed":
+            wan.cut()  # so that it is not started between our look and the kill
+            time.sleep(DOWN_S)
+            if self._there.ask("query-status")["status"] != "running":
+                self._there.kill()
+            wan.heal()
         elif fault == "link cut":
-            assert self._site.wan is not None, "a path that is emulated"
-            self._site.wan.cut()
-            time.sleep(CUT_S)
-            self._site.wan.heal()
+            wan.cut()
+            time.sleep(DISKS_CUT_S if phase is Phase.DISKS else CUT_S)
+            wan.heal()
+
+    def _moves_again(self) -> bool:
+        self._there.kill()
+        self._there = Guest(self._there.folder / SOCKET, is_waiting=True)
+        self._qemus.append(self._there)
+        self._source.ask("move", SOCKET)
+        return self._settles() and bool(self._there.counted)
+
+    def _settles(self) -> bool:
+        is_over = _until(self._has_ended)
+        ended_s = time.monotonic()
+        return is_over and _until(lambda: self._last_heard().last_s > ended_s)
+
+    def _is_clean(self) -> bool:
+        """Tell whether each QEMU has ended, or runs or waits with the settings that it had."""
+        try:
+            return all(
+                one.ask("query-status")["status"] in ("running", "inmigrate")
+                and _settings(one) == self._settings
+                for one in self._qemus
+                if one.process.poll() is None
+            )
+        except (ConnectionError, ValueError):  # it is ending
+            return False
+
+    def _last_heard(self) -> Guest:
+        return max(self._qemus, key=lambda one: one.last_s)
+
+    def _move(self) -> dict[str, Any]:
+        return next(iter(self._source.mark()["moves"]), {})
 
     def _has_ended(self) -> bool:
         return all(move["state"] in ENDED for move in self._source.mark()["moves"])
 
     def _start_source(self) -> Worker:
-        return self._site.worker("a", ENDS, "give", self._site.host, self._here.folder)
+        return self._site.worker(
+            "a", ENDS, "give", self._site.host, self._here.folder, self._dialled_port
+        )
 
     def _start_target(self) -> Worker:
-        return self._site.worker("b", ENDS, "take", self._site.host, self._there.folder)
+        return self._site.worker("b", ENDS, "take", self._site.host, self._there.folder, self._port)
 
 
 def _until(is_so: Callable[[], bool]) -> bool:

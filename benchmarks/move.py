@@ -1,4 +1,4 @@
-"""How long does an image take to another region, beside `rsync` and a plain copy?
+"""How long does an image or a guest take to another region, beside `rsync` and QEMU?
 
     python -m benchmarks.move [--mib 2048] [--mbit 100] [--rtt 80] [--loss 0.001] [--only CASE]
 
@@ -9,6 +9,14 @@ changed    5 % of the pages, anywhere, have new random bytes; the target has the
 new        a quarter of the size, all of it random bytes, and the target has nothing
 broken     as `changed`; half-way the path loses everything for 10 s
 restarted  as `changed`; half-way the source is killed, started again, and given the same order
+
+A running Linux guest with 128 MiB writes ten times a second. Its disk is qcow2, and the target's is
+empty. QEMU mirrors it over NBD, without encryption: in the background, or with each write waiting
+for the target, as NovaCron does. `pause_s` is from one QEMU's STOP to the other's RESUME.
+
+guest-1     a disk of 1 GiB with 32 MiB of random bytes
+guest-64    the same on 64 GiB
+guest-root  an ext4 of 2 GiB with the files of Debian's base system and a kernel
 
 `wire_mb` counts IP bytes both ways, lost packets included. Where the target has an old copy, rsync
 is also run with blocks as small as pages. All rivals use the machine's own congestion control.
@@ -30,6 +38,7 @@ from benchmarks.link.encryption import VARIABLE, make_certificates
 from benchmarks.link.report import Row, console, run_module
 from benchmarks.link.scenarios import Scenario
 from benchmarks.link.site import Site, Worker, open_site
+from benchmarks.move_guest import DISK_GIB, measure_guest
 from benchmarks.wan.emulator import LinkShape
 
 ENDS: Final = "benchmarks.move_ends"
@@ -39,7 +48,7 @@ PART_BYTES: Final = 1 << 20
 CHANGED_SHARE: Final = 0.05
 CUT_S: Final = 10.0
 POLL_S: Final = 0.05
-CASES: Final = ("changed", "new", "broken", "restarted")
+CASES: Final = ("changed", "new", "broken", "restarted", *DISK_GIB)
 
 
 Rival = Callable[[Site, "Images", str], float]  # returns seconds
@@ -66,7 +75,12 @@ def measure(options: argparse.Namespace) -> list[Row]:
     with tempfile.TemporaryDirectory(prefix="dwcp-move-", dir=options.folder) as name:
         folder = Path(name)
         make_certificates(folder / "certs")
-        for case in options.only or CASES:
+        for case in (options.only or CASES) * options.repeat:
+            if case in DISK_GIB:
+                for row in measure_guest(case, path, folder):
+                    rows.append(row)
+                    console.print(str(row), style="dim")
+                continue
             images = Images(folder, options.mib << 20, is_new=case == "new")
             rivals: dict[str, Rival] = {"dwcp move": _moved}
             if case in ("changed", "new"):
@@ -89,6 +103,7 @@ def measure(options: argparse.Namespace) -> list[Row]:
                         "image_mib": images.source.stat().st_size >> 20,
                         "seconds": round(seconds, 1),
                         "wire_mb": round(wire / 1e6, 1),
+                        "pause_s": None,
                         "emulator_too_slow": too_slow,
                         "load": os.getloadavg()[0],
                     }

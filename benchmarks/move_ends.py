@@ -1,7 +1,7 @@
 """Both ends of a measurement of moved images: links as nodes run them, and a plain copy.
 
-python -m benchmarks.move_ends take HOST FOLDER        takes images and guests in
-python -m benchmarks.move_ends give HOST FOLDER        `move NAME` begins one, `mark` tells of it
+python -m benchmarks.move_ends take HOST FOLDER [PORT] takes images and guests in
+python -m benchmarks.move_ends give HOST FOLDER [PORT] `move NAME` begins one, `mark` tells of it
 python -m benchmarks.move_ends save HOST FILE          saves what comes over one connection
 python -m benchmarks.move_ends send HOST PORT FILE     sends a file over one
 """
@@ -24,20 +24,21 @@ from transport.session.events import LinkSettings
 
 LINK: Final = LinkConfig()
 SETTINGS: Final = LinkSettings(heartbeat_ms=LINK.heartbeat_ms, silence_ms=LINK.silence_ms)
-PORT: Final = 7_400  # of the taking end; it has a network of its own
+PORT: Final = "7400"  # of the taking end; it has a network of its own
 
 
-async def take(host: str, folder: str) -> None:
+async def take(host: str, folder: str, port: str = PORT) -> None:
     """Take images and guests in until the parent ends."""
     region = node_region("b")
-    region.address = f"{host}:{PORT}"
+    region.address = f"{host}:{port}"
     region.mover = Mover(Path(folder), ["a"])
+    region.mover.resume()
     async with region.listening(SETTINGS):
         answer_marks({}, dict)
         await asyncio.Event().wait()
 
 
-async def give(host: str, folder: str) -> None:
+async def give(host: str, folder: str, port: str = PORT) -> None:
     """Move images and guests as the parent says, until it ends."""
     region, mover, loop = node_region("a"), Mover(Path(folder), ["b"]), asyncio.get_running_loop()
     mover.resume()
@@ -52,7 +53,7 @@ async def give(host: str, folder: str) -> None:
     async with shipping(
         region,
         "b",
-        f"{host}:{PORT}",
+        f"{host}:{port}",
         settings=SETTINGS,
         streams=stream_settings(LINK),
         steer=steering.run,

@@ -28,6 +28,7 @@ var answerFields = map[string][]string{
 	"kv":         {"value", "keys"},
 	"links":      {"shapes"},
 	"logs":       {"last_index"},
+	"moves":      {"moves", "path"},
 	"sessions":   {"session"},
 	"state":      {"token"},
 	"status":     {"is_ready"},

@@ -1,8 +1,11 @@
 """A virtual machine that counts aloud and on its disk: Debian's kernel and busybox."""
 
+import contextlib
 import gzip
 import hashlib
+import json
 import shutil
+import socket
 import stat
 import subprocess
 import tempfile
@@ -11,12 +14,14 @@ import time
 from collections import deque
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from connectors.embedded.host import cache_folder
 
 QEMU: Final = "qemu-system-x86_64"
-DISK_BYTES: Final = 16 << 20
+DISK: Final = "disk.qcow2"
+NODE: Final = "migdisk"
+DISK_BYTES: Final = 128 << 20
 # No multiple of 256 KiB: there QEMU before 9.0 misses writes of an emulated CPU while it migrates.
 MEMORY: Final = "131080k"
 KERNEL: Final = "linux-image-cloud-amd64"
@@ -45,6 +50,10 @@ def why_missing() -> str | None:
     return None
 
 
+def qemu_img(*arguments: object) -> None:
+    subprocess.run([shutil.which("qemu-img"), *map(str, arguments)], check=True)
+
+
 def guest_command(*more: str) -> list[str]:
     """Return the command of a guest that counts on its serial console: our standard output."""
     kernel, initrd = _files()
@@ -54,42 +63,67 @@ def guest_command(*more: str) -> list[str]:
 
 
 class Guest:
-    """A running one.
+    """A running one, with its disk and devices as NovaCron lays them out.
 
     Args:
-        socket: Of its monitor.
+        monitor: The socket of its monitor.
         is_waiting: Whether it is the target of a move.
 
     Attributes:
         folder: Of the socket.
-        disk: On which it writes each number, in a sector of its own.
+        disk: On which it writes each number, in a sector of its own. Made if it is missing.
+        events: Unix time of the last QMP event of each name, up to the last `ask` or `kill`.
         counted: When it said each number; monotonic seconds.
         other_lines: The end of what else it said, such as a kernel panic.
     """
 
-    def __init__(self, socket: Path, *, is_waiting: bool = False) -> None:
-        self._socket = socket
-        self.folder = socket.parent
+    def __init__(self, monitor: Path, *, is_waiting: bool = False) -> None:
+        self.folder = monitor.parent
         self.folder.mkdir(parents=True, exist_ok=True)
-        socket.unlink(missing_ok=True)  # of one before
-        self.disk = self.folder / "web.img"
-        with self.disk.open("ab") as disk:
-            disk.truncate(DISK_BYTES)
+        self.disk = self.folder / DISK
+        if not self.disk.exists():
+            qemu_img("create", "-q", "-f", "qcow2", self.disk, DISK_BYTES)
+        ours, theirs = socket.socketpair()  # a second monitor, because a move holds the first
         more = ["-incoming", "defer"] if is_waiting else []
-        more += ["-drive", f"file={self.disk},if=virtio,format=raw"]
-        command = guest_command("-qmp", f"unix:{socket},server=on,wait=off", *more)
+        more += ["-chardev", f"socket,id=own,fd={theirs.fileno()}", "-mon", "own,mode=control"]
+        more += [
+            "-blockdev",
+            f"node-name={NODE},driver=qcow2,file.driver=file,file.filename={self.disk}",
+        ]
+        more += ["-device", f"virtio-blk-pci,drive={NODE}"]
+        more += ["-device", "virtio-balloon-pci", "-device", "virtio-rng-pci"]
+        command = guest_command("-qmp", f"unix:{monitor},server=on,wait=off", *more)
         self.process = subprocess.Popen(
-            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
+            command,
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            text=True,
+            pass_fds=[theirs.fileno()],
         )
+        with ours, theirs:
+            self._monitor = ours.makefile("rwb")
+        self.events: dict[str, float] = {}
         self.counted: dict[int, float] = {}
         self.other_lines: deque[str] = deque(maxlen=60)
         self._listening = threading.Thread(target=self._listen, daemon=True)
         self._listening.start()
+        self.ask("qmp_capabilities")
 
-    @property
-    def is_up(self) -> bool:
-        """Whether its monitor can be asked."""
-        return self._socket.exists()
+    def ask(self, command: str, arguments: Mapping[str, Any] | None = None) -> Any:
+        """Run a QMP command."""
+        self._monitor.write(json.dumps({"execute": command, "arguments": arguments or {}}).encode())
+        self._monitor.flush()
+        while "return" not in (found := self._parse(self._monitor.readline())):
+            assert "error" not in found, found
+        return found["return"]
+
+    def lost_writes(self) -> list[int]:
+        """Return the numbers before its last that its disk lacks, from 1 on."""
+        end = max(self.counted)
+        with tempfile.NamedTemporaryFile() as raw:
+            qemu_img("dd", "-U", "bs=512", f"count={end}", f"if={self.disk}", f"of={raw.name}")
+            content = raw.read()
+        return [n for n in range(1, end) if not content.startswith(b"%d\n" % n, n * 512)]
 
     @property
     def last_s(self) -> float:
@@ -101,13 +135,23 @@ class Guest:
         self.process.kill()
         self.process.wait()
         self._listening.join()
+        with contextlib.suppress(ValueError, ConnectionError), self._monitor:  # it may be closed
+            for line in self._monitor:
+                self._parse(line)
+
+    def _parse(self, line: bytes) -> Any:
+        found = json.loads(line)
+        if at := found.get("timestamp"):
+            self.events[found["event"]] = at["seconds"] + at["microseconds"] / 1e6
+        return found
 
     def _listen(self) -> None:
         assert self.process.stdout is not None
         with self.process.stdout as lines:
             for line in lines:
                 word, _, number = line.strip().partition(" ")
-                if word == "count" and number.isdigit():
+                is_whole = line.endswith("\n")  # a move may cut a number in two
+                if word == "count" and number.isdigit() and is_whole:
                     self.counted[int(number)] = time.monotonic()
                 else:
                     self.other_lines.append(line)

@@ -36,7 +36,7 @@ class GraphAccepted(TypedDict):
 
 
 class Move(TypedDict):
-    """An image or a guest on its way to another region; `reason` says why it waits or has failed."""
+    """An image or guest on its way to another region; `reason` says why it waits or has failed."""
 
     id: str
     path: str

@@ -5,7 +5,7 @@ import socket
 import pytest
 
 from schemas.errors import MoveError
-from streams.move.io import qmp
+from streams.move.host import qmp
 
 
 async def failure(path):
