@@ -182,7 +182,8 @@ class Mover:
             yield
 
     async def _move_image(self, move: MoveStatus, path: Path) -> None:
-        SourceImage(path).close()  # a wrong name fails at once
+        with contextlib.closing(SourceImage(path)) as image:  # a wrong name fails at once
+            move.size_bytes = image.size_bytes
         async with self._admitted(move):
             with contextlib.closing(SourceImage(path)) as image:
                 sending = self._sending[move.id] = SendingMove(move, image)

@@ -4,18 +4,21 @@ import importlib
 import os
 import subprocess
 import sys
+import tempfile
 from unittest import mock
 
 import streams
 from streams.move.host.qmp import GuestGoneError, monitor
-from streams.move.status import MoveOrder
-from tests.harness.guest import QEMU
+from streams.move.status import MoveOptions, MoveOrder
+from tests.harness.guest import QEMU, qemu_img
 from tests.harness.links import WAIT_S
 from tests.harness.movers import Movers
 from tests.harness.waiting import until
 
 DISK_BYTES = 8 << 20
 HALT = b"\xf4"  # the whole firmware, so that a running guest takes no CPU time
+# From the reset vector: mov ds, ax; inc word [0]; inc ah; and again. It writes 160 pages.
+BUSY_FIRMWARE = bytes.fromhex("8ed8 ff060000 fec4 ebf6").ljust(16, HALT).rjust(1 << 16, HALT)
 
 
 def released_mover(release):
@@ -44,6 +47,19 @@ def qcow2(path, backing=None):
     options = ["-F", "raw", "-b", backing] if backing else []
     command = ["qemu-img", "create", "-q", "-f", "qcow2", *options, path, str(DISK_BYTES)]
     subprocess.run(command, check=True)
+    return path
+
+
+def content(disk):
+    """Return what a guest reads."""
+    with tempfile.NamedTemporaryFile() as raw:
+        qemu_img("convert", "-U", "-O", "raw", disk, raw.name)
+        return raw.read()
+
+
+def converted(raw, image_format="qcow2"):
+    path = raw.with_suffix(f".{image_format}")
+    qemu_img("convert", "-f", "raw", "-O", image_format, raw, path)
     return path
 
 
@@ -83,9 +99,16 @@ class BareGuest:
 
         await until(is_reached, WAIT_S, f"the state {state}")
 
-    async def write(self, offset, byte):
-        """Fill a sector of its first disk."""
-        for command in (f"write -q -P {byte} {offset} 512", "flush"):
+    async def settings(self):
+        """Return what a move must leave as it found it."""
+        subjects = ("jobs", "block-exports", "migrate-capabilities", "migrate-parameters")
+        nodes = {node["node-name"] for node in await self.ask("query-named-block-nodes")}
+        disks = [device["inserted"] | {"image": None} for device in await self.ask("query-block")]
+        return [nodes, disks, *[await self.ask(f"query-{subject}") for subject in subjects]]
+
+    async def write(self, offset, byte, length=512):
+        """Fill a part of its first disk."""
+        for command in (f"write -q -P {byte} {offset} {length}", "flush"):
             line = {"command-line": f'qemu-io virtio0 "{command}"'}
             await self.ask("human-monitor-command", **line)
 
@@ -114,9 +137,9 @@ class Hosts(Movers):
         self.guest = await self.qemu(self.here / "web.qmp", *ours)
         self.waiting = await self.qemu(self.there / name, *theirs, "-incoming", "defer")
 
-    async def move_guest(self):
+    async def move_guest(self, **options):
         async with self.linked():
-            move = self.source.start(self.order)
+            move = self.source.start(self.order, *([MoveOptions(**options)] if options else []))
             await self.ended(move)
         return move
 

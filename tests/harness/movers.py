@@ -25,7 +25,11 @@ class Movers:
     async def linked(self) -> AsyncIterator[None]:
         self.iad.mover = self.target
         address = self.iad.address
-        async with self.iad.listening(), shipping(self.ams, "iad", address, mover=self.source):
+        async with (
+            self.iad.listening(),
+            shipping(self.ams, "iad", address, mover=self.source) as link,
+        ):
+            await link.up()
             yield
 
     async def move(self, name: str = NAME) -> MoveStatus:

@@ -217,6 +217,8 @@ class Departure:
     def _pause_s(self, reply: bytes) -> float | None:
         """Measure by our clock alone. An older target does not say when the guest resumed."""
         note = self._journal.note
+        if not reply and (self._move.breaks or self._is_restarted):
+            return None
         ago_s = from_body(Resumed, reply).ago_s if reply else 0.0
         if note.stopped_at_s is None or ago_s is None:
             return None

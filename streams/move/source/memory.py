@@ -70,9 +70,12 @@ class MemoryCopy:
         qemu = self._qemu
         pace = Pace()
         is_held = True
+        was_running = self._journal.note.was_running
         while (migration := await qemu.migration()).status != PRE_SWITCHOVER:
             if migration.has_ended:
                 raise migration.failure()
+            if (state := await qemu.run_state()) != "finish-migrate":
+                was_running = state in LIVE_STATES
             memory = migration.memory
             recent_bytes_s = pace.observe(time.monotonic(), self._sent_bytes) or 0
             bytes_s = max(recent_bytes_s, self._route.window.bytes_s)
@@ -90,7 +93,9 @@ class MemoryCopy:
             await qemu.wait_for_event(_WATCH_S if qemu.stopped_at_s is None else qmp.POLL_S)
         self._route.window.queue_s = LONG_QUEUE_S
         self._may_send.set()
-        self._journal.record(paused=migration.moment, stopped_at_s=qemu.stopped_at_s)
+        self._journal.record(
+            paused=migration.moment, stopped_at_s=qemu.stopped_at_s, was_running=was_running
+        )
 
     async def finish(self) -> None:
         """Send the rest. The monitor is silent while QEMU writes that."""
@@ -114,8 +119,6 @@ class MemoryCopy:
         with stream:
             while block := await _read_block(stream):
                 saved.feed(block)
-                if saved.was_running != self._journal.note.was_running:
-                    self._journal.record(was_running=saved.was_running)
                 await self._may_send.wait()
                 await self._route.send_memory(block)
                 self._sent_bytes += len(block)

@@ -17,7 +17,7 @@ from streams.move import status
 from streams.move.images.files import HalfImage, SourceImage
 from streams.move.images.receiving import Halves
 from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES
-from streams.move.status import MoveOrder
+from streams.move.status import MoveOptions, MoveOrder
 from tests.harness.links import WAIT_S
 from tests.harness.movers import NAME, Movers
 from tests.harness.waiting import until
@@ -189,3 +189,53 @@ async def test_time_left_comes_from_the_link_while_it_is_the_limit(ends, gate, m
         await ends.ended(move)
 
     assert ends.source.to_json()[0]["remaining_s"] == 0
+
+
+async def test_holes_are_not_read_and_replace_what_the_target_had(ends, monkeypatch):
+    def note_and_read(source, index):
+        indexes.append(index)
+        return read(source, index)
+
+    indexes, read = [], SourceImage.read
+    monkeypatch.setattr(SourceImage, "read", note_and_read)
+    write(ends.there / NAME, image(2))
+    write(ends.there / "vm/.web.img.dwcp-half", image(1))
+    write(ends.here / NAME, b"")
+    with (ends.here / NAME).open("r+b") as file:
+        os.pwrite(file.fileno(), b"data", 10 * EXTENT_BYTES + 5)
+        file.truncate(13 * EXTENT_BYTES + 7)
+    async with ends.linked():
+        move = await ends.move()
+
+    assert indexes == [10]
+    assert (ends.there / NAME).stat().st_blocks * 512 < 2 * EXTENT_BYTES
+    for folder in (ends.here, ends.there):
+        assert hashlib.sha256((folder / NAME).read_bytes()).hexdigest() == move.sha256
+
+
+async def test_neither_an_absent_node_nor_a_slow_move_blocks_another(ends, gate):
+    write(ends.here / NAME, image())
+    write(ends.here / "small.img", b"small")
+    async with ends.linked():
+        absent = ends.source.start(MoveOrder("small.img", "iad", "iad-9"))
+        slow = ends.source.start(MoveOrder(NAME, "iad"))
+        await until(gate.reached.is_set, WAIT_S, "two extents")
+        assert (await ends.move("small.img")).state == status.DONE
+        assert absent.state == status.WAITING
+        assert slow.state not in status.ENDED
+        gate.opened.set()
+
+
+async def test_a_dry_run_writes_nothing(ends):
+    async def dry_run(*order):
+        move = ends.source.start(MoveOrder(NAME, "iad", *order), MoveOptions(dry_run=True))
+        await ends.ended(move)
+        return move.reason or move.state
+
+    write(ends.here / NAME, b"content")
+    (ends.there / "taken").mkdir(parents=True)
+    async with ends.linked():
+        assert await dry_run() == status.DONE
+        assert "is a folder" in await dry_run("", "taken")
+        assert "not connected" in await dry_run("iad-9")
+    assert [path.name for path in ends.there.iterdir()] == ["taken"]

@@ -1,5 +1,6 @@
 """A move writes only the waiting guest's disks, keeps the run state, and ends. With real QEMU."""
 
+import asyncio
 import json
 import os
 import shutil
@@ -16,11 +17,25 @@ from streams.move import status
 from streams.move.host import qmp
 from streams.move.images.sending import SendingMove
 from streams.move.link.session import MoveLink
+from streams.move.model import convergence
 from streams.move.model.disks import plan_steps
+from streams.move.model.phases import Phase
 from streams.move.mover import Mover
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.route import TunnelRoute
-from tests.harness.bare_guests import DISK_BYTES, Hosts, blank, drive, filled, qcow2, released_mover
+from streams.move.target.disk_writer import DiskWriter
+from tests.harness.bare_guests import (
+    BUSY_FIRMWARE,
+    DISK_BYTES,
+    Hosts,
+    blank,
+    content,
+    converted,
+    drive,
+    filled,
+    qcow2,
+    released_mover,
+)
 from tests.harness.guest import QEMU
 from tests.harness.links import WAIT_S
 from tests.harness.releases import FOURTH, unpack_release
@@ -73,7 +88,9 @@ def midway(monkeypatch):
     before(SendingMove, "_send_extent", iter(["first write", "copied"]))  # a disk has two
     before(DiskSender, "write", iter(["first write"]))
     before(TunnelRoute, "settle_disks", iter(["copied"]))
+    before(TunnelRoute, "send_memory", iter(["memory"]))
     before(TunnelRoute, "finish_disks", iter(["paused"]))
+    before(qmp.Monitor, "ended_migration", iter(["sent"]))
     before(TunnelRoute, "finish", iter(["migrated"]))
     return actions
 
@@ -292,11 +309,11 @@ async def test_a_regenerated_seed_image_gets_a_warning(hosts, is_in_folder, size
     ours = filled(hosts.here / "seed.img")
     theirs = filled((hosts.there if is_in_folder else hosts.outside) / "seed.img")
     os.truncate(theirs, size_bytes)
-    content = theirs.read_bytes()
+    before = theirs.read_bytes()
     await hosts.pair(drive(ours, READ_ONLY), drive(theirs, READ_ONLY))
     (warning,) = (await arrives(hosts)).warnings
     assert "differs" in warning
-    assert theirs.read_bytes() == content
+    assert theirs.read_bytes() == before
 
 
 @pytest.mark.parametrize(("make", "name"), [(blank, "b.img"), (qcow2, "b.qcow2")])
@@ -528,3 +545,188 @@ async def test_an_image_s_missing_backing_file_and_its_writer_are_named(hosts):
         assert (await hosts.move("web.qcow2")).warnings == []
         await hosts.qemu(hosts.here / "web.qmp", *drive(overlay))
         assert "open for writing" in (await hosts.move("web.qcow2")).warnings[0]
+
+
+async def test_disks_of_any_format_arrive_with_what_their_backing_files_hold(hosts, midway):
+    ours = [
+        qcow2(hosts.here / "a.qcow2", filled(hosts.outside / "base.img")),
+        converted(filled(hosts.outside / "b.img"), "qed"),
+        converted(filled(hosts.here / "c.img")),
+    ]
+    theirs = [
+        qcow2(hosts.there / "a.qcow2"),
+        blank(hosts.there / "b.img"),
+        qcow2(hosts.there / "c.qcow2"),
+    ]
+    await hosts.pair(
+        drive(ours[0]) + drive(ours[1], "format=qed") + drive(ours[2], READ_ONLY),
+        drive(theirs[0]) + drive(theirs[1]) + drive(theirs[2], READ_ONLY),
+    )
+    before = await hosts.waiting.settings()
+    midway["paused"] = lambda: hosts.guest.write(DISK_BYTES - 512, 7)
+    move = await arrives(hosts)
+    assert move.pause_s > 0
+    assert (move.phase, move.done_bytes) == (Phase.ARRIVED, move.size_bytes)
+    assert content(theirs[0]).endswith(b"\7" * 512)
+    assert [*map(content, ours)] == [*map(content, theirs)]
+    assert theirs[1].stat().st_blocks * 512 < DISK_BYTES // 8
+    assert await hosts.waiting.settings() == before
+    seen = hosts.outside / "seen.img"  # QEMU must not keep the tables of the empty read-only disk
+    await hosts.waiting.ask(
+        "drive-backup", device="virtio2", target=str(seen), sync="full", format="raw"
+    )
+    await until(lambda: seen.read_bytes() == content(ours[2]), WAIT_S, "the guest's view")
+
+
+async def test_a_guest_with_novacron_s_layout_arrives(hosts):
+    def options(disk):
+        variables = blank(disk.with_name("efivars.fd"))
+        os.truncate(variables, 1 << 16)
+        return [
+            *("-object", "iothread,id=iothread0"),
+            *("-blockdev", f"node-name=migdisk,driver=qcow2,file.driver=file,file.filename={disk}"),
+            *("-device", "virtio-blk-pci,drive=migdisk,iothread=iothread0"),
+            *("-drive", f"if=pflash,format=raw,file={disk.with_name('web.rom')},readonly=on"),
+            *("-drive", f"if=pflash,format=raw,file={variables}"),
+            *("-drive", f"file={seed},format=raw,media=cdrom,readonly=on"),
+        ]
+
+    seed = filled(hosts.outside / "seed.img")
+    ours = converted(filled(hosts.here / "disk.img"))
+    theirs = qcow2(hosts.there / "disk.qcow2")
+    await hosts.pair(options(ours), options(theirs))
+    assert (await arrives(hosts)).warnings == []
+    assert content(ours) == content(theirs)
+
+
+@pytest.mark.parametrize("kind", ["raw", "backing file"])
+async def test_an_older_copy_saves_its_bytes(hosts, midway, kind):
+    old = b"\5" * 4096 + os.urandom(DISK_BYTES - 4096)
+    ours = blank(hosts.here / "web.img", os.urandom(8192) + old[8192 : DISK_BYTES * 3 // 4])
+    theirs = blank(hosts.there / "web.img", old)
+    if kind == "backing file":
+        theirs = qcow2(hosts.there / "web.qcow2", theirs)
+    await hosts.pair(drive(ours), drive(theirs))
+    midway["copied"] = lambda: hosts.guest.write(
+        0, 5, 4096
+    )  # as the target had it, but no longer has
+    assert (await arrives(hosts)).sent_bytes < DISK_BYTES // 20
+    assert content(ours) == content(theirs)
+    if kind == "backing file":
+        assert theirs.stat().st_size < DISK_BYTES // 8
+        assert (hosts.there / "web.img").read_bytes() == old
+
+
+async def test_a_cut_neither_stalls_the_guest_nor_repeats_the_copy(hosts, monkeypatch):
+    async def apply_once_cut(writer, message):
+        if message.offset >= DISK_BYTES // 2:
+            halfway.set()
+            await cut.wait()
+        return await apply(writer, message)
+
+    halfway, cut, apply = asyncio.Event(), asyncio.Event(), DiskWriter.apply
+    monkeypatch.setattr(DiskWriter, "apply", apply_once_cut)
+    monkeypatch.setattr("streams.move.link.tunnel.PENDING_BYTES_MAX", DISK_BYTES // 8)
+    await hosts.pair(drive(blank(hosts.here / "web.img", os.urandom(DISK_BYTES))))
+    async with hosts.linked():
+        move = hosts.source.start(hosts.order)
+        await halfway.wait()
+    cut.set()
+    await hosts.guest.write(0, 7)
+    await hosts.guest.write(DISK_BYTES - 512, 7)
+    assert (move.state, move.phase) == (status.WAITING, Phase.DISKS)
+    assert await arrives(hosts) is move
+    assert move.sent_bytes < DISK_BYTES * 1.3
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+
+
+@pytest.mark.parametrize(
+    ("point", "fault"),
+    [
+        ("first write", "cancel"),
+        ("memory", "cancel"),
+        ("paused", "cut"),
+        ("paused", "crash"),
+        ("sent", "crash"),
+    ],
+)
+async def test_an_interrupted_move_leaves_the_guest_as_it_was(hosts, midway, point, fault):
+    async def hang():
+        reached.set()
+        await asyncio.Event().wait()
+
+    reached = asyncio.Event()
+    midway[point] = hang
+    await hosts.pair()
+    await hosts.guest.ask("migrate-set-parameters", **{"downtime-limit": 250})
+    before = await hosts.guest.settings()
+    async with hosts.linked():
+        move = hosts.source.start(hosts.order)
+        await reached.wait()
+        if fault == "cancel":
+            await hosts.source.cancel(move.id)
+        if fault == "crash":
+            with mock.patch.object(Mover, "_undo"), mock.patch.object(Mover, "_withdraw"):
+                await hosts.source.close()
+            hosts.source = Mover(hosts.here, ["iad"])
+            hosts.source.resume()
+    await until(lambda: hosts.source.to_json()[0]["phase"] == "stayed", WAIT_S, "the undo")
+    assert await hosts.guest.state() == "running"
+    assert await hosts.guest.settings() == before
+    async with hosts.linked():
+        await hosts.waiting.reaches("ended")
+
+
+@pytest.mark.parametrize("slow_down", [False, True])
+async def test_a_guest_that_outruns_the_link_is_slowed_only_if_allowed(
+    hosts, monkeypatch, slow_down
+):
+    async def write_and_be_overwritten(sender, offset, block):
+        limits.add((await hosts.guest.ask("query-block"))[0]["inserted"]["bps_wr"])
+        if len(limits) > 1:
+            raise OSError("slow enough")
+        await hosts.guest.write(offset, 7, len(block))
+        await write(sender, offset, block)
+
+    limits, write = set(), DiskSender.write
+    monkeypatch.setattr(DiskSender, "write", write_and_be_overwritten)
+    monkeypatch.setattr(convergence, "PERIOD_S_MIN", 0.3)
+    await hosts.pair(drive(filled(hosts.here / "web.img"), "throttling.iops-read=500"))
+    before = await hosts.guest.settings()
+    move = await hosts.move_guest(slow_down=slow_down)
+    assert ("slow enough" if slow_down else "writes its disks faster") in move.reason
+    assert "keeps running here" in move.reason
+    assert await hosts.guest.settings() == before
+
+
+async def test_a_guest_whose_memory_outruns_the_link_stays(hosts, monkeypatch):
+    async def send_slowly(route, block):
+        await pause_s(0.1)
+        await send(route, block)
+
+    send = TunnelRoute.send_memory
+    monkeypatch.setattr(TunnelRoute, "send_memory", send_slowly)
+    monkeypatch.setattr(convergence, "PERIOD_S_MIN", 0.3)
+    firmware = hosts.outside / "busy.rom"
+    firmware.write_bytes(BUSY_FIRMWARE)
+    options = ["-bios", firmware, "-m", "16392k"]  # see `guest.MEMORY`
+    await hosts.pair(options, options)
+    await hosts.guest.ask("migrate-set-parameters", **{"downtime-limit": 2})
+    await fails(hosts, "writes its memory faster")
+
+
+async def test_a_dry_run_checks_both_ends_and_changes_nothing(hosts):
+    await hosts.pair([*drive(filled(hosts.here / "web.img")), "-device", "virtio-rng,addr=9"])
+    assert "lacks a virtio-rng" in (await hosts.move_guest(dry_run=True)).reason
+    await hosts.waiting.ask("device_add", driver="virtio-rng", addr="9")
+    files = {*hosts.outside.rglob("*")}
+    move = await hosts.move_guest(dry_run=True)
+    assert (move.state, move.phase) == (status.DONE, Phase.CHECK)
+    assert {*hosts.outside.rglob("*")} == files
+    assert (hosts.there / "web.img").stat().st_blocks == 0
+    await arrives(hosts)
+
+
+async def test_a_format_that_qemu_cannot_migrate_is_refused_before_the_copy(hosts):
+    await hosts.pair(drive(converted(filled(hosts.here / "web.img"), "vmdk"), "format=vmdk"))
+    await is_refused(hosts, "vmdk")

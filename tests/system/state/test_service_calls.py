@@ -65,6 +65,7 @@ def go(regions, folder, *words, **options):
     variables = dict(VARIABLES)
     for name, region in regions.items():
         variables |= {f"{name.upper()}_URL": region.url, f"{name.upper()}_KAFKA": region.bootstrap}
+        variables[f"{name.upper()}_IMAGES"] = str(regions.folder / name / "images")
     command = ["go", *words]
     return subprocess.Popen(command, cwd=folder, env=os.environ | variables, text=True, **options)
 
