@@ -15,6 +15,7 @@ silence_s  how long nothing was heard, at most
 """
 
 import argparse
+import contextlib
 import operator
 import os
 import random
@@ -22,6 +23,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import cycle, islice, product
 from pathlib import Path
 from typing import Any, Final
@@ -51,6 +53,7 @@ DATA_BYTES: Final = 24 << 20
 DISKS_CUT_S: Final = 30.0
 DOWN_S: Final = 1.0
 CUT_S: Final = 8.0
+BOOT_S: Final = 300.0
 NONE_S: Final = 60.0
 POLL_S: Final = 0.01
 SOCKET: Final = "qmp.sock"
@@ -84,23 +87,23 @@ def run(rounds: Iterable[tuple[str, Phase]], seed: int, *, is_proxied: bool = Fa
     dice = random.Random(seed)
     path = Scenario("", LinkShape(400, 50), is_proxied=is_proxied)
     rows: list[Row] = []
-    with tempfile.TemporaryDirectory(prefix="guest-") as name:
-        folders = [Path(name) / "a", Path(name) / "b"]
-        _make_disk(folders[0], dice)
-        here = Guest(folders[0] / SOCKET)
+    with contextlib.ExitStack() as stack:
+        name = stack.enter_context(tempfile.TemporaryDirectory(prefix="guest-"))
+        site = stack.enter_context(open_site(path))
+        first, second = Path(name) / "a", Path(name) / "b"
+        _make_disk(first, dice)
+        here = Guest(first / SOCKET)
         try:
-            _until(lambda: bool(here.counted))
-            for fault, phase in rounds:
-                folders.reverse()
+            ways = Way(site, first, second, stack), Way(site, second, first, stack)
+            _until(lambda: bool(here.counted), BOOT_S)
+            for (fault, phase), way in zip(rounds, cycle(ways)):
                 if phase is Phase.DISKS or dice.getrandbits(1):  # else the older copy stays
-                    (folders[0] / DISK).unlink(missing_ok=True)
-                port = free_port()
-                with open_site(path) as site, site.reach(port) as (_, dialled_port):
-                    trial = Round(site, here, folders[0], port, dialled_port)
-                    try:
-                        rows.append(trial.run(fault, phase, dice.uniform(0, PHASES[phase])))
-                    finally:
-                        here = trial.close()
+                    (way.folder / DISK).unlink(missing_ok=True)
+                trial = Round(site, here, way)
+                try:
+                    rows.append(trial.run(fault, phase, dice.uniform(0, PHASES[phase])))
+                finally:
+                    here = trial.close()
                 console.print(str(rows[-1]), style="dim")
                 if rows[-1]["none"]:
                     break
@@ -123,33 +126,52 @@ def _settings(qemu: Guest) -> list[Any]:
     return [len(nodes), *(qemu.ask(f"query-{subject}") for subject in subjects)]
 
 
+class Node:
+    """A process with one end of a link."""
+
+    def __init__(self, start: Callable[[], Worker], stack: contextlib.ExitStack) -> None:
+        self._start = start
+        self.worker = start()
+        stack.callback(self._kill)
+
+    def restart(self) -> None:
+        """Kill it, and start it again."""
+        self._kill()
+        time.sleep(DOWN_S)
+        self.worker = self._start()
+
+    def _kill(self) -> None:
+        self.worker.close()
+
+
+class Way:
+    """The two nodes that move guests from `origin` to `folder`."""
+
+    def __init__(self, site: Site, origin: Path, folder: Path, stack: contextlib.ExitStack) -> None:
+        self.folder = folder
+        port = free_port()
+        self.target = Node(partial(site.worker, "b", ENDS, "take", site.host, folder, port), stack)
+        host, port = stack.enter_context(site.reach(port))
+        self.source = Node(partial(site.worker, "a", ENDS, "give", host, origin, port), stack)
+
+
 class Round:
-    """One move, and what befalls it.
+    """One move of the guest that runs `here`, and what befalls it."""
 
-    Args:
-        site: With a path between the two ends.
-        here: The guest that runs.
-        folder: Where it goes.
-        port: Of the target's node.
-        dialled_port: The same, as the source reaches it.
-    """
-
-    def __init__(self, site: Site, here: Guest, folder: Path, port: int, dialled_port: int) -> None:
-        self._port = port
-        self._dialled_port = dialled_port
+    def __init__(self, site: Site, here: Guest, way: Way) -> None:
         self._site = site
         self._here = here
-        self._there = Guest(folder / SOCKET, is_waiting=True)
+        self._there = Guest(way.folder / SOCKET, is_waiting=True)
         self._qemus = [here, self._there]
         self._settings = _settings(self._there)
-        self._target = self._start_target()
-        self._source = self._start_source()
-        _until(lambda: self._source.mark()["link"] == "up")
+        self._source = way.source
+        self._target = way.target
+        _until(lambda: self._source.worker.mark()["link"] == "up")
 
     def run(self, fault: str, phase: Phase, after_s: float) -> Row:
         """Move the guest, let the fault happen so far into a phase, and return the outcome."""
         began_s = time.monotonic()
-        self._source.ask("move", SOCKET)
+        self._source.worker.ask("move", SOCKET)
         from_then_on = [*Phase][[*Phase].index(phase) :]
         _until(lambda: self._move()["phase"] in from_then_on)
         time.sleep(after_s)
@@ -179,13 +201,11 @@ class Round:
             "leftovers": not is_clean,
             "silence_s": round(max(map(operator.sub, heard[1:], heard)), 2),
             "load": round(os.getloadavg()[0]),
-            "reasons": [one["reason"] for one in self._source.mark()["moves"]],
+            "reasons": [one.get("reason") for one in (move, self._move())],
         }
 
     def close(self) -> Guest:
-        """End everything but the guest that was heard last, and return that."""
-        self._source.close()
-        self._target.close()
+        """End all QEMUs but the one that was heard last, and return that."""
         survivor = self._last_heard()
         for one in self._qemus:
             if one is not survivor:
@@ -195,13 +215,9 @@ class Round:
     def _strike(self, fault: str, phase: Phase) -> None:
         wan = self._site.wan
         if fault == "source killed":
-            self._source.close()
-            time.sleep(DOWN_S)
-            self._source = self._start_source()
+            self._source.restart()
         elif fault == "target killed":
-            self._target.close()
-            time.sleep(DOWN_S)
-            self._target = self._start_target()
+            self._target.restart()
         elif wan is None:
             raise ValueError(f"{fault} needs the emulated WAN")
         elif fault == "waiting QEMU killed":
@@ -219,7 +235,7 @@ class Round:
         self._there.kill()
         self._there = Guest(self._there.folder / SOCKET, is_waiting=True)
         self._qemus.append(self._there)
-        self._source.ask("move", SOCKET)
+        self._source.worker.ask("move", SOCKET)
         return self._settles() and bool(self._there.counted)
 
     def _settles(self) -> bool:
@@ -243,23 +259,15 @@ class Round:
         return max(self._qemus, key=lambda one: one.last_s)
 
     def _move(self) -> dict[str, Any]:
-        return next(iter(self._source.mark()["moves"]), {})
+        return next(reversed(self._source.worker.mark()["moves"]), {})
 
     def _has_ended(self) -> bool:
-        return all(move["state"] in ENDED for move in self._source.mark()["moves"])
-
-    def _start_source(self) -> Worker:
-        return self._site.worker(
-            "a", ENDS, "give", self._site.host, self._here.folder, self._dialled_port
-        )
-
-    def _start_target(self) -> Worker:
-        return self._site.worker("b", ENDS, "take", self._site.host, self._there.folder, self._port)
+        return all(move["state"] in ENDED for move in self._source.worker.mark()["moves"])
 
 
-def _until(is_so: Callable[[], bool]) -> bool:
-    """Wait until something is so; False when it is not within a minute."""
-    end_s = time.monotonic() + NONE_S
+def _until(is_so: Callable[[], bool], wait_s: float = NONE_S) -> bool:
+    """Wait until something is so; False when it is not in time."""
+    end_s = time.monotonic() + wait_s
     while not is_so():
         if time.monotonic() > end_s:
             return False

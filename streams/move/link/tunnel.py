@@ -13,6 +13,7 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from schemas.errors import MoveError, UnexpectedMessageError
@@ -77,10 +78,11 @@ class Tunnel:
     async def send(self, message: Message) -> asyncio.Future[bytes]:
         """Queue a message once there is room, and return its future reply."""
         async with self._turn:
-            compress = self._compressor.compress
-            arguments = message.pack(), zstd.ZstdCompressor.FLUSH_BLOCK
+            compress = partial(
+                self._compressor.compress, message.pack(), zstd.ZstdCompressor.FLUSH_BLOCK
+            )
             is_small = len(message.body) <= _INLINE_BYTES_MAX
-            body = compress(*arguments) if is_small else await in_thread(compress, *arguments)
+            body = compress() if is_small else await in_thread(compress)
             while self._is_full():
                 self._replied.clear()
                 await self._replied.wait()

@@ -40,8 +40,9 @@ class Arrival:
         await self._tasks.run(self._receive())
 
     async def _receive(self) -> None:
+        offer = from_body(Offer, (await self.tunnel.get()).body)
         async with monitor(self.path) as qemu:
-            survey = await self._answer_offer(qemu)
+            survey = await self._answer_offer(qemu, offer)
             exports = Exports(qemu, self.path, self._move_id, self._tasks)
             with contextlib.closing(Loader(qemu, self.path)) as loader:
                 async with exports.connections:
@@ -50,8 +51,7 @@ class Arrival:
                 await loader.finish()
         self.tunnel.reply(b"")
 
-    async def _answer_offer(self, qemu: Monitor) -> Survey:
-        offer = from_body(Offer, (await self.tunnel.get()).body)
+    async def _answer_offer(self, qemu: Monitor, offer: Offer) -> Survey:
         await require_waiting(qemu)
         await qemu.require_plain_stream()
         Socket.MEMORY_IN.require_room(self.path)

@@ -69,6 +69,7 @@ class Arrivals:
             active.session = session
             if active.expiry is not None:
                 active.expiry.cancel()
+                active.expiry = None
             active.arrival.tunnel.attach(unit, answer)
             return
         try:
@@ -89,7 +90,8 @@ class Arrivals:
         for move_id, active in self._active.items():
             if active.session is session:
                 loop = asyncio.get_running_loop()
-                active.expiry = loop.call_later(OUTAGE_S, self._expire, move_id)
+                reason = f"the link was down for {OUTAGE_S:g} s"
+                active.expiry = loop.call_later(OUTAGE_S, self._give_up, move_id, reason)
 
     def withdraw(self, move_id: str, answer: Answer) -> None:
         """Take the source's word that a guest stays there."""
@@ -139,8 +141,13 @@ class Arrivals:
             raise MoveError(f"{move_id!r} is no id of a move")
         folder = target_folder(self._folder)
         path = path_below(folder, unit["path"])
-        if any(active.arrival.path == path for active in self._active.values()):
-            raise MoveError(f"another guest is moving into {unit['path']}: start another QEMU")
+        for other_id, other in [*self._active.items()]:
+            if other.arrival.path != path:
+                continue
+            if other.expiry is None or ArrivalNotes(folder).monitor(other_id) is not None:
+                raise MoveError(f"another guest is moving into {unit['path']}: start another QEMU")
+            # It is cut off and has put nothing into this QEMU. Its source may have forgotten it.
+            self._give_up(other_id, "another move took the waiting QEMU")
         if len(self._active) >= ARRIVING_MAX:
             raise MoveError(f"{ARRIVING_MAX} guests are already arriving: try later")
         return Arrival(move_id, folder, path, TunnelExit(answer))
@@ -163,8 +170,8 @@ class Arrivals:
         active.task.cancel()
         return active.task
 
-    def _expire(self, move_id: str) -> None:
-        _remember(self._errors, move_id, f"the link was down for {OUTAGE_S:g} s")
+    def _give_up(self, move_id: str, reason: str) -> None:
+        _remember(self._errors, move_id, reason)
         self._stop(move_id)
         self._start(self._discard(move_id, _HALF))
 

@@ -727,6 +727,13 @@ async def test_a_dry_run_checks_both_ends_and_changes_nothing(hosts):
     await arrives(hosts)
 
 
+async def test_a_move_that_its_source_forgot_does_not_keep_the_waiting_qemu(hosts):
+    await hosts.pair()
+    with mock.patch.object(Mover, "_withdraw"):
+        await hosts.move_guest(dry_run=True)
+    await arrives(hosts)
+
+
 async def test_a_format_that_qemu_cannot_migrate_is_refused_before_the_copy(hosts):
     await hosts.pair(drive(converted(filled(hosts.here / "web.img"), "vmdk"), "format=vmdk"))
     await is_refused(hosts, "vmdk")
