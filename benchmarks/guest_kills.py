@@ -1,6 +1,6 @@
 """A guest moves again and again while ends are killed and the link is cut: one runs, never two.
 
-    python -m benchmarks.guest_kills [--rounds 40] [--seed 1] [--json]
+    python -m benchmarks.guest_kills [--rounds 40] [--seed 1] [--linux] [--json]
 
 A QEMU guest counts aloud and on its qcow2 disk. Each round moves it to the other of two folders,
 over an emulated 400 Mbit/s and 50 ms. In one phase of the move, the source's node is killed, the
@@ -44,12 +44,12 @@ FAULTS: Final = ("source killed", "target killed", "waiting QEMU killed", "link 
 PHASES: Final = {
     Phase.CHECK: 0.1,
     Phase.DISKS: 0.6,
-    Phase.MEMORY: 1.0,
+    Phase.MEMORY: 0.2,
     Phase.SWITCHOVER: 0.06,
     Phase.HANDOVER: 0.04,
 }
 VERDICTS: Final = ("two", "none", "lost", "leftovers")
-DATA_BYTES: Final = 24 << 20
+DATA_BYTES: Final = 16 << 20
 DISKS_CUT_S: Final = 30.0
 DOWN_S: Final = 1.0
 CUT_S: Final = 8.0
@@ -72,17 +72,22 @@ def main() -> None:
     )
     parser.add_argument("--rounds", type=int, default=40)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--linux", action="store_true", help="instead of a boot sector")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
     missing = why_missing()
     if missing is not None:
         sys.exit(missing)
-    rows = run(islice(cycle(product(FAULTS, PHASES)), options.rounds), options.seed)
+    rows = run(
+        islice(cycle(product(FAULTS, PHASES)), options.rounds), options.seed, is_linux=options.linux
+    )
     machine_and_rows(rows, is_json=options.json)
     sys.exit(any(row[verdict] for row in rows for verdict in VERDICTS))
 
 
-def run(rounds: Iterable[tuple[str, Phase]], seed: int, *, is_proxied: bool = False) -> list[Row]:
+def run(
+    rounds: Iterable[tuple[str, Phase]], seed: int, *, is_linux: bool, is_proxied: bool = False
+) -> list[Row]:
     """Move a guest once for each fault, and return the outcomes. A proxy serves only for nodes."""
     dice = random.Random(seed)
     path = Scenario("", LinkShape(400, 50), is_proxied=is_proxied)
@@ -92,7 +97,7 @@ def run(rounds: Iterable[tuple[str, Phase]], seed: int, *, is_proxied: bool = Fa
         site = stack.enter_context(open_site(path))
         first, second = Path(name) / "a", Path(name) / "b"
         _make_disk(first, dice)
-        here = Guest(first / SOCKET)
+        here = Guest(first / SOCKET, is_linux=is_linux)
         try:
             ways = Way(site, first, second, stack), Way(site, second, first, stack)
             _until(lambda: bool(here.counted), BOOT_S)
@@ -115,6 +120,7 @@ def run(rounds: Iterable[tuple[str, Phase]], seed: int, *, is_proxied: bool = Fa
 def _make_disk(folder: Path, dice: random.Random) -> None:
     folder.mkdir()
     with tempfile.NamedTemporaryFile() as raw:
+        os.write(raw.fileno(), guest.BOOT_SECTOR)
         os.pwrite(raw.fileno(), dice.randbytes(DATA_BYTES), DISK_BYTES - DATA_BYTES)
         qemu_img("convert", "-f", "raw", "-O", "qcow2", raw.name, folder / DISK)
 
@@ -161,7 +167,7 @@ class Round:
     def __init__(self, site: Site, here: Guest, way: Way) -> None:
         self._site = site
         self._here = here
-        self._there = Guest(way.folder / SOCKET, is_waiting=True)
+        self._there = Guest(way.folder / SOCKET, is_waiting=True, is_linux=self._here.is_linux)
         self._qemus = [here, self._there]
         self._settings = _settings(self._there)
         self._source = way.source
@@ -233,7 +239,9 @@ class Round:
 
     def _moves_again(self) -> bool:
         self._there.kill()
-        self._there = Guest(self._there.folder / SOCKET, is_waiting=True)
+        self._there = Guest(
+            self._there.folder / SOCKET, is_waiting=True, is_linux=self._here.is_linux
+        )
         self._qemus.append(self._there)
         self._source.worker.ask("move", SOCKET)
         return self._settles() and bool(self._there.counted)

@@ -1,4 +1,4 @@
-"""A virtual machine that counts aloud and on its disk: Debian's kernel and busybox."""
+"""A virtual machine that counts aloud and on its disk: Debian's Linux, or a boot sector."""
 
 import contextlib
 import gzip
@@ -40,6 +40,19 @@ while true; do
   /bin/busybox usleep 100000
 done
 """
+# The same in real mode, for next to no CPU time. Its text is at 7c40, and its packet at 7c50.
+_COUNTER: Final = bytes.fromhex(
+    "31c0 8ed8 fc"  # ds = 0; cld
+    "bb4c7c"  # loop: bx = behind the last digit
+    "4b fe07 803f3a 7505 c60730 ebf3"  # increment the digits, with carry
+    "be407c b90d00 baf803 f36e"  # write the text to the serial port
+    "66ff06587c"  # increment the sector's number
+    "be507c b80043 b280 cd13"  # write the digits to that sector
+    "fb f4 ebd2"  # wait for the timer, and loop
+)
+_PACKET: Final = bytes.fromhex("1000 0100 467c0000")  # its size; one sector; from the digits on
+_TEXT: Final = b"count 000000\n".ljust(16, b"\0")
+BOOT_SECTOR: Final = (_COUNTER.ljust(64, b"\0") + _TEXT + _PACKET).ljust(510, b"\0") + b"\x55\xaa"
 
 
 def why_missing() -> str | None:
@@ -54,10 +67,12 @@ def qemu_img(*arguments: object) -> None:
     subprocess.run([shutil.which("qemu-img"), *map(str, arguments)], check=True)
 
 
-def guest_command(*more: str) -> list[str]:
+def guest_command(*more: str, is_linux: bool = True) -> list[str]:
     """Return the command of a guest that counts on its serial console: our standard output."""
-    kernel, initrd = _files()
     machine = ["-accel", "tcg", "-m", MEMORY, "-nodefaults", "-no-user-config", "-display", "none"]
+    if not is_linux:
+        return [QEMU, *machine, "-serial", "stdio", *more]
+    kernel, initrd = _files()
     boot = ["-kernel", str(kernel), "-initrd", str(initrd), "-append", "console=ttyS0 quiet"]
     return [QEMU, *machine, *boot, "-serial", "stdio", *more]
 
@@ -68,6 +83,7 @@ class Guest:
     Args:
         monitor: The socket of its monitor.
         is_waiting: Whether it is the target of a move.
+        is_linux: Otherwise its disk must begin with `BOOT_SECTOR`.
 
     Attributes:
         folder: Of the socket.
@@ -77,7 +93,8 @@ class Guest:
         other_lines: The end of what else it said, such as a kernel panic.
     """
 
-    def __init__(self, monitor: Path, *, is_waiting: bool = False) -> None:
+    def __init__(self, monitor: Path, *, is_waiting: bool = False, is_linux: bool = True) -> None:
+        self.is_linux = is_linux
         self.folder = monitor.parent
         self.folder.mkdir(parents=True, exist_ok=True)
         self.disk = self.folder / DISK
@@ -92,7 +109,9 @@ class Guest:
         ]
         more += ["-device", f"virtio-blk-pci,drive={NODE}"]
         more += ["-device", "virtio-balloon-pci", "-device", "virtio-rng-pci"]
-        command = guest_command("-qmp", f"unix:{monitor},server=on,wait=off", *more)
+        command = guest_command(
+            "-qmp", f"unix:{monitor},server=on,wait=off", *more, is_linux=is_linux
+        )
         self.process = subprocess.Popen(
             command,
             stdin=subprocess.DEVNULL,
@@ -121,9 +140,12 @@ class Guest:
         """Return the numbers before its last that its disk lacks, from 1 on."""
         end = max(self.counted)
         with tempfile.NamedTemporaryFile() as raw:
-            qemu_img("dd", "-U", "bs=512", f"count={end}", f"if={self.disk}", f"of={raw.name}")
+            qemu_img(
+                "dd", "-U", "bs=64k", f"count={end // 128 + 1}", f"if={self.disk}", f"of={raw.name}"
+            )
             content = raw.read()
-        return [n for n in range(1, end) if not content.startswith(b"%d\n" % n, n * 512)]
+        sectors = {n: content[n * 512 : (n + 1) * 512].lstrip(b"0") for n in range(1, end)}
+        return [n for n, sector in sectors.items() if not sector.startswith(b"%d\n" % n)]
 
     @property
     def last_s(self) -> float:

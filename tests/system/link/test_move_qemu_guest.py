@@ -18,6 +18,6 @@ def test_a_guest_moves_there_and_back_under_faults_with_all_its_writes():
         ("source killed", Phase.HANDOVER),
     ]
 
-    rows = guest_kills.run(faults, seed=1, is_proxied=True)
+    rows = guest_kills.run(faults, seed=1, is_linux=True, is_proxied=True)
 
     assert [row for row in rows if any(row[verdict] for verdict in guest_kills.VERDICTS)] == []
