@@ -11,7 +11,7 @@ import contextlib
 import sys
 import time
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -40,10 +40,12 @@ else:
 OUTAGE_S: Final = 600.0
 PENDING_BYTES_MAX: Final = 32 << 20  # before compression
 _PENDING_MAX: Final = 4_096
+_OVERFLOW_BYTES_MAX: Final = 96 << 20  # also what the mirror jobs of four disks have in flight
+_OVERFLOW_AFTER_S: Final = 1.0
 _INLINE_BYTES_MAX: Final = 32 << 10  # for less, a thread costs more than the compression
 _HISTORY_LOG: Final = 26  # a page that was sent within these 64 MiB costs only its changes
 _COMPRESSION: Final[dict[int, int]] = {
-    zstd.CompressionParameter.compression_level: 3,
+    zstd.CompressionParameter.compression_level: 1,  # 3 saves little more, for twice the CPU time
     zstd.CompressionParameter.window_log: _HISTORY_LOG,
     zstd.CompressionParameter.enable_long_distance_matching: 1,
 }
@@ -68,10 +70,11 @@ class Tunnel:
         self._compressor = zstd.ZstdCompressor(options=_COMPRESSION)
         self._target: Conversation | None = None
         self._turn = asyncio.Lock()
-        self._replied = asyncio.Event()
+        self._changed = asyncio.Event()
         self._pending: deque[_Pending] = deque()
         self._pending_bytes = 0
         self._work_bytes = 0
+        self._overflow: asyncio.Future[None] = asyncio.Future()
         self._confirmed = 0
         self._confirmed_bytes = 0
 
@@ -84,8 +87,8 @@ class Tunnel:
             is_small = len(message.body) <= _INLINE_BYTES_MAX
             body = compress() if is_small else await in_thread(compress)
             while self._is_full():
-                self._replied.clear()
-                await self._replied.wait()
+                self._changed.clear()
+                await self._changed.wait()
             pending = _Pending(
                 body=body,
                 work_bytes=message.length if message.verb is Verb.PATCH else len(message.body),
@@ -105,6 +108,28 @@ class Tunnel:
         reply = await self.send(message)
         return await reply
 
+    async def unless_overflowing(self, reply: asyncio.Future[bytes]) -> bytes | None:
+        """Wait for a reply that the caller can do without."""
+        if not reply.done():
+            await asyncio.wait((reply, self._overflow), return_when=asyncio.FIRST_COMPLETED)
+        return reply.result() if reply.done() else None
+
+    @contextlib.contextmanager
+    def overflowing_if_slow(self) -> Iterator[None]:
+        """Take messages beyond the window, from a second into this block until its end."""
+
+        def overflow() -> None:
+            self._overflow.set_result(None)
+            self._changed.set()
+
+        timer = asyncio.get_running_loop().call_later(_OVERFLOW_AFTER_S, overflow)
+        try:
+            yield
+        finally:
+            timer.cancel()
+            if self._overflow.done():
+                self._overflow = asyncio.Future()
+
     async def run(self, link: MoveLink, reconnect: Callable[[], Awaitable[MoveLink]]) -> None:
         """Carry the messages until cancelled, or raise `MoveError`."""
         while True:
@@ -120,10 +145,12 @@ class Tunnel:
                 raise MoveError(f"the link was down for {OUTAGE_S:g} s") from error
 
     def _is_full(self) -> bool:
+        if len(self._pending) >= _PENDING_MAX:
+            return True
+        if self._overflow.done():
+            return self._work_bytes >= _OVERFLOW_BYTES_MAX
         return (
-            self._pending_bytes >= self.window.size_bytes
-            or self._work_bytes >= PENDING_BYTES_MAX
-            or len(self._pending) >= _PENDING_MAX
+            self._pending_bytes >= self.window.size_bytes or self._work_bytes >= PENDING_BYTES_MAX
         )
 
     def _transmit(self, index: int, pending: _Pending) -> None:
@@ -159,7 +186,7 @@ class Tunnel:
         self.window.observe(delivered_bytes, time.monotonic() - pending.sent_s)
         if not pending.reply.cancelled():
             pending.reply.set_result(answer["held"])
-        self._replied.set()
+        self._changed.set()
 
 
 class TunnelExit:
@@ -191,7 +218,7 @@ class TunnelExit:
         self._drop_replies(unit["size_bytes"])
         index = unit["index"]
         is_ahead = index > min(self._received, self._first_reply + _PENDING_MAX)
-        if is_ahead or self._queued_bytes > 2 * PENDING_BYTES_MAX:
+        if is_ahead or self._queued_bytes > _OVERFLOW_BYTES_MAX + PENDING_BYTES_MAX:
             raise UnexpectedMessageError(f"message {index} of a guest is beyond its window")
         if index == self._received:
             self._received += 1

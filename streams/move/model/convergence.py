@@ -39,8 +39,8 @@ class Rates(NamedTuple):
         """Return the reason to give up."""
         remedy = "slowing it down did not help" if was_slowed else "or allow --slow-down"
         return MoveError(
-            f"the guest writes its {what} faster than the move can follow, at "
-            f"{self.guest_bytes_s / 1e6:.2f} MB/s or more, while the link carries "
+            f"the copy does not catch up, as the guest writes its {what} at "
+            f"{self.guest_bytes_s / 1e6:.2f} MB/s or more and the link carries "
             f"{self.link_bytes_s / 1e6:.2f} MB/s: move it when it is quieter ({remedy})"
         )
 
@@ -60,7 +60,7 @@ class Convergence:
         """Return both rates at the end of a period in which the copy did not gain."""
         first = self._first = self._first or sample
         elapsed_s = sample.at_s - first.at_s
-        copied = sample.done_bytes - first.done_bytes
+        copied = max(0, sample.done_bytes - first.done_bytes)
         period_s = max(PERIOD_S_MIN, _PERIOD_SHARE * (first.at_s - self._began_s))
         if elapsed_s < (period_s if copied else _STANDSTILL_S):
             return None

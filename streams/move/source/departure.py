@@ -20,7 +20,7 @@ from streams.move.link.session import Conversation, LinkBrokeError, MoveLink, Re
 from streams.move.link.sessions import Sessions
 from streams.move.link.tunnel import OUTAGE_S, Tunnel
 from streams.move.model.disks import Survey, parse_disks
-from streams.move.model.messages import Handover, Resumed, from_body, to_body
+from streams.move.model.messages import BLOCK_BYTES, Handover, Resumed, from_body, to_body
 from streams.move.model.phases import Event, Phase, advance
 from streams.move.source.legacy import LegacyRoute
 from streams.move.source.memory import MemoryCopy, is_running
@@ -31,6 +31,7 @@ from streams.move.source.undo import undo
 from streams.move.status import MoveStatus
 
 _WATCH_S: Final = 0.1
+_LITTLE_S: Final = 0.05  # of the link
 
 
 class Departure:
@@ -174,9 +175,13 @@ class Departure:
                 await qemu.activate_disks()
         await route.start_disks()
         while True:
-            async with monitor(self.path) as qemu:
-                if (await progress.observe_disks(qemu)).is_ready:
-                    break
+            with route.unblocking():
+                async with monitor(self.path) as qemu:
+                    backlog = await progress.observe_disks(qemu)
+            # A job becomes ready only at an instant without writes, which a busy guest never has.
+            little_bytes = max(BLOCK_BYTES, route.window.bytes_s * _LITTLE_S)
+            if backlog.is_ready or (backlog.is_swept and backlog.left_bytes < little_bytes):
+                break
             await asyncio.sleep(_WATCH_S)
         await route.settle_disks()
 

@@ -6,6 +6,7 @@ the target has confirmed and flushed everything.
 """
 
 import asyncio
+from functools import partial
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -33,11 +34,13 @@ class DiskSender:
 
     Attributes:
         data_bytes: What QEMU has written, without holes.
+        queued_bytes: What of it the target has not confirmed.
     """
 
     def __init__(self, tunnel: Tunnel, number: int, size_bytes: int, held: Held) -> None:
         self.size_bytes = size_bytes
         self.data_bytes = 0
+        self.queued_bytes = 0
         self._tunnel = tunnel
         self._number = number
         self._unasked = chain.from_iterable(range(*run) for run in held.extents)
@@ -75,7 +78,13 @@ class DiskSender:
         patch = await self._patch(offset, block)
         self._mark_stale(offset, offset + len(block))
         verb = Verb.WRITE if patch is None else Verb.PATCH
-        await self._tunnel.send(Message(verb, patch or block, self._number, offset, len(block)))
+        message = Message(verb, patch or block, self._number, offset, len(block))
+        reply = await self._tunnel.send(message)
+        self.queued_bytes += len(block)
+        reply.add_done_callback(partial(self._confirm, len(block)))
+
+    def _confirm(self, size_bytes: int, _: asyncio.Future[bytes]) -> None:
+        self.queued_bytes -= size_bytes
 
     async def _ask_ahead(self, current: int) -> None:
         """Ask for the hashes of the next extents with data. The first pass goes upwards."""
@@ -93,10 +102,12 @@ class DiskSender:
         hashes = self._hashes.get(offset // EXTENT_BYTES)
         if hashes is None or offset % PAGE_BYTES or len(block) % PAGE_BYTES:
             return None
+        if not (reply := await self._tunnel.unless_overflowing(hashes.reply)):
+            return None
         first = offset % EXTENT_BYTES // PAGE_BYTES
         end = first + len(block) // PAGE_BYTES
-        held = (await hashes.reply)[first * HASH_BYTES : end * HASH_BYTES]
-        return make_patch(block, held, hashes.is_stale[first:end]) if held else None
+        held = reply[first * HASH_BYTES : end * HASH_BYTES]
+        return make_patch(block, held, hashes.is_stale[first:end])
 
     def _mark_stale(self, start: int, end: int) -> None:
         for index, hashes in self._hashes.items():

@@ -72,6 +72,10 @@ class LegacyRoute:
             if copy.is_distinct:
                 await self._send(copy, may_change=copy.image.is_writable)
 
+    def unblocking(self) -> contextlib.AbstractContextManager[None]:
+        """See `Route`. There are no mirrors."""
+        return contextlib.nullcontext()
+
     async def settle_disks(self) -> None:
         """See `Route`. Each copy has waited for that."""
 

@@ -6,6 +6,7 @@ finds them after a crash.
 """
 
 import contextlib
+import time
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -26,16 +27,20 @@ class Backlog(NamedTuple):
 
     Attributes:
         done_bytes: With holes, like `left_bytes`.
+        queued_bytes: Done for QEMU, but still in the tunnel.
         data_left_bytes: An estimate without holes.
         written_bytes: By the guest, since it started.
+        is_swept: Each has passed over its whole disk.
         is_ready: Each has caught up once.
     """
 
     done_bytes: int = 0
     left_bytes: int = 0
+    queued_bytes: int = 0
     data_done_bytes: int = 0
     data_left_bytes: int = 0
     written_bytes: int = 0
+    is_swept: bool = True
     is_ready: bool = True
 
 
@@ -97,9 +102,13 @@ class Mirrors:
         return Backlog(
             done_bytes=sum(job.done_bytes for job in jobs.values()),
             left_bytes=left_bytes,
+            queued_bytes=sum(sender.queued_bytes for sender in self._senders.values()),
             data_done_bytes=sum(sender.data_bytes for sender in self._senders.values()),
             data_left_bytes=data_left_bytes,
             written_bytes=sum(one["stats"]["wr_bytes"] for one in counts),
+            is_swept=all(
+                jobs[name].done_bytes >= disk.size_bytes for name, disk in self.disks.items()
+            ),
             is_ready=all(job.is_ready for job in jobs.values()),
         )
 
@@ -110,7 +119,13 @@ class Mirrors:
 
     async def finish(self, qemu: Monitor) -> None:
         """Put the last writes of the paused guest into the tunnel, or raise `MoveError`."""
-        while not (await self.backlog(qemu)).is_ready:
+        before = None
+        while not (backlog := await self.backlog(qemu)).is_ready:
+            if backlog != before:
+                before = backlog
+                end_s = time.monotonic() + qmp.STREAM_SILENT_S
+            elif time.monotonic() > end_s:
+                raise MoveError(f"QEMU copied nothing for {qmp.STREAM_SILENT_S:g} s")
             await qemu.wait_for_event()
         for name in self.disks:  # a job that is ready first copies what is left
             await qemu.ask("block-job-cancel", device=name)

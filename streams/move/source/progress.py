@@ -43,8 +43,12 @@ class Progress:
         self._show()
         if backlog.left_bytes < harmless_bytes:
             self._disks_gain.excuse()
-        now_s = time.monotonic()
-        sample = Sample(now_s, backlog.done_bytes, backlog.left_bytes, backlog.written_bytes)
+        sample = Sample(
+            at_s=time.monotonic(),
+            done_bytes=backlog.done_bytes - backlog.queued_bytes,
+            left_bytes=backlog.left_bytes + backlog.queued_bytes,
+            written_bytes=backlog.written_bytes,
+        )
         if (rates := self._disks_gain.observe(sample)) is not None:
             await self._slow_disks(qemu, rates)
         return backlog
@@ -71,8 +75,8 @@ class Progress:
         left_bytes = self._backlog.data_left_bytes + self._memory.left_bytes
         move.done_bytes = self._backlog.data_done_bytes + self._memory.done_bytes
         move.size_bytes = move.done_bytes + left_bytes
-        bytes_s = self._pace.observe(time.monotonic(), move.done_bytes)
-        move.remaining_s = round(left_bytes / bytes_s, 1) if bytes_s else None
+        gain_bytes_s = self._pace.observe(time.monotonic(), -left_bytes) or 0
+        move.remaining_s = round(left_bytes / gain_bytes_s, 1) if gain_bytes_s > 0 else None
 
     async def _slow_disks(self, qemu: Monitor, rates: Rates) -> None:
         may_slow = self._move.options.slow_down

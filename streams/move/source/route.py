@@ -1,11 +1,12 @@
 """What the source asks of the target in each phase before the handover."""
 
+from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Protocol
 
 from streams.move.host.qmp import Monitor, monitor
 from streams.move.link.tunnel import Tunnel
-from streams.move.model.disks import Survey
+from streams.move.model.disks import Disk, Survey
 from streams.move.model.messages import Held, Message, Verb, from_body
 from streams.move.model.window import Window
 from streams.move.source.agreement import Agreement
@@ -24,6 +25,13 @@ class Route(Protocol):
 
     async def start_disks(self) -> None:
         """Begin to copy the disks of the running guest."""
+
+    def unblocking(self) -> AbstractContextManager[None]:
+        """Surround a use of the monitor while disks are copied.
+
+        For a reset of the guest and for some commands, QEMU stands still until we have taken the
+        writes that its mirrors have in flight. A silent monitor is the only sign of that.
+        """
 
     async def settle_disks(self) -> None:
         """Wait until the target has stored what was sent, so that the pause need not."""
@@ -55,8 +63,15 @@ class TunnelRoute:
 
     async def start_disks(self) -> None:
         """See `Route`."""
-        async with monitor(self._path) as qemu:
-            await self._start_mirrors(qemu, are_distinct=True)
+        senders = await self._open(are_distinct=True)
+        with self.unblocking():
+            async with monitor(self._path) as qemu:
+                for disk, sender in senders:
+                    await self._mirrors.start(qemu, disk, sender)
+
+    def unblocking(self) -> AbstractContextManager[None]:
+        """See `Route`."""
+        return self._tunnel.overflowing_if_slow()
 
     async def settle_disks(self) -> None:
         """See `Route`."""
@@ -69,7 +84,8 @@ class TunnelRoute:
 
     async def finish_disks(self, qemu: Monitor) -> None:
         """See `Route`."""
-        await self._start_mirrors(qemu, are_distinct=False)
+        for disk, sender in await self._open(are_distinct=False):
+            await self._mirrors.start(qemu, disk, sender)
         await self._mirrors.finish(qemu)
         await self._tunnel.send(Message(Verb.CLOSE))
 
@@ -78,9 +94,11 @@ class TunnelRoute:
         await self._agreement.compare_paused()
         await self._tunnel.ask(Message(Verb.END))
 
-    async def _start_mirrors(self, qemu: Monitor, *, are_distinct: bool) -> None:
+    async def _open(self, *, are_distinct: bool) -> list[tuple[Disk, DiskSender]]:
+        senders = []
         for number, copy in enumerate(self._agreement.copies):
             if copy.is_distinct == are_distinct:
                 held = from_body(Held, await self._tunnel.ask(Message(Verb.OPEN, disk=number)))
                 sender = DiskSender(self._tunnel, number, copy.disk.size_bytes, held)
-                await self._mirrors.start(qemu, copy.disk, sender)
+                senders.append((copy.disk, sender))
+        return senders

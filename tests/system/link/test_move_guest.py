@@ -1,6 +1,7 @@
 """A move writes only the waiting guest's disks, keeps the run state, and ends. With real QEMU."""
 
 import asyncio
+import itertools
 import json
 import os
 import shutil
@@ -21,6 +22,7 @@ from streams.move.model import convergence
 from streams.move.model.disks import plan_steps
 from streams.move.model.phases import Phase
 from streams.move.mover import Mover
+from streams.move.source import throttle
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.route import TunnelRoute
 from streams.move.target.disk_writer import DiskWriter
@@ -634,6 +636,8 @@ async def test_a_cut_neither_stalls_the_guest_nor_repeats_the_copy(hosts, monkey
     cut.set()
     await hosts.guest.write(0, 7)
     await hosts.guest.write(DISK_BYTES - 512, 7)
+    await hosts.guest.ask("stop")  # waits for the mirror's requests, as a reboot does
+    await hosts.guest.ask("cont")
     assert (move.state, move.phase) == (status.WAITING, Phase.DISKS)
     assert await arrives(hosts) is move
     assert move.sent_bytes < DISK_BYTES * 1.3
@@ -685,18 +689,46 @@ async def test_a_guest_that_outruns_the_link_is_slowed_only_if_allowed(
         limits.add((await hosts.guest.ask("query-block"))[0]["inserted"]["bps_wr"])
         if len(limits) > 1:
             raise OSError("slow enough")
-        await hosts.guest.write(offset, 7, len(block))
+        await hosts.guest.write(0, 7, DISK_BYTES)
         await write(sender, offset, block)
 
     limits, write = set(), DiskSender.write
     monkeypatch.setattr(DiskSender, "write", write_and_be_overwritten)
     monkeypatch.setattr(convergence, "PERIOD_S_MIN", 0.3)
-    await hosts.pair(drive(filled(hosts.here / "web.img"), "throttling.iops-read=500"))
+    await hosts.pair()
     before = await hosts.guest.settings()
     move = await hosts.move_guest(slow_down=slow_down)
-    assert ("slow enough" if slow_down else "writes its disks faster") in move.reason
+    assert ("slow enough" if slow_down else "writes its disks at") in move.reason
     assert "keeps running here" in move.reason
     assert await hosts.guest.settings() == before
+
+
+@pytest.mark.parametrize(
+    "limit", ["iops-read=500", "bps-total=90000,throttling.bps-total-max=99000"]
+)
+async def test_a_slowed_guest_gets_its_own_limits_back(hosts, limit):
+    disk = drive(blank(hosts.here / "web.img"), f"throttling.{limit}")
+    guest = await hosts.qemu(hosts.here / "web.qmp", *disk)
+    before = await guest.settings()
+    limits = await throttle.read_limits(guest, [(await guest.ask("query-block"))[0]["qdev"]])
+    await throttle.limit_writes(guest, "1f0c", limits, 50_000)
+    (lower,) = (await throttle.read_limits(guest, limits)).values()
+    assert lower["bps"] + lower["bps_wr"] == 50_000
+    await throttle.restore_limits(guest, "1f0c", limits)
+    assert await guest.settings() == before
+
+
+async def test_a_guest_that_never_stops_writing_a_little_arrives(hosts, monkeypatch):
+    async def write_and_be_overwritten(sender, offset, block):
+        if hosts.source.to_json()[0]["phase"] == Phase.DISKS:
+            await hosts.guest.write(0, next(numbers) % 256)
+        await write(sender, offset, block)
+
+    numbers, write = itertools.count(), DiskSender.write
+    monkeypatch.setattr(DiskSender, "write", write_and_be_overwritten)
+    await hosts.pair()
+    await arrives(hosts)
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
 
 async def test_a_guest_whose_memory_outruns_the_link_stays(hosts, monkeypatch):
@@ -712,7 +744,7 @@ async def test_a_guest_whose_memory_outruns_the_link_stays(hosts, monkeypatch):
     options = ["-bios", firmware, "-m", "16392k"]  # see `guest.MEMORY`
     await hosts.pair(options, options)
     await hosts.guest.ask("migrate-set-parameters", **{"downtime-limit": 2})
-    await fails(hosts, "writes its memory faster")
+    await fails(hosts, "writes its memory at")
 
 
 async def test_a_dry_run_checks_both_ends_and_changes_nothing(hosts):
