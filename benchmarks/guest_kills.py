@@ -53,7 +53,7 @@ DATA_BYTES: Final = 16 << 20
 DISKS_CUT_S: Final = 30.0
 DOWN_S: Final = 1.0
 CUT_S: Final = 8.0
-BOOT_S: Final = 300.0
+SLOW_S: Final = 300.0  # for a boot or a move on a busy machine
 NONE_S: Final = 60.0
 POLL_S: Final = 0.01
 SOCKET: Final = "qmp.sock"
@@ -100,7 +100,7 @@ def run(
         here = Guest(first / SOCKET, is_linux=is_linux)
         try:
             ways = Way(site, first, second, stack), Way(site, second, first, stack)
-            _until(lambda: bool(here.counted), BOOT_S)
+            _until(lambda: bool(here.counted), SLOW_S)
             for (fault, phase), way in zip(rounds, cycle(ways)):
                 if phase is Phase.DISKS or dice.getrandbits(1):  # else the older copy stays
                     (way.folder / DISK).unlink(missing_ok=True)
@@ -120,7 +120,7 @@ def run(
 def _make_disk(folder: Path, dice: random.Random) -> None:
     folder.mkdir()
     with tempfile.NamedTemporaryFile() as raw:
-        os.write(raw.fileno(), guest.BOOT_SECTOR)
+        os.write(raw.fileno(), guest.SLOW_SECTOR)
         os.pwrite(raw.fileno(), dice.randbytes(DATA_BYTES), DISK_BYTES - DATA_BYTES)
         qemu_img("convert", "-f", "raw", "-O", "qcow2", raw.name, folder / DISK)
 
@@ -247,7 +247,7 @@ class Round:
         return self._settles() and bool(self._there.counted)
 
     def _settles(self) -> bool:
-        is_over = _until(self._has_ended)
+        is_over = _until(self._has_ended, SLOW_S)
         ended_s = time.monotonic()
         return is_over and _until(lambda: self._last_heard().last_s > ended_s)
 

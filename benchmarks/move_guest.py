@@ -24,6 +24,7 @@ ENDS: Final = "benchmarks.move_ends"
 SOCKET: Final = "qmp.sock"
 DATA_BYTES: Final = 32 << 20
 POLL_S: Final = 0.01
+CLIENT_POLL_S: Final = 0.2
 WAIT_S: Final = 3_600.0
 WARM_COUNT: Final = 10
 
@@ -35,6 +36,8 @@ def measure_guest(case: str, path: Scenario, folder: Path) -> Iterator[Row]:
         "QEMU": partial(_migrated, copy_mode="background"),
         "QEMU, write-blocking": partial(_migrated, copy_mode="write-blocking"),
     }
+    if not (folder / case).exists():
+        _make_disk(case, folder / case)
     for rival, carry in rivals.items():
         with open_site(path) as site, _guests(site, case, folder) as (here, there):
             assert site.wan is not None, "a path that is emulated"
@@ -60,19 +63,12 @@ def measure_guest(case: str, path: Scenario, folder: Path) -> Iterator[Row]:
 @contextlib.contextmanager
 def _guests(site: Site, case: str, parent: Path) -> Iterator[tuple[Guest, Guest]]:
     assert site.wan is not None, "a path that is emulated"
-    size_bytes = DISK_GIB[case] << 30
     with contextlib.ExitStack() as stack:
         ours, theirs = (
             Path(stack.enter_context(tempfile.TemporaryDirectory(dir=parent))) for _ in range(2)
         )
-        raw = ours / "raw"
-        raw.write_bytes(b"" if case == "guest-root" else random.Random(1).randbytes(DATA_BYTES))
-        os.truncate(raw, size_bytes)
-        if case == "guest-root":
-            _run("mke2fs", "-q", "-t", "ext4", "-d", _root_tree(), raw)
-        qemu_img("convert", "-t", "writeback", "-f", "raw", "-O", "qcow2", raw, ours / DISK)
-        qemu_img("create", "-q", "-f", "qcow2", theirs / DISK, size_bytes)
-        raw.unlink()
+        _run("dd", f"if={parent / case}", f"of={ours / DISK}", "bs=1M", "conv=fsync", "status=none")
+        qemu_img("create", "-q", "-f", "qcow2", theirs / DISK, DISK_GIB[case] << 30)
         guest_command()  # fetches the kernel, which it could not on the emulated network
         with site.wan.inside("a"):
             here = Guest(ours / SOCKET)
@@ -82,6 +78,16 @@ def _guests(site: Site, case: str, parent: Path) -> Iterator[tuple[Guest, Guest]
         stack.callback(there.kill)
         _until(lambda: len(here.counted) > WARM_COUNT)
         yield here, there
+
+
+def _make_disk(case: str, path: Path) -> None:
+    raw = path.with_suffix(".raw")
+    raw.write_bytes(b"" if case == "guest-root" else random.Random(1).randbytes(DATA_BYTES))
+    os.truncate(raw, DISK_GIB[case] << 30)
+    if case == "guest-root":
+        _run("mke2fs", "-q", "-t", "ext4", "-d", _root_tree(), raw)
+    qemu_img("convert", "-t", "writeback", "-f", "raw", "-O", "qcow2", raw, path)
+    raw.unlink()
 
 
 def _root_tree() -> Path:
@@ -110,7 +116,7 @@ def _moved(site: Site, here: Guest, there: Guest) -> float:
         _until(lambda: giver.mark()["link"] == "up")
         began_s = time.time()
         giver.ask("move", SOCKET)
-        _until(lambda: giver.mark()["moves"][0]["state"] in ENDED)
+        _until(lambda: giver.mark()["moves"][0]["state"] in ENDED, CLIENT_POLL_S)
         (move,) = giver.mark()["moves"]
     assert move["state"] == DONE, move["reason"]
     return began_s
@@ -145,8 +151,8 @@ def _run(*command: str | Path) -> None:
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
 
 
-def _until(is_so: Callable[[], bool]) -> None:
+def _until(is_so: Callable[[], bool], poll_s: float = POLL_S) -> None:
     end_s = time.monotonic() + WAIT_S
     while not is_so():
         assert time.monotonic() < end_s, "the move does not end"
-        time.sleep(POLL_S)
+        time.sleep(poll_s)

@@ -167,7 +167,7 @@ _PLACES: Final = {
     ),
     "move.arriving": (
         "streams.move.target.arrivals:ARRIVING_MAX",
-        "incoming guests per node; more are refused",
+        "incoming guests per node, each with 64 MiB of history; more are refused",
     ),
     "move.outage_s": (
         "streams.move.link.tunnel:OUTAGE_S",

@@ -46,12 +46,11 @@ async def accept(listener: socket.socket) -> socket.socket:
 
 @contextlib.contextmanager
 def listening(path: Path) -> Iterator[socket.socket]:
-    """Listen at a path, for this user only, and remove it afterwards."""
+    """Listen at a path, and remove it afterwards."""
     path.unlink(missing_ok=True)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(str(path))
         try:
-            path.chmod(0o600)
             listener.listen()
             listener.settimeout(0)
             yield listener

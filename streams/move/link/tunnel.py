@@ -37,7 +37,7 @@ if sys.version_info >= (3, 14):
 else:
     from backports import zstd
 
-OUTAGE_S: Final = 600.0
+OUTAGE_S: Final = 600
 PENDING_BYTES_MAX: Final = 32 << 20  # before compression
 _PENDING_MAX: Final = 4_096
 _OVERFLOW_BYTES_MAX: Final = 96 << 20  # also what the mirror jobs of four disks have in flight

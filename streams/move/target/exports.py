@@ -53,7 +53,6 @@ class Exports:
             address = {"type": "unix", "data": {"path": str(self._address)}}
             await self._qemu.ask("nbd-server-start", addr=address)
             self.has_begun = True
-            self._address.chmod(0o600)
         name = own_name(self._move_id, number)
         node = disk.node if disk.images[0].is_writable else await self._open_again(disk, name)
         await self._qemu.ask(

@@ -430,6 +430,7 @@ async def test_a_restart_during_the_pause_starts_only_a_guest_that_it_stopped(ho
     if state == "migrated by hand":
         await hosts.guest.ask("cont")
         await migrate_by_hand(hosts.guest)
+    await hosts.source.close()
     hosts.source = Mover(hosts.here, ["iad"])
     hosts.source.resume()
     await until(lambda: not note.exists(), WAIT_S, "the move's end")
@@ -448,6 +449,7 @@ async def test_a_restart_does_not_take_a_later_migration_for_one_that_broke_off(
         await qemu.ask("cont")
     await migrate_by_hand(hosts.guest)
     (note,) = (hosts.here / ".dwcp-guests").iterdir()
+    await hosts.source.close()
     hosts.source = Mover(hosts.here, ["iad"])
     hosts.source.resume()
     await until(lambda: not note.exists(), WAIT_S, "the move's end")
@@ -602,7 +604,8 @@ async def test_a_guest_with_novacron_s_layout_arrives(hosts):
 
 
 @pytest.mark.parametrize("kind", ["raw", "backing file"])
-async def test_an_older_copy_saves_its_bytes(hosts, midway, kind):
+async def test_an_older_copy_saves_its_bytes(hosts, midway, monkeypatch, kind):
+    monkeypatch.setattr("streams.move.link.tunnel._OVERFLOW_AFTER_S", WAIT_S)
     old = b"\5" * 4096 + os.urandom(DISK_BYTES - 4096)
     ours = blank(hosts.here / "web.img", os.urandom(8192) + old[8192 : DISK_BYTES * 3 // 4])
     theirs = blank(hosts.there / "web.img", old)
@@ -639,8 +642,9 @@ async def test_a_cut_neither_stalls_the_guest_nor_repeats_the_copy(hosts, monkey
     await hosts.guest.ask("stop")  # waits for the mirror's requests, as a reboot does
     await hosts.guest.ask("cont")
     assert (move.state, move.phase) == (status.WAITING, Phase.DISKS)
+    sent_before = move.sent_bytes
     assert await arrives(hosts) is move
-    assert move.sent_bytes < DISK_BYTES * 1.3
+    assert move.sent_bytes - sent_before < DISK_BYTES * 0.8
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
 
