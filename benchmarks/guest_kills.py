@@ -120,7 +120,7 @@ def run(
 def _make_disk(folder: Path, dice: random.Random) -> None:
     folder.mkdir()
     with tempfile.NamedTemporaryFile() as raw:
-        os.write(raw.fileno(), guest.SLOW_SECTOR)
+        os.write(raw.fileno(), guest.BOOT_SECTOR)
         os.pwrite(raw.fileno(), dice.randbytes(DATA_BYTES), DISK_BYTES - DATA_BYTES)
         qemu_img("convert", "-f", "raw", "-O", "qcow2", raw.name, folder / DISK)
 

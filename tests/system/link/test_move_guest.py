@@ -624,11 +624,13 @@ async def test_an_older_copy_saves_its_bytes(hosts, midway, monkeypatch, kind):
 
 async def test_a_cut_neither_stalls_the_guest_nor_repeats_the_copy(hosts, monkeypatch):
     async def apply_once_cut(writer, message):
-        if message.offset >= DISK_BYTES // 2:
+        sizes.append(len(message.body))  # not by offset: the mirror keeps no order
+        if sum(sizes) > DISK_BYTES // 2:
             halfway.set()
             await cut.wait()
         return await apply(writer, message)
 
+    sizes = []
     halfway, cut, apply = asyncio.Event(), asyncio.Event(), DiskWriter.apply
     monkeypatch.setattr(DiskWriter, "apply", apply_once_cut)
     monkeypatch.setattr("streams.move.link.tunnel.PENDING_BYTES_MAX", DISK_BYTES // 8)
