@@ -5,7 +5,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from streams.move import status
-from streams.move.io.mover import Mover
+from streams.move.mover import Mover
 from streams.move.status import MoveOrder, MoveStatus
 from tests.harness.links import WAIT_S, Region, shipping
 from tests.harness.waiting import until
@@ -25,7 +25,11 @@ class Movers:
     async def linked(self) -> AsyncIterator[None]:
         self.iad.mover = self.target
         address = self.iad.address
-        async with self.iad.listening(), shipping(self.ams, "iad", address, mover=self.source):
+        async with (
+            self.iad.listening(),
+            shipping(self.ams, "iad", address, mover=self.source) as link,
+        ):
+            await link.up()
             yield
 
     async def move(self, name: str = NAME) -> MoveStatus:

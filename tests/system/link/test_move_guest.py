@@ -1,6 +1,7 @@
 """A move writes only the waiting guest's disks, keeps the run state, and ends. With real QEMU."""
 
 import asyncio
+import itertools
 import json
 import os
 import shutil
@@ -14,11 +15,29 @@ import pytest
 import uvloop
 
 from streams.move import status
-from streams.move.disks import plan_steps
-from streams.move.io import qmp
-from streams.move.io.mover import Mover
-from streams.move.io.sending import MoveLink, SendingMove
-from tests.harness.bare_guests import DISK_BYTES, Hosts, blank, drive, filled, qcow2, released_mover
+from streams.move.host import qmp
+from streams.move.images.sending import SendingMove
+from streams.move.link.session import MoveLink
+from streams.move.model import convergence
+from streams.move.model.disks import plan_steps
+from streams.move.model.phases import Phase
+from streams.move.mover import Mover
+from streams.move.source import throttle
+from streams.move.source.disk_sender import DiskSender
+from streams.move.source.route import TunnelRoute
+from streams.move.target.disk_writer import DiskWriter
+from tests.harness.bare_guests import (
+    BUSY_FIRMWARE,
+    DISK_BYTES,
+    Hosts,
+    blank,
+    content,
+    converted,
+    drive,
+    filled,
+    qcow2,
+    released_mover,
+)
 from tests.harness.guest import QEMU
 from tests.harness.links import WAIT_S
 from tests.harness.releases import FOURTH, unpack_release
@@ -55,20 +74,26 @@ async def hosts(request, old_mover):
 
 @pytest.fixture
 def midway(monkeypatch):
-    """Map the number of an extent of the move to what happens before it is sent.
-
-    A disk has two extents: 0 and 1 go while the guest runs, 2 and 3 during the pause.
-    """
+    """Map a point of the move to what happens there."""
     actions = {}
-    numbers = iter(range(1000))
-    send = SendingMove._send_extent
 
-    async def act_and_send(*arguments):
-        if action := actions.pop(next(numbers), None):
-            await action()
-        await send(*arguments)
+    def before(owner, method, points):
+        original = getattr(owner, method)
 
-    monkeypatch.setattr(SendingMove, "_send_extent", act_and_send)
+        async def act_and_go_on(*arguments, **keywords):
+            if action := actions.pop(next(points, None), None):
+                await action()
+            return await original(*arguments, **keywords)
+
+        monkeypatch.setattr(owner, method, act_and_go_on)
+
+    before(SendingMove, "_send_extent", iter(["first write", "copied"]))  # a disk has two
+    before(DiskSender, "write", iter(["first write"]))
+    before(TunnelRoute, "settle_disks", iter(["copied"]))
+    before(TunnelRoute, "send_memory", iter(["memory"]))
+    before(TunnelRoute, "finish_disks", iter(["paused"]))
+    before(qmp.Monitor, "ended_migration", iter(["sent"]))
+    before(TunnelRoute, "finish", iter(["migrated"]))
     return actions
 
 
@@ -98,6 +123,8 @@ async def is_refused(hosts, reason):
 
 
 async def migrate_by_hand(guest):
+    plain = {"capability": "pause-before-switchover", "state": False}
+    await guest.ask("migrate-set-capabilities", capabilities=[plain])
     await guest.ask("migrate", uri="exec:sleep 0.3; cat > /dev/null")
     await guest.reaches("postmigrate")
 
@@ -109,7 +136,7 @@ def are_equal(one, other):
 @ANY_PEER
 async def test_a_guest_arrives_with_its_last_write(hosts, midway):
     await hosts.pair(theirs=drive(blank(hosts.there / "web.img").name), name="web2.qmp")
-    midway[1] = lambda: hosts.guest.write(0, 7)
+    midway["copied"] = lambda: hosts.guest.write(0, 7)
     await arrives(hosts)
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
@@ -145,7 +172,7 @@ async def test_a_file_that_another_guest_uses_is_not_written(hosts, use, monkeyp
     if use == "backing file":
         alias = qcow2(hosts.outside / "overlay.qcow2", disk)
     if use == "unseen":  # as on another host
-        monkeypatch.setattr("streams.move.io.locks.qemus_using", lambda _: set())
+        monkeypatch.setattr("streams.move.host.locks.qemus_using", lambda _: set())
     locking = "file.locking=off" if use == "no locks" else "file.locking=on"
     await hosts.qemu(hosts.there / "other.qmp", *drive(alias, locking))
     await is_refused(hosts, "is in use")
@@ -158,7 +185,7 @@ async def test_no_guest_can_open_a_disk_while_it_arrives(hosts, midway):
 
     states = []
     await hosts.pair()
-    midway[1] = start_another
+    midway["copied"] = start_another
     await arrives(hosts)
     assert states == ["ended"]
 
@@ -182,7 +209,7 @@ async def test_a_file_in_both_folders_is_not_written(hosts, midway):
         states.append(await hosts.guest.state())
 
     states = []
-    midway[0] = note_state
+    midway["first write"] = note_state
     await arrives(hosts)
     assert "running" not in states
 
@@ -213,16 +240,17 @@ async def test_two_hosts_write_no_file_that_they_share(hosts, midway, monkeypatc
     async def note_state():
         states.append(await hosts.guest.state())
 
-    monkeypatch.setattr("streams.move.io.guest_disks.plan_steps", as_other_host)
-    monkeypatch.setattr("streams.move.io.locks.qemus_using", lambda _: set())
+    monkeypatch.setattr("streams.move.source.agreement.plan_steps", as_other_host)
+    monkeypatch.setattr("streams.move.host.locks.qemus_using", lambda _: set())
     if not passes_locks:
-        monkeypatch.setattr("streams.move.io.locks.find_lock", lambda *_: None)
+        monkeypatch.setattr("streams.move.host.locks.find_lock", lambda *_: None)
     os.link(filled(hosts.here / "web.img"), hosts.there / "web.img")
-    await hosts.pair(drive(hosts.here / "web.img"), drive(hosts.there / "web.img"))
+    locking = "file.locking=on" if passes_locks else "file.locking=off"
+    await hosts.pair(*(drive(end / "web.img", locking) for end in (hosts.here, hosts.there)))
     states = []
-    midway[0] = note_state
+    midway["first write"] = note_state
     await arrives(hosts)
-    assert states == ([] if passes_locks else ["postmigrate"])
+    assert states == ([] if passes_locks else ["finish-migrate"])
 
 
 @pytest.mark.parametrize("is_written", [False, True])
@@ -234,7 +262,7 @@ async def test_a_copy_outside_the_folder_serves_only_while_it_is_equal(hosts, mi
         drive(theirs) + drive(blank(hosts.there / "web.img")),
     )
     if is_written:
-        midway[0] = lambda: hosts.guest.write(DISK_BYTES - 8192, 7)
+        midway["first write"] = lambda: hosts.guest.write(DISK_BYTES - 8192, 7)
     await (fails(hosts, "shared") if is_written else arrives(hosts))
 
 
@@ -283,11 +311,11 @@ async def test_a_regenerated_seed_image_gets_a_warning(hosts, is_in_folder, size
     ours = filled(hosts.here / "seed.img")
     theirs = filled((hosts.there if is_in_folder else hosts.outside) / "seed.img")
     os.truncate(theirs, size_bytes)
-    content = theirs.read_bytes()
+    before = theirs.read_bytes()
     await hosts.pair(drive(ours, READ_ONLY), drive(theirs, READ_ONLY))
     (warning,) = (await arrives(hosts)).warnings
     assert "differs" in warning
-    assert theirs.read_bytes() == content
+    assert theirs.read_bytes() == before
 
 
 @pytest.mark.parametrize(("make", "name"), [(blank, "b.img"), (qcow2, "b.qcow2")])
@@ -303,11 +331,6 @@ async def test_another_backing_file_is_refused(hosts):
     os.link(qcow2(hosts.here / "web.qcow2", "base.img"), hosts.there / "web.qcow2")
     await hosts.pair(drive(hosts.here / "web.qcow2"), drive(hosts.there / "web.qcow2"))
     await is_refused(hosts, "base.img")
-
-
-async def test_only_raw_disks_are_copied(hosts):
-    await hosts.pair(drive(qcow2(hosts.here / "a.qcow2")), drive(qcow2(hosts.there / "a.qcow2")))
-    await is_refused(hosts, "is qcow2: make it raw")
 
 
 async def test_another_memory_size_is_refused(hosts):
@@ -329,7 +352,7 @@ async def test_a_paused_guest_is_not_started(hosts):
 
 async def test_a_guest_paused_midway_stays_paused_holds_its_disk_and_moves_back(hosts, midway):
     await hosts.pair()
-    midway[1] = lambda: hosts.guest.ask("stop")
+    midway["copied"] = lambda: hosts.guest.ask("stop")
     await arrives(hosts, "paused")
     other = await hosts.qemu(hosts.there / "other.qmp", *drive(hosts.there / "web.img"))
     assert await other.state() == "ended"
@@ -400,13 +423,14 @@ async def test_a_restart_during_the_pause_starts_only_a_guest_that_it_stopped(ho
     await hosts.pair()
     if state == "paused":
         await hosts.guest.ask("stop")
-    midway[2] = crash
+    midway["migrated"] = crash
     with mock.patch.object(Mover, "_undo"):
         await hosts.move_guest()
     (note,) = (hosts.here / ".dwcp-guests").iterdir()
     if state == "migrated by hand":
         await hosts.guest.ask("cont")
         await migrate_by_hand(hosts.guest)
+    await hosts.source.close()
     hosts.source = Mover(hosts.here, ["iad"])
     hosts.source.resume()
     await until(lambda: not note.exists(), WAIT_S, "the move's end")
@@ -417,7 +441,7 @@ async def test_a_restart_does_not_take_a_later_migration_for_one_that_broke_off(
     await hosts.pair()
     with (
         mock.patch.object(Mover, "_undo"),
-        mock.patch("streams.move.io.guests._read_block", side_effect=OSError("killed")),
+        mock.patch("streams.move.source.memory._read_block", side_effect=OSError("killed")),
     ):
         await hosts.move_guest()
     async with qmp.monitor(hosts.here / "web.qmp") as qemu:
@@ -425,6 +449,7 @@ async def test_a_restart_does_not_take_a_later_migration_for_one_that_broke_off(
         await qemu.ask("cont")
     await migrate_by_hand(hosts.guest)
     (note,) = (hosts.here / ".dwcp-guests").iterdir()
+    await hosts.source.close()
     hosts.source = Mover(hosts.here, ["iad"])
     hosts.source.resume()
     await until(lambda: not note.exists(), WAIT_S, "the move's end")
@@ -453,9 +478,15 @@ async def test_a_paused_guest_that_the_target_cannot_load_is_not_started(hosts):
     assert await hosts.guest.state() in ("paused", "postmigrate")
 
 
-async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, midway):
+async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, monkeypatch):
+    async def unlink_and_ask(qemu, command, **arguments):
+        if command == "migrate":
+            (hosts.here / ".web.qmp.out").unlink()
+        return await ask(qemu, command, **arguments)
+
+    ask = qmp.Monitor.ask
     await hosts.pair()
-    midway[0] = lambda: asyncio.to_thread((hosts.here / ".web.qmp.out").unlink)
+    monkeypatch.setattr(qmp.Monitor, "ask", unlink_and_ask)
     await fails(hosts, "Failed to connect")
 
 
@@ -487,7 +518,7 @@ async def test_a_guest_is_resumed_once_its_monitor_answers_again(hosts, midway, 
         raise OSError("a bad sector")
 
     await hosts.pair()
-    midway[2] = freeze_and_fail
+    midway["migrated"] = freeze_and_fail
     assert "once its monitor answers" in (await hosts.move_guest()).reason
     assert "still being undone" in (await hosts.move_guest()).reason
     monkeypatch.undo()
@@ -500,9 +531,9 @@ async def test_an_image_does_not_replace_a_guest_s_disk(hosts, midway, when):
     filled(hosts.here / "web.img")
     disk = blank(hosts.there / "web.img")
     options = ["-incoming", "defer"] if when == "waiting" else []
-    midway[1] = lambda: hosts.qemu(hosts.there / "web.qmp", *drive(disk), *options)
+    midway["copied"] = lambda: hosts.qemu(hosts.there / "web.qmp", *drive(disk), *options)
     if when != "midway":
-        await midway.pop(1)()
+        await midway.pop("copied")()
     async with hosts.linked():
         move = await hosts.move("web.img")
     assert "is in use" in move.reason
@@ -518,3 +549,229 @@ async def test_an_image_s_missing_backing_file_and_its_writer_are_named(hosts):
         assert (await hosts.move("web.qcow2")).warnings == []
         await hosts.qemu(hosts.here / "web.qmp", *drive(overlay))
         assert "open for writing" in (await hosts.move("web.qcow2")).warnings[0]
+
+
+async def test_disks_of_any_format_arrive_with_what_their_backing_files_hold(hosts, midway):
+    ours = [
+        qcow2(hosts.here / "a.qcow2", filled(hosts.outside / "base.img")),
+        converted(filled(hosts.outside / "b.img"), "qed"),
+        converted(filled(hosts.here / "c.img")),
+    ]
+    theirs = [
+        qcow2(hosts.there / "a.qcow2"),
+        blank(hosts.there / "b.img"),
+        qcow2(hosts.there / "c.qcow2"),
+    ]
+    await hosts.pair(
+        drive(ours[0]) + drive(ours[1], "format=qed") + drive(ours[2], READ_ONLY),
+        drive(theirs[0]) + drive(theirs[1]) + drive(theirs[2], READ_ONLY),
+    )
+    before = await hosts.waiting.settings()
+    midway["paused"] = lambda: hosts.guest.write(DISK_BYTES - 512, 7)
+    move = await arrives(hosts)
+    assert move.pause_s > 0
+    assert (move.phase, move.done_bytes) == (Phase.ARRIVED, move.size_bytes)
+    assert content(theirs[0]).endswith(b"\7" * 512)
+    assert [*map(content, ours)] == [*map(content, theirs)]
+    assert theirs[1].stat().st_blocks * 512 < DISK_BYTES // 8
+    assert await hosts.waiting.settings() == before
+    seen = hosts.outside / "seen.img"  # QEMU must not keep the tables of the empty read-only disk
+    await hosts.waiting.ask(
+        "drive-backup", device="virtio2", target=str(seen), sync="full", format="raw"
+    )
+    await until(lambda: seen.read_bytes() == content(ours[2]), WAIT_S, "the guest's view")
+
+
+async def test_a_guest_with_novacron_s_layout_arrives(hosts):
+    def options(disk):
+        variables = blank(disk.with_name("efivars.fd"))
+        os.truncate(variables, 1 << 16)
+        return [
+            *("-object", "iothread,id=iothread0"),
+            *("-blockdev", f"node-name=migdisk,driver=qcow2,file.driver=file,file.filename={disk}"),
+            *("-device", "virtio-blk-pci,drive=migdisk,iothread=iothread0"),
+            *("-drive", f"if=pflash,format=raw,file={disk.with_name('web.rom')},readonly=on"),
+            *("-drive", f"if=pflash,format=raw,file={variables}"),
+            *("-drive", f"file={seed},format=raw,media=cdrom,readonly=on"),
+        ]
+
+    seed = filled(hosts.outside / "seed.img")
+    ours = converted(filled(hosts.here / "disk.img"))
+    theirs = qcow2(hosts.there / "disk.qcow2")
+    await hosts.pair(options(ours), options(theirs))
+    assert (await arrives(hosts)).warnings == []
+    assert content(ours) == content(theirs)
+
+
+@pytest.mark.parametrize("kind", ["raw", "backing file"])
+async def test_an_older_copy_saves_its_bytes(hosts, midway, monkeypatch, kind):
+    monkeypatch.setattr("streams.move.link.tunnel._OVERFLOW_AFTER_S", WAIT_S)
+    old = b"\5" * 4096 + os.urandom(DISK_BYTES - 4096)
+    ours = blank(hosts.here / "web.img", os.urandom(8192) + old[8192 : DISK_BYTES * 3 // 4])
+    theirs = blank(hosts.there / "web.img", old)
+    if kind == "backing file":
+        theirs = qcow2(hosts.there / "web.qcow2", theirs)
+    await hosts.pair(drive(ours), drive(theirs))
+    midway["copied"] = lambda: hosts.guest.write(
+        0, 5, 4096
+    )  # as the target had it, but no longer has
+    assert (await arrives(hosts)).sent_bytes < DISK_BYTES // 20
+    assert content(ours) == content(theirs)
+    if kind == "backing file":
+        assert theirs.stat().st_size < DISK_BYTES // 8
+        assert (hosts.there / "web.img").read_bytes() == old
+
+
+async def test_a_cut_neither_stalls_the_guest_nor_repeats_the_copy(hosts, monkeypatch):
+    async def apply_once_cut(writer, message):
+        sizes.append(len(message.body))  # not by offset: the mirror keeps no order
+        if sum(sizes) > DISK_BYTES // 2:
+            halfway.set()
+            await cut.wait()
+        return await apply(writer, message)
+
+    sizes = []
+    halfway, cut, apply = asyncio.Event(), asyncio.Event(), DiskWriter.apply
+    monkeypatch.setattr(DiskWriter, "apply", apply_once_cut)
+    monkeypatch.setattr("streams.move.link.tunnel.PENDING_BYTES_MAX", DISK_BYTES // 8)
+    await hosts.pair(drive(blank(hosts.here / "web.img", os.urandom(DISK_BYTES))))
+    async with hosts.linked():
+        move = hosts.source.start(hosts.order)
+        await halfway.wait()
+    cut.set()
+    await hosts.guest.write(0, 7)
+    await hosts.guest.write(DISK_BYTES - 512, 7)
+    await hosts.guest.ask("stop")  # waits for the mirror's requests, as a reboot does
+    await hosts.guest.ask("cont")
+    assert (move.state, move.phase) == (status.WAITING, Phase.DISKS)
+    sent_before = move.sent_bytes
+    assert await arrives(hosts) is move
+    assert move.sent_bytes - sent_before < DISK_BYTES * 0.8
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+
+
+@pytest.mark.parametrize(
+    ("point", "fault"),
+    [
+        ("first write", "cancel"),
+        ("memory", "cancel"),
+        ("paused", "cut"),
+        ("paused", "crash"),
+        ("sent", "crash"),
+    ],
+)
+async def test_an_interrupted_move_leaves_the_guest_as_it_was(hosts, midway, point, fault):
+    async def hang():
+        reached.set()
+        await asyncio.Event().wait()
+
+    reached = asyncio.Event()
+    midway[point] = hang
+    await hosts.pair()
+    await hosts.guest.ask("migrate-set-parameters", **{"downtime-limit": 250})
+    before = await hosts.guest.settings()
+    async with hosts.linked():
+        move = hosts.source.start(hosts.order)
+        await reached.wait()
+        if fault == "cancel":
+            await hosts.source.cancel(move.id)
+        if fault == "crash":
+            with mock.patch.object(Mover, "_undo"), mock.patch.object(Mover, "_withdraw"):
+                await hosts.source.close()
+            hosts.source = Mover(hosts.here, ["iad"])
+            hosts.source.resume()
+    await until(lambda: hosts.source.to_json()[0]["phase"] == "stayed", WAIT_S, "the undo")
+    assert await hosts.guest.state() == "running"
+    assert await hosts.guest.settings() == before
+    async with hosts.linked():
+        await hosts.waiting.reaches("ended")
+
+
+@pytest.mark.parametrize("slow_down", [False, True])
+async def test_a_guest_that_outruns_the_link_is_slowed_only_if_allowed(
+    hosts, monkeypatch, slow_down
+):
+    async def write_and_be_overwritten(sender, offset, block):
+        limits.add((await hosts.guest.ask("query-block"))[0]["inserted"]["bps_wr"])
+        if len(limits) > 1:
+            raise OSError("slow enough")
+        await hosts.guest.write(0, 7, DISK_BYTES)
+        await write(sender, offset, block)
+
+    limits, write = set(), DiskSender.write
+    monkeypatch.setattr(DiskSender, "write", write_and_be_overwritten)
+    monkeypatch.setattr(convergence, "PERIOD_S_MIN", 0.3)
+    await hosts.pair()
+    before = await hosts.guest.settings()
+    move = await hosts.move_guest(slow_down=slow_down)
+    assert ("slow enough" if slow_down else "writes its disks at") in move.reason
+    assert "keeps running here" in move.reason
+    assert await hosts.guest.settings() == before
+
+
+@pytest.mark.parametrize(
+    "limit", ["iops-read=500", "bps-total=90000,throttling.bps-total-max=99000"]
+)
+async def test_a_slowed_guest_gets_its_own_limits_back(hosts, limit):
+    disk = drive(blank(hosts.here / "web.img"), f"throttling.{limit}")
+    guest = await hosts.qemu(hosts.here / "web.qmp", *disk)
+    before = await guest.settings()
+    limits = await throttle.read_limits(guest, [(await guest.ask("query-block"))[0]["qdev"]])
+    await throttle.limit_writes(guest, "1f0c", limits, 50_000)
+    (lower,) = (await throttle.read_limits(guest, limits)).values()
+    assert lower["bps"] + lower["bps_wr"] == 50_000
+    await throttle.restore_limits(guest, "1f0c", limits)
+    assert await guest.settings() == before
+
+
+async def test_a_guest_that_never_stops_writing_a_little_arrives(hosts, monkeypatch):
+    async def write_and_be_overwritten(sender, offset, block):
+        if hosts.source.to_json()[0]["phase"] == Phase.DISKS:
+            await hosts.guest.write(0, next(numbers) % 256)
+        await write(sender, offset, block)
+
+    numbers, write = itertools.count(), DiskSender.write
+    monkeypatch.setattr(DiskSender, "write", write_and_be_overwritten)
+    await hosts.pair()
+    await arrives(hosts)
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+
+
+async def test_a_guest_whose_memory_outruns_the_link_stays(hosts, monkeypatch):
+    async def send_slowly(route, block):
+        await pause_s(0.1)
+        await send(route, block)
+
+    send = TunnelRoute.send_memory
+    monkeypatch.setattr(TunnelRoute, "send_memory", send_slowly)
+    monkeypatch.setattr(convergence, "PERIOD_S_MIN", 0.3)
+    firmware = hosts.outside / "busy.rom"
+    firmware.write_bytes(BUSY_FIRMWARE)
+    options = ["-bios", firmware, "-m", "16392k"]  # see `guest.MEMORY`
+    await hosts.pair(options, options)
+    await hosts.guest.ask("migrate-set-parameters", **{"downtime-limit": 2})
+    await fails(hosts, "writes its memory at")
+
+
+async def test_a_dry_run_checks_both_ends_and_changes_nothing(hosts):
+    await hosts.pair([*drive(filled(hosts.here / "web.img")), "-device", "virtio-rng,addr=9"])
+    assert "lacks a virtio-rng" in (await hosts.move_guest(dry_run=True)).reason
+    await hosts.waiting.ask("device_add", driver="virtio-rng", addr="9")
+    files = {*hosts.outside.rglob("*")}
+    move = await hosts.move_guest(dry_run=True)
+    assert (move.state, move.phase) == (status.DONE, Phase.CHECK)
+    assert {*hosts.outside.rglob("*")} == files
+    assert (hosts.there / "web.img").stat().st_blocks == 0
+    await arrives(hosts)
+
+
+async def test_a_move_that_its_source_forgot_does_not_keep_the_waiting_qemu(hosts):
+    await hosts.pair()
+    with mock.patch.object(Mover, "_withdraw"):
+        await hosts.move_guest(dry_run=True)
+    await arrives(hosts)
+
+
+async def test_a_format_that_qemu_cannot_migrate_is_refused_before_the_copy(hosts):
+    await hosts.pair(drive(converted(filled(hosts.here / "web.img"), "vmdk"), "format=vmdk"))
+    await is_refused(hosts, "vmdk")

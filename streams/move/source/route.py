@@ -1,0 +1,104 @@
+"""What the source asks of the target in each phase before the handover."""
+
+from contextlib import AbstractContextManager
+from pathlib import Path
+from typing import Protocol
+
+from streams.move.host.qmp import Monitor, monitor
+from streams.move.link.tunnel import Tunnel
+from streams.move.model.disks import Disk, Survey
+from streams.move.model.messages import Held, Message, Verb, from_body
+from streams.move.model.window import Window
+from streams.move.source.agreement import Agreement
+from streams.move.source.disk_sender import DiskSender
+from streams.move.source.mirrors import Mirrors
+from streams.move.status import MoveStatus
+
+
+class Route(Protocol):
+    """A way to one kind of target. The methods come in this order, and raise `MoveError`."""
+
+    window: Window
+
+    async def agree(self, ours: Survey, *, is_running: bool) -> int:
+        """Check that the guest can arrive, and return about how many bytes of disks will move."""
+
+    async def start_disks(self) -> None:
+        """Begin to copy the disks of the running guest."""
+
+    def unblocking(self) -> AbstractContextManager[None]:
+        """Surround a use of the monitor while disks are copied.
+
+        For a reset of the guest and for some commands, QEMU stands still until we have taken the
+        writes that its mirrors have in flight. A silent monitor is the only sign of that.
+        """
+
+    async def settle_disks(self) -> None:
+        """Wait until the target has stored what was sent, so that the pause need not."""
+
+    async def send_memory(self, block: bytes) -> None:
+        """Send a part of QEMU's migration stream."""
+
+    async def finish_disks(self, qemu: Monitor) -> None:
+        """Use the last moment at which the paused guest's QEMU holds its disks."""
+
+    async def finish(self, *, was_running: bool) -> None:
+        """Wait until the target has the whole guest."""
+
+
+class TunnelRoute:
+    """To a node of 0.5.0 or later; see `Route`."""
+
+    def __init__(self, move: MoveStatus, path: Path, tunnel: Tunnel, mirrors: Mirrors) -> None:
+        self.window = tunnel.window
+        self._path = path
+        self._tunnel = tunnel
+        self._mirrors = mirrors
+        self._agreement = Agreement(move, tunnel)
+
+    async def agree(self, ours: Survey, *, is_running: bool) -> int:  # noqa: ARG002 - either will do
+        """See `Route`."""
+        await self._agreement.reach(ours)
+        return sum(copy.disk.data_bytes for copy in self._agreement.copies)
+
+    async def start_disks(self) -> None:
+        """See `Route`."""
+        senders = await self._open(are_distinct=True)
+        with self.unblocking():
+            async with monitor(self._path) as qemu:
+                for disk, sender in senders:
+                    await self._mirrors.start(qemu, disk, sender)
+
+    def unblocking(self) -> AbstractContextManager[None]:
+        """See `Route`."""
+        return self._tunnel.overflowing_if_slow()
+
+    async def settle_disks(self) -> None:
+        """See `Route`."""
+        await self._mirrors.send_zeros()
+        await self._tunnel.ask(Message(Verb.FLUSH))
+
+    async def send_memory(self, block: bytes) -> None:
+        """See `Route`."""
+        await self._tunnel.send(Message(Verb.MEMORY, block))
+
+    async def finish_disks(self, qemu: Monitor) -> None:
+        """See `Route`."""
+        for disk, sender in await self._open(are_distinct=False):
+            await self._mirrors.start(qemu, disk, sender)
+        await self._mirrors.finish(qemu)
+        await self._tunnel.send(Message(Verb.CLOSE))
+
+    async def finish(self, *, was_running: bool) -> None:  # noqa: ARG002 - the handover says it
+        """See `Route`."""
+        await self._agreement.compare_paused()
+        await self._tunnel.ask(Message(Verb.END))
+
+    async def _open(self, *, are_distinct: bool) -> list[tuple[Disk, DiskSender]]:
+        senders = []
+        for number, copy in enumerate(self._agreement.copies):
+            if copy.is_distinct == are_distinct:
+                held = from_body(Held, await self._tunnel.ask(Message(Verb.OPEN, disk=number)))
+                sender = DiskSender(self._tunnel, number, copy.disk.size_bytes, held)
+                senders.append((copy.disk, sender))
+        return senders
