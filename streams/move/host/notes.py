@@ -14,6 +14,8 @@ from streams.move.status import MoveOrder
 
 _NOTES: Final = ".dwcp-guests"
 _ARRIVALS: Final = ".dwcp-arrivals"
+_STARTED: Final = ".dwcp-started"
+_STARTED_MAX: Final = 1_000
 
 Limits = dict[str, int | str]  # a disk's, as QEMU names them
 
@@ -96,10 +98,11 @@ class _ArrivalNote(BaseModel):
 
 
 class ArrivalNotes:
-    """The target's notes of the QEMUs that moves have changed, and not yet started."""
+    """The target's notes of the QEMUs that moves have changed, and of the guests it took."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder / _ARRIVALS
+        self._started = folder / _STARTED
 
     def move_ids(self) -> list[str]:
         """Return the moves that have one."""
@@ -116,6 +119,23 @@ class ArrivalNotes:
             return note.monitor if note == _ArrivalNote.of(note.monitor) else None
         except FileNotFoundError:
             return None
+
+    def is_gone(self, move_id: str) -> bool:
+        """Tell whether a move's QEMU has lost its socket, perhaps to another."""
+        return (self._folder / move_id).exists() and self.monitor(move_id) is None
+
+    def has_started(self, move_id: str) -> bool:
+        """Tell whether a move's guest was taken over, whatever became of it since."""
+        return (self._started / move_id).exists()
+
+    def mark_started(self, move_id: str) -> None:
+        """Note that durably, for a source that does not get the answer."""
+        self._started.mkdir(exist_ok=True)
+        (self._started / move_id).touch()
+        sync_folder(self._started)
+        self.delete(move_id)
+        for old in sorted(self._started.iterdir(), key=os.path.getmtime)[:-_STARTED_MAX]:
+            old.unlink()
 
     def delete(self, move_id: str) -> None:
         """Forget a move that has ended."""

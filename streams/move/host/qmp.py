@@ -26,7 +26,7 @@ _ENDED: Final = (None, "none", "completed", "failed", "cancelled")
 _TWO_WAY: Final = ("multifd", "postcopy-ram", "return-path")
 _CREDENTIALS: Final = struct.Struct("iII")  # pid, uid, gid
 _NBD_NAME_BYTES_MAX: Final = 4_096
-_LINE_BYTES_MAX: Final = 1 << 20
+_LINE_BYTES_MAX: Final = 256 << 20  # the list of nodes grows with the square of a chain
 
 
 class GuestGoneError(MoveError):
@@ -160,7 +160,7 @@ class Monitor:
             raise MoveError("the socket does not speak QMP: name that of -qmp") from error
         except ConnectionError as error:
             raise GuestGoneError(f"QEMU ended at {command}: {error}") from error
-        except OSError as error:  # asyncio reports a full backlog only here
+        except OSError as error:
             raise MoveError(f"cannot send {command} to QEMU: {error}") from error
         raise GuestGoneError(f"QEMU ended at {command}")
 
@@ -264,10 +264,12 @@ async def monitor(path: Path) -> AsyncIterator[Monitor]:
         MoveError: Somebody else is connected, or the socket cannot be used now.
     """
     try:
-        reader, writer = await asyncio.open_unix_connection(path, limit=_LINE_BYTES_MAX)
+        reader, writer = await asyncio.open_unix_connection(
+            sock=await _connect(path), limit=_LINE_BYTES_MAX
+        )
     except (FileNotFoundError, ConnectionRefusedError) as error:
         raise GuestGoneError(f"{path}: no QEMU listens there ({error.strerror})") from error
-    except OSError as error:  # such as a full backlog: QEMU listens with a backlog of 1
+    except OSError as error:
         raise MoveError(f"{path}: cannot connect to QEMU ({error})") from error
     try:
         connected = Monitor(reader, writer)
@@ -275,6 +277,17 @@ async def monitor(path: Path) -> AsyncIterator[Monitor]:
         yield connected
     finally:
         writer.close()
+
+
+async def _connect(path: Path) -> socket.socket:
+    """Wait for a place in QEMU's backlog, which two other clients fill."""
+    async with deadline(f"another program did not free the monitor {path}"):
+        while True:
+            with socket.socket(socket.AF_UNIX) as attempt, contextlib.suppress(BlockingIOError):
+                attempt.settimeout(0)
+                attempt.connect(str(path))
+                return attempt.dup()
+            await asyncio.sleep(POLL_S)
 
 
 async def insist(path: Path, action: Callable[[Monitor], Awaitable[T]]) -> T:

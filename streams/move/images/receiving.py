@@ -131,7 +131,8 @@ async def receive_image(
             if is_disk and incoming.is_left:  # a guest's move does not resume
                 return
             if unit is None or unit["kind"] == "abort":
-                is_over = unit is not None
+                # `end` only follows an extent, so a move that lacks nothing else begins anew.
+                is_over = unit is not None or half.next_index == half.count
                 return
             if unit["kind"] == "end":
                 await in_thread(half.finish, unit["body"])

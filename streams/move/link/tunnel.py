@@ -80,6 +80,10 @@ class Tunnel:
 
     async def send(self, message: Message) -> asyncio.Future[bytes]:
         """Queue a message once there is room, and return its future reply."""
+        # Memory beyond the window would only add to the pause.
+        while message.verb is Verb.MEMORY and self._overflow.done() and self._is_window_full():
+            self._changed.clear()
+            await self._changed.wait()
         async with self._turn:
             compress = partial(
                 self._compressor.compress, message.pack(), zstd.ZstdCompressor.FLUSH_BLOCK
@@ -149,6 +153,9 @@ class Tunnel:
             return True
         if self._overflow.done():
             return self._work_bytes >= _OVERFLOW_BYTES_MAX
+        return self._is_window_full()
+
+    def _is_window_full(self) -> bool:
         return (
             self._pending_bytes >= self.window.size_bytes or self._work_bytes >= PENDING_BYTES_MAX
         )

@@ -53,6 +53,7 @@ class Agreement:
         self._move = move
         self._tunnel = tunnel
         self._compared: list[Step] = []
+        self._their_images: dict[str, list[Image]] = {}  # by top image
 
     async def reach(self, ours: Survey) -> None:
         """Offer the guest, and have the target accept a plan. Nothing is written."""
@@ -60,6 +61,7 @@ class Agreement:
         with contextlib.ExitStack() as marks:
             await in_thread(self._mark_files, ours.images, marks, offer.first_mark)
             theirs = from_body(Survey, await self._tunnel.ask(Message(Verb.OFFER, to_body(offer))))
+        self._their_images = {disk.images[0].name: disk.images for disk in theirs.disks}
         for step in plan_steps(ours, theirs):
             await self._prepare(step)
         if missing := ", ".join(missing_devices(ours, theirs)):
@@ -75,6 +77,24 @@ class Agreement:
         for step in self._compared:
             if not await self._is_equal(step):
                 raise not_shared(step.ours, step.theirs)
+
+    async def is_needed(self, copy: Copy) -> bool:
+        """Tell whether to copy a disk. For one that may be shared, ask during the pause.
+
+        Two QEMUs must not write one qcow2 file, even with equal data: each caches its tables.
+        """
+        ours = copy.disk.images
+        theirs = self._their_images[copy.target.name]
+        if copy.is_distinct or copy.target.is_raw or len(ours) != len(theirs):
+            return True
+        for here, there in zip(ours, theirs, strict=True):
+            if here.facts and here.facts.sample and there.facts and there.facts.sample:
+                is_equal = await self._is_equal(Step(Action.COMPARE, here, there, copy.disk))
+            else:
+                is_equal = here.name == there.name
+            if not is_equal:
+                return True
+        return False
 
     def _mark_files(
         self, images: list[Image], marks: contextlib.ExitStack, first_mark: int

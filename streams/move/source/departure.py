@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -215,7 +216,7 @@ class Departure:
                 raise
         self._move.pause_s = self._pause_s(answer["held"])
         with contextlib.suppress(GuestGoneError):
-            await insist(self.path, _quit_if_migrated)
+            await insist(self.path, partial(_quit_if_migrated, self._journal.note))
         self._journal.delete()
         self._advance(Event.FINISHED)
 
@@ -236,7 +237,8 @@ async def _image_names(qemu: Monitor) -> list[str]:
     return [image.name for disk in disks for image in disk.images]
 
 
-async def _quit_if_migrated(qemu: Monitor) -> None:
+async def _quit_if_migrated(note: Note, qemu: Monitor) -> None:
     """End the guest's old QEMU, but not one that has taken its socket since."""
-    if (await qemu.migration()).has_sent:
+    migration = await qemu.migration()
+    if migration.has_sent and note.statistics in (None, migration.statistics):
         await qemu.ask("quit")

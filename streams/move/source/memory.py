@@ -71,25 +71,28 @@ class MemoryCopy:
         pace = Pace()
         is_held = True
         was_running = self._journal.note.was_running
-        while (migration := await qemu.migration()).status != PRE_SWITCHOVER:
-            if migration.has_ended:
-                raise migration.failure()
-            if (state := await qemu.run_state()) != "finish-migrate":
-                was_running = state in LIVE_STATES
-            memory = migration.memory
-            recent_bytes_s = pace.observe(time.monotonic(), self._sent_bytes) or 0
-            bytes_s = max(recent_bytes_s, self._route.window.bytes_s)
-            fitting_bytes = max(BLOCK_BYTES, bytes_s * self._limit_ms / 1_000)
-            backlog = await progress.observe_disks(qemu, fitting_bytes)
-            progress.observe_memory(memory)
-            if backlog.left_bytes < fitting_bytes:
-                self._may_send.set()
-            else:  # an idle memory would end even within the held limit
-                self._may_send.clear()
-            fits = memory.passes > 1 and memory.left_bytes + backlog.left_bytes < fitting_bytes
-            if fits == is_held:
-                is_held = not fits
-                await qemu.set_downtime_limit(HELD_LIMIT_MS if is_held else self._limit_ms)
+        while True:
+            with self._route.unblocking():
+                if (migration := await qemu.migration()).status == PRE_SWITCHOVER:
+                    break
+                if migration.has_ended:
+                    raise migration.failure()
+                if (state := await qemu.run_state()) != "finish-migrate":
+                    was_running = state in LIVE_STATES
+                memory = migration.memory
+                recent_bytes_s = pace.observe(time.monotonic(), self._sent_bytes) or 0
+                bytes_s = max(recent_bytes_s, self._route.window.bytes_s)
+                fitting_bytes = max(BLOCK_BYTES, bytes_s * self._limit_ms / 1_000)
+                backlog = await progress.observe_disks(qemu, fitting_bytes)
+                progress.observe_memory(memory)
+                if backlog.left_bytes < fitting_bytes:
+                    self._may_send.set()
+                else:  # an idle memory would end even within the held limit
+                    self._may_send.clear()
+                fits = memory.passes > 1 and memory.left_bytes + backlog.left_bytes < fitting_bytes
+                if fits == is_held:
+                    is_held = not fits
+                    await qemu.set_downtime_limit(HELD_LIMIT_MS if is_held else self._limit_ms)
             await qemu.wait_for_event(_WATCH_S if qemu.stopped_at_s is None else qmp.POLL_S)
         self._route.window.queue_s = LONG_QUEUE_S
         self._may_send.set()

@@ -97,7 +97,7 @@ class TunnelRoute:
     async def _open(self, *, are_distinct: bool) -> list[tuple[Disk, DiskSender]]:
         senders = []
         for number, copy in enumerate(self._agreement.copies):
-            if copy.is_distinct == are_distinct:
+            if copy.is_distinct == are_distinct and await self._agreement.is_needed(copy):
                 held = from_body(Held, await self._tunnel.ask(Message(Verb.OPEN, disk=number)))
                 sender = DiskSender(self._tunnel, number, copy.disk.size_bytes, held)
                 senders.append((copy.disk, sender))

@@ -60,7 +60,7 @@ class Arrivals:
     def resume(self) -> None:
         """End the QEMUs that had half a guest when this node ended."""
         for move_id in ArrivalNotes(self._folder).move_ids() if self._folder else ():
-            self._start(self._discard(move_id, _HALF))
+            self._start(self._discard(move_id, _HALF, may_be_given=True))
 
     def attach(self, unit: Record, session: object, answer: Answer) -> None:
         """Begin a guest's move, or continue it in this session."""
@@ -112,18 +112,22 @@ class Arrivals:
         """Start a loaded guest. Raises `DwcpError` only if it will never run here."""
         move_id = unit["move"]
         folder = target_folder(self._folder)
-        if move_id not in self._resumed_s:  # else the answer was lost
+        _require_id(move_id)
+        notes = ArrivalNotes(folder)
+        is_repeated = move_id in self._resumed_s or notes.has_started(move_id)
+        if not is_repeated:
+            if notes.is_gone(move_id):
+                raise GuestGoneError("the target QEMU has ended or was restarted")
             was_running = self._were_running.get(move_id, True)
             if unit["body"]:
                 was_running = from_body(Handover, unit["body"]).was_running
             has_resumed = await take_over(path_below(folder, unit["path"]), was_running=was_running)
             _remember(self._resumed_s, move_id, time.monotonic() if has_resumed else None)
-        resumed_s = self._resumed_s[move_id]
+        resumed_s = self._resumed_s.get(move_id)
         ago_s = None if resumed_s is None else time.monotonic() - resumed_s
         answer(is_done=True, held=to_body(Resumed(ago_s=ago_s)))
-        if _MOVE_ID.fullmatch(move_id):
-            with contextlib.suppress(OSError):  # an error now would start the source's guest too
-                ArrivalNotes(folder).delete(move_id)
+        with contextlib.suppress(OSError):  # an error now would start the source's guest too
+            notes.mark_started(move_id)
 
     async def close(self) -> None:
         """Stop all work. The next start ends the QEMUs that have half a guest."""
@@ -137,8 +141,7 @@ class Arrivals:
         move_id = unit["move"]
         if move_id in self._errors or unit["size_bytes"]:
             raise MoveError(self._errors.get(move_id, "the node was restarted"))
-        if not _MOVE_ID.fullmatch(move_id):
-            raise MoveError(f"{move_id!r} is no id of a move")
+        _require_id(move_id)
         folder = target_folder(self._folder)
         path = path_below(folder, unit["path"])
         for other_id, other in [*self._active.items()]:
@@ -187,8 +190,13 @@ class Arrivals:
         finally:
             self._forget(move_id)
 
-    async def _discard(self, move_id: str, states: Collection[str]) -> None:
-        """End the QEMU that a move has changed, if it is in one of these run states."""
+    async def _discard(
+        self, move_id: str, states: Collection[str], *, may_be_given: bool = False
+    ) -> None:
+        """End the QEMU that a move has changed, if it is in one of these run states.
+
+        If the guest may be given, the note outlives its QEMU, so that `go` starts no other.
+        """
         if self._folder is None or not _MOVE_ID.fullmatch(move_id):
             return
         notes = ArrivalNotes(self._folder)
@@ -204,9 +212,14 @@ class Arrivals:
         if (path := notes.monitor(move_id)) is not None:
             Socket.EXPORTS.beside(path).unlink(missing_ok=True)
             with contextlib.suppress(GuestGoneError):
-                if await insist(path, quit_qemu):
-                    return
-        notes.delete(move_id)
+                may_be_given = await insist(path, quit_qemu)
+        if not may_be_given:
+            notes.delete(move_id)
+
+
+def _require_id(move_id: str) -> None:
+    if not _MOVE_ID.fullmatch(move_id):
+        raise MoveError(f"{move_id!r} is no id of a move")
 
 
 def _remember(by_move: dict[str, T], move_id: str, value: T) -> None:

@@ -16,6 +16,7 @@ from schemas.errors import InvalidChangeError
 from streams.move import status
 from streams.move.images.files import HalfImage, SourceImage
 from streams.move.images.receiving import Halves
+from streams.move.link.session import MoveLink
 from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES
 from streams.move.status import MoveOptions, MoveOrder
 from tests.harness.links import WAIT_S
@@ -239,3 +240,22 @@ async def test_a_dry_run_writes_nothing(ends):
         assert "is a folder" in await dry_run("", "taken")
         assert "not connected" in await dry_run("iad-9")
     assert [path.name for path in ends.there.iterdir()] == ["taken"]
+
+
+async def test_a_cut_between_the_last_hole_and_the_checksum_is_survived(ends):
+    def send_but_end(link, move_id, kind, **fields):
+        return 0 if kind == "end" else send(link, move_id, kind, **fields)
+
+    send = MoveLink.send
+    write(ends.here / NAME, b"data")
+    os.truncate(ends.here / NAME, 2 * EXTENT_BYTES)
+    half = ends.there / "vm/.web.img.dwcp-half"
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(MoveLink, "send", send_but_end)
+        async with ends.linked():
+            move = ends.source.start(MoveOrder(NAME, "iad"))
+            await until(lambda: move.state == status.CHECKING, WAIT_S, "the last hole")
+            await until(lambda: half.stat().st_size == move.size_bytes, WAIT_S, "its arrival")
+    async with ends.linked():
+        await ends.ended(move)
+    assert (ends.there / NAME).read_bytes() == (ends.here / NAME).read_bytes()

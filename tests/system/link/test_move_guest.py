@@ -25,6 +25,7 @@ from streams.move.mover import Mover
 from streams.move.source import throttle
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.route import TunnelRoute
+from streams.move.target.arrivals import Arrivals
 from streams.move.target.disk_writer import DiskWriter
 from tests.harness.bare_guests import (
     BUSY_FIRMWARE,
@@ -775,3 +776,166 @@ async def test_a_move_that_its_source_forgot_does_not_keep_the_waiting_qemu(host
 async def test_a_format_that_qemu_cannot_migrate_is_refused_before_the_copy(hosts):
     await hosts.pair(drive(converted(filled(hosts.here / "web.img"), "vmdk"), "format=vmdk"))
     await is_refused(hosts, "vmdk")
+
+
+async def cut_at_the_handover(hosts, *, is_started):
+    """Lose the `go`, or else its answer."""
+
+    async def go_unheard(arrivals, unit, _answer):
+        if is_started:
+            await go(arrivals, unit, lambda **_: None)
+        reached.set()
+
+    reached, go = asyncio.Event(), Arrivals.go
+    with mock.patch.object(Arrivals, "go", go_unheard):
+        async with hosts.linked():
+            hosts.source.start(hosts.order)
+            await reached.wait()
+
+
+async def restart_target(hosts):
+    await hosts.target.close()
+    hosts.target = Mover(hosts.there, ["ams"])
+    hosts.target.resume()
+
+
+async def replaced(hosts, guest, socket, *options):
+    guest.process.kill()
+    guest.process.wait()
+    return await hosts.qemu(socket, *options)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_late_handover_does_not_take_another_guest_for_its_own(hosts, restarts):
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=False)
+    address = f"unix:{hosts.outside}/in"
+    other = await replaced(
+        hosts, hosts.waiting, hosts.there / "web.qmp", "-S", "-incoming", address
+    )
+    await (await hosts.qemu(hosts.outside / "other.qmp")).ask("migrate", uri=address)
+    await other.reaches("paused")
+    if restarts:
+        await restart_target(hosts)
+    move = await hosts.move_guest()
+    assert (move.state, await other.state()) == (status.FAILED, "paused")
+    assert await hosts.guest.state() == "running"
+
+
+async def test_a_guest_that_ran_at_a_rebooted_target_does_not_resume_at_the_source(hosts):
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=True)
+    disk = drive(hosts.there / "web.img")
+    hosts.waiting = await replaced(hosts, hosts.waiting, hosts.there / "web.qmp", *disk)
+    await restart_target(hosts)
+    await arrives(hosts)
+
+
+async def test_a_late_handover_does_not_end_another_qemu_at_the_source(hosts):
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=True)
+    other = await replaced(hosts, hosts.guest, hosts.here / "web.qmp")
+    await migrate_by_hand(other)  # as for a snapshot
+    await other.ask("cont")
+    assert (await hosts.move_guest()).state == status.DONE
+    assert await other.state() == "running"
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_a_late_withdrawal_does_not_end_another_waiting_qemu(hosts, midway, restarts):
+    await hosts.pair()
+    midway["migrated"] = mock.AsyncMock(side_effect=OSError("a bad sector"))
+    with mock.patch.object(Mover, "_withdraw") as withdraw:
+        await hosts.move_guest()
+    options = [*drive(hosts.there / "web.img"), "-incoming", "defer"]
+    hosts.waiting = await replaced(hosts, hosts.waiting, hosts.there / "web.qmp", *options)
+    if restarts:
+        await restart_target(hosts)
+    async with hosts.linked():
+        await withdraw.call_args.args[1].withdraw()
+    await arrives(hosts)
+    assert not any((hosts.there / ".dwcp-arrivals").iterdir())
+
+
+async def test_a_shared_qcow2_without_locks_loses_no_write_after_a_failure(hosts, monkeypatch):
+    async def finish_and_fail(route, qemu):
+        await finish(route, qemu)
+        await route.settle_disks()
+        raise OSError("a bad sector")
+
+    finish = TunnelRoute.finish_disks
+    monkeypatch.setattr(TunnelRoute, "finish_disks", finish_and_fail)
+    monkeypatch.setattr("streams.move.model.disks._is_one_file", lambda *_: False)
+    monkeypatch.setattr("streams.move.host.survey._is_local", lambda _: False)
+    monkeypatch.setattr("streams.move.host.locks.qemus_using", lambda _: set())
+    disks = [qcow2(hosts.here / "web.qcow2"), hosts.there / "web.qcow2"]
+    os.link(*disks)
+    await hosts.pair(*(drive(disk, "file.locking=off") for disk in disks))
+    await hosts.guest.write(0, 0, 1 << 20)
+    await fails(hosts, "a bad sector")
+    await hosts.guest.write(0, 7)
+    assert content(disks[0])[:4] == b"\7" * 4
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_a_qcow2_that_may_be_shared_arrives(hosts, monkeypatch, is_shared):
+    monkeypatch.setattr("streams.move.model.disks._is_one_file", lambda *_: False)
+    monkeypatch.setattr("streams.move.host.survey._is_local", lambda _: False)
+    monkeypatch.setattr("streams.move.host.locks.qemus_using", lambda _: set())
+    ends = (hosts.here, hosts.there)
+    for end in ends:
+        filled(end / "base.img")
+    disks = [qcow2(end / "web.qcow2", "base.img") for end in ends]
+    for name in ("base.img", "web.qcow2") if is_shared else ():
+        (hosts.there / name).unlink()
+        os.link(hosts.here / name, hosts.there / name)
+    await hosts.pair(*(drive(disk, "file.locking=off") for disk in disks))
+    await arrives(hosts)
+    assert content(disks[0]) == content(disks[1])
+
+
+async def test_a_cut_while_memory_is_sent_does_not_stall_a_rebooting_guest(
+    hosts, midway, monkeypatch
+):
+    async def wait_for_cut():
+        reached.set()
+        await cut.wait()
+
+    async def is_mirroring():
+        return (await hosts.guest.ask("query-block-jobs"))[0]["len"] > DISK_BYTES
+
+    reached, cut = asyncio.Event(), asyncio.Event()
+    midway["memory"] = wait_for_cut
+    monkeypatch.setattr("streams.move.link.tunnel.PENDING_BYTES_MAX", DISK_BYTES // 4)
+    monkeypatch.setattr("streams.move.model.window._BYTES_MIN", DISK_BYTES)
+    memory = [
+        "-device",
+        f"loader,file={blank(hosts.outside / 'ram', b'1' * DISK_BYTES)},addr=0x100000",
+    ]
+    await hosts.pair(*(drive(blank(end / "web.img")) + memory for end in (hosts.here, hosts.there)))
+    async with hosts.linked():
+        move = hosts.source.start(hosts.order)
+        await reached.wait()
+    await hosts.guest.write(0, 7, DISK_BYTES)
+    await until(is_mirroring, WAIT_S, "the mirror's requests")
+    await hosts.guest.ask("stop")  # waits for them, as a reboot does
+    await hosts.guest.ask("cont")
+    cut.set()
+    assert await arrives(hosts) is move
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+
+
+async def test_a_move_waits_its_turn_at_a_crowded_monitor(hosts, midway):
+    async def look():
+        async with qmp.monitor(hosts.here / "web.qmp"):
+            await pause_s(0.2)
+
+    async def crowd():
+        for _ in range(3):  # one is served, and two fill the backlog
+            programs.create_task(look())
+            await pause_s(0.03)
+
+    await hosts.pair()
+    midway["copied"] = crowd
+    async with asyncio.TaskGroup() as programs:
+        await arrives(hosts)
