@@ -96,6 +96,7 @@ def move(
 def _result(move: dict[str, Any]) -> str:
     size = f"{move['size_bytes']:,} bytes"
     if move.get("dry_run"):
+        size += "" if move["phase"] else ", holes included"
         return f"{move['path']} can move to {move['to']}: about {size}. Nothing was changed."
     lines = [
         (

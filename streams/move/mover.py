@@ -119,6 +119,8 @@ class Mover:
         """Return the moves that are remembered, the oldest first."""
         for move_id, sending in self._sending.items():
             self._moves[move_id].remaining_s = sending.remaining_s()
+        for move_id, began_s in self._began_s.items():
+            self._moves[move_id].duration_s = round(time.monotonic() - began_s, 3)
         return [move.to_json() for move in self._moves.values()]
 
     def open_link(self, peer: str, node: str, submit: Callable[[bytes], None]) -> MoveLink:

@@ -616,7 +616,7 @@ paths:
       responses: {"200": {$ref: "#/components/responses/Object"}}
   /ready:
     get:
-      summary: Whether the node holds its partitions; needs no token
+      summary: Whether the node has recovered its first partitions; needs no token
       parameters:
         - {name: sources, in: query, description: Also require settings that have worked for each source that is read directly, schema: {type: boolean}}
       responses:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 BACKLOG: Final = 4_096
-ACCEPTS_PER_TURN: Final = 64  # of the event loop
+ACCEPTS_PER_TURN: Final = 64
 NO_DESCRIPTORS_S: Final = 0.5  # as asyncio does: what is short now may not be then
 
 
@@ -17,13 +17,16 @@ class Listening:
     Args:
         on_connection: Gets each, non-blocking, with the address it comes from.
         on_error: Told when one could not be accepted.
+        per_turn: How many it accepts in one turn of the event loop.
     """
 
     def __init__(
         self,
         on_connection: Callable[[socket.socket, str], None],
         on_error: Callable[[OSError], None],
+        per_turn: int = ACCEPTS_PER_TURN,
     ) -> None:
+        self._per_turn = per_turn
         self._on_connection = on_connection
         self._on_error = on_error
         self._listeners: list[socket.socket] = []
@@ -57,7 +60,7 @@ class Listening:
     async def _accept_all(self, listener: socket.socket) -> None:
         # Not `loop.sock_accept`: when cancelled, it drops a connection that it has just accepted.
         for count in itertools.count(1):
-            if count % ACCEPTS_PER_TURN == 0:
+            if count % self._per_turn == 0:
                 await asyncio.sleep(0)
             try:
                 connection, address = listener.accept()

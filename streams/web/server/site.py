@@ -20,11 +20,12 @@ from streams.web.server.connection import CONNECTION, Connection
 from streams.web.server.file_limit import Capacity, raise_file_limit
 from streams.web.server.forwarding import FORWARDED
 from streams.web.server.statuses import CLIENT_CLOSED
-from transport.aio.listening import Listening
+from transport.aio.listening import ACCEPTS_PER_TURN, Listening
 
 log = structlog.get_logger(__name__)
 
 IDLE_S: Final = 75.0
+_HANDSHAKES_PER_TURN: Final = 4  # each takes milliseconds, for which links and leases wait
 _SPARE_FILES_FACTOR: Final = 8  # a watch without `from` has a connection to each other node
 
 
@@ -61,7 +62,8 @@ class BoundedSite(web.BaseSite):
         self._admission = Admission(_capacity(connections_max))
         self._context = context
         self._connections: dict[asyncio.Protocol, Connection] = {}
-        self._listening = Listening(self._connected, _not_accepted)
+        per_turn = ACCEPTS_PER_TURN if context is None else _HANDSHAKES_PER_TURN
+        self._listening = Listening(self._connected, _not_accepted, per_turn)
         self._tasks: set[asyncio.Task[None]] = set()
 
     @property
