@@ -179,10 +179,12 @@ func (q *liveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err
 		return false, err
 	}
 	defer stream.Close()
-	isCaughtUp := false
+	isCaughtUp, hasBegun := false, false
 	stream.OnProgress = func(position Position, caughtUp bool) {
 		silence.Reset(watchSilence)
 		q.position = position
+		// The first progress line comes before the node has read anything.
+		hasAdvanced, hasBegun = hasAdvanced || hasBegun, true
 		if caughtUp && !isCaughtUp {
 			isCaughtUp, hasAdvanced = true, true
 			q.onChange(q.table)

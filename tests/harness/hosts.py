@@ -33,7 +33,7 @@ from tests.harness.waiting import pause_s, until
 
 PYTHON_HOSTS = 20
 HOST_VMS = 5
-STARTS_PER_S = 20
+STARTS_PER_S = 10
 MOVES_PER_S = 10
 PROBE_S = {"/": 10, "/ready": 5}  # the chart's timeouts
 WAIT_S = 180
@@ -156,8 +156,8 @@ class Run:
             brokers = region.broker.brokers if plan.has_three_brokers else []
             for server in region.nodes + brokers:
                 await pause_s(plan.calm_s)
-                lost_count = sum(host.is_lost for host in await self._hosts())
-                say(f"{lost_count} leases lost; restarting {server.name}")
+                failed_count = sum(bool(h.is_lost or h.failure) for h in await self._hosts())
+                say(f"{failed_count} hosts have failed; restarting {server.name}")
                 await on_server_loop(self._restart(server))
             await pause_s(plan.calm_s)
             scheduler.is_moving = False

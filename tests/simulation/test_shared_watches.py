@@ -354,3 +354,16 @@ async def test_tables_equal_the_model_through_stalls_resumes_and_compaction(monk
     assert (fleet.wrong_hosts(), len(fleet.readers)) == ([], 1)
     await fleet.disconnect()
     assert fleet.watches._id_budget.used == 0
+
+
+@simulated
+async def test_a_crowd_learns_the_ends_in_a_few_turns_of_the_event_loop(monkeypatch):
+    fleet, loop = await Fleet(monkeypatch).start(), asyncio.get_running_loop()
+    source = fleet.watches._source
+    ends = await source.ends()
+    monkeypatch.setattr(source, "_ask_kafka", lambda: asyncio.sleep(0.001, result=ends))
+    steps_before = loop.steps
+
+    await asyncio.gather(*(source.ends() for _ in range(500)))
+
+    assert loop.steps - steps_before < 50

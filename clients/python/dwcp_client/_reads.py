@@ -169,12 +169,14 @@ class Reads:
         backoff = Backoff(self._nodes.retry_s)
         while True:
             failure = DwcpError("Unreachable", "the node has ended the watch")
-            table.is_caught_up = has_advanced = False
+            table.is_caught_up = has_begun = has_advanced = False
             events = self._watch(params, table.position, _holds_header(table.view))
             try:
                 async with contextlib.aclosing(events):
                     async for event in events:
-                        has_advanced |= isinstance(event, Entity) or event.caught_up
+                        # The first progress line comes before the node has read anything.
+                        has_advanced |= has_begun or isinstance(event, Entity) or event.caught_up
+                        has_begun = True
                         if table.apply(event):
                             yield table.view
             except DwcpError as error:

@@ -176,3 +176,16 @@ async def test_the_live_queries_of_one_client_leave_it_connections(server):
         await dwcp.put("a", {"host": 119})
 
         assert await next_table(queries[119]) == ["a"]
+
+
+async def test_a_query_that_was_served_but_never_caught_up_is_resumed(server, monkeypatch):
+    watches = server.routes.resumable
+    is_filled = AsyncMock(return_value=False)
+    monkeypatch.setattr(watches._source, "is_filled", is_filled)
+    async with Client(server.url, retry_s=2) as dwcp, contextlib.aclosing(dwcp.follow()) as tables:
+        first_table = asyncio.ensure_future(anext(tables))
+        await asyncio.sleep(5)
+        await watches.stop(None)
+        is_filled.return_value = True
+
+        assert await first_table == {}

@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 from connectors.batches.record_batch import read_records
 from connectors.ciphertext.encrypted_parts import open_document
 from connectors.errors import LogDivergedError, TopicIdChangedError
+from connectors.kafka.connections import shared_task
 from connectors.log import (
     BatchReader,
     EpochOffset,
@@ -91,8 +92,7 @@ class Source:
         self._forwarder = forwarder
         self._status = status
         self._asking = asyncio.Lock()
-        self._question_count = 0
-        self._answer: tuple[int, TopicEnds | LogError] | None = None  # with its question's number
+        self._next_question: asyncio.Future[TopicEnds] | None = None
 
     async def is_filled(self) -> bool:
         """Ask the owners whether the topic has all entities, not only those written so far."""
@@ -103,18 +103,9 @@ class Source:
 
     async def ends(self) -> TopicEnds:
         """Ask Kafka; callers that come during one question share the next. Raises LogError."""
-        asked_before = self._question_count
-        async with self._asking:
-            if self._answer is None or self._answer[0] <= asked_before:
-                self._question_count += 1
-                try:
-                    self._answer = self._question_count, await self._ask_kafka()
-                except LogError as error:
-                    self._answer = self._question_count, error
-            _, ends = self._answer
-        if isinstance(ends, LogError):
-            raise ends.with_traceback(None)
-        return ends
+        if self._next_question is None:
+            self._next_question = shared_task(self._ask_in_turn())
+        return await asyncio.shield(self._next_question)
 
     async def diverged(
         self, partition: int, cursors: Iterable[Cursor], leader_epoch: int
@@ -158,6 +149,11 @@ class Source:
             return open_document(entity_id, _parse(text), self._view.opened)
 
         return EntityChange(entity_id, entity["entity_type"], read_document, text=text), version
+
+    async def _ask_in_turn(self) -> TopicEnds:
+        async with self._asking:
+            self._next_question = None
+            return await self._ask_kafka()
 
     async def _ask_kafka(self) -> TopicEnds:
         asked_s = now_s()
