@@ -1,12 +1,15 @@
 """The open sessions to other regions' nodes."""
 
 import asyncio
+from typing import Final
 
 from schemas.errors import MoveError
 from schemas.ids import NAME_SUFFIX
 from streams.move import status
 from streams.move.link.session import MoveLink
 from streams.move.status import MoveOrder, MoveStatus
+
+_DRY_RUN_WAIT_S: Final = 2.0  # a link shows as up a moment before it takes moves
 
 
 class Sessions:
@@ -47,13 +50,15 @@ class Sessions:
         return link
 
     async def reach(self, move: MoveStatus, order: MoveOrder | None = None) -> MoveLink:
-        """Wait for a move's session, and show that. A dry run does not wait."""
+        """Wait for a move's session, and show that. A dry run waits only briefly."""
         order = order or move.order
         absence = f"{order.node or order.to} is not connected"
-        if move.options.dry_run and self.find(order) is None:
-            raise MoveError(f"{absence}: see `dwcp status`")
         before = move.state
         move.state, move.reason = status.WAITING, absence
-        link = await self.wait(order)
+        try:
+            async with asyncio.timeout(_DRY_RUN_WAIT_S if move.options.dry_run else None):
+                link = await self.wait(order)
+        except TimeoutError as error:
+            raise MoveError(f"{absence}: see `dwcp status`") from error
         move.state, move.reason = before, ""
         return link

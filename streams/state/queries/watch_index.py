@@ -31,7 +31,7 @@ class Watch(Protocol):
 
 
 _W = TypeVar("_W", bound=Watch)
-_V = TypeVar("_V", bound=Hashable)
+_V = TypeVar("_V")
 _K = TypeVar("_K", bound=Hashable)
 
 
