@@ -97,6 +97,8 @@ async def send(host: str, port: str, streams: str, control: str = "") -> None:
 
     async def steer(session: LinkSession) -> None:
         sessions.append(session)
+        if len(sessions) == 1:  # an earlier mark would have nothing to count
+            answer_marks({}, snapshot)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(load.fill(session))
             if not int(streams):
@@ -119,7 +121,6 @@ async def send(host: str, port: str, streams: str, control: str = "") -> None:
         StreamSettings(count=max(1, int(streams)), options=options),
         steer=steer,
     )
-    answer_marks({}, snapshot)
     await run_sender(outbound)
 
 
