@@ -24,6 +24,8 @@ func TestAMoveIsOrderedFollowedAndCancelled(t *testing.T) {
 		equal(t, move.SHA256 == "", isDryRun)
 	}
 
+	equal(t, len(must(east.Moves(ctx))) >= 3, true)
+
 	last, err := east.FollowMove(ctx, waiting.ID, func(move Move) { must(east.CancelMove(ctx, move.ID)) })
 	equal(t, errors.Is(err, ErrMoveFailed), true)
 	equal(t, last.State, "cancelled")
