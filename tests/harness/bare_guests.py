@@ -8,6 +8,7 @@ import tempfile
 from unittest import mock
 
 import streams
+from streams.move import status
 from streams.move.host.qmp import GuestGoneError, monitor
 from streams.move.status import MoveOptions, MoveOrder
 from tests.harness.guest import QEMU, qemu_img
@@ -138,8 +139,12 @@ class Hosts(Movers):
         self.waiting = await self.qemu(self.there / name, *theirs, "-incoming", "defer")
 
     async def move_guest(self, **options):
+        """Order the move, or follow the one under way, which may end as soon as it has a link."""
+        arguments = [self.order, MoveOptions(**options)] if options else [self.order]
+        is_under_way = any(move["state"] not in status.ENDED for move in self.source.to_json())
+        move = self.source.start(*arguments) if is_under_way else None
         async with self.linked():
-            move = self.source.start(self.order, *([MoveOptions(**options)] if options else []))
+            move = move or self.source.start(*arguments)
             await self.ended(move)
         return move
 
