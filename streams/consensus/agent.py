@@ -121,8 +121,10 @@ class GroupAgent:
         began_s = time.monotonic()
         future: asyncio.Future[Answer | None] = asyncio.get_running_loop().create_future()
         self._waiting[request] = future
+        due_ms = member.due_ms
         member.submit(request)
-        self._wake.set()
+        if member.due_ms < due_ms:
+            self._wake.set()
         try:
             async with asyncio.timeout(timeout_s):
                 answer = await future

@@ -22,6 +22,10 @@ ELAPSED_MS_MAX: Final = 1_000
 COMMANDS_MAX: Final = 1_000
 COMMAND_CHARS_MAX: Final = 512 << 10
 """Of an entry's values together; one larger value still passes."""
+RENEWAL_PAUSE_MS: Final = 4
+"""For each further command in the last entry: a fleet's renewals share entries, but a lone one
+goes at once. Other commands never wait."""
+RENEWAL_DELAY_SHARE_MAX: Final = 0.01  # of its lease
 
 
 class Request:
@@ -68,6 +72,8 @@ class Member:
         self._asked: list[Request] = []
         self._heard_ms = now_ms
         self._sent_ms = now_ms
+        self._sent_count = 0
+        self._pause_ms = HEARTBEAT_MS  # from reading the last entry to writing the next
 
     @property
     def is_leader(self) -> bool:
@@ -76,8 +82,10 @@ class Member:
 
     @property
     def due_ms(self) -> int:
-        """When a heartbeat or a claim is due, unless an entry is read before."""
-        return self._sent_ms + HEARTBEAT_MS if self.is_leader else self._heard_ms + SILENCE_MS
+        """When the next entry or a claim is due, unless an entry is read before."""
+        if not self.is_leader:
+            return self._heard_ms + SILENCE_MS
+        return min(self._sent_ms + HEARTBEAT_MS, self._heard_ms + self._pause_ms)
 
     def is_silent(self, now_ms: int) -> bool:
         """Tell whether the group has no leader that anybody hears."""
@@ -87,6 +95,7 @@ class Member:
         """Let the leader take a request."""
         assert self.is_leader, "only the leader takes requests"
         self._waiting.append(request)
+        self._pause_ms = min(self._pause_ms, self._pause_for(request.command))
 
     def withdraw(self, request: Request) -> bool:
         """Forget a request; tells whether it is certain that it never happens."""
@@ -106,9 +115,10 @@ class Member:
         if self._sent is not None:
             return self._sent
         if self.is_leader:
-            if not self._waiting and now_ms - self._sent_ms < HEARTBEAT_MS:
+            if now_ms < self.due_ms:
                 return None
             self._asked = self._take_batch()
+            self._sent_count = len(self._asked)
             elapsed_ms = min(now_ms - self._sent_ms, ELAPSED_MS_MAX)
             term = self.group.term
             commands = tuple(r.command for r in self._asked if r.command.operation != "get")
@@ -120,6 +130,7 @@ class Member:
         index = self.group.index + 1
         self._sent = Entry(term, index, self.node, self._url, elapsed_ms, commands)
         self._sent_ms = now_ms
+        self._pause_ms = 0 if self._waiting else HEARTBEAT_MS
         return self._sent
 
     def read(self, entry: Entry, now_ms: int) -> list[Settled]:
@@ -138,6 +149,12 @@ class Member:
         asked += self._waiting  # what we sent can never count: another entry has its index
         self._waiting = []
         return [Settled(request, None) for request in asked]
+
+    def _pause_for(self, command: Command) -> int:
+        if command.operation != "renew":
+            return 0
+        pause_ms = RENEWAL_PAUSE_MS * max(0, self._sent_count - 1)
+        return min(pause_ms, int(RENEWAL_DELAY_SHARE_MAX * command.ttl_ms))
 
     def _take_batch(self) -> list[Request]:
         chars = 0

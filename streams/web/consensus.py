@@ -26,7 +26,16 @@ import contextlib
 import json
 import math
 import time
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Self
 from urllib.parse import urlencode
@@ -60,10 +69,10 @@ from streams.web.state.global_keys import GlobalKeys
 ANSWER_S: Final = 5.0
 """How long a node tries; clients go on, perhaps with another node."""
 FORWARD_S: Final = 2.5
-"""How long it waits for the leader, which may be paused while another one takes its place."""
+"""Then it gives up on a leader that is silent in the log, too. A slow one would get a retry."""
 WAIT_S_MAX: Final = 60.0
 VALUE_CHARS_MAX: Final = 256 << 10
-_LOOK_S: Final = 0.1
+_TICK_S: Final = 0.001  # a loop's timers are no finer
 _UNAVAILABLE: Final = '"reason": "Unavailable"'
 _ONLY_ON_STATE: Final = "/kv would ignore it: use /state for this global key"
 _FIELDS: Final = ("value", "add", "renew", "expected", "ttl_ms", "session", "sequence")
@@ -320,14 +329,15 @@ class KeyRoutes:
             elif call.is_forwarded:
                 break  # who sent it knows better by now
             elif url := agent.leader_url:
-                forwarding = self._forward(url, call, min(left_s, FORWARD_S))
+                forwarding = self._forward(agent, url, call, left_s)
                 if call.lock is not None and call.lock.hold_s:
                     forwarding = _while_wanted(forwarding, call.lock, agent)
                 response = await forwarding
                 if response is not None:
                     return response
+            # Only an entry brings news. A fleet that polled would starve the election.
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(_LOOK_S):
+                async with asyncio.timeout(max(_TICK_S, deadline_s - time.monotonic())):
                     await changed.wait()
         raise agent.unavailable()
 
@@ -340,18 +350,23 @@ class KeyRoutes:
             return self._locks.release(agent, command, left_s)
         return agent.ask(command, left_s)
 
-    async def _forward(self, url: str, call: _Call, timeout_s: float) -> web.Response | None:
+    async def _forward(
+        self, agent: GroupAgent, url: str, call: _Call, timeout_s: float
+    ) -> web.Response | None:
         """Ask another node; None: nothing happened there."""
         is_read = call.method == "GET"
         hold_s = math.ceil(call.lock.hold_s) if call.lock else 0
         try:
-            async with self._converging.forwarder.request(
-                call.method,
-                f"{url}{call.path}",
-                data=call.body,
-                headers={"Prefer": f"wait={hold_s}"} if hold_s else None,
-                timeout=aiohttp.ClientTimeout(total=hold_s + timeout_s),
-            ) as response:
+            async with (
+                _while_leading(agent, url, hold_s + FORWARD_S),
+                self._converging.forwarder.request(
+                    call.method,
+                    f"{url}{call.path}",
+                    data=call.body,
+                    headers={"Prefer": f"wait={hold_s}"} if hold_s else None,
+                    timeout=aiohttp.ClientTimeout(total=hold_s + timeout_s),
+                ) as response,
+            ):
                 text = await response.text()
         except aiohttp.ClientConnectorError:
             return None
@@ -363,6 +378,23 @@ class KeyRoutes:
         if is_busy or (response.status == HTTPStatus.SERVICE_UNAVAILABLE and _UNAVAILABLE in text):
             return None
         return web.Response(status=response.status, text=text, content_type="application/json")
+
+
+@contextlib.asynccontextmanager
+async def _while_leading(agent: GroupAgent, url: str, after_s: float) -> AsyncIterator[None]:
+    """Raise TimeoutError in a block that has taken a while, unless that node still leads."""
+
+    def check() -> None:
+        if agent.leader_url != url:
+            timeout.reschedule(loop.time())
+
+    loop = asyncio.get_running_loop()
+    async with asyncio.timeout(None) as timeout:
+        timer = loop.call_later(after_s, check)
+        try:
+            yield
+        finally:
+            timer.cancel()
 
 
 async def _while_wanted(

@@ -32,6 +32,11 @@ async def fleet_nginx(folder, node_ports, certificate):
     """As `nginx`, with `fleet_config`, before nodes without TLS."""
     port = free_port()
     text = fleet_config(folder / "nginx.pid", port, node_ports, certificate)
+    columns = "$msec $status $request_time $upstream_addr $uri"
+    access_log = (
+        f"log_format timed '{columns}'; access_log {folder}/nginx.log timed flush=1s buffer=64k;"
+    )
+    text = text.replace("access_log off;", access_log)
     async with _running(folder, text.replace("proxy_pass https:", "proxy_pass http:")):
         yield f"https://{LOOPBACK}:{port}"
 

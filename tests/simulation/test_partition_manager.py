@@ -293,3 +293,30 @@ async def test_a_node_keeps_serving_while_it_takes_over_partitions(site):
 
     site.manager.assign({0, 1})
     assert (is_ready(site), is_serving()) == (False, True)
+
+
+@pytest.mark.parametrize("step", ["SnapshotStore.load", "Amender.load", "Amender.write_soon"])
+async def test_a_revoked_recovery_ends_and_leaves_its_place_to_others(site, monkeypatch, step):
+    async def hang(*_):
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patched:
+        patched.setattr(f"streams.state.partitions.partition.{step}", hang)
+        site.manager.assign({0, 1})
+        await asyncio.sleep(1)
+    site.manager.assign({2})
+    site.manager.assign({1, 2})
+
+    await until_holds(site, 1, 2)
+    assert site.manager.troubles == {}
+
+
+async def test_retried_writes_share_their_questions_about_the_log(site, monkeypatch):
+    site.manager.assign({0})
+    await until_holds(site, 0)
+    log = site.manager.context.log
+    monkeypatch.setattr(log, "partition_offsets", AsyncMock(wraps=log.partition_offsets))
+
+    await asyncio.gather(*(site.manager.get(0).settle(with_amendments=False) for _ in range(100)))
+
+    assert log.partition_offsets.await_count == 1

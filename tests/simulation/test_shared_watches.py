@@ -361,7 +361,7 @@ async def test_a_crowd_learns_the_ends_in_a_few_turns_of_the_event_loop(monkeypa
     fleet, loop = await Fleet(monkeypatch).start(), asyncio.get_running_loop()
     source = fleet.watches._source
     ends = await source.ends()
-    monkeypatch.setattr(source, "_ask_kafka", lambda: asyncio.sleep(0.001, result=ends))
+    monkeypatch.setattr(source.ends, "_ask", lambda: asyncio.sleep(0.001, result=ends))
     steps_before = loop.steps
 
     await asyncio.gather(*(source.ends() for _ in range(500)))

@@ -1,7 +1,6 @@
 """A coroutine in time slices shares the loop, and ends as it would without them."""
 
 import asyncio
-import itertools
 from types import SimpleNamespace
 
 import pytest
@@ -14,14 +13,16 @@ async def sliced(work):
     return await in_time_slices(work)
 
 
-async def test_other_tasks_get_a_turn_when_a_slice_is_used_up(monkeypatch):
-    ticks = itertools.count()
-    clock = SimpleNamespace(monotonic=lambda: next(ticks) * SLICE_S / 9.5)
-    monkeypatch.setattr(time_slices, "time", clock)
+@pytest.mark.parametrize(
+    ("others_s", "expected"), [(0, [10, 20, 30]), (0.1, [10, 58, 106]), (60, [10, 106, 202])]
+)
+async def test_a_slice_grows_with_the_turns_of_other_tasks(monkeypatch, others_s, expected):
     items, seen = [], []
+    clock = SimpleNamespace(monotonic=lambda: len(items) * SLICE_S / 9.55 + len(seen) * others_s)
+    monkeypatch.setattr(time_slices, "time", clock)
 
     async def work():
-        for item in range(35):
+        for item in range(250):
             items.append(item)
             await asyncio.sleep(0)
         return "done"
@@ -31,7 +32,7 @@ async def test_other_tasks_get_a_turn_when_a_slice_is_used_up(monkeypatch):
         await asyncio.sleep(0)
         seen.append(len(items))
 
-    assert (seen, task.result()) == ([10, 20, 30, 35], "done")
+    assert (seen[:3], task.result()) == (expected, "done")
 
 
 async def test_a_cancellation_reaches_the_work_which_may_still_wait():

@@ -6,6 +6,8 @@ from collections.abc import Callable, Coroutine, Generator
 from typing import Any, Final, TypeVar
 
 SLICE_S: Final = 0.005
+SLICE_MAX_S: Final = 0.05
+SHARE: Final = 0.25  # of what all others took in their turn, or a crowd of requests would starve it
 
 _T = TypeVar("_T")
 
@@ -25,8 +27,11 @@ def in_time_slices(work: Coroutine[Any, Any, _T]) -> Generator[Any, None, _T]:
         resume, argument = work.send, None
         if awaited is None and time.monotonic() < deadline_s:
             continue
+        yielded_s = time.monotonic()
         try:
             yield awaited
         except BaseException as error:  # noqa: BLE001 - a cancellation, which `work` has to see
             resume, argument = work.throw, error
-        deadline_s = time.monotonic() + SLICE_S
+        resumed_s = time.monotonic()
+        others_s = resumed_s - yielded_s if awaited is None else 0.0
+        deadline_s = resumed_s + min(SLICE_MAX_S, max(SLICE_S, SHARE * others_s))

@@ -10,11 +10,13 @@ import math
 import time
 from collections.abc import Awaitable, Callable, Collection
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
-from connectors.log import Log
+from connectors.log import Log, PartitionOffsets
 from schemas.errors import LogError
 from streams.topics import STATE
+from transport.aio.shared_question import SharedQuestion
 
 SHARED_TIMEOUT_S: Final = 1.0
 # A partition without a leader fails the shared request. For so long, each then asks for itself.
@@ -30,6 +32,7 @@ class LogEnds:
         sharing = _Sharing(partitions)
         self._stable = _SharedOffsets(lambda some: log_.end_offsets(STATE, some), sharing)
         self._high = _SharedOffsets(lambda some: log_.high_watermarks(STATE, some), sharing)
+        self._bounds: dict[int, SharedQuestion[PartitionOffsets]] = {}
 
     async def now(self, partition: int) -> int:
         """Ask for one partition's end offset; raises `LogError`."""
@@ -37,11 +40,11 @@ class LogEnds:
 
     async def decided(self, partition: int) -> int:
         """Wait for the transactions that are open now, and return an end offset behind them."""
-        tp, high_watermark, delay_s = (STATE, partition), None, _POLL_S[0]
+        if partition not in self._bounds:
+            self._bounds[partition] = SharedQuestion(partial(self._ask_for_bounds, partition))
+        high_watermark, delay_s = None, _POLL_S[0]
         while True:
-            bounds = (await self._log.partition_offsets([tp]))[tp]
-            if isinstance(bounds, LogError):
-                raise bounds
+            bounds = await self._bounds[partition]()
             high_watermark = bounds.high_watermark if high_watermark is None else high_watermark
             if bounds.last_stable_offset >= high_watermark:
                 return bounds.last_stable_offset
@@ -55,6 +58,13 @@ class LogEnds:
     async def high_watermark_after(self, partition: int, moment_s: float) -> int:
         """As `after`, but with the records that an open transaction hides."""
         return await self._high.after(partition, moment_s)
+
+    async def _ask_for_bounds(self, partition: int) -> PartitionOffsets:
+        tp = STATE, partition
+        bounds = (await self._log.partition_offsets([tp]))[tp]
+        if isinstance(bounds, LogError):
+            raise bounds
+        return bounds
 
 
 @dataclass(slots=True)

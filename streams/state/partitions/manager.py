@@ -14,7 +14,15 @@ import contextlib
 import math
 import time
 from collections import Counter, defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Callable,
+    Collection,
+    Iterable,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -125,6 +133,7 @@ class PartitionManager:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._delivered: defaultdict[int, Counter[str]] = defaultdict(Counter)
         self._recoveries = asyncio.Semaphore(RECOVERIES_MAX)
+        self._recovery_timeouts: dict[int, asyncio.Timeout] = {}
         self._membership = Membership()
 
     @property
@@ -220,7 +229,8 @@ class PartitionManager:
         partition = OwnedPartition(number, self.context, writer, self._on_lost)
         self._owned[number] = partition
         try:
-            cost = await partition.recover(self._delivered[number])
+            async with self._until_revoked(number):
+                cost = await partition.recover(self._delivered[number])
         except BaseException:
             await self.release(number)
             raise
@@ -262,6 +272,21 @@ class PartitionManager:
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.context.transactions.close()
 
+    @contextlib.asynccontextmanager
+    async def _until_revoked(self, number: int) -> AsyncIterator[None]:
+        """End a recovery that nobody needs any more: in a rolling restart the CPU is short."""
+        timeout = asyncio.timeout(None)
+        try:
+            async with timeout:
+                self._recovery_timeouts[number] = timeout
+                yield
+        except TimeoutError:
+            if not timeout.expired():
+                raise
+            raise not_active(number) from None
+        finally:
+            self._recovery_timeouts.pop(number, None)
+
     def _needs_operator(self, number: int) -> bool:
         return isinstance(self.troubles.get(number), LogTroubleError)
 
@@ -271,6 +296,8 @@ class PartitionManager:
             assignment = self._assignments.pop(number)
             assignment.is_revoked = True
             assignment.interrupted.set()
+            if timeout := self._recovery_timeouts.pop(number, None):
+                timeout.reschedule(asyncio.get_running_loop().time())
         self._announce(self.announced - numbers)
 
     async def _run(

@@ -31,6 +31,7 @@ from streams.state.snapshots.format import MergedNote
 from streams.state.snapshots.previews import PreviewKey
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE
+from transport.aio.time_slices import in_time_slices
 
 log = structlog.get_logger(__name__)
 
@@ -424,7 +425,7 @@ class OwnedPartition:
     async def _load_and_replay(self, delivered: Mapping[str, int]) -> dict[str, float]:
         began_s = time.monotonic()
         with _gc_paused():
-            entity_count, replica_offset = await self._snapshots.load()
+            entity_count, replica_offset = await in_time_slices(self._snapshots.load())
         self._applier.seek(replica_offset)
         snapshot_s, count, ends = round(time.monotonic() - began_s, 3), 0, {}
         for topic in APPLIED:
@@ -459,7 +460,8 @@ def _gc_paused() -> Iterator[None]:
     What is loaded is then frozen, so that a large state does not lengthen the collector's pauses.
     Reference counting still frees it.
     """
-    gc.collect()  # what is garbage now would be kept for ever
+    if gc.isenabled():  # else another load has just collected
+        gc.collect()  # what is garbage now would be kept for ever
     gc.disable()
     try:
         yield

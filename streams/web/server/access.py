@@ -192,6 +192,8 @@ class Access:
         rights = self._certified(request)
         if scheme.lower() == "bearer":
             rights |= self._rights_by(given.strip())
+        if "Cookie" not in request.headers:
+            return rights
         for right in Right:
             name = _cookie(request, right)
             token = request.cookies.get(name)

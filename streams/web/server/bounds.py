@@ -22,6 +22,7 @@ BODY_S: Final = 30.0
 SMALL_WRITES_MAX: Final = 256  # they share commits, so places per commit time are their rate
 QUEUE_S: Final = 3.0
 REFUSALS_PER_S: Final = 25
+REFUSAL_S_MAX: Final = 4.0  # from arrival; a client that times out needs a new connection
 _REFUSAL_BURST_S: Final = 4.0
 QUEUED_BYTES_MAX: Final = 128 << 20
 LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
@@ -95,19 +96,20 @@ class Bounds:
             return refusal
         if only_waits(request) or await is_urgent(request):
             return await handler(request)
+        deadline_s = asyncio.get_running_loop().time() + REFUSAL_S_MAX
         response = await self._serve_in_place(request, handler)
         if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
-            await self._pace_refusal(request)
+            await self._pace_refusal(request, deadline_s)
         return response
 
-    async def _pace_refusal(self, request: web.Request) -> None:
+    async def _pace_refusal(self, request: web.Request, deadline_s: float) -> None:
         """Slow a flood of them: a fleet's retries would starve the recovery that they await."""
         if FORWARDED in request.headers or _buffered_bytes(request) > _SMALL_BYTES_MAX:
             return
         now_s = asyncio.get_running_loop().time()
         due_s = max(self._last_refusal_s, now_s - _REFUSAL_BURST_S) + 1 / REFUSALS_PER_S
-        self._last_refusal_s = min(due_s, now_s + QUEUE_S)
-        await asyncio.sleep(self._last_refusal_s - now_s)
+        self._last_refusal_s = min(due_s, now_s + REFUSAL_S_MAX)
+        await asyncio.sleep(min(self._last_refusal_s, deadline_s) - now_s)
 
     async def _serve_in_place(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         limit = self._limit_of(request)
@@ -210,7 +212,8 @@ def _buffered_bytes(request: web.Request) -> int:
 async def refused_body(request: web.Request, too_large: str = "") -> web.Response | None:
     """Read the whole body, unpacked, and keep it in the request; or say what is wrong with it."""
     try:
-        async with asyncio.timeout(BODY_S):
+        has_arrived = request.content.is_eof()  # usually with the headers; a timer is not free
+        async with contextlib.nullcontext() if has_arrived else asyncio.timeout(BODY_S):
             await request.read()
     except TimeoutError:
         response = json_error(408, "BodyTooSlow", f"the body took more than {BODY_S:g} s")

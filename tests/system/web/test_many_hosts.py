@@ -1,11 +1,8 @@
 """A small run of `make kills-hosts`."""
 
-import pytest
-
 from tests.harness.hosts import Plan, run
 
 
-@pytest.mark.timeout(600)
 async def test_hosts_behind_a_proxy_outlast_the_restarts_of_both_nodes(tmp_path):
     report = await run(tmp_path, Plan(hosts=60, calm_s=1, has_three_brokers=False))
 

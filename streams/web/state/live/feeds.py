@@ -84,7 +84,7 @@ class Feeds:
                     await watch.wait(SILENCE_S)
         finally:
             self._leave(watch)
-            watch.table.forget()
+            watch.close()
 
     async def close(self) -> None:
         """End all readers."""

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 from connectors.batches.record_batch import read_records
 from connectors.ciphertext.encrypted_parts import open_document
 from connectors.errors import LogDivergedError, TopicIdChangedError
-from connectors.kafka.connections import shared_task
 from connectors.log import (
     BatchReader,
     EpochOffset,
@@ -30,6 +29,7 @@ from streams.state.queries.watch_index import EntityChange
 from streams.topics import MERGED
 from streams.web.server.forwarding import KNOWN_S, Forwarder
 from streams.web.state.positions import Cursor, Position, PositionExpiredError, hash_of
+from transport.aio.shared_question import SharedQuestion
 
 
 class TopicEnds(NamedTuple):
@@ -78,7 +78,11 @@ class TopicEnds(NamedTuple):
 
 
 class Source:
-    """The topic of one region; see `ResumableWatches` for the arguments."""
+    """The topic of one region; see `ResumableWatches` for the arguments.
+
+    Attributes:
+        ends: Asks Kafka; raises LogError.
+    """
 
     def __init__(
         self,
@@ -91,8 +95,7 @@ class Source:
         self._view = view
         self._forwarder = forwarder
         self._status = status
-        self._asking = asyncio.Lock()
-        self._next_question: asyncio.Future[TopicEnds] | None = None
+        self.ends = SharedQuestion(self._ask_for_ends)
 
     async def is_filled(self) -> bool:
         """Ask the owners whether the topic has all entities, not only those written so far."""
@@ -100,12 +103,6 @@ class Source:
         statuses = filter(None, (self._status(), *(s.get("merged_topic") for s in others)))
         filled = {partition for status in statuses for partition in status["publishing"]}
         return len(filled) == self._view.store.partition_count
-
-    async def ends(self) -> TopicEnds:
-        """Ask Kafka; callers that come during one question share the next. Raises LogError."""
-        if self._next_question is None:
-            self._next_question = shared_task(self._ask_in_turn())
-        return await asyncio.shield(self._next_question)
 
     async def diverged(
         self, partition: int, cursors: Iterable[Cursor], leader_epoch: int
@@ -150,12 +147,7 @@ class Source:
 
         return EntityChange(entity_id, entity["entity_type"], read_document, text=text), version
 
-    async def _ask_in_turn(self) -> TopicEnds:
-        async with self._asking:
-            self._next_question = None
-            return await self._ask_kafka()
-
-    async def _ask_kafka(self) -> TopicEnds:
+    async def _ask_for_ends(self) -> TopicEnds:
         asked_s = now_s()
         description = (await self._log.inspect_topics([MERGED])).get(MERGED)
         if description is None:

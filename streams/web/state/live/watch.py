@@ -1,7 +1,6 @@
 """One client's watch: its position, and the lines that wait to be written."""
 
 import asyncio
-import contextlib
 import json
 from collections.abc import Iterator
 from typing import Any, Final
@@ -38,6 +37,8 @@ class TopicWatch:
         self._pieces: list[bytes] = []  # a line's head is shared by all watches that get it
         self._size_bytes = 0
         self._has_news = asyncio.Event()
+        self._silent_until_s = 0.0
+        self._timer: asyncio.TimerHandle | None = None
         self.has_room.set()
 
     @property
@@ -66,17 +67,33 @@ class TopicWatch:
     async def wait(self, silence_s: float) -> None:
         """Wait for a line or an error. Clients take a longer silence for a dead node."""
         self._has_news.clear()
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(silence_s):
-                await self._has_news.wait()
-        if not self._has_news.is_set():
-            self.queue_progress(is_caught_up=False)
+        self._silent_until_s = asyncio.get_running_loop().time() + silence_s
+        if self._timer is None:  # one outlasts many lines, to save CPU
+            self._set_timer()
+        await self._has_news.wait()
+
+    def close(self) -> None:
+        """Release what it holds, after it has left its feed."""
+        self.table.forget()
+        if self._timer is not None:
+            self._timer.cancel()
 
     def take(self) -> Iterator[bytes]:
         """Return the queued lines."""
         pieces, self._pieces, self._size_bytes = self._pieces, [], 0
         self.has_room.set()
         return in_chunks(pieces)
+
+    def _set_timer(self) -> None:
+        due_s = self._silent_until_s
+        self._timer = asyncio.get_running_loop().call_at(due_s, self._on_timer, due_s)
+
+    def _on_timer(self, due_s: float) -> None:
+        self._timer = None
+        if self._silent_until_s > due_s:
+            self._set_timer()
+        elif not self._has_news.is_set():
+            self.queue_progress(is_caught_up=False)
 
 
 def document_head(change: EntityChange, version: int) -> bytes:

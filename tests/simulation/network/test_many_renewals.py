@@ -1,0 +1,76 @@
+"""A fleet's renewals cost no more when the group is slow or has no leader."""
+
+import asyncio
+import time
+from unittest import mock
+
+import pytest
+
+from streams.consensus.machine import Command
+from streams.consensus.member import HEARTBEAT_MS
+from streams.web.consensus import ANSWER_S, FORWARD_S
+
+PATH = "/kv/locks/a"
+APPEND_S = 0.01
+
+
+@pytest.fixture
+async def renewal(nodes):
+    _, taken = await nodes[0].post(PATH, {"value": "", "ttl_ms": 30_000})
+    return {"renew": taken["version"], "ttl_ms": 30_000}
+
+
+def delay(monkeypatch, owner, method, delay_s):
+    async def late(*arguments):
+        await asyncio.sleep(delay_s)
+        return await original(*arguments)
+
+    original = getattr(owner, method)
+    monkeypatch.setattr(owner, method, late)
+
+
+async def duration_s(work):
+    began_s = time.monotonic()
+    await work
+    return time.monotonic() - began_s
+
+
+async def test_without_a_leader_a_renewal_waits_for_the_election(nodes, renewal):
+    leader, follower = nodes
+    await leader.client.server.close()
+    with mock.patch("streams.consensus.member.Member.resignation", return_value=None):
+        await leader.leave_group()
+    forwarder = follower.routes.forwarder
+    with mock.patch.object(forwarder, "request", wraps=forwarder.request) as request:
+        status, _ = await follower.post(PATH, renewal)
+
+    assert (status, request.call_count) == (200, 1)
+
+
+async def test_a_slow_leader_is_waited_for(nodes, renewal, monkeypatch):
+    delay(monkeypatch, nodes[0].agent, "ask", FORWARD_S + 1)
+
+    assert (await nodes[1].post(PATH, renewal))[0] == 200
+
+
+async def test_a_paused_leader_is_not_waited_for(nodes, renewal, monkeypatch):
+    delay(monkeypatch, nodes[0].agent._log, "append", 2 * ANSWER_S)
+    delay(monkeypatch, nodes[0].agent, "ask", 2 * ANSWER_S)
+
+    assert await duration_s(nodes[1].post(PATH, renewal)) < FORWARD_S + 0.1
+
+
+async def test_renewals_share_entries_and_delay_no_other_command(nodes, renewal, monkeypatch):
+    agent = nodes[0].agent
+    renew = Command("renew", "locks/a", expected=renewal["renew"], ttl_ms=30_000)
+    delay(monkeypatch, agent._log, "append", APPEND_S)
+    for _ in range(3):
+        assert await duration_s(agent.ask(renew, 5)) < 2.5 * APPEND_S
+    first_index, asks = agent.to_json()["index"], []
+    for _ in range(1_000):
+        asks.append(asyncio.create_task(duration_s(agent.ask(renew, 5))))
+        await asyncio.sleep(0.005)
+
+    assert await duration_s(agent.ask(Command("put", "a", "1"), 5)) < 2.5 * APPEND_S
+    assert max(await asyncio.gather(*asks)) < HEARTBEAT_MS / 1_000
+    assert agent.to_json()["index"] - first_index < 250
