@@ -103,10 +103,18 @@ func (k *Keys) Add(ctx context.Context, key string, amount int64) (sum int64, er
 
 // Renew lets a key expire ttl from now. It fails with Conflict unless the key has this version.
 func (k *Keys) Renew(ctx context.Context, key string, version int64, ttl time.Duration) error {
+	_, err := k.renew(ctx, key, version, ttl)
+	return err
+}
+
+// renew also returns the time before the attempt that succeeded.
+func (k *Keys) renew(ctx context.Context, key string, version int64, ttl time.Duration) (leaseStart time.Time, err error) {
 	// A repeat does no harm, so it needs no session. A silent node must leave time for another.
 	command := object{"renew": version, "ttl_ms": milliseconds(ttl)}
-	_, err := k.send(ctx, key, keyRequest(key, command, min(keyTimeout, ttl/4)))
-	return err
+	r := keyRequest(key, command, min(keyTimeout, ttl/4))
+	r.onAttempt = func() { leaseStart = time.Now() }
+	_, err = k.send(ctx, key, r)
+	return leaseStart, err
 }
 
 // milliseconds does not round to 0, which means no expiry.

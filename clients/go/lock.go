@@ -155,8 +155,7 @@ func (k *Keys) take(ctx context.Context, key string, options LockOptions, place 
 	command := object{"value": options.Holder, "expected": 0, "ttl_ms": milliseconds(ttl)}
 	taken, err := k.inSession(ctx, key, command, func() (KeyValue, error) { return k.askInTurn(ctx, key, command, place) })
 	for err == nil && time.Since(leaseStart) > ttl/3 { // a late answer: the lease may be over
-		leaseStart = time.Now()
-		err = k.Renew(ctx, key, taken.Version, ttl)
+		leaseStart, err = k.renew(ctx, key, taken.Version, ttl)
 	}
 	if err != nil {
 		return nil, taken.Version, err
@@ -174,8 +173,8 @@ func (l *Lock) renew(leaseStart time.Time) error {
 			return err
 		}
 		ctx, cancel := context.WithDeadline(l.ctx, leaseStart.Add(l.ttl/3*2))
-		leaseStart = time.Now()
-		err := l.keys.Renew(ctx, l.key, l.Fence, l.ttl)
+		var err error
+		leaseStart, err = l.keys.renew(ctx, l.key, l.Fence, l.ttl)
 		cancel()
 		if err != nil {
 			return err

@@ -35,6 +35,7 @@ type request struct {
 	givesUpOn    []string                   // reasons that end the retries, unless it may have been applied
 	timeout      time.Duration              // of the first attempt, if another may follow
 	read         func(*http.Response) error // if nil, the caller reads and closes the response
+	onAttempt    func()                     // if not nil, called before each attempt
 }
 
 func (c *Client) urls() []string {
@@ -59,6 +60,9 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 	_, isUpload := r.body.(upload) // can be read only once
 	mayBeApplied := false
 	for {
+		if r.onAttempt != nil {
+			r.onAttempt()
+		}
 		response, failed := c.attempt(ctx, urls[node], r, timeout)
 		if failed == nil {
 			return response, nil

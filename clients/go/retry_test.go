@@ -164,6 +164,13 @@ func TestALockThatCannotBeRenewedIsLost(t *testing.T) {
 	equal(t, errors.Is(context.Cause(lock.Context()), ErrLockLost), true)
 }
 
+func TestALeaseCountsFromTheAttemptThatRenewedIt(t *testing.T) {
+	client, _ := scripted(t, `503 {"error": {"reason": "Unavailable"}}`, `200 {"value": null, "version": 2}`)
+	began := time.Now()
+	leaseStart := must(NewKeys(client).renew(t.Context(), "locks/a", 2, defaultLease))
+	equal(t, leaseStart.Sub(began) >= firstPause/2, true)
+}
+
 func TestAWaiterKeepsItsTicketAndFreesALockThatCameTooLate(t *testing.T) {
 	queued := `409 {"error": {"reason": "Conflict"}, "version": 2, "ticket": 7}`
 	client, requests := scripted(t, `200 {"session": 1}`, queued, stall,

@@ -367,3 +367,18 @@ async def test_a_crowd_learns_the_ends_in_a_few_turns_of_the_event_loop(monkeypa
     await asyncio.gather(*(source.ends() for _ in range(500)))
 
     assert loop.steps - steps_before < 50
+
+
+@simulated
+async def test_as_many_watches_as_0_4_0_served_may_fill_their_tables_from_lists(monkeypatch):
+    fleet = await Fleet(monkeypatch).start()
+    await fleet.disconnect()
+    del fleet.hosts[32:]
+    await fleet.connect()
+    for host in fleet.hosts:
+        host.table["vm-39"] = {"host": host.name}  # a passing state
+
+    fleet.touch_all()
+    await pause_s(10)
+
+    assert fleet.wrong_hosts() == []

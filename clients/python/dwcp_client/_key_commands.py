@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import time
 from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import replace
@@ -63,8 +64,9 @@ class KeyCommands:
         """Add to a whole number."""
         return await self.write(key, {"add": amount}, self.send)
 
-    async def renew(self, key: str, version: int, ttl_s: float) -> None:
-        """Extend a lease."""
+    async def renew(self, key: str, version: int, ttl_s: float) -> float:
+        """Extend a lease, and return the `time.monotonic` before the attempt that succeeded."""
+        attempts_s: list[float] = []
         # A repeat does no harm, so it needs no session. A silent node must leave time for another.
         answer_s = min(ANSWER_S, max(ttl_s, 1) / 4)
         command = {"renew": version, "ttl_ms": milliseconds(ttl_s)}
@@ -76,8 +78,10 @@ class KeyCommands:
                 answer_s=answer_s,
                 is_urgent=ttl_s >= _TWO_ATTEMPTS_S,
                 turn=self._renewals,
+                on_attempt=lambda: attempts_s.append(time.monotonic()),
             )
         )
+        return attempts_s[-1]
 
     async def write(
         self, key: str, command: Json, send: Callable[[Request], Awaitable[KeyValue]]

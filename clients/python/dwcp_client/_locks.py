@@ -102,8 +102,7 @@ class Locks:
             try:
                 _, fence = await self._commands.write(waiter.key, command, ask_in_turn)
                 while time.monotonic() - lease_start_s > ttl_s / 3:  # the lease may be over
-                    lease_start_s = time.monotonic()
-                    await self._commands.renew(waiter.key, fence, ttl_s)
+                    lease_start_s = await self._commands.renew(waiter.key, fence, ttl_s)
                 return Lock(waiter.key, fence), lease_start_s
             except DwcpError as error:
                 if error.reason != "Conflict" or not waiter.left_s:
@@ -172,8 +171,7 @@ class Locks:
                 await asyncio.sleep(lease_start_s + ttl_s * _RENEW_SHARE - time.monotonic())
                 lost_s = lease_start_s + ttl_s * (1 - STOP_SHARE)
                 async with asyncio.timeout(lost_s - time.monotonic()):
-                    lease_start_s = time.monotonic()
-                    await self._commands.renew(lock.key, lock.fence, ttl_s)
+                    lease_start_s = await self._commands.renew(lock.key, lock.fence, ttl_s)
         except Exception:  # noqa: BLE001 - whatever it is, nobody renews the lock any more
             lock.lost.set()
 

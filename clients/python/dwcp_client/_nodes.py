@@ -71,6 +71,7 @@ class Request:
         answer_s: When to give up on the first node, if another may be asked.
         is_urgent: `answer_s` also holds for a single address, which may be a proxy.
         turn: Held during each attempt, to limit the connections that such requests take.
+        on_attempt: Called before each attempt is sent.
     """
 
     path: str
@@ -85,6 +86,7 @@ class Request:
     answer_s: float = _ANSWER_S
     is_urgent: bool = False
     turn: asyncio.Semaphore | None = None
+    on_attempt: Callable[[], None] = lambda: None
 
 
 @dataclass(frozen=True, slots=True, repr=False)
@@ -209,6 +211,7 @@ class Nodes:
                 limit_s = request.wait_s + min(answer_s, self.timeout_s)
                 with _as_unreachable(self.urls[node]):
                     async with asyncio.timeout(limit_s) as timeout, turn:
+                        request.on_attempt()
                         data = _payload(content, timeout, limit_s)
                         return await read(await self._send(self.urls[node], request, data))
             except DwcpError as error:

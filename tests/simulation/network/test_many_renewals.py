@@ -5,7 +5,9 @@ import time
 from unittest import mock
 
 import pytest
+from dwcp_client import Client
 
+from schemas.consensus_errors import UnavailableError
 from streams.consensus.machine import Command
 from streams.consensus.member import HEARTBEAT_MS
 from streams.web.consensus import ANSWER_S, FORWARD_S
@@ -74,3 +76,19 @@ async def test_renewals_share_entries_and_delay_no_other_command(nodes, renewal,
     assert await duration_s(agent.ask(Command("put", "a", "1"), 5)) < 2.5 * APPEND_S
     assert max(await asyncio.gather(*asks)) < HEARTBEAT_MS / 1_000
     assert agent.to_json()["index"] - first_index < 250
+
+
+async def test_a_lease_counts_from_the_attempt_that_renewed_it(nodes, monkeypatch):
+    async def ask_between_outages(*arguments):
+        if time.monotonic() < answered_s[-1] + 17:
+            raise UnavailableError("a broker restarts")
+        answered_s.append(time.monotonic())
+        return await ask(*arguments)
+
+    async with Client(nodes[0].url) as client, client.keys.lock("a", ttl_s=30) as lock:
+        ask, answered_s = nodes[0].agent.ask, [time.monotonic()]
+        with monkeypatch.context() as patched:
+            patched.setattr(nodes[0].agent, "ask", ask_between_outages)
+            await asyncio.sleep(60)
+
+        assert not lock.lost.is_set()

@@ -30,6 +30,9 @@ from streams.web.state.live.watch import TopicWatch
 log = structlog.get_logger(__name__)
 
 FEEDS_MAX: Final = 8
+# Up to 0.4.0's limit there is no census, because a released client may have filled its table from
+# a list, with states that never reached the topic.
+UNCOUNTED_WATCHES_MAX: Final = 32
 TURN_S: Final = 2.0  # before a feed of slow clients yields its place, and discards what it fetched
 SILENCE_S: Final = KEEP_ALIVE_S + 5  # a feed that keeps up reports sooner
 _SMALL_LAG: Final = 4_096
@@ -55,6 +58,7 @@ class Feeds:
     def __init__(self, source: Source) -> None:
         self._source = source
         self._tasks: dict[Feed, asyncio.Task[None]] = {}
+        self._watch_count = 0
         self._live: Feed | None = None
         self._waiting: dict[TopicWatch, _Class] = {}
         self._awaited: dict[Feed, _Class] = {}  # feeds for which further watches of a class wait
@@ -71,6 +75,7 @@ class Feeds:
         for entity_id in held_ids:
             watch.table.add(entity_id)
         watch.queue_progress(is_caught_up=False)
+        self._watch_count += 1
         try:
             while True:
                 if watch.has_lines:
@@ -83,6 +88,7 @@ class Feeds:
                 else:
                     await watch.wait(SILENCE_S)
         finally:
+            self._watch_count -= 1
             self._leave(watch)
             watch.close()
 
@@ -98,7 +104,8 @@ class Feeds:
     async def _join(self, watch: TopicWatch) -> None:
         ends = await self._source.ends()
         bits = (ends.lag(watch.position.cursors) // _SMALL_LAG).bit_length()
-        needs_census = is_guessing(watch) and is_census_due(self._guessing_count() + 1, ends.size)
+        may_count = self._watch_count > UNCOUNTED_WATCHES_MAX and is_guessing(watch)
+        needs_census = may_count and is_census_due(self._guessing_count() + 1, ends.size)
         lag_class = _Class(needs_census, math.ceil(bits / _CLASS_BITS))
         watch.needs_feed = False
         self._waiting[watch] = lag_class
