@@ -47,7 +47,7 @@ Example:
     "path",
     type=click.Path(path_type=Path),
     required=True,
-    help="CSV (.gz too) with the columns t_s and bw_mbps; trace_id where there are several links.",
+    help="Output of `iperf3 --json`, or CSV with t_s, bw_mbps and optionally trace_id; .gz too.",
 )
 @click.option("--link", "name", help="Only this link.")
 @click.option(

@@ -1,4 +1,4 @@
-"""Reads recorded throughput: CSV, one row a sample, plain or gzip.
+"""Reads recorded throughput: iperf3's JSON, or CSV with one row a sample; plain or gzip.
 
 ==========  ========================================================================
 column      meaning
@@ -18,8 +18,9 @@ from pathlib import Path
 from typing import Any, Final
 
 from dwcp.inputs.files import DATA_BYTES_MAX, read_bytes, reading
-from schemas.text.decoding import TextError
-from schemas.text.tables import Row, Table, find_header
+from dwcp.inputs.iperf import FORMATS, begins_like_json, read_iperf
+from schemas.text.decoding import TextError, decode
+from schemas.text.tables import Row, Table, find_header, table_lines
 from streams.forecast.backtest import Samples
 
 BETWEEN_SESSIONS_S: Final = 3_600.0
@@ -54,9 +55,13 @@ def _read(path: Path, columns: tuple[str, ...]) -> dict[str, list[Any]]:
     file = path / "traces.csv.gz" if path.is_dir() else path
     with reading("--input", file):
         data = read_bytes("--input", file, DATA_BYTES_MAX)
+        if begins_like_json(data):
+            links = read_iperf(decode(data))
+            return {name: [row[: len(columns)] for row in rows] for name, rows in links.items()}
         table = find_header(data, dict.fromkeys((*columns, "trace_id", "omitted"), ()), _REQUIRED)
         if table is None:
-            raise TextError(1, "begin with a header that names the columns bw_mbps and t_s")
+            first_line = next(table_lines(data), "").strip()
+            raise TextError(1, f"no header: it begins with {first_line[:60]!r}; give {FORMATS}")
         traces = _traces(table, columns)
     return _links({name or file.name: samples for name, samples in traces.items()})
 

@@ -28,12 +28,18 @@ class _RepeatedKeyError(ValueError):
     """An object has two values for the key that is the argument."""
 
 
-def parse_json(text: str, depth_max: int = DEPTH_MAX) -> Any:
-    """Return the value of JSON text; raises `TextError`."""
+def check_size(text: str) -> int:
+    """Return how many objects and arrays a text has at most; raises `TextError` above a limit."""
     containers = text.count("{") + text.count("[")
     if containers > CONTAINERS_MAX or text.count(",") > VALUES_MAX:
         limits = f"{CONTAINERS_MAX:,} objects and arrays, and {VALUES_MAX:,} values"
         raise TextError(None, f"the limit is {limits}; make it smaller")
+    return containers
+
+
+def parse_json(text: str, depth_max: int = DEPTH_MAX) -> Any:
+    """Return the value of JSON text; raises `TextError`."""
+    containers = check_size(text)
     try:
         value = _DECODER.decode(text)
         if _SURROGATE.search(text):
