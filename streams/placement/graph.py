@@ -1,8 +1,8 @@
 """Task graphs: tasks, the files they exchange, and the regions they can run in."""
 
 import functools
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
 from schemas.errors import TaskGraphError
@@ -65,6 +65,9 @@ class Region(NamedTuple):
 class TaskGraph:
     """Tasks and their files, checked: names are unique and sizes are not negative.
 
+    Attributes:
+        split_cycles: Tasks that wait for each other may run in different regions.
+
     Raises:
         TaskGraphError: Names the task or file that is wrong.
     """
@@ -73,6 +76,7 @@ class TaskGraph:
     files: Sequence[DataFile]
     name: str = ""
     regions: Sequence[Region] = ()
+    split_cycles: bool = False
 
     def __post_init__(self) -> None:
         check_task_count(len(self.tasks))
@@ -87,6 +91,18 @@ class TaskGraph:
             _check_number(f"file {file.name!r}, size_bytes", file.size_bytes)
         for region in self.regions:
             _check_number(f"region {region.name!r}, capacity", region.capacity)
+
+    def part(self, tasks: Sequence[int], regions: Collection[str] = ()) -> "TaskGraph":
+        """Return some of the tasks with their files; only `regions` still store any."""
+        index = {task: number for number, task in enumerate(tasks)}
+        files = []
+        for file in self.files:
+            readers = tuple(index[reader] for reader in file.readers if reader in index)
+            writer = None if file.writer is None else index.get(file.writer)
+            if readers or writer is not None:
+                region = file.region if file.region in regions else None
+                files.append(file._replace(writer=writer, readers=readers, region=region))
+        return replace(self, tasks=[self.tasks[task] for task in tasks], files=files)
 
     @functools.cached_property
     def cycles(self) -> list[list[int]]:
@@ -163,6 +179,15 @@ def check_regions(graph: TaskGraph, regions: Sequence[Region]) -> None:
             if one.region is not None and one.region not in names:
                 remedy = f"choose one of {', '.join(sorted(names))}"
                 raise TaskGraphError(f"{kind} {one.name!r}, region", one.region, remedy)
+
+
+def unknown_regions(source: str, named: Iterable[str], known: Sequence[str]) -> list[str]:
+    """Return a warning for each region that may be misspelt."""
+    unknown = sorted(set(named).difference(known), key=str)
+    return [
+        f"{source}: unknown region {name!r:.80}; the regions are {', '.join(known)}"
+        for name in unknown[:REGIONS_MAX]
+    ]
 
 
 def _check_number(field: str, value: object) -> None:

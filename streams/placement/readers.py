@@ -1,11 +1,12 @@
 """Task graphs from files: Avro or JSON `TaskGraph`, WfCommons, METIS, edge lists.
 
-The content says which it is. WfCommons files follow WfFormat 1.5.
+The content says which it is.
 """
 
 import difflib
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Any, Final
 
 from schemas.errors import TaskGraphError
@@ -15,6 +16,20 @@ from streams.placement.avro_graphs import AVRO_MAGIC, avro_record
 from streams.placement.edge_lists import from_edges
 from streams.placement.graph import DataFile, Region, Task, TaskGraph, check_task_count
 from streams.placement.metis import from_metis, is_metis
+from streams.placement.wfformat import VERSIONS, from_wfformat
+
+_FORMATS: Final = (
+    f"a TaskGraph in JSON or Avro, a WfCommons workflow ({VERSIONS}), a METIS file, "
+    "or lines of `from to [bytes]`"
+)
+_HEAD_BYTES: Final = 2_048
+_OTHER_TEXTS: Final = {
+    "XML, such as GraphML or DAX": r"\A\s*<[?!\w]",
+    "Graphviz DOT": r"^ *(strict +)?(di)?graph\b.*\s*\{",
+    "GML": r"^graph\s*\[",
+    "Mermaid": r"^(graph|flowchart) +(TD|TB|BT|LR|RL)\b",
+    "YAML": r"^(---|\w+:) *\r?$",
+}
 
 # In any encoding: byte-order marks and the zero bytes of wide characters are passed over.
 _JSON_START: Final = re.compile(rb'[\s\0\xef\xbb\xbf\xfe\xff]*+(\{|// |/\*|\[[\s\0]*+[\[{"])')
@@ -32,6 +47,8 @@ def read_graph(data: bytes, name: str = "") -> TaskGraph:
     """
     if data.startswith(AVRO_MAGIC):
         return from_record(avro_record(data))
+    if data.startswith(b"%%MatrixMarket"):  # its line of sizes would pass for an edge
+        raise TaskGraphError("graph", name, f"this is Matrix Market; give {_FORMATS}")
     try:
         if is_json(data):
             return _from_json(parse_json(decode(data)), name)
@@ -39,7 +56,7 @@ def read_graph(data: bytes, name: str = "") -> TaskGraph:
             return from_metis(data, name)
         return from_edges(data, name)
     except TextError as error:
-        raise TaskGraphError("graph", name, str(error)) from error
+        raise TaskGraphError("graph", name, f"{error}{_format_hint(data)}") from error
 
 
 def is_json(data: bytes) -> bool:
@@ -69,7 +86,7 @@ def from_record(record: Mapping[str, Any]) -> TaskGraph:
         readers = tuple(find(str(reader), file.name) for reader in file.readers)
         files.append(file._replace(writer=writer, readers=readers))
     regions = [_built(Region, one, "region") for one in record.get("regions", ())]
-    return TaskGraph(tasks, files, str(record.get("name", "")), regions)
+    return TaskGraph(tasks, files, str(record.get("name", "")), regions, _splits_cycles(record))
 
 
 def _built(kind: Any, fields: Mapping[str, Any], what: str) -> Any:
@@ -86,7 +103,7 @@ def _built(kind: Any, fields: Mapping[str, Any], what: str) -> Any:
 
 def _from_json(document: Any, name: str) -> TaskGraph:
     if not isinstance(document, dict):
-        raise TaskGraphError("graph", name, 'give one JSON object: {"tasks": [...]}')
+        raise _other_json_error(document, name)
     # Other keys are ignored, but a misspelt one would drop all files or all regions.
     absent = [key for key in ("files", "regions") if key not in document]
     for key, value in document.items():
@@ -94,59 +111,43 @@ def _from_json(document: Any, name: str) -> TaskGraph:
             meant := difflib.get_close_matches(key.lower(), absent, 1, 0.8)
         ):
             raise TaskGraphError("key", key, f"did you mean {meant[0]!r}?")
+    if not document.keys() & {"workflow", "tasks"}:
+        raise _other_json_error(document, name)
     try:
         if "workflow" in document:
-            return _from_wfcommons(document, name)
+            return replace(from_wfformat(document, name), split_cycles=_splits_cycles(document))
         return from_record({"name": name} | document)
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        remedy = f"give a WfCommons workflow or a TaskGraph ({type(error).__name__}: {error})"
+        kind = "WfCommons workflow" if "workflow" in document else "TaskGraph"
+        flaw = "lacks a field" if isinstance(error, KeyError) else "has a field of another type"
+        remedy = f"as a {kind}, this {flaw} ({error}); give {_FORMATS}"
         raise TaskGraphError(name or "JSON", sorted(document), remedy) from error
 
 
-def _from_wfcommons(document: Mapping[str, Any], name: str) -> TaskGraph:
-    """Build the graph of a workflow; a task's work is its run time, 1 s where there is none.
-
-    Raises:
-        TaskGraphError: Names the task that is wrong.
-        KeyError: The document is no workflow.
-    """
-    workflow = document["workflow"]
-    tasks = workflow["specification"]["tasks"]
-    check_task_count(len(tasks))
-    executed = workflow.get("execution", {}).get("tasks", ())
-    work_s = {task["id"]: task["runtimeInSeconds"] for task in executed}
-    files = _workflow_files(workflow["specification"])
-    joined = {(file.writer, reader) for file in files for reader in file.readers}
-    index = {task["id"]: number for number, task in enumerate(tasks)}
-    for number, task in enumerate(tasks):
-        for parent in task.get("parents", ()):
-            if parent not in index:
-                remedy = "name a task of this workflow"
-                raise TaskGraphError(f"task {task['id']!r}, parent", parent, remedy)
-            if (index[parent], number) not in joined:  # an order without data
-                files.append(DataFile(f"{parent} first", 0, index[parent], (number,)))
-    placed = [Task(str(task["id"]), work_s.get(task["id"], 1.0)) for task in tasks]
-    return TaskGraph(placed, files, str(document.get("name", name)))
+def _splits_cycles(record: Mapping[str, Any]) -> bool:
+    allowed = record.get("split_cycles", False)
+    if not isinstance(allowed, bool):
+        raise TaskGraphError("split_cycles", allowed, "write true or false")
+    return allowed
 
 
-def _workflow_files(specification: Mapping[str, Any]) -> list[DataFile]:
-    sizes = {file["id"]: file["sizeInBytes"] for file in specification.get("files", ())}
-    writers: dict[str, int] = {}
-    readers: dict[str, list[int]] = {file: [] for file in sizes}
-    for number, task in enumerate(specification["tasks"]):
-        read, written = task.get("inputFiles", ()), task.get("outputFiles", ())
-        for file in (*read, *written):
-            if file not in sizes:
-                remedy = "list this file with its size"
-                raise TaskGraphError(f"task {task['id']!r}, file", file, remedy)
-        for file in read:
-            readers[file].append(number)
-        for file in written:
-            if writers.setdefault(file, number) != number:
-                other = specification["tasks"][writers[file]]["id"]
-                remedy = f"task {other!r} writes this file, too; give each task its own"
-                raise TaskGraphError(f"task {task['id']!r}, output file", file, remedy)
-    return [
-        DataFile(file, size, writers.get(file), tuple(readers[file]))
-        for file, size in sizes.items()
-    ]
+def _other_json_error(document: Any, name: str) -> TaskGraphError:
+    match document:
+        case {"data": [{"callCount": _}, *_]} | [{"callCount": _}, *_]:
+            kind = "Jaeger's or Zipkin's dependency JSON, which counts calls and not bytes"
+        case {"start": _, "intervals": _}:
+            kind = "iperf3's output, which is for `dwcp forecast`"
+        case dict():
+            kind = f"JSON with the keys {sorted(document)!s:.200}, without `tasks` or `workflow`"
+        case _:
+            kind = "a JSON array, not one JSON object"
+    return TaskGraphError("graph", name, f"this is {kind}; give {_FORMATS}")
+
+
+def _format_hint(data: bytes) -> str:
+    """Name the format of a text that could not be read, if it is a known one."""
+    head = data[:_HEAD_BYTES].replace(b"\0", b"").decode("ascii", errors="ignore")
+    for kind, pattern in _OTHER_TEXTS.items():
+        if re.search(pattern, head, re.MULTILINE):
+            return f". This looks like {kind}; give {_FORMATS}"
+    return ""

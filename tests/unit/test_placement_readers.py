@@ -120,3 +120,53 @@ def test_a_bad_graph_is_refused_by_name(data: bytes, message: str) -> None:
 def test_a_bad_metis_file_is_refused_by_vertex(data: bytes, message: str) -> None:
     with pytest.raises(TaskGraphError, match=message):
         read_graph(data, "mesh.graph")
+
+
+@pytest.mark.parametrize(
+    ("tasks_key", "time_key", "size_key"),
+    [
+        ("jobs", "runtime", "size"),
+        ("tasks", "runtime", "size"),
+        ("tasks", "runtimeInSeconds", "sizeInBytes"),
+    ],
+    ids=["1.0 to 1.2", "1.3", "1.4"],
+)
+def test_an_older_workflow_is_the_same_graph(tasks_key, time_key, size_key):
+    source = {"name": "in", size_key: 5, "link": "input"}
+    result = {"name": "out", size_key: 7, "link": "input"}
+    tasks = [
+        {"name": "a", "files": [source, result | {"link": "output"}]},
+        {"name": "b", "id": "ID2", "parents": ["a"], "files": [result], time_key: 3.5},
+        {"name": "c", "parents": ["a", "ID2"], "files": [result, source]},
+    ]
+    older = read_graph(json.dumps({"workflow": {tasks_key: tasks}}).encode())
+    newer = read_graph(workflow())
+
+    assert (older.tasks, set(older.files)) == (newer.tasks, set(newer.files))
+
+
+def test_namesakes_in_an_older_workflow_are_told_apart():
+    log = {"name": "log", "link": "output"}
+    tasks = [{"name": "run", "id": str(at), "files": [log | {"size": at}]} for at in (1, 2)]
+    tasks += [{"name": "sum", "parents": ["2"], "files": [log | {"size": 2, "link": "input"}]}]
+    graph = read_graph(json.dumps({"workflow": {"tasks": tasks}}).encode())
+
+    assert [task.name for task in graph.tasks] == ["run_1", "run_2", "sum"]
+    assert graph.files == [DataFile("log", 1, 0, ()), DataFile("log", 2, 1, (2,))]
+
+
+@pytest.mark.parametrize(
+    ("data", "kind"),
+    [
+        (b'{"data": [{"parent": "a", "child": "b", "callCount": 3}]}', "Jaeger"),
+        (b'{"nodes": [], "links": []}', r"keys \['links', 'nodes'\]"),
+        (b'{"schemaVersion": "2.0", "workflow": {"steps": []}}', "'2.0'"),
+        (b"digraph G {\n a -> b;\n}\n", "DOT"),
+        (b'<?xml version="1.0"?>\n<graphml>\n</graphml>\n', "XML"),
+        (b"tasks:\n  - name: a\n", "YAML"),
+        (b"%%MatrixMarket matrix coordinate integer general\n3 3 1\n1 2 5\n", "Matrix Market"),
+    ],
+)
+def test_another_format_is_named_beside_those_that_are_read(data, kind):
+    with pytest.raises(TaskGraphError, match=f"{kind}.*WfFormat 1.0 to 1.6"):
+        read_graph(data)
