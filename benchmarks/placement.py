@@ -32,7 +32,7 @@ from rich.table import Table
 from dwcp.inputs.task_graphs import load_graph
 from streams.placement.graph import DataFile, Links, Region, Task, TaskGraph
 from streams.placement.limits import IMBALANCE
-from streams.placement.measures import measure, round_robin
+from streams.placement.measures import blocks, measure, round_robin
 from streams.placement.planner import plan
 from streams.placement.rebalance import STOP_OVERHEAD, rebalance
 
@@ -49,16 +49,6 @@ Placer = Callable[[TaskGraph, Sequence[Region]], Sequence[int]]
 def regions_of(count: int) -> list[Region]:
     """Name equal regions."""
     return [Region(f"region-{at}") for at in range(count)]
-
-
-def blocks(graph: TaskGraph, regions: Sequence[Region]) -> list[int]:
-    """Cut the tasks in their order into blocks of equal work."""
-    total = sum(task.work_s for task in graph.tasks) or 1.0
-    done, found = 0.0, []
-    for task in graph.tasks:
-        found.append(min(len(regions) - 1, int((done + task.work_s / 2) / total * len(regions))))
-        done += task.work_s
-    return found
 
 
 def _scaled(values: Sequence[float]) -> list[int]:

@@ -8,7 +8,7 @@ from typing import Any, Final
 from dwcp.inputs.files import DATA_BYTES_MAX, read_bytes, read_json
 from schemas.errors import ConfigError
 from streams.placement.graph import BYTES_MAX, REGIONS_MAX, Links, Region, TaskGraph
-from streams.placement.nodes import Node
+from streams.placement.packing import Node
 from streams.placement.readers import read_graph
 
 INPUT_BYTES_MAX: Final = DATA_BYTES_MAX
@@ -99,19 +99,20 @@ def load_nodes(path: Path) -> list[Node]:
     Raises:
         ConfigError: The file cannot be read, or a node is wrong.
     """
-    nodes = []
+    nodes: dict[tuple[str, str], Node] = {}
     for row in _rows(path, "--nodes", "nodes"):
         try:
             node = Node(**row)
-            is_good = 0 < node.cpus <= BYTES_MAX and 0 < node.memory_bytes <= BYTES_MAX
+            is_good = 0 < node.cpus <= BYTES_MAX and 0 < row.get("memory_bytes", 1) <= BYTES_MAX
             is_good &= not any(isinstance(value, list | dict) for value in node)
         except TypeError:
             is_good = False
         if not is_good:
             remedy = f"its fields are {', '.join(Node._fields)}; CPUs and memory are above 0"
             raise ConfigError("--nodes", row, remedy)
-        nodes.append(node)
-    return nodes
+        if nodes.setdefault((node.region, node.name), node) != node:
+            raise ConfigError("--nodes", row, "this node is listed twice, differently; keep one")
+    return list(nodes.values())
 
 
 def _rows(path: Path, option: str, key: str) -> list[Any]:

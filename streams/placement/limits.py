@@ -25,6 +25,18 @@ class Items(NamedTuple):
     limits_s: list[float]
     spread: list[int]
 
+    def placed_like(self, assignment: Sequence[int]) -> list[int]:
+        """Return a region for each item: its pin, or where its first task is."""
+        placed = list(self.pins)
+        for item, place in zip(self.of_task, assignment, strict=True):
+            if placed[item] < 0:
+                placed[item] = place
+        return placed
+
+    def assignment(self, placed: Sequence[int]) -> tuple[int, ...]:
+        """Return the region of each task, given those of the items."""
+        return tuple(placed[item] for item in self.of_task)
+
     def allow(self, placed: Sequence[int]) -> bool:
         """Tell whether a placement of the items keeps pins and limits."""
         loads = [0.0] * len(self.limits_s)
@@ -39,7 +51,7 @@ def items_of(graph: TaskGraph, regions: Sequence[Region]) -> Items:
     """Keep tasks together that wait for each other, and find limits that can be kept.
 
     A cycle of tasks that is more than the smallest region's share, or pinned to several regions,
-    is placed task by task.
+    is placed task by task. So is any cycle, if the graph allows it.
     """
     index = {region.name: number for number, region in enumerate(regions)}
     capacity = sum(region.capacity for region in regions)
@@ -52,7 +64,7 @@ def items_of(graph: TaskGraph, regions: Sequence[Region]) -> Items:
         cycle_work_s = sum(graph.tasks[task].work_s for task in cycle)
         cycle_pins = {graph.tasks[task].region for task in cycle} - {None}
         is_whole = cycle_work_s <= smallest_s and len(cycle_pins) <= 1
-        for part in [cycle] if is_whole else [[task] for task in cycle]:
+        for part in [cycle] if is_whole and not graph.split_cycles else [[task] for task in cycle]:
             names = {name for task in part if (name := graph.tasks[task].region) is not None}
             for task in part:
                 of_task[task] = len(work_s)

@@ -1,5 +1,7 @@
 """What a placement costs: bytes between regions, imbalance, communication to computation."""
 
+import bisect
+import itertools
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -115,3 +117,17 @@ def round_robin(graph: TaskGraph, regions: Sequence[Region]) -> list[int]:
         number % len(regions) if task.region is None else index[task.region]
         for number, task in enumerate(graph.tasks)
     ]
+
+
+def blocks(graph: TaskGraph, regions: Sequence[Region]) -> list[int]:
+    """Cut the tasks, in the order of the input, into a block for each region; pins are kept."""
+    index = {region.name: number for number, region in enumerate(regions)}
+    *borders, capacity = itertools.accumulate(region.capacity for region in regions)
+    total_s = sum(task.work_s for task in graph.tasks) or 1.0
+    done_s = 0.0
+    assignment = []
+    for task in graph.tasks:
+        block = bisect.bisect(borders, (done_s + task.work_s / 2) / total_s * capacity)
+        assignment.append(block if task.region is None else index[task.region])
+        done_s += task.work_s
+    return assignment

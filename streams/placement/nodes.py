@@ -2,66 +2,102 @@
 
 The nodes of a region are halved, racks first; the planner cuts the tasks to match, so that tasks
 that share data stay in a rack, and each half gets what its CPUs and its memory can take. And so on
-until one node is left.
+until one node is left. Tasks that overfill a node's memory then go to another.
 """
 
-from collections.abc import Sequence
-from typing import NamedTuple
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
 
 from schemas.errors import TaskGraphError
 from streams.placement.graph import Region, Task, TaskGraph
+from streams.placement.measures import Assignment
+from streams.placement.packing import Node, pack
 from streams.placement.planner import Plan, plan
 
-
-class Node(NamedTuple):
-    """A node.
-
-    Attributes:
-        name: Unique among all.
-        region: Where it stands.
-        cpus: Its cores.
-        memory_bytes: Its memory.
-        rack: Nodes of one rack are near each other.
-    """
-
-    name: str
-    region: str
-    cpus: float = 1.0
-    memory_bytes: int = 1 << 30
-    rack: str = ""
+_NAMED_MAX: Final = 5
 
 
 def place_on_nodes(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> list[str]:
-    """Return the name of a node for each task.
+    """Return the name of a node for each task, in the region that a plan has given it.
 
     Raises:
-        TaskGraphError: A region with tasks has no node, or none with the memory for one of them.
+        TaskGraphError: A region with tasks has no node, or too little memory for them.
     """
-    names = [""] * len(graph.tasks)
-    for place, region in enumerate(found.regions):
-        tasks = [task for task, at in enumerate(found.assignment) if at == place]
-        here = sorted((one for one in nodes if one.region == region.name), key=lambda n: n.rack)
-        if tasks and not here:
-            raise TaskGraphError("nodes", region.name, "give at least one node of this region")
-        for task in tasks:
-            needed = graph.tasks[task].memory_bytes
-            if needed > _largest(here):
-                remedy = f"no node of {region.name} is large enough"
-                raise TaskGraphError(f"task {graph.tasks[task].name!r}, memory", needed, remedy)
-        _bisect(graph, tasks, here, names)
-    return names
+    hosts = fit_in_regions(graph, found.regions, found.assignment, nodes)
+    if len(hosts) < len(graph.tasks):
+        check_memory(graph, nodes)
+        raise no_room_error(graph, hosts)
+    return [hosts[task].name for task in range(len(graph.tasks))]
 
 
-def _largest(nodes: Sequence[Node]) -> int:
+def fit_in_regions(
+    graph: TaskGraph, regions: Sequence[Region], assignment: Assignment, nodes: Sequence[Node]
+) -> dict[int, Node]:
+    """Return the node of each task that finds room in its region; raises as `nodes_of`."""
+    hosts: dict[int, Node] = {}
+    for place, region in enumerate(regions):
+        if tasks := [task for task, at in enumerate(assignment) if at == place]:
+            here = nodes_of(region.name, nodes)
+            wishes: dict[int, Node] = {}
+            _bisect(graph, tasks, here, wishes)
+            hosts |= pack(graph.tasks, wishes, here)
+    return hosts
+
+
+def nodes_of(region: str, nodes: Sequence[Node]) -> list[Node]:
+    """Return a region's nodes by rack; raises `TaskGraphError` if it has none."""
+    here = [node for node in nodes if node.region == region]
+    if not here:
+        raise TaskGraphError("nodes", region, "give at least one node of this region")
+    return sorted(here, key=lambda node: str(node.rack))
+
+
+def check_memory(graph: TaskGraph, nodes: Sequence[Node]) -> None:
+    """Raise `TaskGraphError` where the sizes alone show that no placement fits."""
+    for region in sorted({task.region for task in graph.tasks if task.region}):
+        pinned = [task for task in graph.tasks if task.region == region]
+        _check_sizes(pinned, nodes_of(region, nodes), region)
+    if nodes:
+        _check_sizes(graph.tasks, nodes, "the regions")
+
+
+def _check_sizes(tasks: Sequence[Task], nodes: Sequence[Node], where: str) -> None:
+    task = max(tasks, key=lambda task: task.memory_bytes)
+    if task.memory_bytes > _largest(nodes):
+        remedy = f"no node of {where} is large enough; the largest has {_largest(nodes):,.0f} bytes"
+        raise TaskGraphError(f"task {task.name!r}, memory", task.memory_bytes, remedy)
+    needed_bytes = sum(task.memory_bytes for task in tasks)
+    held_bytes = sum(node.memory_bytes for node in nodes)
+    if needed_bytes > held_bytes:
+        remedy = (
+            f"the nodes of {where} have {held_bytes:,.0f} bytes; "
+            f"add at least {needed_bytes - held_bytes:,.0f}, or remove tasks"
+        )
+        raise TaskGraphError(f"memory of {len(tasks):,} tasks", needed_bytes, remedy)
+
+
+def no_room_error(graph: TaskGraph, hosts: Mapping[int, Node]) -> TaskGraphError:
+    """Name the tasks that have no node."""
+    left_out = [task for number, task in enumerate(graph.tasks) if number not in hosts]
+    remedy = (
+        f"found no room for {len(left_out):,} of {len(graph.tasks):,} tasks; "
+        f"add nodes with {sum(task.memory_bytes for task in left_out):,.0f} bytes of memory"
+    )
+    return TaskGraphError("tasks", [task.name for task in left_out[:_NAMED_MAX]], remedy)
+
+
+def _largest(nodes: Sequence[Node]) -> float:
     return max(node.memory_bytes for node in nodes)
 
 
-def _bisect(graph: TaskGraph, tasks: list[int], nodes: list[Node], names: list[str]) -> None:
+def _bisect(graph: TaskGraph, tasks: list[int], nodes: list[Node], wishes: dict[int, Node]) -> None:
     if not tasks:
         return
     if len(nodes) == 1:
         for task in tasks:
-            names[task] = nodes[0].name
+            wishes[task] = nodes[0]
         return
     middle = _middle(nodes)
     halves = nodes[:middle], nodes[middle:]
@@ -69,7 +105,7 @@ def _bisect(graph: TaskGraph, tasks: list[int], nodes: list[Node], names: list[s
     placed = plan(_part(graph, tasks, halves), regions).assignment
     for side, half in enumerate(halves):
         chosen = [task for task, at in zip(tasks, placed, strict=True) if at == side]
-        _bisect(graph, chosen, half, names)
+        _bisect(graph, chosen, half, wishes)
 
 
 def _middle(nodes: Sequence[Node]) -> int:
@@ -82,10 +118,11 @@ def _middle(nodes: Sequence[Node]) -> int:
 
 def _share(half: Sequence[Node], nodes: Sequence[Node]) -> float:
     """Return the share of CPUs or memory that a half has, whichever is less."""
-    return min(
-        sum(node.cpus for node in half) / sum(node.cpus for node in nodes),
-        sum(node.memory_bytes for node in half) / sum(node.memory_bytes for node in nodes),
-    )
+    cpu_share = sum(node.cpus for node in half) / sum(node.cpus for node in nodes)
+    memory_bytes = sum(node.memory_bytes for node in nodes)
+    if math.isinf(memory_bytes):
+        return cpu_share
+    return min(cpu_share, sum(node.memory_bytes for node in half) / memory_bytes)
 
 
 def _part(graph: TaskGraph, tasks: list[int], halves: Sequence[Sequence[Node]]) -> TaskGraph:
@@ -105,10 +142,4 @@ def _part(graph: TaskGraph, tasks: list[int], halves: Sequence[Sequence[Node]]) 
         )
         for one in (graph.tasks[task] for task in tasks)
     ]
-    index = {task: number for number, task in enumerate(tasks)}
-    files = []
-    for file in graph.files:
-        readers = tuple(index[reader] for reader in file.readers if reader in index)
-        writer = None if file.writer is None else index.get(file.writer)
-        files.append(file._replace(writer=writer, readers=readers, region=None))
-    return TaskGraph(taken, [file for file in files if len(file.tasks) > 1])
+    return replace(graph.part(tasks), tasks=taken)

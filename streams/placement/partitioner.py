@@ -2,6 +2,7 @@
 
 import functools
 import importlib
+import math
 from collections import Counter
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
@@ -10,6 +11,7 @@ from streams.placement.graph import Region, TaskGraph
 from streams.placement.limits import IMBALANCE, Items
 
 _SUM_MAX: Final = 1_000_000_000  # the library counts in 32 bits
+_ROUNDING_SHARE_MAX: Final = 1e-5  # of a limit
 
 
 class Hypergraph(NamedTuple):
@@ -29,8 +31,13 @@ class Hypergraph(NamedTuple):
     pins: list[int]
     limits: list[int]
 
+    def with_stores(self, placed: Sequence[int]) -> list[int]:
+        """Add to the regions of the items those of the vertices that stored data hangs on."""
+        return [*placed, *self.pins[len(placed) :]]
+
     def crossing_bytes(self, placed: Sequence[int]) -> int:
-        """Return what crosses if each vertex is in that region."""
+        """Return what crosses if each item is in that region."""
+        placed = self.with_stores(placed)
         return sum(
             size * (len({placed[vertex] for vertex in edge}) - 1)
             for edge, size in zip(self.edges, self.sizes, strict=True)
@@ -64,9 +71,22 @@ def hypergraph_of(graph: TaskGraph, regions: Sequence[Region], items: Items) -> 
     most = _SUM_MAX // len(regions)  # of a region's limit: their sum has to fit, too
     scale = most / max(sum(items.work_s), 1e-9)  # finite, however little work there is
     work = [max(1, round(work_s * scale)) for work_s in items.work_s] + [1 for _ in stored]
-    rounding = len(work)
-    limits = [min(most, int(limit_s * scale)) + rounding for limit_s in items.limits_s]
+    limits = _scaled_limits(items, work)
     return Hypergraph(list(sizes), list(sizes.values()), work, [*items.pins, *stored], limits)
+
+
+def _scaled_limits(items: Items, work: Sequence[int]) -> list[int]:
+    """Give each region the same share of the rounded work as of the exact one.
+
+    A few large items that fill a region exactly need room for their rounding. That room must not
+    grow with the graph, or it would admit further items.
+    """
+    total_s, total = sum(items.work_s), sum(work)
+    shares = [min(1.0, limit_s / total_s) if total_s else 1.0 for limit_s in items.limits_s]
+    return [
+        math.ceil(share * total + min(len(work), share * total * _ROUNDING_SHARE_MAX))
+        for share in shares
+    ]
 
 
 def cut(hypergraph: Hypergraph, attempt: int = 0) -> list[int]:

@@ -3,13 +3,13 @@
 1. Tasks that wait for each other stay together, where a region can take them.
 2. A library cuts the rest, a small graph several times: a file costs its size for each further
    region that needs it.
-3. Where links differ, regions swap what they got as long as the transfers get shorter.
+3. A cut that misses a limit is repaired. Plain blocks and round-robin compete with the cuts.
+4. Where links differ, regions swap what they got as long as the transfers get shorter.
 
 Nothing here has dice: the same input gives the same answer.
 """
 
 import itertools
-import math
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -17,8 +17,9 @@ from typing import Final
 
 from streams.placement import partitioner
 from streams.placement.graph import Links, Region, TaskGraph, check_regions
+from streams.placement.layout import Budget, Layout
 from streams.placement.limits import Items, items_of
-from streams.placement.measures import Measures, measure
+from streams.placement.measures import Measures, blocks, measure, round_robin
 
 ATTEMPTS_MAX: Final = 4
 ATTEMPT_VERTICES: Final = 4_000  # of all attempts
@@ -52,31 +53,54 @@ def plan(
     links = links or Links()
     items = items_of(graph, regions)
     hypergraph = partitioner.hypergraph_of(graph, regions, items)
-    placed = items.spread
-    if len(regions) > 1 and hypergraph.edges:
-        placed = _best_cut(hypergraph, items)
-    if links.bytes_per_s:
-        placed = _map(hypergraph, items, links.seconds_per_byte(regions), placed)
-    assignment = tuple(placed[item] for item in items.of_task)
-    return Plan(tuple(regions), assignment, measure(graph, regions, links, assignment))
+    candidates = [items.spread]
+    if len(regions) > 1 and hypergraph.edges and min(items.pins) < 0:
+        plain = [items.placed_like(placer(graph, regions)) for placer in (blocks, round_robin)]
+        candidates = [best_cut(hypergraph, items, plain)]
+        if links.bytes_per_s:  # fewer bytes can take longer
+            costs = links.seconds_per_byte(regions)
+            candidates = [match_regions(hypergraph, items, costs, candidates[0])]
+            candidates += filter(items.allow, plain)
+    plans = [
+        Plan(tuple(regions), assignment, measure(graph, regions, links, assignment))
+        for assignment in map(items.assignment, candidates)
+    ]
+    return min(plans, key=lambda candidate: candidate.measures.transfer_s)
 
 
-def _best_cut(hypergraph: partitioner.Hypergraph, items: Items) -> list[int]:
-    """Cut a few times, with the vertices in another order each, and take the best within limits.
+def best_cut(
+    hypergraph: partitioner.Hypergraph, items: Items, rivals: Sequence[list[int]] = ()
+) -> list[int]:
+    """Return the items' regions: within the limits, and no worse than a rival within them.
 
-    Small graphs gain much by it and cost little; a large one is cut once.
+    Small graphs are cut a few times, with the vertices in another order each: they gain much by it
+    and cost little. A large one is cut once.
     """
+    count = len(items.work_s)
     attempts = max(1, min(ATTEMPTS_MAX, ATTEMPT_VERTICES // len(hypergraph.work)))
-    best, best_bytes = items.spread, math.inf
-    for attempt in range(attempts):
-        placed = partitioner.cut(hypergraph, attempt)
-        crossing = hypergraph.crossing_bytes(placed)
-        if crossing < best_bytes and items.allow(placed[: len(best)]):
-            best, best_bytes = placed[: len(best)], crossing
-    return best
+    cuts = [
+        _repaired(hypergraph, items, partitioner.cut(hypergraph, attempt)[:count])
+        for attempt in range(attempts)
+    ]
+    best = min(
+        [*filter(items.allow, [*cuts, *rivals]), items.spread], key=hypergraph.crossing_bytes
+    )
+    if best in cuts:
+        return best
+    refined = partitioner.partition(hypergraph, hypergraph.with_stores(best))[:count]
+    return min(best, refined, key=hypergraph.crossing_bytes) if items.allow(refined) else best
 
 
-def _map(
+def _repaired(hypergraph: partitioner.Hypergraph, items: Items, placed: list[int]) -> list[int]:
+    work = Budget(items.work_s, items.limits_s, placed)
+    if not work.overfull():
+        return placed
+    layout = Layout(hypergraph, placed, work)
+    layout.relieve(work)
+    return layout.placed
+
+
+def match_regions(
     hypergraph: partitioner.Hypergraph,
     items: Items,
     costs: Sequence[Sequence[float]],

@@ -1,6 +1,7 @@
 """`dwcp place`: one JSON object with the agreed keys, a picture, and errors that help."""
 
 import json
+from collections import Counter
 from pathlib import Path
 from typing import Any
 
@@ -83,3 +84,89 @@ def test_what_cannot_be_is_one_json_error(arguments: tuple[str, ...], message: s
 
     assert code != 0
     assert message in found["error"]["message"]
+
+
+def place_on_hosts(tmp_path, tasks, hosts, files=()):
+    """Tasks are sizes, or fields; `hosts` has the sizes of each region's nodes."""
+    nodes = [
+        {"name": f"{region}{at}", "region": region} | ({"memory_bytes": size} if size else {})
+        for region, sizes in hosts.items()
+        for at, size in enumerate(sizes)
+    ]
+    (tmp_path / "nodes.json").write_text(json.dumps({"nodes": nodes}))
+    tasks = [
+        {"name": str(at)} | (task if isinstance(task, dict) else {"memory_bytes": task})
+        for at, task in enumerate(tasks)
+    ]
+    options = "--regions", ",".join(hosts), "--nodes", str(tmp_path / "nodes.json")
+    code, report = place(*options, text=json.dumps({"tasks": tasks, "files": files}))
+    used = Counter()
+    for task in tasks if code == 0 else ():
+        node = report["nodes"][task["name"]]
+        assert node.startswith(report["assignment"][task["name"]])
+        used[node] += task["memory_bytes"]
+    return report, used
+
+
+BUSY = {"memory_bytes": 32, "work_s": 30}
+
+
+@pytest.mark.parametrize(
+    ("tasks", "hosts", "expected"),
+    [
+        ([BUSY, 32, 32, 32], {"eu": [64, 64]}, {"eu0": 64, "eu1": 64}),
+        ([BUSY, 32, 32, 32], {"eu": [64], "us": [64]}, {"eu0": 64, "us0": 64}),
+        ([BUSY, 32, 22, 21, 21], {"eu": [64, 64]}, {"eu0": 64, "eu1": 64}),
+        ([5, 4, 3, 3, 3, 2], {"eu": [11], "us": [9]}, {"eu0": 11, "us0": 9}),
+        ([40] * 6, {"eu": [64, 64], "us": [160]}, {"eu0": 40, "eu1": 40, "us0": 160}),
+        ([90, 90, 8], {"eu": [8], "us": [180]}, {"eu0": 8, "us0": 180}),
+        ([1 << 40], {"eu": [None]}, {"eu0": 1 << 40}),
+    ],
+    ids=["nodes", "regions", "tight", "tight regions", "gaps", "large tasks", "not stated"],
+)
+def test_memory_is_a_limit_where_it_is_stated(tmp_path, tasks, hosts, expected):
+    assert place_on_hosts(tmp_path, tasks, hosts)[1] == expected
+
+
+def test_a_region_without_the_memory_passes_on_what_costs_least(tmp_path):
+    chain = [{"name": "f", "size_bytes": 7, "writer": at, "readers": [at + 1]} for at in range(39)]
+    report, used = place_on_hosts(tmp_path, [10] * 40, {"eu": [55, 55], "us": [999]}, chain)
+
+    assert (report["cross_bytes"], used) == (7, {"eu0": 50, "eu1": 50, "us0": 300})
+
+
+@pytest.mark.parametrize(
+    ("tasks", "message"),
+    [
+        ([32] * 5, "have 128 bytes; add at least 32"),
+        ([40] * 3, "no room for 1 of 3 tasks; add nodes with 40 bytes"),
+        ([{"memory_bytes": 40, "region": "eu"}] * 2, "nodes of eu have 64 bytes"),
+    ],
+)
+def test_what_does_not_fit_is_named(tmp_path, tasks, message):
+    report, _ = place_on_hosts(tmp_path, tasks, {"eu": [64], "us": [64]})
+
+    assert message in report["error"]["message"]
+
+
+def test_a_whole_cycle_shows_its_cost_and_may_be_split():
+    edges = "db1 db2 1000\ndb2 db1 1000\ndb1 app1 1000000000\ndb2 app2 1000000000\n"
+    _, whole = place(text=edges)
+    _, split = place("--split-cycles", text=edges)
+
+    assert (whole["cross_bytes"], whole["whole_cycles_cost_bytes"]) == (2e9, 2e9 - 2_000)
+    assert (split["cross_bytes"], split["whole_cycles_cost_bytes"]) == (2_000, 0)
+
+
+def test_unknown_regions_of_links_and_nodes_are_named(tmp_path):
+    path = tmp_path / "sites.json"
+    nodes = [{"name": region, "region": region} for region in ("eu", "us", "EU")]
+    path.write_text(
+        json.dumps({"links": [{"from": "eu", "to": "su", "mbit_s": 8}], "nodes": nodes})
+    )
+    _, report = place("--regions", "eu,us", "--links", str(path), "--nodes", str(path))
+
+    assert report["warnings"] == [
+        "--links: unknown region 'su'; the regions are eu, us",
+        "--nodes: unknown region 'EU'; the regions are eu, us",
+    ]

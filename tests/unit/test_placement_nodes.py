@@ -48,7 +48,7 @@ def test_what_shares_data_stays_in_a_rack() -> None:
 
 def test_a_large_task_goes_where_it_fits() -> None:
     tasks = [Task(str(at), memory_bytes=GIB) for at in range(9)] + [Task("large", 1, 8 * GIB)]
-    nodes = [Node(f"n{at}", "eu", 2, GIB) for at in range(3)] + [Node("big", "eu", 2, 9 * GIB)]
+    nodes = [Node(f"n{at}", "eu", 2, 3 * GIB) for at in range(3)] + [Node("big", "eu", 2, 9 * GIB)]
 
     assert on_nodes(TaskGraph(tasks, []), nodes)[-1] == "big"
     with pytest.raises(TaskGraphError, match=r"'large', memory"):

@@ -5,9 +5,10 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from schemas.errors import TaskGraphError
+from streams.placement import partitioner
 from streams.placement.graph import DataFile, Links, Region, Task, TaskGraph
 from streams.placement.limits import items_of
-from streams.placement.measures import measure, round_robin
+from streams.placement.measures import blocks, measure, round_robin
 from streams.placement.planner import plan
 
 REGIONS = [Region("eu", 4), Region("us", 2), Region("ap", 2)]
@@ -126,3 +127,34 @@ def test_parts_go_where_links_are_fast() -> None:
 def test_regions_that_cannot_be_are_refused(regions: list[Region], message: str) -> None:
     with pytest.raises(TaskGraphError, match=message):
         plan(TaskGraph([Task("x", region="a")], []), regions)
+
+
+@given(graph=graphs())
+def test_no_more_crosses_than_between_plain_blocks_that_keep_the_limits(graph):
+    items = items_of(graph, REGIONS)
+    placed = items.placed_like(blocks(graph, REGIONS))
+    rival = items.assignment(placed if items.allow(placed) else items.spread)
+    rival_bytes = measure(graph, REGIONS, Links(), rival).cross_bytes
+
+    assert plan(graph, REGIONS).measures.cross_bytes <= rival_bytes
+
+
+def test_rounding_admits_no_further_tasks_to_a_region():
+    graph = TaskGraph([Task(str(at)) for at in range(6_400)], [])
+    regions = [Region(str(at)) for at in range(64)]
+    hypergraph = partitioner.hypergraph_of(graph, regions, items_of(graph, regions))
+
+    assert hypergraph.limits[0] // hypergraph.work[0] == 103
+
+
+def test_a_cut_that_misses_a_limit_is_repaired(monkeypatch):
+    monkeypatch.setattr(partitioner, "partition", lambda graph, *_: [0] * len(graph.work))
+    measures = plan(chains(3, 20), [Region("a"), Region("b")]).measures
+
+    assert (measures.cross_bytes, measures.lif) == (1_000, 0)
+
+
+def test_plain_blocks_replace_a_poor_cut(monkeypatch):
+    monkeypatch.setattr(partitioner, "partition", lambda *_: [0, 1] * 20)
+
+    assert plan(chains(1, 40), [Region("a"), Region("b")]).measures.cross_bytes == 1_000

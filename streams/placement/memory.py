@@ -1,0 +1,126 @@
+"""Places tasks in regions and on nodes together, so that no node lacks memory.
+
+Memory comes before balance and traffic. A region whose nodes cannot hold its tasks passes on those
+that add the least traffic. As a last resort tasks go wherever there is room, and cycles may split.
+"""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final, NamedTuple
+
+from streams.placement.graph import Links, Region, TaskGraph, check_regions
+from streams.placement.layout import Budget, Layout
+from streams.placement.limits import items_of
+from streams.placement.measures import Assignment, blocks, measure
+from streams.placement.nodes import check_memory, fit_in_regions, no_room_error, nodes_of
+from streams.placement.packing import Node, pack
+from streams.placement.partitioner import hypergraph_of
+from streams.placement.planner import Plan, plan
+
+_ROUNDS_MAX: Final = 6
+
+
+class NodePlan(NamedTuple):
+    """A placement in regions, and the name of each task's node."""
+
+    plan: Plan
+    nodes: list[str]
+
+
+def plan_on_nodes(
+    graph: TaskGraph, regions: Sequence[Region], links: Links, nodes: Sequence[Node]
+) -> NodePlan:
+    """Place every task on a node.
+
+    Raises:
+        TaskGraphError: Says what does not fit; and as `plan`.
+    """
+    check_regions(graph, regions)
+    index = {region.name: number for number, region in enumerate(regions)}
+    nodes = [node for node in nodes if node.region in index]
+    check_memory(graph, nodes)
+    graph = _with_large_tasks_pinned(graph, regions, nodes)
+
+    def plan_of(hosts: Mapping[int, Node]) -> NodePlan:
+        in_order = [hosts[task] for task in range(len(graph.tasks))]
+        assignment = tuple(index[node.region] for node in in_order)
+        measures = measure(graph, regions, links, assignment)
+        return NodePlan(Plan(tuple(regions), assignment, measures), [at.name for at in in_order])
+
+    cut = plan(graph, regions, links).assignment
+    hosts = fit_in_regions(graph, regions, cut, nodes)
+    if len(hosts) == len(graph.tasks):
+        return plan_of(hosts)
+    attempts = [_pass_on(graph, regions, start, nodes) for start in (cut, blocks(graph, regions))]
+    if plans := [plan_of(attempt) for attempt in attempts if attempt]:
+        return min(plans, key=lambda fitting: fitting.plan.measures.transfer_s)
+    any_node = {index[node.region]: node for node in nodes}
+    wishes = {task: hosts.get(task, any_node[region]) for task, region in enumerate(cut)}
+    hosts = pack(graph.tasks, wishes, nodes)
+    if len(hosts) < len(graph.tasks):
+        raise no_room_error(graph, hosts)
+    return plan_of(hosts)
+
+
+def _largest_bytes(regions: Sequence[Region], nodes: Sequence[Node]) -> list[float]:
+    return [
+        max((node.memory_bytes for node in nodes if node.region == region.name), default=0)
+        for region in regions
+    ]
+
+
+def _with_large_tasks_pinned(
+    graph: TaskGraph, regions: Sequence[Region], nodes: Sequence[Node]
+) -> TaskGraph:
+    """Pin what fits only one region, so that the cut brings its partners there."""
+    sizes = _largest_bytes(regions, nodes)
+    largest = regions[sizes.index(max(sizes))].name
+    second_bytes = max(sorted(sizes)[:-1], default=0)
+    if not second_bytes:
+        return graph
+    tasks = [
+        task._replace(region=largest) if task.memory_bytes > second_bytes else task
+        for task in graph.tasks
+    ]
+    return replace(graph, tasks=tasks)
+
+
+def _pass_on(
+    graph: TaskGraph, regions: Sequence[Region], start: Assignment, nodes: Sequence[Node]
+) -> dict[int, Node] | None:
+    """Move items between regions until all have a node; None if that does not succeed."""
+    items = items_of(graph, regions)
+    placed = items.placed_like(start)
+    task_bytes: list[list[int]] = [[] for _ in placed]
+    for task, item in zip(graph.tasks, items.of_task, strict=True):
+        task_bytes[item].append(task.memory_bytes)
+    totals = [sum(node.memory_bytes for node in nodes_of(at.name, nodes)) for at in regions]
+    largest_bytes = _largest_bytes(regions, nodes)
+    memory = Budget([sum(sizes) for sizes in task_bytes], totals, placed)
+    work = Budget(items.work_s, items.limits_s, placed)
+    layout = Layout(hypergraph_of(graph, regions, items), placed, memory, work)
+
+    def suits(item: int, region: int) -> bool:
+        return max(task_bytes[item]) <= largest_bytes[region]
+
+    def suitable(item: int) -> list[int]:
+        return [region for region in range(len(regions)) if suits(item, region)]
+
+    too_large = [item for item, region in enumerate(placed) if not suits(item, region)]
+    for move in layout.cheapest_moves(too_large, suitable):
+        layout.apply(move)
+    for _ in range(_ROUNDS_MAX):
+        layout.relieve(memory, suits)
+        layout.relieve(work, lambda item, at: suits(item, at) and memory.has_room(item, at))
+        if memory.overfull():
+            break
+        assignment = items.assignment(layout.placed)
+        hosts = fit_in_regions(graph, regions, assignment, nodes)
+        if len(hosts) == len(graph.tasks):
+            return hosts
+        # Nodes leave gaps, so a region holds less than their sum.
+        for number, region in enumerate(assignment):
+            if number not in hosts:
+                held_bytes = min(memory.limits[region], memory.used[region])
+                memory.limits[region] = held_bytes - graph.tasks[number].memory_bytes
+    return None
