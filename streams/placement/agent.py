@@ -1,22 +1,23 @@
 """The Faust agent `place_tasks`: reads `dwcp.tasks`, writes `dwcp.placements`.
 
-Both topics are compacted, by the name of a graph. Every node knows all graphs; the one that holds
-partition 0 looks at them, when they change and after an interval. What else it needs it reads when
+Both topics are compacted, by the name of a graph. Every node follows both; the one that holds
+partition 0 looks at graphs when they change and after an interval. What else it needs it reads when
 it looks: the placement as it stands, which an operator may have changed, and what links carry.
 """
 
 import asyncio
 import contextlib
+import functools
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 import structlog
 
-from connectors.follower import Follower
-from connectors.log import Log, LogRecord, NewRecord
+from connectors.follower import Follower, Update
+from connectors.log import Headers, Log, LogRecord, NewRecord
 from connectors.records import records_until
 from schemas.errors import (
     EventError,
@@ -26,12 +27,12 @@ from schemas.errors import (
 )
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.placement.decide import placement, regions_of
+from streams.placement.decide import FIGURE_TOLERANCES, REFUSED_EXIT_CODE, placement, regions_of
 from streams.placement.graph import Links, check_regions
 from streams.placement.placements import Placements
 from streams.placement.readers import from_record
 from streams.placement.rebalance import START_OVERHEAD, Rebalance, rebalance, resume
-from streams.placement.submitted import submitted_graph
+from streams.placement.submitted import SPLIT_CYCLES_HEADER, submitted_graph
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.dead_letters import Place
 
@@ -41,6 +42,10 @@ TICK_S: Final = 5.0
 DECISION_S: Final = 300.0
 LINK_RECORDS: Final = 500  # the newest, of which links are judged
 _MBIT: Final = 125_000  # bytes
+
+
+class _OvertakenError(Exception):
+    """A decision is out of date before it is written; the graph stays due."""
 
 
 class Placing(NamedTuple):
@@ -54,6 +59,7 @@ class Placing(NamedTuple):
         fail: Told of errors that must end the node.
         interval_s: Time between looks at a graph that does not change.
         rebalance_above: Overhead above which tasks move.
+        unreachable: Returns the regions that this node has no contact with now.
     """
 
     regions: Sequence[str]
@@ -63,43 +69,60 @@ class Placing(NamedTuple):
     fail: Callable[[BaseException], None]
     interval_s: float = 600.0
     rebalance_above: float = START_OVERHEAD
+    unreachable: Callable[[], Iterable[str]] = tuple
 
 
 def add_placement(app: Any, placing: Placing) -> Placements:
     """Add the agent to a Faust app that is not started; returns what it knows, for a page."""
     placements = Placements(placing.interval_s)
-    records = app.channel()
+    updates = app.channel()
     looking = asyncio.Lock()
+    has_graphs = asyncio.Event()
 
     async def look() -> None:
         with _failing(placing.fail):
+            placements.learn_unreachable(placing.unreachable(), time.monotonic())
             async with looking:
                 await look_at_due(placements, placing)
 
     async def place_tasks(stream: Any) -> None:
-        async for record in stream:
+        async for update in stream:
             with _failing(placing.fail):
-                await take_graph(placements, placing, record)
+                async with looking:
+                    for record in update.records:
+                        await take_graph(placements, placing, record)
+                    placements.is_caught_up = update.is_caught_up
+            if update.is_caught_up and placements.graphs:
+                has_graphs.set()
             await look()
 
-    async def hand_over(record: LogRecord) -> None:
-        await records.send(value=record)
+    async def hand_over(update: Update) -> None:
+        if update.records or not update.is_first:
+            await updates.send(value=update)
 
     async def read_tasks() -> None:
         with _failing(placing.fail):
-            await Follower(placing.log, topics.TASKS).each(hand_over)
+            await Follower(placing.log, topics.TASKS).run(hand_over)
 
-    app.agent(records, name="place_tasks")(place_tasks)
+    async def read_placements() -> None:
+        await has_graphs.wait()  # most nodes never have one, and save the fetches
+        with _failing(placing.fail):
+            take = functools.partial(take_placements, placements)
+            await Follower(placing.log, topics.PLACEMENTS).run(take)
+
+    app.agent(updates, name="place_tasks")(place_tasks)
     app.task(read_tasks)
+    app.task(read_placements)
     app.timer(interval=TICK_S)(look)
     return placements
 
 
 async def take_graph(placements: Placements, placing: Placing, record: LogRecord) -> None:
     """Keep a graph; what cannot be placed goes to the dead letters, by the node that places."""
+    placements.next_offset = record.offset + 1
     try:
-        key = (record.key or b"").decode(errors="replace")
-        graph = None if record.value is None else await checked_graph(placing, record.value, key)
+        key, value = _key(record), record.value
+        graph = None if value is None else await checked_graph(placing, value, key, record.headers)
         placements.learn(graph["name"] if graph else key, graph)
     except (EventError, TaskGraphError) as error:
         if placing.is_ours():
@@ -107,9 +130,36 @@ async def take_graph(placements: Placements, placing: Placing, record: LogRecord
             await placing.letters.write_dead_letter(placing.regions[0], place, record, error)
 
 
-async def checked_graph(placing: Placing, value: bytes, key: str = "") -> Record:
+async def take_placements(placements: Placements, update: Update) -> None:
+    """Keep what a node or an operator has decided, so that every node can show it."""
+    for name, record in {_key(record): record for record in update.records}.items():
+        placements.learn_placement(name, await asyncio.to_thread(_event, record, "Placement"))
+
+
+async def write_graph(log_: Log, graph: Record) -> None:
+    """Append a checked graph, as Avro, which nodes of earlier releases read too."""
+    fields = dict(graph)
+    headers = (SPLIT_CYCLES_HEADER,) if fields.pop("split_cycles", False) else ()
+    record = NewRecord(graph["name"].encode(), encode_event("TaskGraph", fields), headers)
+    await log_.append(topics.TASKS, 0, [record])
+
+
+async def delete_graph(log_: Log, name: str) -> bool:
+    """Write tombstones for a graph and its placement; return whether either was there."""
+    both = topics.TASKS, topics.PLACEMENTS
+    newest = [await _newest_record(log_, topic, name) for topic in both]
+    if not any(record and record.value for record in newest):
+        return False
+    for topic in both:
+        await log_.append(topic, 0, [NewRecord(name.encode(), None)])
+    return True
+
+
+async def checked_graph(
+    placing: Placing, value: bytes, key: str = "", headers: Headers = ()
+) -> Record:
     """Return a submitted graph if it can be placed; raises as `submitted_graph` does."""
-    record = await asyncio.to_thread(submitted_graph, value, key)
+    record = await asyncio.to_thread(submitted_graph, value, key, headers)
     graph = await asyncio.to_thread(from_record, record)
     check_regions(graph, regions_of(graph, placing.regions))
     return record
@@ -123,6 +173,8 @@ async def look_at_due(placements: Placements, placing: Placing) -> None:
         try:
             found = await decide_on(placements, placing, name)
             placements.troubles.pop(name, None)
+        except _OvertakenError:
+            continue
         except LogError as error:
             log.warning("placement.later", graph=name, error=str(error))
             return
@@ -140,8 +192,8 @@ async def decide_on(placements: Placements, placing: Placing, name: str) -> Reco
         LogError: The log cannot be read or written now.
         PlannerError: The planner gave no answer.
     """
-    known = await newest_events(placing.log, topics.PLACEMENTS, "Placement")
-    placed = known.get(name)
+    stored = await _newest_record(placing.log, topics.PLACEMENTS, name)
+    placed = _event(stored, "Placement") if stored else None
     if placed is not None:
         placements.newest[name] = placed
     request = {
@@ -149,16 +201,45 @@ async def decide_on(placements: Placements, placing: Placing, name: str) -> Reco
         "regions": placing.regions,
         "rates": await link_rates(placing.log),
         "placed": placed["assignment"] if placed else {},
+        "figures": {key: placed[key] for key in FIGURE_TOLERANCES} if placed else {},
+        "down": sorted(placements.down),
         "is_moving": placements.is_moving(name),
         "rebalance_above": placing.rebalance_above,
         "now_ms": time.time_ns() // 1_000_000,
     }
     found = await _decide(request)
     if found is not None:
+        if await _is_overtaken(placements, placing.log, name, stored):
+            raise _OvertakenError
         await write_placement(placing.log, found)
         moves = len(found["moves"])
         log.info("placement", graph=name, reason=found["reason"], moves=moves, lif=found["lif"])
     return found
+
+
+async def _is_overtaken(
+    placements: Placements, log_: Log, name: str, stored: LogRecord | None
+) -> bool:
+    """Tell whether a graph was deleted, or placed by an operator, while we decided."""
+    submitted = await _newest_record(log_, topics.TASKS, name, placements.next_offset)
+    if submitted is not None and submitted.value is None:
+        return True
+    after = stored.offset + 1 if stored else 0
+    return await _newest_record(log_, topics.PLACEMENTS, name, after) is not None
+
+
+async def _newest_record(log_: Log, topic: str, name: str, offset: int = 0) -> LogRecord | None:
+    """Return the last record of a key, from an offset on."""
+    starts, ends = await log_.start_offsets(topic), await log_.end_offsets(topic)
+    newest = None
+    async for _, record in records_until(log_, topic, {0: max(starts[0], offset)}, ends):
+        if _key(record) == name:
+            newest = record
+    return newest
+
+
+def _key(record: LogRecord) -> str:
+    return (record.key or b"").decode(errors="replace")
 
 
 async def propose(log_: Log, now_ms: int) -> dict[str, tuple[Rebalance, Record]]:
@@ -178,7 +259,8 @@ async def propose(log_: Log, now_ms: int) -> dict[str, tuple[Rebalance, Record]]
     found = {}
     for name in sorted(graphs.keys() & placements.keys()):
         graph, placed = from_record(graphs[name]), placements[name]["assignment"]
-        regions = regions_of(graph, sorted(set(placed.values())))
+        pins = {task.region for task in graph.tasks} | {file.region for file in graph.files}
+        regions = regions_of(graph, sorted({*placed.values(), *filter(None, pins)}))
         moves = rebalance(graph, resume(graph, regions, links, placed), links, above=0.0)
         found[name] = moves, placement(graph, moves.after, "operator", placed, now_ms)
     return found
@@ -206,6 +288,8 @@ async def _decide(request: Record) -> Record | None:
         if process.returncode is None:
             process.kill()
             await process.wait()
+    if process.returncode == REFUSED_EXIT_CODE:
+        raise PlannerError(json.loads(written))
     if process.returncode:
         raise PlannerError(f"it ended with code {process.returncode}; its trace is on stderr")
     found: Record | None = json.loads(written)
@@ -221,7 +305,7 @@ async def newest_events(log_: Log, topic: str, name: str) -> dict[str, Record]:
     newest: dict[str, Record] = {}
     starts, ends = await log_.start_offsets(topic), await log_.end_offsets(topic)
     async for _, record in records_until(log_, topic, starts, ends):
-        key = (record.key or b"").decode(errors="replace")
+        key = _key(record)
         event = _event(record, name)
         if event is not None:
             newest[key] = event
@@ -253,9 +337,7 @@ def _event(record: LogRecord, name: str) -> Record | None:
     """Return an event of this kind; whatever else may stand there is passed over."""
     try:
         if name == "TaskGraph":
-            return submitted_graph(
-                record.value or b"", (record.key or b"").decode(errors="replace")
-            )
+            return submitted_graph(record.value or b"", _key(record), record.headers)
         found, event = decode_event(record.value or b"")
     except (EventError, TaskGraphError):
         return None

@@ -7,15 +7,21 @@ and a node would miss its heartbeats.
 """
 
 import json
+import math
 import sys
 from collections.abc import Mapping, Sequence
-from typing import Any
+from typing import Any, Final
 
+from schemas.errors import TaskGraphError
 from schemas.registry import Record
-from streams.placement.graph import Links, Region, TaskGraph
+from streams.placement.graph import Links, Region, TaskGraph, check_regions
+from streams.placement.measures import measure
 from streams.placement.planner import Plan, plan
 from streams.placement.readers import from_record
 from streams.placement.rebalance import START_OVERHEAD, STOP_OVERHEAD, rebalance, resume
+
+REFUSED_EXIT_CODE: Final = 3  # the output is then the reason
+FIGURE_TOLERANCES: Final = {"cross_bytes": 0.0, "lif": 0.0, "transfer_s": 0.1}  # rates waver
 
 
 def decide(request: Mapping[str, Any]) -> Record | None:
@@ -25,24 +31,64 @@ def decide(request: Mapping[str, Any]) -> Record | None:
         request: `graph`, a `TaskGraph`; `regions`, where it may run unless it says so itself;
             `rates`, rows of from, to, bytes per second; `placed`, region of each task that runs;
             `is_moving`, a rebalance is under way; `rebalance_above`, the overhead that begins
-            one; `now_ms`.
+            one; `now_ms`. Optionally `down`, regions that no task enters or leaves unless it is
+            pinned; and `figures`, those of the last `Placement`.
 
     Returns:
-        A `Placement`; None when everything stays.
+        A `Placement`; None when the tasks and the figures stay.
+
+    Raises:
+        TaskGraphError: A task has no region to run in.
     """
     graph = from_record(request["graph"])
     regions = regions_of(graph, request["regions"])
+    check_regions(graph, regions)
     links = Links.measured(request["rates"])
     placed = request["placed"]
-    if not placed:
-        return placement(graph, plan(graph, regions, links), "new", {}, request["now_ms"])
-    before = resume(graph, regions, links, placed)
+    if down := {region.name for region in regions}.intersection(request.get("down", ())):
+        after = _plan_around(graph, regions, links, request, down)
+    else:
+        after = _next_plan(graph, regions, links, request)
+    found = placement(graph, after, "rebalance" if placed else "new", placed, request["now_ms"])
+    is_current = all(
+        math.isclose(found[key], figure, rel_tol=FIGURE_TOLERANCES[key], abs_tol=1e-9)
+        for key, figure in request.get("figures", {}).items()
+    )
+    return None if is_current and found["assignment"] == placed else found
+
+
+def _next_plan(
+    graph: TaskGraph, regions: Sequence[Region], links: Links, request: Mapping[str, Any]
+) -> Plan:
+    if not request["placed"]:
+        return plan(graph, regions, links)
+    before = resume(graph, regions, links, request["placed"])
     above = request["rebalance_above"]
     if request["is_moving"]:
         above *= STOP_OVERHEAD / START_OVERHEAD
-    after = rebalance(graph, before, links, above).after
-    found = placement(graph, after, "rebalance", placed, request["now_ms"])
-    return found if found["assignment"] != placed else None
+    return rebalance(graph, before, links, above).after
+
+
+def _plan_around(
+    graph: TaskGraph,
+    regions: Sequence[Region],
+    links: Links,
+    request: Mapping[str, Any],
+    down: set[str],
+) -> Plan:
+    """Plan without the regions that are down. Their tasks stay: behind a cut they may still run."""
+    homes = [task.region or request["placed"].get(task.name) for task in graph.tasks]
+    up = [region for region in regions if region.name not in down]
+    if tasks := [task for task, home in enumerate(homes) if home not in down]:
+        if not up:
+            remedy = "all are down; new tasks wait until one is back, or the graph names another"
+            raise TaskGraphError("regions", sorted(down), remedy)
+        part = graph.part(tasks, {region.name for region in up})
+        for task, place in zip(tasks, _next_plan(part, up, links, request).assignment, strict=True):
+            homes[task] = up[place].name
+    index = {region.name: number for number, region in enumerate(regions)}
+    assignment = tuple(index[home] for home in homes)
+    return Plan(tuple(regions), assignment, measure(graph, regions, links, assignment))
 
 
 def placement(
@@ -82,4 +128,8 @@ def regions_of(graph: TaskGraph, others: Sequence[str]) -> Sequence[Region]:
 
 
 if __name__ == "__main__":
-    json.dump(decide(json.load(sys.stdin)), sys.stdout)
+    try:
+        json.dump(decide(json.load(sys.stdin)), sys.stdout)
+    except TaskGraphError as error:
+        json.dump(str(error), sys.stdout)
+        sys.exit(REFUSED_EXIT_CODE)

@@ -3,7 +3,7 @@
 A placement is measured by the seconds of a run: what the busiest region computes, and what the
 links transfer. Its overhead is how much longer that takes than it would in the placement that the
 planner finds near it. A task's state counts as data stored where it runs, so the cut itself weighs
-moving it against what that saves.
+moving it against what that saves. Where no such move pays, tasks swap towards a cut made anew.
 """
 
 from collections.abc import Mapping, Sequence
@@ -14,7 +14,8 @@ from streams.placement import partitioner
 from streams.placement.graph import DataFile, Links, Region, TaskGraph
 from streams.placement.limits import Items, items_of
 from streams.placement.measures import measure
-from streams.placement.planner import Plan, plan
+from streams.placement.planner import Plan, best_cut, match_regions, plan
+from streams.placement.swaps import step_towards
 
 START_OVERHEAD: Final = 0.15  # moves begin above this
 STOP_OVERHEAD: Final = 0.10  # and go on, round by round, down to this
@@ -65,8 +66,8 @@ def rebalance(
     """Find the moves that pay.
 
     There are none unless the overhead is above `above`, and none whose state takes longer to copy
-    than one run gets shorter. At most `MOVED_SHARE_MAX` of the tasks move; the rest is for the next
-    round.
+    than one run gets shorter. At most `MOVED_SHARE_MAX` of the tasks move, or the few that a swap
+    needs; the rest is for the next round.
 
     Args:
         graph: With work and bytes as they are now.
@@ -77,22 +78,66 @@ def rebalance(
     items = items_of(graph, before.regions)
     now = replace(before, measures=measure(graph, before.regions, links, before.assignment))
     overhead = 0.0
+    if len(now.regions) == 1 or min(items.pins) >= 0:
+        return Rebalance(now, now, overhead)
     for attempt in range(_ATTEMPTS):
         after = _improved(graph, now, links, items, attempt)
         if attempt == 0:
             overhead = now.measures.run_s / (after.measures.run_s or 1.0) - 1
             if overhead <= above:
                 break
-        moved = [
-            task
-            for task, (old, new) in enumerate(zip(now.assignment, after.assignment, strict=True))
-            if old != new
-        ]
-        state_s = _state_s(graph, now, after, links, moved)
-        is_few = len(moved) <= max(1, MOVED_SHARE_MAX * len(graph.tasks))
-        if moved and is_few and now.measures.run_s - after.measures.run_s > state_s:
-            return Rebalance(now, after, overhead, tuple(moved), state_s)
-    return Rebalance(now, now, overhead)
+        step = _change(graph, now, after, links, overhead)
+        is_few = len(step.moved) <= max(1, MOVED_SHARE_MAX * len(graph.tasks))
+        if is_few and _gain_s(step) > 0:
+            return step
+    return _swapped(graph, now, links, items, above) or Rebalance(now, now, overhead)
+
+
+def _swapped(
+    graph: TaskGraph, now: Plan, links: Links, items: Items, above: float
+) -> Rebalance | None:
+    """Return a step towards a new cut, if that is so much better."""
+    run_s = now.measures.run_s
+    ideal_s = sum(items.work_s) / sum(region.capacity for region in now.regions)
+    if run_s <= ideal_s * (1 + above):
+        return None
+    staying = partitioner.hypergraph_of(_with_state(graph, now, 1), now.regions, items)
+    costs = links.seconds_per_byte(now.regions)
+    goal = match_regions(staying, items, costs, best_cut(staying, items))
+    best = _plan_of(graph, now, links, items.assignment(goal))
+    overhead = run_s / (best.measures.run_s or 1.0) - 1
+    whole_way = _change(graph, now, best, links, overhead)
+    if overhead <= above or _gain_s(whole_way) <= 0:
+        return None
+    traffic = partitioner.hypergraph_of(graph, now.regions, items)
+    placed = items.placed_like(now.assignment)
+    stepped = step_towards(traffic, items, placed, goal, MOVED_SHARE_MAX * len(graph.tasks))
+    # A cycle that is apart now is joined only if the step moves it: it would exceed the count.
+    assignment = tuple(
+        place if stepped[item] == placed[item] else stepped[item]
+        for item, place in zip(items.of_task, now.assignment, strict=True)
+    )
+    step = _change(graph, now, _plan_of(graph, now, links, assignment), links, overhead)
+    # Long chains that swap their ends save nothing before the last round.
+    saved_s = now.measures.transfer_s - best.measures.transfer_s - whole_way.state_s
+    is_on_the_way = saved_s > START_OVERHEAD * run_s and (
+        step.after.measures.transfer_s <= now.measures.transfer_s
+    )
+    return step if step.moved and (_gain_s(step) > 0 or is_on_the_way) else None
+
+
+def _change(graph: TaskGraph, now: Plan, after: Plan, links: Links, overhead: float) -> Rebalance:
+    places = zip(now.assignment, after.assignment, strict=True)
+    moved = tuple(task for task, (old, new) in enumerate(places) if old != new)
+    return Rebalance(now, after, overhead, moved, _state_s(graph, now, after, links, moved))
+
+
+def _gain_s(change: Rebalance) -> float:
+    return change.before.measures.run_s - change.after.measures.run_s - change.state_s
+
+
+def _plan_of(graph: TaskGraph, now: Plan, links: Links, assignment: tuple[int, ...]) -> Plan:
+    return Plan(now.regions, assignment, measure(graph, now.regions, links, assignment))
 
 
 def _improved(graph: TaskGraph, now: Plan, links: Links, items: Items, attempt: int) -> Plan:
@@ -108,19 +153,20 @@ def _improved(graph: TaskGraph, now: Plan, links: Links, items: Items, attempt: 
     ]
     # What it costs to move any task, so that only those that gain more than others do.
     inertia = round((1 / part - 1) * now.measures.cross_bytes / len(graph.tasks)) + 1
+    limited = items._replace(limits_s=limits_s)
+    hypergraph = partitioner.hypergraph_of(_with_state(graph, now, inertia), now.regions, limited)
+    start = hypergraph.with_stores(items.placed_like(now.assignment))
+    found = partitioner.partition(hypergraph, start)
+    return _plan_of(graph, now, links, items.assignment(found))
+
+
+def _with_state(graph: TaskGraph, now: Plan, inertia: int) -> TaskGraph:
+    """Add each task's state, and `inertia` bytes, as a file that is stored where it runs."""
     state = [
         DataFile("state", task.state_bytes + inertia, None, (at,), now.regions[place].name)
         for at, (task, place) in enumerate(zip(graph.tasks, now.assignment, strict=True))
     ]
-    staying = replace(graph, files=[*graph.files, *state])
-    placed = [0] * len(items.work_s)
-    for task, place in enumerate(now.assignment):
-        placed[items.of_task[task]] = place
-    limited = items._replace(limits_s=limits_s)
-    hypergraph = partitioner.hypergraph_of(staying, now.regions, limited)
-    found = partitioner.partition(hypergraph, [*placed, *range(len(now.regions))])
-    assignment = tuple(found[item] for item in items.of_task)
-    return Plan(now.regions, assignment, measure(graph, now.regions, links, assignment))
+    return replace(graph, files=[*graph.files, *state])
 
 
 def _state_s(graph: TaskGraph, now: Plan, after: Plan, links: Links, moved: Sequence[int]) -> float:

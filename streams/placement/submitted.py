@@ -1,6 +1,8 @@
 """Task graphs that services submit, as Avro events or JSON, to `dwcp.tasks` or over HTTP."""
 
 import math
+from collections.abc import Sequence
+from typing import Final
 
 from schemas.errors import MalformedEventError, TaskGraphError, WrongEventTypeError
 from schemas.registry import MAGIC, Record, decode_event
@@ -8,25 +10,31 @@ from streams import topics
 from streams.placement.graph import TaskGraph
 from streams.placement.readers import is_json, read_graph
 
+# Not a field of the schema, because nodes of earlier releases could not decode such a graph.
+SPLIT_CYCLES_HEADER: Final = ("dwcp-split-cycles", b"true")
 
-def submitted_graph(value: bytes, key: str = "") -> Record:
+
+def submitted_graph(value: bytes, key: str = "", headers: Sequence[object] = ()) -> Record:
     """Return the `TaskGraph` record in a value. JSON without a name is named by the key.
+
+    It also has `split_cycles` if the JSON or a header allows that.
 
     Raises:
         EventError: It is Avro, but not a `TaskGraph`.
         TaskGraphError: It is not a valid graph.
     """
+    options = {"split_cycles": True} if SPLIT_CYCLES_HEADER in headers else {}
     if value.startswith(MAGIC):
         kind, record = decode_event(value)
         if kind != "TaskGraph":
             raise WrongEventTypeError(f"{kind} in {topics.TASKS}: produce TaskGraph")
-        return record
+        return record | options
     if not is_json(value):
         raise MalformedEventError("not a task graph: send a TaskGraph, as JSON or an Avro event")
     graph = read_graph(value, key)
     if not graph.name or key not in ("", graph.name):
         raise TaskGraphError("name", graph.name, "name the graph; a record's key is that name")
-    return _record_of(graph)
+    return _record_of(graph) | options
 
 
 def _record_of(graph: TaskGraph) -> Record:
@@ -48,4 +56,5 @@ def _record_of(graph: TaskGraph) -> Record:
         for file in graph.files
     ]
     regions = [region._asdict() for region in graph.regions]
-    return {"name": graph.name, "tasks": tasks, "files": files, "regions": regions}
+    options = {"split_cycles": True} if graph.split_cycles else {}
+    return {"name": graph.name, "tasks": tasks, "files": files, "regions": regions} | options

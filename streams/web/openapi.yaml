@@ -561,6 +561,20 @@ paths:
         "200": {json: [GraphAccepted]}
         "202": {json: [GraphAccepted]}
         "400": {json: [Error], description: "The graph is invalid"}
+  /placements/{graph}:
+    get:
+      summary: The region of each task of a graph, and the last moves
+      parameters: [{name: graph, in: path, required: true, schema: {type: string}}]
+      responses:
+        "200": {json: [GraphAssignment]}
+        "404": {json: [Error], description: "`NotFound`"}
+        "503": {json: [Error], description: "`NotYet`: the graph is not placed yet"}
+    delete:
+      summary: Delete a graph and its placement
+      parameters: [{name: graph, in: path, required: true, schema: {type: string}}]
+      responses:
+        "200": {json: [GraphDeleted]}
+        "404": {json: [Error], description: "`NotFound`"}
   /kv:
     get:
       summary: Linearizable keys by prefix, in pages

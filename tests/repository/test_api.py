@@ -12,17 +12,18 @@ from streams.web import openapi
 from tests.harness.repository import ROOT, nodes_of, python_files
 
 DESCRIPTION: Final = ROOT / "streams" / "web" / "openapi.yaml"
+METHODS: Final = ("get", "post", "put", "delete")
 PAGES: Final = {("get", "/"), ("get", "/console/{name}")}  # for browsers
 
 
 def routes() -> Iterator[tuple[str, str]]:
-    """Yield method and path of every `router.add_get("/path", ...)`, `add_post` and `add_put`."""
+    """Yield method and path of every `router.add_get("/path", ...)`, `add_post` and so on."""
     calls = (node for path in python_files("streams") for node in nodes_of(path, "router"))
     for node in calls:
         match node:
             case ast.Call(ast.Attribute(router, name), [ast.Constant(str(path)), *_]):
                 method = name.removeprefix("add_")
-                if method in ("get", "post", "put") and ast.unparse(router).endswith("router"):
+                if method in METHODS and ast.unparse(router).endswith("router"):
                     yield method, re.sub(r":[^}]+}", "}", path)
 
 

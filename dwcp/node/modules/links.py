@@ -187,6 +187,13 @@ class LinksModule(Module):
         links = (sender.status for sender in self.senders.senders if sender.status.state == "up")
         return {link.peer: link.control.capacity for link in links if link.control.capacity}
 
+    def unreachable(self) -> set[str]:
+        """Return the peers with no link in either direction, and no route through others."""
+        links = (sender.status for sender in self.senders.senders)
+        answering = {link.peer for link in links if link.state == "up"}
+        routed = {row["region"] for row in directory_json(self.exchange) if row["has_route"]}
+        return set(self.regions[1:]).difference(answering, self.exchange.linked, routed)
+
     @web.middleware
     async def _hold_first_writes(
         self, request: web.Request, handler: Handler

@@ -24,6 +24,7 @@ class PlacementModule(Module):
             node.fail,
             settings.interval_s,
             settings.rebalance_above,
+            links.unreachable,
         )
         self._placements: Placements | None = None
 

@@ -21,6 +21,30 @@ class Placement(TypedDict):
     """Load imbalance factor; 0 is perfect balance"""
 
 
+class TaskMove(TypedDict):
+    """A task that has changed its region since the placement before."""
+
+    task: str
+    from_region: str
+    to_region: str
+    state_bytes: int
+
+
+class GraphAssignment(Placement):
+    """The newest placement of a graph, with the region of each task."""
+
+    assignment: dict[str, str]
+    moves: list[TaskMove]
+    warnings: NotRequired[list[str]]
+    """Why the graph could not be placed again; only the node that places knows"""
+
+
+class GraphDeleted(TypedDict):
+    """The graph and its placement are deleted."""
+
+    graph: str
+
+
 class Placements(TypedDict):
     """All placed graphs."""
 
@@ -33,6 +57,7 @@ class GraphAccepted(TypedDict):
     graph: str
     tasks: int
     is_dry_run: NotRequired[bool]
+    warnings: NotRequired[list[str]]
 
 
 class Move(TypedDict):

@@ -269,6 +269,9 @@ async def test_answers_match_the_openapi_description(regions):
         known = (await get_json(url, "/federation", ACCESS))["regions"]
         return any(row["region"] == "north" for row in known)
 
+    async def placed_graphs():
+        return (await get_json(url, "/placements", ACCESS))["placements"]
+
     with socket.create_server(("127.0.0.1", 0)) as silent_peer:
         for call in calls_of_services(f"127.0.0.1:{silent_peer.getsockname()[1]}"):
             text = await check(*call)
@@ -276,5 +279,9 @@ async def test_answers_match_the_openapi_description(regions):
                 await until(knows_north, 30, "the join")
             if call[1] == "/moves" and "id" in (move := json.loads(text)):
                 await check(200, "/moves/cancel", {"id": move["id"]})
+    await until(placed_graphs, 60, "a placement")
+    graph_path = f"/placements/{(await placed_graphs())[0]['graph']}"
+    await check(200, graph_path)
+    await check(200, graph_path, {}, None, "DELETE")
 
     assert description.unchecked == set()

@@ -7,12 +7,13 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
-from connectors.follower import Follower
+from connectors.follower import Follower, Update
 from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryLog
 from connectors.records import records_until
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
+from streams.placement import agent
 from streams.placement.agent import (
     Placing,
     link_rates,
@@ -64,6 +65,22 @@ class Agent:
         await take_graph(self.placements, self.placing, record)
         await look_at_due(self.placements, self.placing)
 
+    async def catch_up(self):
+        for record in await self._records(topics.TASKS, self.placements.next_offset):
+            await self.take(record)
+        placed = await self._records(topics.PLACEMENTS, 0)
+        update = Update(placed, len(placed), is_first=True, is_caught_up=True)
+        await agent.take_placements(self.placements, update)
+
+    async def _records(self, topic, offset):
+        ends = await self.log.end_offsets(topic)
+        return [record async for _, record in records_until(self.log, topic, {0: offset}, ends)]
+
+    def client(self):
+        app = web.Application()
+        add_routes(app, self.placements, self.placing)
+        return TestClient(TestServer(app))
+
     def running(self):
         return in_background(Follower(self.log, topics.TASKS).each(self.take))
 
@@ -113,7 +130,10 @@ async def test_what_costs_more_to_move_than_it_saves_stays(node: Agent) -> None:
         await node.write(task_graph() | {"name": "next"})
         await until(lambda: "next" in node.placements.newest, 60, "the graph behind it")
 
-        assert await node.placed() == first
+        second = await node.placed()
+
+    assert (second["assignment"], second["moves"]) == (first["assignment"], [])
+    assert second["lif"] == pytest.approx(0.5)
 
 
 async def test_only_one_node_places_and_the_next_one_goes_on(node: Agent) -> None:
@@ -202,3 +222,65 @@ async def test_a_posted_graph_is_checked_and_stored_as_avro(node):
     ((_, record),) = [item async for item in records_until(node.log, topics.TASKS, {0: 0}, ends)]
     assert record.key == b"shop"
     assert decode_event(record.value)[1]["tasks"][0]["state_bytes"] == 7_000_000_000
+
+
+async def test_any_node_shows_an_assignment_and_deletes_its_graph(node):
+    other = Agent(node.log)
+    other.is_first = False
+    path = "/placements/team/shop"
+    await node.write(task_graph() | {"name": "team/shop"})
+    await other.catch_up()
+
+    async with other.client() as client:
+        assert (await client.get(path)).status == 503
+        await node.catch_up()
+        await other.catch_up()
+        shown = await (await client.get(path)).json()
+        assert Counter(shown["assignment"].values()) == shown["tasks"] == {"eu": 20, "us": 20}
+
+        assert (await client.delete(path)).status == 200
+        await other.catch_up()
+        assert [(await call(path)).status for call in (client.get, client.delete)] == [404, 404]
+        assert await (await client.get("/placements")).json() == {"placements": []}
+    assert await newest_events(node.log, topics.PLACEMENTS, "Placement") == {}
+
+
+async def test_a_graph_that_is_deleted_during_a_decision_gets_no_placement(node):
+    await node.write(task_graph())
+    await agent.delete_graph(node.log, "shop")
+    await node.catch_up()
+
+    assert await newest_events(node.log, topics.PLACEMENTS, "Placement") == {}
+
+
+async def test_a_posted_graph_may_split_cycles_and_is_told_of_unknown_regions(node):
+    edges = {"ab": 1, "ba": 1, "ac": 900, "bd": 900}
+    graph = {
+        "name": "shop",
+        "split_cycles": True,
+        "regions": [{"name": "eu"}, {"name": "su"}],
+        "tasks": [{"name": name} for name in "abcd"],
+        "files": [
+            {"name": ends, "size_bytes": size, "writer": ends[0], "readers": [ends[1]]}
+            for ends, size in edges.items()
+        ],
+    }
+    async with node.client() as client:
+        answer = await (await client.post("/placements", json=graph)).json()
+    await node.catch_up()
+
+    assert answer["warnings"] == ["regions: unknown region 'su'; the regions are eu, us"]
+    assert (await node.placed())["cross_bytes"] == 2
+
+
+async def test_a_graph_waits_for_its_only_region_to_come_back(node):
+    for now_s in (0, 10):
+        node.placements.learn_unreachable(["us"], now_s)
+    await node.write(task_graph() | {"regions": [{"name": "us"}]})
+    await node.catch_up()
+    assert "all are down" in node.placements.troubles["shop"]
+
+    node.placements.learn_unreachable([], 15)
+    await look_at_due(node.placements, node.placing)
+    assert set((await node.placed())["assignment"].values()) == {"us"}
+    assert node.placements.troubles == {}
