@@ -97,8 +97,8 @@ def add_placement(app: Any, placing: Placing) -> Placements:
             await look()
 
     async def hand_over(update: Update) -> None:
-        if update.records or not update.is_first:
-            await updates.send(value=update)
+        for part in _record_by_record(update):
+            await updates.send(value=part)
 
     async def read_tasks() -> None:
         with _failing(placing.fail):
@@ -115,6 +115,14 @@ def add_placement(app: Any, placing: Placing) -> Placements:
     app.task(read_placements)
     app.timer(interval=TICK_S)(look)
     return placements
+
+
+def _record_by_record(update: Update) -> Iterator[Update]:
+    """Split an update, because the agent's metrics count graphs."""
+    for record in update.records[:-1]:
+        yield update._replace(records=[record], is_caught_up=False)
+    if update.records or not update.is_first:  # a transaction's marker may end the topic
+        yield update._replace(records=update.records[-1:])
 
 
 async def take_graph(placements: Placements, placing: Placing, record: LogRecord) -> None:

@@ -23,7 +23,7 @@ class Placements:
         troubles: Why a graph could not be placed, by name.
         down: Regions that have been unreachable for a while.
         next_offset: Of the first record in `dwcp.tasks` that was not taken yet.
-        is_caught_up: False while that topic is read again from its start.
+        is_caught_up: False while newer records of that topic wait.
     """
 
     def __init__(self, interval_s: float = 600.0) -> None:

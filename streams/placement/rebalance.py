@@ -3,7 +3,7 @@
 A placement is measured by the seconds of a run: what the busiest region computes, and what the
 links transfer. Its overhead is how much longer that takes than it would in the placement that the
 planner finds near it. A task's state counts as data stored where it runs, so the cut itself weighs
-moving it against what that saves. Where no such move pays, tasks swap towards a cut made anew.
+moving it against what that saves. Where such moves fall short, tasks swap towards a cut made anew.
 """
 
 from collections.abc import Mapping, Sequence
@@ -20,6 +20,7 @@ from streams.placement.swaps import step_towards
 START_OVERHEAD: Final = 0.15  # moves begin above this
 STOP_OVERHEAD: Final = 0.10  # and go on, round by round, down to this
 MOVED_SHARE_MAX: Final = 0.10  # of all tasks, in one round
+_DETOUR_SAVING: Final = 0.5  # of a run: a goal that saves this is worth a worse round on the way
 _ATTEMPTS: Final = 6  # each asks for about half the moves of the one before
 
 
@@ -77,9 +78,15 @@ def rebalance(
     """
     items = items_of(graph, before.regions)
     now = replace(before, measures=measure(graph, before.regions, links, before.assignment))
-    overhead = 0.0
     if len(now.regions) == 1 or min(items.pins) >= 0:
-        return Rebalance(now, now, overhead)
+        return Rebalance(now, now, 0.0)
+    nearby = _nearby(graph, now, links, items, above)
+    return _swapped(graph, nearby, links, items, above) or nearby
+
+
+def _nearby(graph: TaskGraph, now: Plan, links: Links, items: Items, above: float) -> Rebalance:
+    """Return the moves that refining the present cut finds."""
+    overhead = 0.0
     for attempt in range(_ATTEMPTS):
         after = _improved(graph, now, links, items, attempt)
         if attempt == 0:
@@ -90,13 +97,16 @@ def rebalance(
         is_few = len(step.moved) <= max(1, MOVED_SHARE_MAX * len(graph.tasks))
         if is_few and _gain_s(step) > 0:
             return step
-    return _swapped(graph, now, links, items, above) or Rebalance(now, now, overhead)
+    return Rebalance(now, now, overhead)
 
 
 def _swapped(
-    graph: TaskGraph, now: Plan, links: Links, items: Items, above: float
+    graph: TaskGraph, nearby: Rebalance, links: Links, items: Items, above: float
 ) -> Rebalance | None:
-    """Return a step towards a new cut, if that is so much better."""
+    """Return a step towards a new cut, if that is better than the moves `nearby`."""
+    now, rival = nearby.before, nearby.after.measures
+    if nearby.moved and rival.transfer_s <= _DETOUR_SAVING * rival.run_s:
+        return None
     run_s = now.measures.run_s
     ideal_s = sum(items.work_s) / sum(region.capacity for region in now.regions)
     if run_s <= ideal_s * (1 + above):
@@ -119,11 +129,12 @@ def _swapped(
     )
     step = _change(graph, now, _plan_of(graph, now, links, assignment), links, overhead)
     # Long chains that swap their ends save nothing before the last round.
-    saved_s = now.measures.transfer_s - best.measures.transfer_s - whole_way.state_s
-    is_on_the_way = saved_s > START_OVERHEAD * run_s and (
-        step.after.measures.transfer_s <= now.measures.transfer_s
-    )
-    return step if step.moved and (_gain_s(step) > 0 or is_on_the_way) else None
+    saved_s = rival.transfer_s - best.measures.transfer_s - whole_way.state_s
+    added_s = step.after.measures.transfer_s - now.measures.transfer_s
+    is_worth_a_detour = saved_s > max(_DETOUR_SAVING * rival.run_s, added_s)
+    is_on_the_way = not nearby.moved and added_s <= 0 and saved_s > START_OVERHEAD * run_s
+    is_better = _gain_s(step) > _gain_s(nearby) or is_on_the_way or is_worth_a_detour
+    return step if step.moved and is_better else None
 
 
 def _change(graph: TaskGraph, now: Plan, after: Plan, links: Links, overhead: float) -> Rebalance:

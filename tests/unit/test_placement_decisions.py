@@ -49,9 +49,13 @@ def test_full_regions_swap_tasks(before, after, moved):
     assert (placement["cross_bytes"], placement["lif"]) == (0, 0)
 
 
-def test_a_long_swap_takes_rounds_of_a_tenth():
+@pytest.mark.parametrize("torn_share", [1, 0.7], ids=["level", "worse on the way"])
+def test_a_long_swap_takes_rounds_of_a_tenth(torn_share):
     left, right = ([f"{side}{at}" for at in range(40)] for side in "lr")
     graph = chains(left[:30] + right[30:], right[:30] + left[30:])
+    for file in graph["files"]:
+        if file["writer"] in ("l29", "r29"):
+            file["size_bytes"] = round(EDGE_BYTES * torn_share)
     placed = homes(left, right)
     for _ in range(3):
         placement = decided(graph, placed)
