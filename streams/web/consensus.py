@@ -385,7 +385,10 @@ async def _while_leading(agent: GroupAgent, url: str, after_s: float) -> AsyncIt
     """Raise TimeoutError in a block that has taken a while, unless that node still leads."""
 
     def check() -> None:
-        if agent.leader_url != url:
+        nonlocal timer
+        if agent.leader_url == url:
+            timer = loop.call_later(LOOK_S, check)
+        else:
             timeout.reschedule(loop.time())
 
     loop = asyncio.get_running_loop()

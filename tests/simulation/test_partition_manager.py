@@ -1,6 +1,7 @@
 """The partition manager over a log in memory: assign, revoke, lose, recover, hand over."""
 
 import asyncio
+import weakref
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
@@ -320,3 +321,27 @@ async def test_retried_writes_share_their_questions_about_the_log(site, monkeypa
     await asyncio.gather(*(site.manager.get(0).settle(with_amendments=False) for _ in range(100)))
 
     assert log.partition_offsets.await_count == 1
+
+
+async def test_a_crowd_catches_up_in_a_few_turns_of_the_event_loop(site, cluster):
+    site.manager.assign({2})
+    await until_holds(site, 2)
+    offset = cluster.append(topics.STATE, 2, NewRecord(None, event(put("e"))))
+    partition, loop = site.manager.get(2), asyncio.get_running_loop()
+    steps_before = loop.steps
+
+    await asyncio.gather(*(partition.catch_up(offset + 1) for _ in range(500)))
+
+    assert partition.has_applied(offset)
+    assert loop.steps - steps_before < 50
+
+
+async def test_a_revoked_partition_is_freed_although_it_was_frozen(site, cluster):
+    cluster.append(topics.STATE, 2, NewRecord(None, event(put("e"))))
+    site.manager.assign({2})
+    await until_holds(site, 2)
+    state = weakref.ref(site.manager.get(2).state)
+
+    site.manager.assign(())
+
+    await until(lambda: state() is None, WAIT_S, "its memory")

@@ -24,7 +24,8 @@ def in_time_slices(work: Coroutine[Any, Any, _T]) -> Generator[Any, None, _T]:
         except StopIteration as stop:
             result: _T = stop.value
             return result
-        resume, argument = work.send, None
+        finally:  # an error that stayed here would form a cycle with its traceback
+            resume, argument = work.send, None
         if awaited is None and time.monotonic() < deadline_s:
             continue
         yielded_s = time.monotonic()

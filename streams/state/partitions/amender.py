@@ -6,8 +6,10 @@ letters of the refused changes are durable. A new owner reviews only what follow
 """
 
 import asyncio
+import weakref
 from collections import OrderedDict
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from connectors.log import LogRecord, NewRecord
@@ -59,7 +61,8 @@ class Amender:
         self._region = context.view.region
         self.amending = Amending(self._region, state, context.encryption)
         state.overlay = self.amending.overlay
-        self.previews = Previews(self._region, state, self.amending, self._was_reviewed)
+        was_reviewed = partial(Amender._was_reviewed, weakref.proxy(self))  # as in `Overlay`
+        self.previews = Previews(self._region, state, self.amending, was_reviewed)
         self._context = context
         self._state = state
         self._lifecycle = lifecycle

@@ -87,7 +87,7 @@ class RecordApplier:
         self._converter = converter
         self._amender = amender
         self._previews = amender.previews
-        self._catching_up = asyncio.Lock()
+        self._catch_up_step: asyncio.Event | None = None  # set when it ends
         self._caught_up_end = 0  # of our log; the consumer may still deliver what is before it
         self._replica_start = 0
         self._unchecked: set[str] = set()  # topics in which even a gap of one offset is replayed
@@ -183,11 +183,19 @@ class RecordApplier:
 
     async def catch_up(self, end: int) -> None:
         """Return when our log is applied up to an offset, or paused."""
-        async with self._catching_up:
-            while not self.has_reached(end) and STATE not in self.pauses:
+        while not self.has_reached(end) and STATE not in self.pauses:
+            # Not a lock, which lets only one of a crowd through in each turn of the event loop.
+            if self._catch_up_step is not None:
+                await self._catch_up_step.wait()
+                continue
+            self._catch_up_step = step = asyncio.Event()
+            try:
                 if not await self._is_consumed():  # it is stalled, or only markers are left
                     self._caught_up_end = end
                     await self.replay(STATE, end)
+            finally:
+                self._catch_up_step = None
+                step.set()
 
     async def resume_paused(self) -> None:
         """Replay each paused topic that can go on now."""

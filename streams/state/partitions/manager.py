@@ -1,8 +1,8 @@
 """Recovers and closes a node's partitions as the consumer group assigns and revokes them.
 
 Each assigned partition has a task, which recovers it, and again after each failure or loss. The
-group's callbacks do not wait for that task. A revocation does not cancel it either, because
-aiokafka sometimes swallows a cancellation.
+group's callbacks do not wait for that task. A revocation cancels only the loading and replay, and
+does not rely on that, because aiokafka sometimes swallows a cancellation.
 
 A fenced writer means that another node has the partition, and the group mostly says so a moment
 later. If it does not, one of the two nodes is a zombie. So a fenced node recovers the partition
@@ -83,6 +83,28 @@ class _Assignment:
     was_recovered: bool = False
     is_revoked: bool = False
     interrupted: asyncio.Event = field(default_factory=asyncio.Event)  # by a loss or the revocation
+    _recovery: asyncio.Timeout | None = None
+
+    def revoke(self) -> None:
+        self.is_revoked = True
+        self.interrupted.set()
+        if self._recovery is not None:
+            self._recovery.reschedule(asyncio.get_running_loop().time())
+
+    @contextlib.asynccontextmanager
+    async def until_revoked(self, number: int) -> AsyncIterator[None]:
+        """End a recovery that nobody needs any more: in a rolling restart the CPU is short."""
+        if self.is_revoked:
+            raise not_active(number)
+        try:
+            async with asyncio.timeout(None) as self._recovery:
+                yield
+        except TimeoutError:
+            if not self.is_revoked:
+                raise
+            raise not_active(number) from None
+        finally:
+            self._recovery = None
 
 
 class PartitionManager:
@@ -133,7 +155,6 @@ class PartitionManager:
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._delivered: defaultdict[int, Counter[str]] = defaultdict(Counter)
         self._recoveries = asyncio.Semaphore(RECOVERIES_MAX)
-        self._recovery_timeouts: dict[int, asyncio.Timeout] = {}
         self._membership = Membership()
 
     @property
@@ -223,13 +244,14 @@ class PartitionManager:
     async def recover(self, number: int) -> None:
         """Fence a partition's previous owner and recover it; a failure leaves it closed."""
         began_s, region = time.monotonic(), self.view.region
+        assignment = self._assignments.get(number, _Assignment())
         written = [(SNAPSHOTS, number), (STATE, number)]
         writer = await self.context.log.open_writer_of(writer_name(region, number), written)
         self.context.transactions.take_over(number)
         partition = OwnedPartition(number, self.context, writer, self._on_lost)
         self._owned[number] = partition
         try:
-            async with self._until_revoked(number):
+            async with assignment.until_revoked(number):
                 cost = await partition.recover(self._delivered[number])
         except BaseException:
             await self.release(number)
@@ -272,32 +294,13 @@ class PartitionManager:
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.context.transactions.close()
 
-    @contextlib.asynccontextmanager
-    async def _until_revoked(self, number: int) -> AsyncIterator[None]:
-        """End a recovery that nobody needs any more: in a rolling restart the CPU is short."""
-        timeout = asyncio.timeout(None)
-        try:
-            async with timeout:
-                self._recovery_timeouts[number] = timeout
-                yield
-        except TimeoutError:
-            if not timeout.expired():
-                raise
-            raise not_active(number) from None
-        finally:
-            self._recovery_timeouts.pop(number, None)
-
     def _needs_operator(self, number: int) -> bool:
         return isinstance(self.troubles.get(number), LogTroubleError)
 
     def _revoke(self, numbers: frozenset[int]) -> None:
         for number in numbers:
             self.troubles.pop(number, None)  # its next owner reports what remains of it
-            assignment = self._assignments.pop(number)
-            assignment.is_revoked = True
-            assignment.interrupted.set()
-            if timeout := self._recovery_timeouts.pop(number, None):
-                timeout.reschedule(asyncio.get_running_loop().time())
+            self._assignments.pop(number).revoke()
         self._announce(self.announced - numbers)
 
     async def _run(

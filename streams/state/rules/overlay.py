@@ -8,6 +8,7 @@ Our own amendments come from the review, and other regions' as previews: `record
 """
 
 import bisect
+import weakref
 from collections.abc import Callable, Collection, Iterator, Mapping
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -39,7 +40,8 @@ class Overlay:
     def __init__(self, state: PartitionState) -> None:
         self.waiting: dict[str, list[Amendment]] = {}
         self.on_added: Callable[[str, Amendment], None] | None = None
-        self._state = state
+        # Weak, because a loaded partition is frozen: in a cycle it would never be freed.
+        self._state: PartitionState = weakref.proxy(state)
         self._steps: dict[str, dict[str, UnappliedSteps]] = {}  # by origin and entity
 
     def __contains__(self, entity_id: object) -> bool:

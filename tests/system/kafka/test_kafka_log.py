@@ -420,7 +420,9 @@ async def test_an_append_to_a_topic_that_nobody_names_ends_when_its_log_is_close
             await appending
 
 
-async def test_a_shared_transaction_is_fenced_by_the_id_of_each_partition(cluster):
+async def test_a_shared_transaction_is_fenced_by_the_id_of_each_partition(cluster, monkeypatch):
+    for limit in ("OPEN_S_MAX", "ABORT_S"):
+        monkeypatch.setattr(f"connectors.kafka.producer.shared_writer.{limit}", 60)
     log, topic = cluster.log, unique_topic("shared")
     await log.create_topics([TopicSpec(topic, 2)])
     tps = [(topic, 0), (topic, 1)]

@@ -446,6 +446,7 @@ async def test_a_restart_does_not_take_a_later_migration_for_one_that_broke_off(
     ):
         await hosts.move_guest()
     async with qmp.monitor(hosts.here / "web.qmp") as qemu:
+        await qemu.ask("migrate_cancel")  # its memory may have fitted into the socket's buffer
         await qemu.ended_migration()
         await qemu.ask("cont")
     await migrate_by_hand(hosts.guest)
