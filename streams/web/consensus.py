@@ -24,30 +24,26 @@ Any node answers; the leader of the key's group decides. 503 `Unavailable`: noth
 import asyncio
 import contextlib
 import json
-import math
 import time
 from collections.abc import (
-    AsyncIterator,
     Awaitable,
     Callable,
     Collection,
-    Coroutine,
     Iterator,
     Mapping,
     Sequence,
 )
+from functools import partial
 from http import HTTPStatus
-from typing import Any, Final, NamedTuple, Self
+from typing import Any, Final
 from urllib.parse import urlencode
 
-import aiohttp
 from aiohttp import web
 
-from connectors.kafka.connections import shared_task
 from connectors.urls import named_path
 from schemas.changes import dump_value
-from schemas.consensus_errors import AnswerLostError, UnavailableError
-from schemas.errors import InvalidChangeError
+from schemas.consensus_errors import UnavailableError
+from schemas.errors import DwcpError, InvalidChangeError
 from streams.consensus.agent import GroupAgent
 from streams.consensus.machine import Answer, Command
 from streams.consensus.numbering import NO_SESSION
@@ -57,42 +53,24 @@ from streams.web.answers.common import Problem
 from streams.web.answers.keys import Key, KeyPage, KeyRefusedError, Session
 from streams.web.key_lists import KeyQuery, group_page, merged_page
 from streams.web.key_waits import KeyWaits
-from streams.web.lock_waits import LOOK_S, LockRequest, LockWaits
+from streams.web.leader_calls import ANSWER_S, Call, LeaderCalls, Renewal
+from streams.web.lock_waits import LockRequest, LockWaits
 from streams.web.server.access import json_error
 from streams.web.server.body import read_json
 from streams.web.server.bounds import is_small_key_write
 from streams.web.server.connection import cancelled_on_hang_up
 from streams.web.server.demands import refuse_freshness
 from streams.web.server.forwarding import FORWARDED
+from streams.web.server.statuses import status_of
 from streams.web.state.global_keys import GlobalKeys
 
-ANSWER_S: Final = 5.0
-"""How long a node tries; clients go on, perhaps with another node."""
-FORWARD_S: Final = 2.5
-"""Then it gives up on a leader that is silent in the log, too. A slow one would get a retry."""
 WAIT_S_MAX: Final = 60.0
 VALUE_CHARS_MAX: Final = 256 << 10
 _TICK_S: Final = 0.001  # a loop's timers are no finer
-_UNAVAILABLE: Final = '"reason": "Unavailable"'
 _ONLY_ON_STATE: Final = "/kv would ignore it: use /state for this global key"
 _FIELDS: Final = ("value", "add", "renew", "expected", "ttl_ms", "session", "sequence")
 NUMBER_MAX: Final = (1 << 53) - 1  # what JSON numbers are good for everywhere
 WAITING_MAX: Final = 10_000
-
-
-class _Call(NamedTuple):
-    """A request as the leader gets it, if that is another node."""
-
-    method: str
-    path: str
-    body: bytes
-    is_forwarded: bool = False
-    lock: LockRequest | None = None
-
-    @classmethod
-    async def of(cls, request: web.Request) -> Self:
-        body = await request.read()
-        return cls(request.method, str(request.rel_url), body, FORWARDED in request.headers)
 
 
 class KeyRoutes:
@@ -114,6 +92,7 @@ class KeyRoutes:
         self._groups = groups
         self._encrypted = frozenset(encrypted)
         self._converging: GlobalKeys
+        self._leader_calls: LeaderCalls
         self._waiting = 0
         self._key_waits = KeyWaits()
         self._locks = LockWaits()
@@ -121,6 +100,7 @@ class KeyRoutes:
     def add_to(self, app: web.Application, global_keys: GlobalKeys) -> None:
         """Add the routes; `global_keys` answer for global key-spaces."""
         self._converging = global_keys
+        self._leader_calls = LeaderCalls(global_keys.forwarder)
         app.router.add_get("/kv", self.list_keys)
         app.router.add_get(r"/kv/{key:[\s\S]+}", self.get)
         app.router.add_post(r"/kv/{key:[\s\S]+}", self.post)
@@ -150,7 +130,7 @@ class KeyRoutes:
         def answered(answer: Answer) -> web.Response:
             return web.json_response(_shown(key, place, answer))
 
-        return await self._decide(await _Call.of(request), agent, Command("get", key), answered)
+        return await self._decide(await Call.of(request), agent, Command("get", key), answered)
 
     async def list_keys(self, request: web.Request) -> web.Response:
         """Answer with a page of keys. Each group's part is linearizable."""
@@ -175,6 +155,9 @@ class KeyRoutes:
         if place.scope is Scope.GLOBAL:
             refuse_freshness(request, _ONLY_ON_STATE)
             return await self._converging.put(key, body)
+        is_from_node = FORWARDED in request.headers and is_small_key_write(request)
+        if is_from_node and isinstance(body, dict) and isinstance(body.get("renew"), list):
+            return web.json_response(await asyncio.gather(*map(self._renew_row, body["renew"])))
         if key.startswith(ACCOUNTS) and FORWARDED not in request.headers:
             raise InvalidChangeError(
                 "key", key, "this key is reserved: use /federation/grant and /release"
@@ -183,7 +166,9 @@ class KeyRoutes:
         if command.value is not None and space in self._encrypted:
             remedy = f"only global keys are encrypted: set consensus.scopes.{space} to global"
             raise InvalidChangeError("key", key, remedy)
-        call = await _Call.of(request)
+        call = await Call.of(request)
+        if command.operation == "renew" and not command.session:
+            call = call._replace(renewal=Renewal(key, body["renew"], command.ttl_ms))
         if "waiter" in request.query:
             may_hold = self._waiting < WAITING_MAX and is_small_key_write(request)
             call = call._replace(lock=LockRequest.of(request, command, may_hold=may_hold))
@@ -206,16 +191,10 @@ class KeyRoutes:
         """Read a linearizable key for the node itself or, with a body, write it."""
         place, path = self._spaces.place(key), named_path("/kv", key)
         if body is None:
-            call, command = _Call("GET", path, b""), Command("get", key)
+            call, command = Call("GET", path, b""), Command("get", key)
         else:
-            call, command = _Call("POST", path, json.dumps(body).encode()), _command(key, body)
-
-        def answered(answer: Answer) -> web.Response:
-            if answer.refusal:
-                return _refused(key, answer)
-            return web.json_response(_shown(key, place, answer))
-
-        return await self._decide(call, self._agent(place), command, answered)
+            call, command = Call("POST", path, json.dumps(body).encode()), _command(key, body)
+        return await self._decide(call, self._agent(place), command, partial(_response, key, place))
 
     def agent_of(self, key: str) -> GroupAgent:
         """Return this node's member of a key's group; raises UnavailableError."""
@@ -233,7 +212,7 @@ class KeyRoutes:
             return web.json_response(Session(session=answer.version))
 
         return await self._decide(
-            await _Call.of(request), self._agent(place), Command("open", key), answered
+            await Call.of(request), self._agent(place), Command("open", key), answered
         )
 
     async def show(self, _: web.Request) -> web.Response:
@@ -247,6 +226,21 @@ class KeyRoutes:
             for scope, agents in self._groups.items()
             for agent in agents
         ]
+
+    async def _renew_row(self, row: object) -> tuple[int, str | None]:
+        """Answer one renewal of another node's batch: see `leader_calls`."""
+        match row:
+            case [str(key), version, ttl_ms]:
+                command = _command(key, {"renew": version, "ttl_ms": ttl_ms})
+            case _:
+                raise InvalidChangeError("renew", row, "give a key, its version and ttl_ms")
+        place, call = self._spaces.place(key), Call("POST", "", b"", is_forwarded=True)
+        try:
+            answered = partial(_response, key, place)
+            response = await self._decide(call, self._agent(place), command, answered)
+        except DwcpError as error:
+            response = json_error(status_of(error), error.reason, str(error))
+        return response.status, response.text
 
     def _agent(self, place: Place) -> GroupAgent:
         if place.scope not in self._groups:
@@ -273,7 +267,7 @@ class KeyRoutes:
         def answered(_: Answer) -> web.Response:
             return web.json_response(group_page(query, agent, place, self._spaces))
 
-        call = _Call("GET", path, b"", is_forwarded)
+        call = Call("GET", path, b"", is_forwarded)
         return await self._decide(call, agent, Command("get"), answered)
 
     def _other_agents(self, key: str, place: Place) -> list[GroupAgent]:
@@ -310,7 +304,7 @@ class KeyRoutes:
 
     async def _decide(
         self,
-        call: _Call,
+        call: Call,
         agent: GroupAgent,
         command: Command,
         answered: Callable[[Answer], web.Response],
@@ -329,10 +323,7 @@ class KeyRoutes:
             elif call.is_forwarded:
                 break  # who sent it knows better by now
             elif url := agent.leader_url:
-                forwarding = self._forward(agent, url, call, left_s)
-                if call.lock is not None and call.lock.hold_s:
-                    forwarding = _while_wanted(forwarding, call.lock, agent)
-                response = await forwarding
+                response = await self._leader_calls.forward(agent, url, call, left_s)
                 if response is not None:
                     return response
             # Only an entry brings news. A fleet that polled would starve the election.
@@ -349,74 +340,6 @@ class KeyRoutes:
         if command.operation == "put" and command.value is None:
             return self._locks.release(agent, command, left_s)
         return agent.ask(command, left_s)
-
-    async def _forward(
-        self, agent: GroupAgent, url: str, call: _Call, timeout_s: float
-    ) -> web.Response | None:
-        """Ask another node; None: nothing happened there."""
-        is_read = call.method == "GET"
-        hold_s = math.ceil(call.lock.hold_s) if call.lock else 0
-        try:
-            async with (
-                _while_leading(agent, url, hold_s + FORWARD_S),
-                self._converging.forwarder.request(
-                    call.method,
-                    f"{url}{call.path}",
-                    data=call.body,
-                    headers={"Prefer": f"wait={hold_s}"} if hold_s else None,
-                    timeout=aiohttp.ClientTimeout(total=hold_s + timeout_s),
-                ) as response,
-            ):
-                text = await response.text()
-        except aiohttp.ClientConnectorError:
-            return None
-        except (aiohttp.ClientError, TimeoutError) as error:
-            if is_read:
-                return None
-            raise AnswerLostError(f"the leader at {url} did not answer: {error!r}") from error
-        is_busy = response.status == HTTPStatus.TOO_MANY_REQUESTS
-        if is_busy or (response.status == HTTPStatus.SERVICE_UNAVAILABLE and _UNAVAILABLE in text):
-            return None
-        return web.Response(status=response.status, text=text, content_type="application/json")
-
-
-@contextlib.asynccontextmanager
-async def _while_leading(agent: GroupAgent, url: str, after_s: float) -> AsyncIterator[None]:
-    """Raise TimeoutError in a block that has taken a while, unless that node still leads."""
-
-    def check() -> None:
-        nonlocal timer
-        if agent.leader_url == url:
-            timer = loop.call_later(LOOK_S, check)
-        else:
-            timeout.reschedule(loop.time())
-
-    loop = asyncio.get_running_loop()
-    async with asyncio.timeout(None) as timeout:
-        timer = loop.call_later(after_s, check)
-        try:
-            yield
-        finally:
-            timer.cancel()
-
-
-async def _while_wanted(
-    forwarding: Coroutine[None, None, web.Response | None], lock: LockRequest, agent: GroupAgent
-) -> web.Response | None:
-    """Hang up on the leader when the waiter does, or when another node leads."""
-    task = shared_task(forwarding)
-    leader_url = agent.leader_url
-    try:
-        while not task.done():
-            if lock.is_abandoned:
-                raise AnswerLostError("the waiter has hung up")
-            if agent.is_leader or agent.leader_url not in ("", leader_url):
-                raise AnswerLostError(f"{leader_url} no longer leads: send the request again")
-            with cancelled_on_hang_up():
-                await asyncio.wait([task], timeout=LOOK_S)
-        return task.result()
-    finally:
-        task.cancel()
 
 
 def _watched(query: Mapping[str, str]) -> tuple[int, float]:
@@ -465,6 +388,12 @@ def _command(key: str, body: Any) -> Command:
 def _shown(key: str, place: Place, answer: Answer) -> Key:
     value = None if answer.value is None else json.loads(answer.value)
     return {"key": key, "scope": place.scope.value, "value": value, "version": answer.version}
+
+
+def _response(key: str, place: Place, answer: Answer) -> web.Response:
+    if answer.refusal:
+        return _refused(key, answer)
+    return web.json_response(_shown(key, place, answer))
 
 
 def _refused(key: str, answer: Answer, ticket: int | None = None) -> web.Response:

@@ -10,7 +10,7 @@ from dwcp_client import Client
 from schemas.consensus_errors import UnavailableError
 from streams.consensus.machine import Command
 from streams.consensus.member import HEARTBEAT_MS
-from streams.web.consensus import ANSWER_S, FORWARD_S
+from streams.web.leader_calls import ANSWER_S, FORWARD_S
 
 PATH = "/kv/locks/a"
 APPEND_S = 0.01
@@ -92,3 +92,34 @@ async def test_a_lease_counts_from_the_attempt_that_renewed_it(nodes, monkeypatc
             await asyncio.sleep(60)
 
         assert not lock.lost.is_set()
+
+
+async def renew_many(node, renewal):
+    """Every third names an old version; return the number of forwarded requests."""
+    bodies = [renewal, renewal, renewal | {"renew": 1}] * 30
+    forwarder = node.routes.forwarder
+    with mock.patch.object(forwarder, "request", wraps=forwarder.request) as request:
+        answers = await asyncio.gather(*(node.post(PATH, body) for body in bodies))
+
+    assert [status for status, _ in answers] == [200, 200, 409] * 30
+    assert answers == [await node.post(PATH, body) for body in bodies[:3]] * 30
+    return request.call_count
+
+
+@pytest.mark.parametrize(("ttl_ms", "request_count"), [(30_000, 2), (5_000, 90)])
+async def test_renewals_of_long_leases_share_a_request(nodes, renewal, ttl_ms, request_count):
+    assert await renew_many(nodes[1], renewal | {"ttl_ms": ttl_ms}) == request_count
+
+
+async def test_a_leader_that_knows_no_batches_gets_single_renewals(nodes, renewal, monkeypatch):
+    monkeypatch.setattr("streams.web.consensus.is_small_key_write", lambda _: False)
+
+    assert await renew_many(nodes[1], renewal) == 91
+
+
+async def test_batches_outlast_their_leader(nodes, renewal, monkeypatch):
+    monkeypatch.setattr("streams.web.leader_calls._BATCH_BYTES_MAX", 1_000)
+    with mock.patch("streams.consensus.member.Member.resignation", return_value=None):
+        await nodes[0].leave_group()
+
+    assert 2 < await renew_many(nodes[1], renewal) < 10

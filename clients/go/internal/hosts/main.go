@@ -6,6 +6,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"flag"
 	"log"
@@ -75,7 +76,9 @@ func (h *host) follow(ctx context.Context) error {
 }
 
 func start(name string) *host {
-	ownConnections := &http.Client{Transport: &http.Transport{}}
+	// Cheap handshakes, because all hosts share the servers' CPU.
+	resuming := &tls.Config{ClientSessionCache: tls.NewLRUClientSessionCache(1), CurvePreferences: []tls.CurveID{tls.X25519}}
+	ownConnections := &http.Client{Transport: &http.Transport{TLSClientConfig: resuming}}
 	client := &dwcp.Client{URL: *address, WriteToken: os.Getenv("DWCP_TOKEN"), HTTP: ownConnections}
 	h := &host{Name: name, client: client}
 	for _, work := range []func(context.Context) error{h.beat, h.holdLease, h.follow} {
