@@ -164,6 +164,7 @@ def _passed_on(status: int, text: str) -> web.Response | None:
 @contextlib.asynccontextmanager
 async def _while_leading(agent: GroupAgent, url: str, after_s: float) -> AsyncIterator[None]:
     """Raise TimeoutError in a block that has taken a while, unless that node still leads."""
+    timer: asyncio.TimerHandle
 
     def check() -> None:
         nonlocal timer
