@@ -29,7 +29,7 @@ from streams.web.server.forwarding import FORWARDED, Forwarder
 ANSWER_S: Final = 5.0
 """How long a node tries; clients go on, perhaps with another node."""
 FORWARD_S: Final = 2.5
-"""Then it gives up on a leader that is silent in the log, too. A slow one would get a retry."""
+"""After this long, a request waits only while its leader still writes to the log."""
 _UNAVAILABLE: Final = '"reason": "Unavailable"'
 GATHER_S: Final = 0.1
 _BATCH_BYTES_MAX: Final = 4_000  # a larger request would have to queue at the leader
@@ -73,7 +73,7 @@ class _Batch:
 
 
 class LeaderCalls:
-    """Those of one node."""
+    """Forwards one node's requests."""
 
     def __init__(self, forwarder: Forwarder) -> None:
         self._forwarder = forwarder
