@@ -8,7 +8,7 @@ Exit codes: 0 done, 1 the command's own verdict is bad, 2 wrong use, 3 an error 
 import functools
 import os
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any, Final, NoReturn, ParamSpec, TypeVar
 
@@ -27,7 +27,7 @@ console = LiteralConsole()  # results
 progress_console = LiteralConsole(stderr=True)  # progress and errors
 
 
-def emit_json(value: dict[str, Any]) -> None:
+def emit_json(value: Mapping[str, Any]) -> None:
     """Write the one JSON object of a command, as the last line of stdout."""
     click.echo(json_text(value))
 

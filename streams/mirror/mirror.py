@@ -28,8 +28,8 @@ from streams.mirror.mirrormaker.checkpoints import CheckpointWriter
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.mirrormaker.heartbeats import write_heartbeats
 from streams.mirror.mirrormaker.takeover import Takeover
-from streams.mirror.model.copy_status import Row
 from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.offset_sync.offset_lookup import OffsetLookup
 from streams.mirror.positions.store import PositionStores
@@ -260,7 +260,7 @@ class Mirror:
         """Partitions of `dwcp.state` whose copies this node knows."""
         return self._workload.held
 
-    def to_json(self) -> list[Row]:
+    def to_json(self) -> list[TopicRow]:
         """Return the status of the partitions that this node mirrors or serves, by topic."""
         for rule in self.rules.all():  # also before the stored rules can be read
             self._task(rule.source)

@@ -14,7 +14,8 @@ from streams.mirror.mirror import Mirror
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.rule import Rule
 from streams.mirror.settings import MirrorSettings
-from streams.mirror.status.readiness import readiness, region_view
+from streams.mirror.status.readiness import readiness
+from streams.mirror.status.region_view import region_view
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading

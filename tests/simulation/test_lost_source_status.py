@@ -14,7 +14,8 @@ from streams import topics
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.rule import Rule
-from streams.mirror.status.readiness import readiness, region_view
+from streams.mirror.status.readiness import readiness
+from streams.mirror.status.region_view import region_view
 from streams.web.mirror.metrics import mirror_metrics
 from tests.harness.simulated.mirror_regions import COPY, share
 from tests.harness.waiting import pause_s

@@ -5,7 +5,8 @@ import pytest
 from dwcp.cli.mirror.readiness import _show
 from dwcp.cli.output import console
 from streams.mirror.model.copy_status import CopyStatus, topic_row
-from streams.mirror.status.readiness import readiness, region_view
+from streams.mirror.status.readiness import readiness
+from streams.mirror.status.region_view import region_view
 from streams.web.console.consumer_lag import Commit, lags
 from streams.web.console.topic_detail import topic_detail
 from streams.web.console.topic_history import SAMPLES_MAX, TopicHistory, joined_columns, times

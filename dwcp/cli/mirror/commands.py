@@ -27,6 +27,8 @@ from dwcp.cli.mirror.verify import verify
 from dwcp.cli.output import FAILED, check_option, console, emit_json, json_option, report_silent
 from dwcp.cli.sections import write_sections
 from dwcp.client.http import NodeAccess, get_from_all, post_json
+from streams.mirror.model.older_rows import read_left_out
+from streams.mirror.model.topic_rows import TopicRow
 
 from_option = click.option("--from", "source", required=True, help="Source region.")
 to_option = click.option("--to", "target", required=True, help="Region of the mirror topic.")
@@ -272,7 +274,7 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
     left_out = {
         (row["from"], row["to"], row["topic"]): row
         for answer in answers
-        for row in answer.get("left_out", ())
+        for row in read_left_out(answer)
     }
     groups = not_synced_groups(answers)
     overrides = {row["text"]: row for answer in answers for row in answer.get("overrides", ())}
@@ -347,9 +349,7 @@ def _options(rule: dict[str, Any]) -> list[str]:
     return [name.replace("_", "-") for name in switches if rule.get(name)] + limit + values
 
 
-def _show_status(
-    rows: list[dict[str, Any]], residency: dict[str, Any], *, is_complete: bool
-) -> None:
+def _show_status(rows: list[TopicRow], residency: dict[str, Any], *, is_complete: bool) -> None:
     if rows:
         show_rows(rows)
     elif is_complete:

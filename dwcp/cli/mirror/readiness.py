@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Final
 
 import click
 from rich.table import Table
@@ -12,12 +12,17 @@ from dwcp.cli.literal import styled, visible
 from dwcp.cli.mirror.status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client.http import NodeAccess, get_from_all, post_json
+from streams.mirror.model.older_rows import read_view
+from streams.mirror.model.readiness_rows import (
+    DirectionReadiness,
+    FailoverReadiness,
+    RegionAcl,
+    Verdict,
+)
 from streams.mirror.rights.comparison import acl_text, right_text, vanished_text
 
 SHOWN: Final = 10  # topics, and groups
 _COLOURS: Final = {"ready": "green", "at risk": "red"}
-
-Json = dict[str, Any]
 
 
 @click.command(
@@ -51,19 +56,19 @@ def readiness(
         _forget_acls(urls, access, as_json=as_json)
         return
     answers, silent = asyncio.run(get_from_all(urls, "/mirror/readiness?scope=views", access))
-    views = {view["region"]: view for answer in answers for view in answer["views"]}
+    views = {view["region"]: read_view(view) for answer in answers for view in answer["views"]}
     unheard = {region for answer in answers for region in answer["silent"]} - views.keys()
     result = model.readiness([*views.values()], [*unheard, *silent])
     if as_json:
         emit_json(result)
     else:
         _show(result)
-    if result["verdict"] != model.Verdict.READY:
+    if result["verdict"] != Verdict.READY:
         raise SystemExit(FAILED)
 
 
 def _forget_acls(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) -> None:
-    rows: list[Json] = []
+    rows: list[RegionAcl] = []
     for url in urls:
         answer = asyncio.run(post_json(url, "/mirror/forget-acls", {}, access))
         rows += [row for row in answer["forgotten"] if row not in rows]
@@ -76,7 +81,7 @@ def _forget_acls(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) ->
         console.print("no grant or fence has disappeared")
 
 
-def _show(result: Json) -> None:
+def _show(result: FailoverReadiness) -> None:
     if result["directions"]:
         console.print(_table(result["directions"]))
     elif not result["silent"]:
@@ -107,7 +112,7 @@ def _show(result: Json) -> None:
         console.print(f"no answer from {name}", style="bold red")
 
 
-def _table(directions: list[Json]) -> Table:
+def _table(directions: list[DirectionReadiness]) -> Table:
     table = Table("if lost", "go on in", "verdict", box=None)
     for name in ("records at risk", "seconds", "topics ready", "groups exact"):
         table.add_column(name, justify="right")
@@ -134,7 +139,7 @@ def _records(total: int | None, known: int) -> str:
     return f"{total:,}"
 
 
-def _rights_notes(result: Json) -> Iterator[str]:
+def _rights_notes(result: FailoverReadiness) -> Iterator[str]:
     for row in result["directions"]:
         if count := row["rights_missing"]:
             command = f"dwcp mirror drill --from {row['from']} --to {row['to']}"
@@ -146,7 +151,7 @@ def _rights_notes(result: Json) -> Iterator[str]:
         yield f"missing in {right['to']}: {right_text(right)}"
 
 
-def _added_acl_notes(result: Json) -> Iterator[str]:
+def _added_acl_notes(result: FailoverReadiness) -> Iterator[str]:
     if result["vanished_acls"] or result["acl_doubts"]:
         yield "restore these ACLs, or accept their loss with `dwcp mirror readiness --forget-acls`:"
     yield from map(vanished_text, result["vanished_acls"])
@@ -154,7 +159,7 @@ def _added_acl_notes(result: Json) -> Iterator[str]:
         yield f"grants and fences in {region} are not checked: {text}"
 
 
-def _topic_notes(result: Json) -> Iterator[str]:
+def _topic_notes(result: FailoverReadiness) -> Iterator[str]:
     def left_out(*, is_copy: bool) -> Iterator[str]:
         for row in result["left_out"]:
             if row["is_copy"] == is_copy:
@@ -163,16 +168,16 @@ def _topic_notes(result: Json) -> Iterator[str]:
 
     yield from left_out(is_copy=False)
     for row in result["topics"]:
-        if row["verdict"] in ("at risk", "unknown"):
+        if row["verdict"] in (Verdict.AT_RISK, Verdict.UNKNOWN):
             lag = _records(row["lag_records"], row["known_lag_records"])
             text = f"topic {row['topic']}, {row['from']} to {row['to']}: {row['state']}"
-            if row.get("stored_age_s") is not None:
+            if row["stored_age_s"] is not None:
                 text += f", position stored {duration(row['stored_age_s'])} ago"
             yield f"{text}, lag {lag}: {row['reason']}".removesuffix(": ")
     yield from left_out(is_copy=True)
 
 
-def _group_notes(result: Json) -> Iterator[str]:
+def _group_notes(result: FailoverReadiness) -> Iterator[str]:
     for row in result["directions"]:
         if row["groups_doubt"]:
             yield f"groups in {row['from']} may not be synced to {row['to']}: {row['groups_doubt']}"
@@ -183,6 +188,6 @@ def _group_notes(result: Json) -> Iterator[str]:
                 text = f"{standby['move']}: {standby['reason']}"
                 yield f"group {group['group']}, {way}: {text}"
     for rule in result["unmatched"]:
-        yield f"group {rule.get('name', rule['group'])}: {rule['reason']}"
-    for group in result["left_out_groups"]:
-        yield f"group {group['group']} of {group['home']}: left out: {group['reason']}"
+        yield f"group {rule['name']}: {rule['reason']}"
+    for idle in result["left_out_groups"]:
+        yield f"group {idle['group']} of {idle['home']}: left out: {idle['reason']}"

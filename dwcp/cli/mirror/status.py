@@ -9,6 +9,10 @@ from rich.table import Table
 
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import console
+from streams.mirror.model.group_rows import UnsyncedGroup
+from streams.mirror.model.older_rows import read_topics
+from streams.mirror.model.readiness_rows import Verdict
+from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 
 RETENTION_RISK_S: Final = 6 * 3_600  # as the alert DwcpMirrorRetentionRisk
 REASONS_SHOWN: Final = 3  # of one topic and cause: a broker's outage gives one for each partition
@@ -17,25 +21,27 @@ GROUPS_SHOWN: Final = 20  # of those with the same reason
 _COLOURS: Final = {"up": "green", "catching up": "yellow", "starting": "yellow", "paused": "yellow"}
 _DELIVERY: Final = {True: "exactly once", False: "at least once", None: "unknown"}
 
-Row = dict[str, Any]
 
-
-def join_ends(answers: list[dict[str, Any]]) -> list[Row]:
+def join_ends(answers: list[dict[str, Any]]) -> list[TopicRow]:
     """Return one row per mirror topic: the target's, plus what only the source knows."""
-    by_topic: dict[tuple[str, ...], dict[str, Row]] = {}
+    by_topic: dict[tuple[str, ...], dict[str, TopicRow]] = {}
     for answer in answers:
         (region,) = answer["residency"]
-        for row in answer["topics"]:
+        for row in read_topics(answer["topics"], region):
             by_topic.setdefault((row["from"], row["to"], row["topic"]), {})[region] = row
     rows = []
     for (source, target, _), ends in by_topic.items():
-        row, at_source = ends.get(target) or ends[source], ends.get(source, {})
-        names = ["retention_loss_s", *(("lag_records", "lag_s") if row["state"] == "down" else ())]
-        rows.append(row | {name: at_source[name] for name in names if name in at_source})
+        row = ends.get(target) or ends[source]
+        at_source = ends.get(source, row)
+        row["retention_loss_s"] = at_source["retention_loss_s"]
+        if row["state"] == "down":
+            row["lag_records"] = at_source["lag_records"]
+            row["lag_s"] = at_source["lag_s"]
+        rows.append(row)
     return rows
 
 
-def show_rows(rows: list[Row]) -> None:
+def show_rows(rows: list[TopicRow]) -> None:
     """Print the table, then every cause and warning."""
     has_modes = any(row.get("transactions") is False for row in rows)
     table = Table("state", "topic", "from", "to", *["delivery"] * has_modes, box=None)
@@ -54,22 +60,22 @@ def show_rows(rows: list[Row]) -> None:
             console.print(f"{row['topic']}{way}: {note}")
 
 
-def not_synced_groups(answers: list[dict[str, Any]]) -> list[Row]:
+def not_synced_groups(answers: list[dict[str, Any]]) -> list[UnsyncedGroup]:
     """Return one row for each selected group that is not synced, the worst first."""
     from streams.mirror.offset_sync.reports import joined_not_synced  # noqa: PLC0415 - a fast `--help`
 
     return joined_not_synced(answer.get("groups_not_synced", ()) for answer in answers)
 
 
-def show_left_out(topics: Iterable[Row], groups: Iterable[Row]) -> None:
+def show_left_out(topics: Iterable[LeftOutTopic], groups: Iterable[UnsyncedGroup]) -> None:
     """Name what rules select and is not mirrored or synced."""
     for row in topics:
         text = f"{row['topic']} of {row['from']} is not copied to {row['to']}: {row['reason']}"
         console.print(visible(text))
     by_reason: dict[str, list[str]] = {}
-    for row in groups:
-        reason = f"{row['from']} to {row['to']}: {row['state']}: {row['reason']}"
-        by_reason.setdefault(reason, []).append(row["group"])
+    for group in groups:
+        reason = f"{group['from']} to {group['to']}: {group['state']}: {group['reason']}"
+        by_reason.setdefault(reason, []).append(group["group"])
     for reason, names in by_reason.items():
         text = f"group{'s' * (len(names) > 1)} {', '.join(names[:GROUPS_SHOWN])}"
         if len(names) > GROUPS_SHOWN:
@@ -77,27 +83,29 @@ def show_left_out(topics: Iterable[Row], groups: Iterable[Row]) -> None:
         console.print(visible(f"{text}, {reason}"))
 
 
-def is_well(rows: list[Row], left_out: Iterable[Row], groups: Iterable[Row]) -> bool:
+def is_well(
+    rows: list[TopicRow], left_out: Iterable[LeftOutTopic], groups: Iterable[UnsyncedGroup]
+) -> bool:
     """Tell whether something is mirrored, and nothing is at risk or unknown."""
     from streams.mirror.offset_sync.reports import needs_attention  # noqa: PLC0415 - a fast `--help`
-    from streams.mirror.status.readiness import Verdict, topic_verdict  # noqa: PLC0415
+    from streams.mirror.status.topic_readiness import topic_verdict  # noqa: PLC0415
 
     return (
         bool(rows)
         and {*map(topic_verdict, rows)} <= {Verdict.READY, Verdict.NOT_MIRRORED}
-        and all(row.get("is_copy") for row in left_out)
+        and all(row["is_copy"] for row in left_out)
         and not any(map(needs_attention, groups))
     )
 
 
-def _lag(row: Row) -> str:
+def _lag(row: TopicRow) -> str:
     records = "unknown" if row["lag_records"] is None else f"{row['lag_records']:,}"
     return f"{records} / {row['lag_s']:.1f} s" if row["lag_s"] else records
 
 
-def _catch_up(row: Row) -> str:
-    seconds = row.get("catch_up_s")
-    return duration(seconds) if seconds else row.get("catch_up", "-")
+def _catch_up(row: TopicRow) -> str:
+    seconds = row["catch_up_s"]
+    return duration(seconds) if seconds else row["catch_up"]
 
 
 def duration(seconds: float) -> str:
@@ -105,7 +113,7 @@ def duration(seconds: float) -> str:
     return str(timedelta(seconds=round(seconds)))
 
 
-def _offsets(row: Row) -> str:
+def _offsets(row: TopicRow) -> str:
     pairs = [
         f"{number}:{'unknown' if partition['offset'] is None else partition['offset']}"
         for number, partition in row["partitions"].items()
@@ -114,18 +122,18 @@ def _offsets(row: Row) -> str:
     return f"the source offsets {' '.join(pairs[:OFFSETS_SHOWN])}{more}"
 
 
-def _notes(row: Row) -> Iterator[str]:
-    affected: dict[str, list[str]] = {t: [] for t in (row["reason"], *row.get("warnings", ()))}
+def _notes(row: TopicRow) -> Iterator[str]:
+    affected: dict[str, list[str]] = {t: [] for t in (row["reason"], *row["warnings"])}
     shown, hidden = Counter[str](), Counter[str]()  # by cause
     for number, partition in row["partitions"].items():
-        reason, cause = partition["reason"], partition.get("cause")
+        reason, cause = partition["reason"], partition["cause"]
         if cause and not affected.get(reason):
             # Each stopped partition needs a decision of its own.
-            if shown[cause] >= REASONS_SHOWN and partition.get("state") != "stopped":
+            if shown[cause] >= REASONS_SHOWN and partition["state"] != "stopped":
                 hidden[cause] += 1
                 reason = ""
             shown[cause] += 1
-        for text in dict.fromkeys((reason, *partition.get("warnings", ()))):
+        for text in dict.fromkeys((reason, *partition["warnings"])):
             affected.setdefault(text, []).append(number)
     for text, numbers in affected.items():
         if text:
@@ -133,8 +141,8 @@ def _notes(row: Row) -> Iterator[str]:
             yield f"{text} (partition {', '.join(numbers)})" if is_some else text
     for cause, count in hidden.items():
         yield f"{cause}: {count:,} more partition{'s' * (count > 1)}; --json lists each one"
-    if row.get("stored_age_s") is not None:
+    if row["stored_age_s"] is not None:
         yield f"position stored {duration(row['stored_age_s'])} ago, up to {_offsets(row)}"
-    loss_s = row.get("retention_loss_s")
+    loss_s = row["retention_loss_s"]
     if loss_s is not None and loss_s < RETENTION_RISK_S:
         yield f"retention may delete records that are not mirrored yet in {duration(loss_s)}"

@@ -6,9 +6,11 @@ consumers commit for `READING_S`. Where nothing moves, they are exact.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
+
+from typing_extensions import TypedDict
 
 from connectors.log import TopicPartition
 from connectors.topic_ids import may_be_same
@@ -17,9 +19,12 @@ from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.alignment import Window, compare
 from streams.mirror.inspection.inspector import LogRange
-from streams.mirror.model.copy_status import CATCHING_UP_S, Row, total
+from streams.mirror.model.copy_status import CATCHING_UP_S, total
+from streams.mirror.model.group_rows import GroupPartition, GroupRow
+from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
 from streams.mirror.model.timing import now_s
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.move_check import RECORDS_AHEAD
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json
@@ -35,6 +40,40 @@ class Outcome(NamedTuple):
     skipped: int | None = None
     repeated: int | None = None
     not_compared: int = 0
+
+
+class TopicLoss(TypedDict):
+    """How many records of a topic the standby would lack; null if that is unknown."""
+
+    topic: str
+    target: str
+    lost: int | None
+
+
+class GroupOutcome(TypedDict):
+    """How many records a group would skip, and read twice; null if that is unknown."""
+
+    group: str
+    would_skip: int | None
+    would_repeat: int | None
+    not_compared: int
+    """Offsets of its backlog beyond what the drill reads."""
+
+
+class _Start(NamedTuple):
+    """Where a group would go on in a partition. Groups with equal ones share a comparison.
+
+    Attributes:
+        home_offset: Its committed offset at its home.
+        translated: The offset in `target` that corresponds to it.
+        offset: Where it would begin in `target`.
+    """
+
+    origin: Origin
+    home_offset: int
+    target: str
+    translated: int
+    offset: int
 
 
 class Rehearsal:
@@ -54,14 +93,14 @@ class Rehearsal:
         self._positions: dict[TopicPartition, Position] = {}
         self._compacted: dict[str, bool] = {}
         self._lost: dict[TopicPartition, int] = {}
-        self._outcomes: dict[tuple[object, ...], Outcome] = {}
-        self._later: dict[tuple[object, ...], int | None] = {}
+        self._outcomes: dict[_Start, Outcome] = {}
+        self._later_offsets: dict[tuple[str, Origin], int] = {}
 
     async def run(
         self,
-        topics: Sequence[Row],
-        groups: Sequence[Row],
-        survey: Callable[[], Awaitable[Sequence[Row]]],
+        topics: Sequence[TopicRow],
+        groups: Sequence[GroupRow],
+        survey: Callable[[], Awaitable[Sequence[GroupRow]]],
     ) -> None:
         """Compare; `survey` has just returned `groups`. Raises LogError."""
         began_s = now_s()
@@ -70,15 +109,15 @@ class Rehearsal:
         ends = await self._inspector.partitions(self._source, [row["topic"] for row in topics])
         if groups:
             await asyncio.sleep(began_s + READING_S - now_s())
-            self._later = {
-                (row["group"], *_origin(entry)): entry["home_offset"]
+            self._later_offsets = {
+                (row["group"], _origin(entry)): entry["home_offset"] or 0
                 for row in await survey()
                 if row["is_known"]
                 for entry in row["partitions"]
             }
-        entries = {_key(e): e for row in groups for e in row["partitions"] if _start(e) is not None}
+        starts = dict.fromkeys(_start(entry) for row in groups for entry in row["partitions"])
         checks = [partial(self._count_lost, end) for end in ends]
-        checks += (partial(self._read_as_group, entry) for entry in entries.values())
+        checks += (partial(self._read_as_group, start) for start in starts if start is not None)
         self.planned = len(checks)
         await check_each(checks, self._attempt, BUDGET_S)
         if self.done < self.planned:
@@ -86,7 +125,7 @@ class Rehearsal:
                 f"{self.planned - self.done:,} comparisons did not fit into {BUDGET_S:g} s"
             )
 
-    def topic_result(self, row: Row) -> Json:
+    def topic_result(self, row: TopicRow) -> TopicLoss:
         """Return how many records of a topic the standby would lack."""
         numbers = [*map(int, row["partitions"])] or [0]
         is_comparable = row["cause"] not in OFFSETS_INCOMPARABLE
@@ -97,9 +136,9 @@ class Rehearsal:
             "lost": lost if is_comparable else None,
         }
 
-    def group_result(self, row: Row) -> Json:
+    def group_result(self, row: GroupRow) -> GroupOutcome:
         """Return what a group would skip and repeat."""
-        outcomes = [self._outcomes.get(_key(entry), Outcome()) for entry in row["partitions"]]
+        outcomes = [self._outcome(entry) for entry in row["partitions"]]
         if not outcomes or row["error"] or not row["is_known"]:
             outcomes.append(Outcome())
         progress = (self._progress(row["group"], entry) for entry in row["partitions"])
@@ -110,10 +149,16 @@ class Rehearsal:
             "not_compared": sum(outcome.not_compared for outcome in outcomes),
         }
 
-    def _progress(self, group: str, entry: Row) -> int | None:
-        if (key := (group, *_origin(entry))) not in self._later:
+    def _outcome(self, entry: GroupPartition) -> Outcome:
+        start = _start(entry)
+        return Outcome() if start is None else self._outcomes.get(start, Outcome())
+
+    def _progress(self, group: str, entry: GroupPartition) -> int | None:
+        """Return how far a group has moved during the drill: a loss would make those duplicates."""
+        later_offset = self._later_offsets.get((group, _origin(entry)))
+        if later_offset is None:
             return None
-        return max(0, (self._later[key] or 0) - int(entry["home_offset"] or 0))
+        return max(0, later_offset - (entry["home_offset"] or 0))
 
     async def _attempt(self, check: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -130,7 +175,8 @@ class Rehearsal:
         return len(window.records) + window.unread_offsets
 
     async def _count_lost(self, end: Json) -> None:
-        tp, stable = (end["topic"], end["partition"]), end["last_stable_offset"]
+        tp = (end["topic"], end["partition"])
+        stable = end["last_stable_offset"]
         if (position := self._positions.get(tp)) is None:  # another replicator may have copied some
             if end["start_offset"] == end["high_watermark"]:
                 self._lost[tp] = 0
@@ -141,22 +187,20 @@ class Rehearsal:
             committed = await self._count(self._source, LogRange(*tp, position.offset, stable))
             self._lost[tp] = committed + end["high_watermark"] - stable
 
-    async def _read_as_group(self, entry: Row) -> None:
-        region, start = self._inspector.region, _start(entry) or 0
-        tp, target_tp = (entry["topic"], entry["partition"]), (entry["target"], entry["partition"])
+    async def _read_as_group(self, start: _Start) -> None:
+        region = self._inspector.region
+        tp = (start.origin.topic, start.origin.partition)
+        target_tp = (start.target, start.origin.partition)
         position = self._positions.get(tp)
-        if entry["region"] != self._source:  # at its home it reads a mirror topic
-            wanted = entry["target_offset"]
-            self._outcomes[_key(entry)] = Outcome(
-                await self._count(region, LogRange(*target_tp, wanted, start)),
-                await self._count(region, LogRange(*target_tp, start, wanted)),
+        if start.origin.region != self._source:  # at its home it reads a mirror topic
+            self._outcomes[start] = Outcome(
+                await self._count(region, LogRange(*target_tp, start.translated, start.offset)),
+                await self._count(region, LogRange(*target_tp, start.offset, start.translated)),
             )
         elif position is not None:
-            begin = position.seam.target if position.seam else None if position.offset else 0
-            end = position.target_end.offset if position.target_end else begin
-            self._outcomes[_key(entry)] = await self._compare(
-                LogRange(*tp, entry["home_offset"] or 0, position.offset),
-                LogRange(*target_tp, start, end),
+            self._outcomes[start] = await self._compare(
+                LogRange(*tp, start.home_offset, position.offset),
+                LogRange(*target_tp, start.offset, _target_end(position)),
             )
 
     async def _compare(self, at_source: LogRange, here: LogRange) -> Outcome:
@@ -188,28 +232,39 @@ def outcome_of(unread: Window, ahead: Window, *, is_compacted: bool) -> Outcome:
     )
     if is_cut and unread.records and len(leading) == len(ahead.records):
         return Outcome()  # the two windows have no record in common
-    not_compared, repeated = unread.unread_offsets + unmatched, len(leading)
+    not_compared = unread.unread_offsets + unmatched
+    repeated = len(leading)
     if is_compacted and is_cut:  # a later record may have replaced them
-        not_compared, missing = not_compared + len(missing), []
+        not_compared += len(missing)
+        missing = []
     if not unread.records:
         repeated += ahead.unread_offsets
-    elif not (is_cut or is_compacted):  # a copy without transactions may have repeats anywhere
+    elif not (is_cut or is_compacted):  # a copy without transactions may have duplicates anywhere
         repeated = len(ahead.records) - (len(unread.records) - len(missing))
     return Outcome(len(missing), repeated, not_compared)
 
 
-def _start(entry: Mapping[str, int | None]) -> int | None:
-    """Return where a group would begin here; None if that offset means nothing."""
-    committed, wanted = entry["committed"], entry["target_offset"]
-    if wanted is None:
+def _start(entry: GroupPartition) -> _Start | None:
+    """Return None if the group has no meaningful offset here."""
+    translated = entry["target_offset"]
+    if translated is None:
         return None
-    return max(wanted, committed or 0) if entry.get("deferred") else committed
+    offset = entry["committed"]
+    if entry.get("deferred"):
+        offset = max(translated, offset or 0)
+    if offset is None:
+        return None
+    return _Start(_origin(entry), entry["home_offset"] or 0, entry["target"], translated, offset)
 
 
-def _origin(entry: Row) -> tuple[object, ...]:
-    return entry["region"], entry["topic"], entry["partition"]
+def _origin(entry: GroupPartition) -> Origin:
+    return Origin(entry["region"], entry["topic"], entry["partition"])
 
 
-def _key(entry: Row) -> tuple[object, ...]:
-    """Groups at the same offsets share one comparison."""
-    return *_origin(entry), entry["home_offset"], _start(entry)
+def _target_end(position: Position) -> int | None:
+    """Return where the mirror partition ended at this position, if that was stored."""
+    if position.target_end is not None:
+        return position.target_end.offset
+    if position.seam is not None:  # nothing was copied since mirroring began
+        return position.seam.target
+    return 0 if position.offset == 0 else None

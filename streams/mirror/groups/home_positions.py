@@ -5,6 +5,7 @@ from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from streams.mirror.groups.internal_topics import InternalTopic
+from streams.mirror.model.group_rows import GroupPartition
 from streams.mirror.model.origin import Origin
 
 OWN: Final = "dwcp"  # stands for the protocol type of the groups in which DWCP's nodes share work
@@ -35,9 +36,16 @@ class HomePosition(NamedTuple):
     is_owner: bool = False
     error: str = ""
 
-    def commit_json(self) -> dict[str, Any]:
-        """Return the commit as the home's Kafka has it."""
-        return {"home_topic": self.name, "home_committed": self.committed}
+    def to_row(self, origin: Origin) -> GroupPartition:
+        """Return the partition's entry in the row of its group, as its home reports it."""
+        return {
+            "region": origin.region,
+            "topic": origin.topic,
+            "partition": origin.partition,
+            "offset": self.offset,
+            "home_topic": self.name,
+            "home_committed": self.committed,
+        }
 
 
 _FIELDS: Final = itemgetter(*HomePosition._fields)

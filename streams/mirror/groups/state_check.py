@@ -15,6 +15,7 @@ from streams.mirror.groups.internal_topics import InternalTopic, is_changelog
 from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.inspector import LogRange, or_raise
 from streams.mirror.model.copy_status import PAUSED, STOPPED
+from streams.mirror.model.group_rows import StreamsTopic
 from streams.mirror.model.origin import Origin
 from streams.mirror.protocol.queries import Json
 from streams.mirror.translation.translator import Translator, described
@@ -51,6 +52,16 @@ class Arrival:
     arrived: list[int] = field(default_factory=list)
     error: str = ""
     warning: str = ""
+
+    def to_json(self) -> StreamsTopic:
+        """Return its entry in a group's row."""
+        return {
+            "topic": self.topic,
+            "partition_count": self.partition_count,
+            "arrived": list(self.arrived),
+            "error": self.error,
+            "warning": self.warning,
+        }
 
 
 async def answer_internal_ends(log_: Log, translator: Translator, peer: str, query: Json) -> Json:
@@ -172,7 +183,7 @@ class StateCheck:
         if is_changelog(name):
             if await self._translator.left_out(copy, wanted.start, is_final=True):
                 raise _NotArrivedError("its mirror began after the first record (--at)")
-            arrival.warning = arrival.warning or next(iter(copy.position.warnings), "")
+            arrival.warning = arrival.warning or next(map(str, copy.position.warnings), "")
 
     async def _is_missing(self, origin: Origin, rest: LogRange, start: int) -> bool:
         is_deleted = rest.start < start and is_changelog(origin.topic)

@@ -13,6 +13,7 @@ import structlog
 from connectors.log import Log
 from schemas.errors import LogError
 from streams.mirror.groups.homes import Home, Homes
+from streams.mirror.model.group_rows import FailoverReport
 from streams.settings_topic import SettingsView, load_settings, save_setting, save_settings
 
 log = structlog.get_logger(__name__)
@@ -72,7 +73,7 @@ class StoredHomes:
             self._is_in_doubt = True
             raise
 
-    async def note_move(self, home: Home, report: dict[str, Any]) -> None:
+    async def note_move(self, home: Home, report: FailoverReport) -> None:
         """Keep what a failover did, if Kafka takes it: the group has moved all the same."""
         try:
             await save_setting(self._log, f"{_MOVES}{home.group}/{home.moves}", report)

@@ -7,10 +7,19 @@ lag is unknown (None) if that of any partition is.
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Final, cast
 
 from streams.forecast.catch_up import worst_outlook
 from streams.mirror.model.problems import Problem
+from streams.mirror.model.topic_rows import (
+    CatchUpForecast,
+    MirrorHealth,
+    PartitionRow,
+    TopicRow,
+    TopicTotals,
+    TopicTraffic,
+    no_forecast,
+)
 
 CATCHING_UP_S: Final = 2.0  # the copy of a busy topic is always a moment behind
 FRESH_S: Final = 7.0  # an older answer of the other region is no evidence
@@ -23,8 +32,6 @@ WAITING: Final = "waiting"  # for something that is retried: a topic, a broker, 
 DOWN: Final = "down"
 STOPPED: Final = "stopped"
 STATES: Final = (STOPPED, DOWN, WAITING, PAUSED, STARTING, CATCHING_UP, UP)  # worst first
-
-Row = dict[str, Any]
 
 
 @dataclass(slots=True)
@@ -56,7 +63,7 @@ class CopyStatus:
     records: int = 0
     bytes: int = 0
     cause: str = ""
-    warnings: Sequence[str] = ()
+    warnings: Sequence[Problem] = ()
     checked_s: float | None = None
     resume_offset: int | None = None
     topic_id: str = ""
@@ -68,29 +75,48 @@ class CopyStatus:
     def set_state(self, state: str, problem: Problem | None) -> None:
         """Set the state together with its cause and reason."""
         self.state = state
-        self.cause, self.reason = (
-            ("", "") if problem is None else (str(problem.cause), str(problem))
-        )
+        self.cause = "" if problem is None else str(problem.cause)
+        self.reason = "" if problem is None else str(problem)
 
-    def to_json(self) -> Row:
+    def to_json(self) -> PartitionRow:
         """Return the partition's entry in a row."""
-        return {
+        warnings = [str(warning) for warning in self.warnings]
+        row: PartitionRow = {
             "state": self.state,
             "cause": self.cause,
-            "reason": self.reason or next(iter(self.warnings), ""),
-            "warnings": [*self.warnings],
+            "reason": self.reason or next(iter(warnings), ""),
+            "warnings": warnings,
             "offset": self.offset,
             "lag_records": self.lag_records,
             "lag_s": _rounded(self.lag_s),
             "checked_s": _rounded(self.checked_s),
             "resume_offset": self.resume_offset,
-        } | ({} if self.stored_age_s is None else {"stored_age_s": _rounded(self.stored_age_s)})
+        }
+        if self.stored_age_s is not None:
+            row["stored_age_s"] = round(self.stored_age_s, 3)
+        return row
+
+
+class _PartitionSummary(MirrorHealth):
+    stored_age_s: float | None
+    partitions: dict[str, PartitionRow]
 
 
 def total(counts: Iterable[int | None]) -> int | None:
     """Return a sum, which is unknown if any part is."""
     parts = [*counts]
     return None if None in parts else sum(filter(None, parts))
+
+
+def longest(durations_s: Iterable[float | None]) -> float | None:
+    """Return a maximum, which is unknown if any part is, or if there is none."""
+    parts = [*durations_s]
+    return None if None in parts else max((part or 0.0 for part in parts), default=None)
+
+
+def state_rank(state: str) -> int:
+    """Sort the worst first; a state that only a later release knows counts as the worst."""
+    return STATES.index(state) if state in STATES else 0
 
 
 def copying_state(lag_s: float) -> str:
@@ -104,9 +130,9 @@ def topic_row(
     topic: str,
     copies: Mapping[int, CopyStatus],
     side: str = "target",
-) -> Row:
+) -> TopicRow:
     """Return the row of a topic; `side` says which of the two regions reports it."""
-    return {
+    traffic: TopicTraffic = {
         "from": source,
         "to": target_region,
         "topic": topic,
@@ -116,82 +142,91 @@ def topic_row(
         "bytes": sum(copy.bytes for copy in copies.values()),
         "timed_records": sum(copy.timed_records for copy in copies.values()),
         "latency_sum_s": sum(copy.latency_sum_s for copy in copies.values()),
-        **_summary({str(number): copy.to_json() for number, copy in copies.items()}),
     }
+    partitions = {str(number): copy.to_json() for number, copy in copies.items()}
+    return {**traffic, **no_forecast(), **_summary(partitions)}
 
 
-def joined_rows(answers: Iterable[Iterable[Row]], expected: Iterable[Row] = ()) -> list[Row]:
+def joined_rows(
+    answers: Iterable[Iterable[TopicRow]], expected: Iterable[TopicRow] = ()
+) -> list[TopicRow]:
     """Join the rows of a region's nodes.
 
     Args:
         answers: Each node's rows. If two report a partition, the more recent evidence counts.
         expected: What to show for partitions that no node reports.
     """
-    rows: dict[tuple[str, str, str], Row] = {}
+    rows: dict[tuple[str, str, str], TopicRow] = {}
     for row in (row for answer in answers for row in answer):
         known = rows.get(row_key(row))
         rows[row_key(row)] = row if known is None else _joined(known, row)
     for row in expected:
         known = rows.get(row_key(row), row)
         if known is row or row["partitions"].keys() - known["partitions"].keys():
-            known = known | worst_outlook(known, row)
-        rows[row_key(row)] = known | _summary(row["partitions"] | known["partitions"])
+            known = {**known, **_worst_forecast(known, row)}
+        rows[row_key(row)] = {**known, **_summary(row["partitions"] | known["partitions"])}
     return [rows[key] for key in sorted(rows)]
 
 
-def row_key(row: Row) -> tuple[str, str, str]:
+def row_key(row: TopicTotals) -> tuple[str, str, str]:
     """Return what identifies a row."""
     return row["from"], row["to"], row["topic"]
 
 
-def legacy_row(row: Row) -> Row:
+def legacy_row(row: TopicRow) -> TopicRow:
     """Return a row that a node of release 0.1.0 can join: it fails on new states and on None."""
     state = WAITING if row["state"] == STARTING else row["state"]
     return row | {"state": state, "lag_s": row["lag_s"] or 0.0}
 
 
-def _joined(first: Row, second: Row) -> Row:
+def _joined(first: TopicRow, second: TopicRow) -> TopicRow:
     partitions = dict(first["partitions"])
     for number, entry in second["partitions"].items():
         partitions[number] = min(partitions.get(number, entry), entry, key=_evidence_age)
     if not partitions:
         return min(first, second, key=_severity)
-    counters = ("records", "bytes", "timed_records", "latency_sum_s")
-    sums = {name: first.get(name, 0) + second.get(name, 0) for name in counters}
-    return second | first | sums | worst_outlook(first, second) | _summary(partitions)
+    return {
+        **second,
+        **first,
+        "records": first["records"] + second["records"],
+        "bytes": first["bytes"] + second["bytes"],
+        "timed_records": first["timed_records"] + second["timed_records"],
+        "latency_sum_s": first["latency_sum_s"] + second["latency_sum_s"],
+        **_worst_forecast(first, second),
+        **_summary(partitions),
+    }
 
 
-def _summary(partitions: Mapping[str, Row]) -> Row:
-    """Sum up partitions; entries from nodes of release 0.1.0 lack the newer keys."""
+def _worst_forecast(*rows: CatchUpForecast) -> CatchUpForecast:
+    return cast("CatchUpForecast", worst_outlook(*rows))
+
+
+def _summary(partitions: Mapping[str, PartitionRow]) -> _PartitionSummary:
     ordered = {number: partitions[number] for number in sorted(partitions, key=int)}
     entries = ordered.values()
-    worst = min(entries, key=_severity)
-    lags = [entry["lag_records"] for entry in entries]
-    ages = [entry["lag_s"] for entry in entries]
-    warnings = [*dict.fromkeys(text for entry in entries for text in entry.get("warnings", ()))]
+    # Advice to resume at `earliest` would also move the partitions that have an exact offset.
+    worst = min(entries, key=lambda entry: (_severity(entry), entry["resume_offset"] is None))
+    lag_records = total(entry["lag_records"] for entry in entries)
+    warnings = [*dict.fromkeys(text for entry in entries for text in entry["warnings"])]
     stored_ages = [entry["stored_age_s"] for entry in entries if "stored_age_s" in entry]
     return {
         "state": worst["state"],
-        "cause": worst.get("cause", ""),
+        "cause": worst["cause"],
         "reason": worst["reason"] or next(iter(warnings), ""),
         "warnings": warnings,
-        "lag_records": None if None in lags else sum(lags),
-        "lag_s": None if None in lags or None in ages else max(ages),
+        "lag_records": lag_records,
+        "lag_s": None if lag_records is None else longest(entry["lag_s"] for entry in entries),
         "stored_age_s": min(stored_ages, default=None),  # an idle partition's position stays old
         "partitions": ordered,
     }
 
 
-def _severity(entry: Row) -> tuple[int, bool, bool]:
-    """Sort the worst first; a state that only a later release knows counts as the worst."""
-    rank = STATES.index(entry["state"]) if entry["state"] in STATES else 0
-    # Advice to resume at `earliest` would also move the partitions that have an exact offset.
-    return rank, not entry.get("cause"), entry.get("resume_offset") is None
+def _severity(entry: MirrorHealth) -> tuple[int, bool]:
+    return state_rank(entry["state"]), not entry["cause"]
 
 
-def _evidence_age(entry: Row) -> float:
-    checked_s: float | None = entry.get("checked_s")
-    return math.inf if checked_s is None else checked_s
+def _evidence_age(entry: PartitionRow) -> float:
+    return math.inf if entry["checked_s"] is None else entry["checked_s"]
 
 
 def _rounded(seconds: float | None) -> float | None:

@@ -1,10 +1,21 @@
-"""Why a partition is not being mirrored, and what an operator can do about it. Pure."""
+"""Why a partition is not being mirrored, and what an operator can do about it. Pure.
 
+A problem is stored and sent as the text `Cause: what happened`, which every release reads. Only
+this module takes such a text apart, so elsewhere no decision depends on its wording. The numbers in
+an overrun's warning are read by `positions.overruns`, which writes them.
+"""
+
+import re
 from enum import StrEnum
 from typing import Final, NamedTuple
 
 from schemas.errors import DwcpError
 from schemas.log_trouble import HINT
+from streams.mirror.model.seams import TABLES_IN_DOUBT
+
+# Older releases write and match these, so they cannot be reworded.
+_CAUSE: Final = re.compile(r"([A-Z]\w*): ")
+_DELETE: Final = "; delete "
 
 
 class Cause(StrEnum):
@@ -71,6 +82,8 @@ STORED_WARNINGS: Final = (
     Cause.SETTING_CORRECTED,
     Cause.UNREPLICATED_RECORDS,
 )
+# Printed without their cause: scripts match the beginning of the text.
+_UNNAMED: Final = frozenset({Cause.REFUSED, Cause.NO_LINK, Cause.NO_MATCHING_TOPIC})
 
 
 class Problem(NamedTuple):
@@ -79,11 +92,23 @@ class Problem(NamedTuple):
     Attributes:
         resume_offset: The source offset at which `resume --at next` continues, if there is one.
             An overrun has one only if Kafka Streams had processed all that is gone.
+        refill: Completes the advice "delete ...", if a new mirror topic would end the problem.
     """
 
     cause: str
     text: str
     resume_offset: int | None = None
+    refill: str = ""
+
+    @classmethod
+    def parse(cls, printed: str) -> "Problem":
+        """Read a stored or received text, which `str` gives back. The cause may be empty."""
+        match = _CAUSE.match(printed)
+        if match is None or match[1] in _UNNAMED:
+            return cls("", printed)
+        text = printed[match.end() :]
+        finding, _, refill = text.partition(_DELETE)
+        return cls(match[1], finding if refill else text, refill=refill)
 
     @classmethod
     def of(cls, error: DwcpError) -> "Problem":
@@ -95,10 +120,20 @@ class Problem(NamedTuple):
         """Whether going on could lose or repeat records, so that an operator must choose."""
         return self.cause in POSITION_LOST or self.cause in BAD_RECORD
 
+    @property
+    def is_table_doubt(self) -> bool:
+        """Whether it warns that a promotion may have left two compacted topics different."""
+        return self.cause == Cause.DELETES_MAY_BE_MISSING and self.text.startswith(TABLES_IN_DOUBT)
+
+    def without_refill(self) -> "Problem":
+        """Drop the advice to delete the mirror topic: once promoted, that is the live one."""
+        return self._replace(refill="")
+
     def __str__(self) -> str:
-        if self.cause in (Cause.REFUSED, Cause.NO_LINK, Cause.NO_MATCHING_TOPIC):
-            return self.text  # scripts match the beginning of these
-        return f"{self.cause}: {self.text}"
+        text = f"{self.text}{_DELETE}{self.refill}" if self.refill else self.text
+        if not self.cause or self.cause in _UNNAMED:
+            return text
+        return f"{self.cause}: {text}"
 
 
 def slow_link(bytes_per_s: int) -> Problem:
@@ -107,9 +142,9 @@ def slow_link(bytes_per_s: int) -> Problem:
     return Problem(Cause.SLOW_LINK, f"the link is slow: it carries about {rate}")
 
 
-def without_refill(warning: str) -> str:
-    """Drop a warning's advice to delete the mirror topic: once promoted, that is the live one."""
-    return warning.partition("; delete ")[0]
+def without_remedy(reason: str) -> str:
+    """Shorten a stopped partition's reason for display, by the advice of `remedy`."""
+    return reason.partition("; to ")[0]
 
 
 def remedy(problem: Problem, resume_command: str) -> str:

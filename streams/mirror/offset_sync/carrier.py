@@ -4,13 +4,14 @@ import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import dataclass
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from connectors.log import ConsumerGroups, GroupCommit, Log, PartitionOffsets, TopicPartition
 from schemas.errors import LogError
 from streams.mirror.groups.home_positions import HomeGroup, HomePosition
 from streams.mirror.inspection.inspector import Bounds, LogRange, or_raise
 from streams.mirror.model.copy_status import STOPPED
+from streams.mirror.model.group_rows import GroupPartition
 from streams.mirror.model.origin import Origin
 from streams.mirror.positions.overruns import loss_ahead
 from streams.mirror.translation.translator import (
@@ -65,27 +66,25 @@ class Carried:
         """The partition here."""
         return self.target, self.origin.partition
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> GroupPartition:
         """Return its entry in `GET /mirror/groups`."""
-        return (
-            self.origin._asdict()
-            | {
-                "offset": self.home.offset,
-                **self.home.commit_json(),
-                "home_offset": self.home.committed,
-                "metadata": self.home.metadata,
-                "target": self.target,
-                "target_offset": self.wanted,
-                "committed": self.commit.offset if self.commit else None,
-                "copied_to": self.copy.position.offset if self.copy else None,
-                "lag": self.lag,
-                "skipped": self.skipped,
-                "may_repeat": self.may_repeat,
-                "error": self.error,
-                "warning": self.warning,
-            }
-            | ({"deferred": True} if self.is_deferred else {})
-        )
+        entry: GroupPartition = {
+            **self.home.to_row(self.origin),
+            "home_offset": self.home.committed,
+            "metadata": self.home.metadata,
+            "target": self.target,
+            "target_offset": self.wanted,
+            "committed": self.commit.offset if self.commit else None,
+            "copied_to": self.copy.position.offset if self.copy else None,
+            "lag": self.lag,
+            "skipped": self.skipped,
+            "may_repeat": self.may_repeat,
+            "error": self.error,
+            "warning": self.warning,
+        }
+        if self.is_deferred:
+            entry["deferred"] = True
+        return entry
 
 
 class _Synced(NamedTuple):

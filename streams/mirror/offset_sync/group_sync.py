@@ -12,13 +12,14 @@ from connectors.log import ConsumerGroups, GroupCommits, Log
 from schemas.errors import LogError
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup, IsMirrored
-from streams.mirror.groups.homes import matches, spelled_group
+from streams.mirror.groups.homes import matches, plain_name, spelled_group
 from streams.mirror.groups.remote_groups import RemoteGroups
 from streams.mirror.groups.rotation import Rotation
 from streams.mirror.groups.rounds import Rounds, for_each
 from streams.mirror.groups.state_check import StateCheck
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import or_raise
+from streams.mirror.model.group_rows import GroupOffsets, SyncState, SyncStatus, UnsyncedGroup
 from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
 from streams.mirror.offset_sync.move_check import check_move
@@ -37,7 +38,6 @@ CARRIED_AT_ONCE: Final = 16
 STALE_S: Final = 20.0  # an older round is no evidence
 WATCH_MAX_S: Final = QUIET_S + 4.0  # of a check, up to its second look; see `rounds.BUDGET_S`
 
-Row = dict[str, Any]
 _Key = tuple[str, str]  # a group and its home
 
 
@@ -93,7 +93,7 @@ class GroupSync:
 
     async def rows(
         self, pattern: str = "*", *, check: bool = False, commit: bool = False
-    ) -> list[Row]:
+    ) -> list[GroupOffsets]:
         """Sync the groups of a pattern now and describe them; raises LogError.
 
         With `check`, offsets that may still be moving are watched for a few seconds, and then the
@@ -138,37 +138,44 @@ class GroupSync:
         )
         return results
 
-    def last_rows(self) -> list[Row]:
+    def last_rows(self) -> list[GroupOffsets]:
         """Describe all groups as of the last round, without a request to Kafka or a peer."""
         results = [r for r in self._results if self.homes.is_from(r.group, r.home)]
         if not self.is_current:
             results = [result._replace(error="the offset sync is stalled") for result in results]
         return self._rows(results, "*")
 
-    def not_synced(self) -> list[Row]:
+    def not_synced(self) -> list[UnsyncedGroup]:
         """Name the other regions' groups and rules that the last round did not sync, and why."""
         results = [r for r in self._results if self.homes.is_from(r.group, r.home)]
         rules = [home for home in self.homes.all() if home.region not in ("", self._region)]
         if not self.is_current:
-            stalled = {"state": "unknown", "reason": "the offset sync has no recent round"}
-            rows = [rule | stalled for rule in unmatched_rules(rules, (), ())]
-        else:
-            groups = [{"group": result.group, "home": result.home} for result in results]
-            groups += [  # a rule whose groups have all failed over has no spelling mistake
-                {"group": name, "home": home.region}
-                for home in self.homes.all()
-                if home.region == self._region
-                and home.before
-                and (name := spelled_group(home.group))
-            ]
-            rows = unmatched_rules(rules, groups, self.remote.silent)
-            troubled = (result.to_json() for result in results if result.state != "synced")
-            rows += [row | sync_state(row, self._region) for row in troubled]
-        return [
-            {"group": row.get("name", row["group"]), "from": row["home"], "to": self._region}
-            | {"state": row["state"], "reason": row["reason"]}
-            for row in rows
+            stalled = SyncStatus(
+                state=SyncState.UNKNOWN, reason="the offset sync has no recent round"
+            )
+            return [self._unsynced(plain_name(rule.group), rule.region, stalled) for rule in rules]
+        groups = [(result.group, result.home) for result in results]
+        groups += [  # a rule whose groups have all failed over has no spelling mistake
+            (name, home.region)
+            for home in self.homes.all()
+            if home.region == self._region and home.before and (name := spelled_group(home.group))
         ]
+        unmatched = unmatched_rules(rules, groups, self.remote.silent)
+        rows = [self._unsynced(rule["name"], rule["home"], rule) for rule in unmatched]
+        for result in results:
+            if result.state != SyncState.SYNCED:
+                status = sync_state(result.to_json(), self._region)
+                rows.append(self._unsynced(result.group, result.home, status))
+        return rows
+
+    def _unsynced(self, name: str, home: str, status: SyncStatus) -> UnsyncedGroup:
+        return {
+            "group": name,
+            "from": home,
+            "to": self._region,
+            "state": status["state"],
+            "reason": status["reason"],
+        }
 
     def carried_from(self, home: str) -> dict[str, list[Carried]]:
         """Return this node's partitions of a region's groups, as of the last round."""
@@ -179,14 +186,14 @@ class GroupSync:
         """Whether a round has succeeded recently."""
         return self._last_round_s is not None and now_s() - self._last_round_s <= STALE_S
 
-    def _rows(self, results: list[GroupResult], pattern: str) -> list[Row]:
+    def _rows(self, results: list[GroupResult], pattern: str) -> list[GroupOffsets]:
         rows = [result.to_json() for result in results]
         for name, group in self.at_home.groups.items():
             if matches(name, pattern) and self.homes.region_of(name) == self._region:
                 rows.append(self._home_row(name, group))
         return sorted(rows, key=lambda row: row["group"])
 
-    def state_counts(self) -> list[Row]:
+    def state_counts(self) -> list[dict[str, Any]]:
         """Count the groups of other regions by their sync state in the last round."""
         counts = Counter((r.home, "failed" if self._has_failed else r.state) for r in self._results)
         return [{"home": home, "state": state, "groups": n} for (home, state), n in counts.items()]
@@ -278,7 +285,7 @@ class GroupSync:
             commits = stored.get(key[0])
             result = await self._carry_group(kafka, key, groups[key], commits, is_active=is_active)
             results.append(result)
-            if result.state == "synced" and not is_fresh:
+            if result.state == SyncState.SYNCED and not is_fresh:
                 self._settled[key] = before, result
 
         async with self._log.consumer_groups() as kafka:
@@ -351,17 +358,19 @@ class GroupSync:
         self._watch.see(key, commits, now_s(), has_members=is_active, is_pending=stored.is_pending)
         self._watch.note_own(key, {c.tp: c.commit for c in partitions if c.commit})
 
-    def _home_row(self, name: str, group: HomeGroup) -> Row:
+    def _home_row(self, name: str, group: HomeGroup) -> GroupOffsets:
+        reasons = group.why_not_synced(self._region, self._region, self._is_mirrored)
         return {
             "group": name,
             "home": self._region,
             "is_known": True,
             "members_in": [self._region] if group.has_members else [],
-            "error": group.error,
-            **group.why_not_synced(self._region, self._region, self._is_mirrored),
+            "error": reasons.get("error", group.error),
+            "left_out": reasons.get("left_out", ""),
+            "doubt": reasons.get("doubt", ""),
             "partitions": [
-                origin._asdict() | {"offset": offset} | group.positions[origin].commit_json()
-                for origin, offset in group.offsets.items()
+                group.positions[origin].to_row(origin)
+                for origin in group.offsets
                 if group.positions[origin].is_owner
             ],
         }

@@ -194,5 +194,5 @@ def _refuse_known_gaps(copy: Copy, offset: int) -> None:
     for warning in copy.position.warnings:
         if read_loss(warning):  # it says where the gaps are, and the source lacks them too
             continue
-        if warning.startswith(Cause.RECORDS_SKIPPED) and offset < last_run:
+        if warning.cause == Cause.RECORDS_SKIPPED and offset < last_run:
             raise NotTranslatableError(f"records may be skipped: {warning}")

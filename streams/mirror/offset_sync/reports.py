@@ -1,20 +1,27 @@
 """What status and a failover say about a consumer group, given its rows. Pure."""
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from operator import itemgetter
 
 from streams.mirror.groups.homes import Home, plain_name, spelled_group
+from streams.mirror.model.copy_status import longest, total
+from streams.mirror.model.group_rows import (
+    FailoverReport,
+    GroupOffsets,
+    GroupPartition,
+    GroupRow,
+    StreamsTopic,
+    SyncState,
+    SyncStatus,
+    UnmatchedRule,
+    UnsyncedGroup,
+)
 from streams.mirror.offset_sync.movement import QUIET_S
 from streams.mirror.rules.patterns import PatternIndex, parse, regex_hint
 
-LEFT_OUT: Final = "left out"  # the state of a group that has nothing to sync
-NO_MATCH: Final = "no match"
 
-
-def move_report(
-    rows: Sequence[Mapping[str, Any]], group: str, home: str, region: str
-) -> dict[str, Any]:
+def move_report(rows: Sequence[GroupRow], group: str, home: str, region: str) -> FailoverReport:
     """Return what there is to know before a group changes region, as JSON values.
 
     Args:
@@ -38,7 +45,7 @@ def move_report(
         for text in (*_warnings(row), *_state_warnings(row))
     ]
     repeats = [partition.get("may_repeat") for partition in partitions]
-    may_repeat = None if None in repeats or not repeats else sum(repeats)
+    may_repeat = total(repeats) if repeats else None
     lagging = {(one["region"], one["topic"], one["partition"]): one for one in partitions}
     return {
         "group": group,
@@ -52,20 +59,26 @@ def move_report(
         "skipped": sum(partition["skipped"] for partition in partitions),
         "read_not_copied": sum(map(_read_not_copied, partitions)),
         "not_copied": [
-            dict(zip(("region", "topic", "partition"), origin, strict=True))
-            | {"from_offset": one["copied_to"], "offsets": one["lag"]}
-            for origin, one in sorted(lagging.items())
+            {
+                "region": origin,
+                "topic": topic,
+                "partition": number,
+                "from_offset": one["copied_to"],
+                "offsets": one["lag"],
+            }
+            for (origin, topic, number), one in sorted(lagging.items())
             if one["lag"] and one["copied_to"] is not None
         ],
-        "groups": rows,
+        "groups": list(rows),
+        "moved": False,
     }
 
 
-def _is_left_out(row: Mapping[str, Any]) -> bool:
-    return bool(row.get("left_out")) and not row["partitions"]
+def _is_left_out(row: GroupOffsets) -> bool:
+    return bool(row["left_out"]) and not row["partitions"]
 
 
-def _problems(row: Mapping[str, Any], region: str, *, needs_offsets: bool) -> Iterator[str]:
+def _problems(row: GroupOffsets, region: str, *, needs_offsets: bool) -> Iterator[str]:
     """Yield why a group cannot change to `region` without skipping or repeating records."""
     if not row["is_known"]:
         yield (
@@ -73,19 +86,19 @@ def _problems(row: Mapping[str, Any], region: str, *, needs_offsets: bool) -> It
             f"{_knowledge(row, region)}"
         )
     yield from _state_problems(row)
-    if row.get("error"):
+    if row["error"]:
         yield f"its offsets cannot be carried: {row['error']}"
         return
     yield from _consumers(row)
     if needs_offsets and not row["partitions"]:
-        reason = row.get("left_out") or row.get("doubt") or ""
+        reason = row["left_out"] or row["doubt"]
         yield f"no offsets of it have come to {region}: {reason}".removesuffix(": ")
     for partition in row["partitions"]:
         if problem := _problem(partition, region):
             yield f"{_name(partition)}{problem}"
 
 
-def _consumers(row: Mapping[str, Any]) -> Iterator[str]:
+def _consumers(row: GroupOffsets) -> Iterator[str]:
     for region in row["members_in"]:
         if region in row.get("moving_in", ()):
             yield (
@@ -98,7 +111,7 @@ def _consumers(row: Mapping[str, Any]) -> Iterator[str]:
         yield f"its offsets in {region} have not been watched for {QUIET_S:g} s yet: try again"
 
 
-def _knowledge(row: Mapping[str, Any], region: str) -> str:
+def _knowledge(row: GroupOffsets, region: str) -> str:
     """Say what the offsets of a group with a silent home rest on, and how old that is."""
     if (age_s := row.get("age_s")) is not None:
         return f"its last answer is less than {_rounded_up(age_s)} old"
@@ -122,7 +135,7 @@ def _rounded_up(age_s: float) -> str:
     return f"{minutes} min" if minutes <= 120 else f"{math.ceil(minutes / 60)} h"  # noqa: PLR2004
 
 
-def _state_problems(row: Mapping[str, Any]) -> Iterator[str]:
+def _state_problems(row: GroupOffsets) -> Iterator[str]:
     """Yield the internal topics of a Kafka Streams application that are not known to be here."""
     for topic in () if _is_left_out(row) else row.get("internal_topics") or ():
         if topic["error"]:
@@ -133,11 +146,11 @@ def _state_problems(row: Mapping[str, Any]) -> Iterator[str]:
             yield f"its Kafka Streams topic {topic['topic']} was not checked in full: try again"
 
 
-def _state_error(topic: Mapping[str, Any]) -> str:
+def _state_error(topic: StreamsTopic) -> str:
     return f"its Kafka Streams topic {topic['topic']} {topic['error']}"
 
 
-def _state_warnings(row: Mapping[str, Any]) -> Iterator[str]:
+def _state_warnings(row: GroupOffsets) -> Iterator[str]:
     topics = row.get("internal_topics", ())
     if topics is None and row["partitions"]:
         yield f"its Kafka Streams topics, if it has any, were not checked: upgrade {row['home']}"
@@ -146,7 +159,7 @@ def _state_warnings(row: Mapping[str, Any]) -> Iterator[str]:
             yield f"its Kafka Streams topic {topic['topic']}: {topic['warning']}"
 
 
-def _problem(partition: Mapping[str, Any], region: str) -> str:
+def _problem(partition: GroupPartition, region: str) -> str:
     if not partition["target"]:
         return f" is not copied to {region}: see `dwcp mirror status`, or add it"
     if partition.get("error"):
@@ -154,7 +167,7 @@ def _problem(partition: Mapping[str, Any], region: str) -> str:
     if missing := _read_not_copied(partition):
         return f": {missing:,} offsets that it has read are not copied yet"
     committed = partition["committed"]
-    is_behind = committed is None or committed < partition["target_offset"]
+    is_behind = committed is None or committed < (partition["target_offset"] or 0)
     if is_behind and not partition.get("deferred"):
         return ": its position has not been carried yet"
     if partition["skipped"]:
@@ -166,112 +179,129 @@ def _problem(partition: Mapping[str, Any], region: str) -> str:
     return ""
 
 
-def _warnings(row: Mapping[str, Any]) -> Iterator[str]:
+def _warnings(row: GroupOffsets) -> Iterator[str]:
     for partition in row["partitions"]:
         if partition.get("warning"):
             yield f"{_name(partition)}: {partition['warning']}"
 
 
-def _name(partition: Mapping[str, Any]) -> str:
+def _name(partition: GroupPartition) -> str:
     return f"{partition['topic']}/{partition['partition']} of {partition['region']}"
 
 
-def sync_state(row: Mapping[str, Any], region: str) -> dict[str, str]:
+def sync_state(row: GroupOffsets, region: str) -> SyncStatus:
     """Return the `state` of a group's offset sync as a region sees it, and the `reason`."""
     if not row["is_known"]:
         reason = f"{row['home']} does not answer; {_knowledge(row, region)}"
-        return {"state": "unknown", "reason": reason}
-    if row.get("error"):
-        return {"state": "failed", "reason": row["error"]}
+        return {"state": SyncState.UNKNOWN, "reason": reason}
+    if row["error"]:
+        return {"state": SyncState.FAILED, "reason": row["error"]}
     if _is_left_out(row):
-        return {"state": LEFT_OUT, "reason": row["left_out"]}
-    if row.get("doubt") and not row["partitions"]:
-        return {"state": "unknown", "reason": row["doubt"]}
+        return {"state": SyncState.LEFT_OUT, "reason": row["left_out"]}
+    if row["doubt"] and not row["partitions"]:
+        return {"state": SyncState.UNKNOWN, "reason": row["doubt"]}
     if row["home"] == region:
-        return {"state": "home", "reason": ""}
+        return {"state": SyncState.HOME, "reason": ""}
     return _state_of_partitions(row, region)
 
 
-def _state_of_partitions(row: Mapping[str, Any], region: str) -> dict[str, str]:
+def _state_of_partitions(row: GroupOffsets, region: str) -> SyncStatus:
     troubled = [partition for partition in row["partitions"] if _problem(partition, region)]
     failed = [partition for partition in troubled if partition.get("error") or partition["skipped"]]
     if troubled:
         worst = (failed or troubled)[0]
         reason = _name(worst) + _problem(worst, region)
-        return {"state": "failed" if failed else "behind", "reason": reason}
+        return {"state": SyncState.FAILED if failed else SyncState.BEHIND, "reason": reason}
     lacking = (_state_error(topic) for topic in row.get("internal_topics") or () if topic["error"])
     warning = next(lacking, "") or next(_warnings(row), "")
     if not warning and any(partition.get("deferred") for partition in row["partitions"]):
-        return {"state": "synced", "reason": "translated, and committed here only by a failover"}
-    return {"state": "behind" if warning else "synced", "reason": warning}
+        return {
+            "state": SyncState.SYNCED,
+            "reason": "translated, and committed here only by a failover",
+        }
+    return {"state": SyncState.BEHIND if warning else SyncState.SYNCED, "reason": warning}
 
 
 def unmatched_rules(
-    homes: Iterable[Home], rows: Sequence[Mapping[str, Any]], silent: Collection[str]
-) -> list[dict[str, str]]:
-    """Return a row for each rule that covers no known group; `silent` regions did not answer."""
+    homes: Iterable[Home], groups: Iterable[tuple[str, str]], silent: Collection[str]
+) -> list[UnmatchedRule]:
+    """Return the rules that cover none of `groups`, which are names with their homes."""
     rules = {home.group: home for home in homes if home.region}
-    index, unmatched = PatternIndex(map(parse, rules)), []
+    index = PatternIndex(map(parse, rules))
     matched = {
         line
-        for row in rows
-        for line in {row["group"], *map(str, index.matching(row["group"]))}
-        if line in rules and (rules[line].region == row["home"] or rules[line].region not in silent)
+        for name, home in groups
+        for line in {name, *map(str, index.matching(name))}
+        if line in rules and (rules[line].region == home or rules[line].region not in silent)
     }
-    for home in rules.values():
-        if home.group not in matched:
-            state, reason = "unknown", f"{home.region} does not answer"
-            if home.region not in silent:
-                state = NO_MATCH
-                pattern = parse(home.group)
-                hint = "" if pattern.regex else regex_hint(pattern.text)
-                hidden = "" if spelled_group(home.group) else ", of those that DWCP may describe"
-                reason = f"no consumer group in {home.region} matches{hidden}; {hint}"
-                reason = reason.removesuffix("; ")
-            rule = {"group": home.group, "name": plain_name(home.group), "home": home.region}
-            unmatched.append(rule | {"state": state, "reason": reason})
-    return unmatched
+    return [
+        {
+            "group": line,
+            "name": plain_name(line),
+            "home": rule.region,
+            **_why_unmatched(rule, silent),
+        }
+        for line, rule in rules.items()
+        if line not in matched
+    ]
 
 
-def _read_not_copied(partition: Mapping[str, Any]) -> int:
+def group_key(row: GroupOffsets) -> tuple[str, str]:
+    """Return what identifies a row: the group and its home."""
+    return row["group"], row["home"]
+
+
+def _why_unmatched(rule: Home, silent: Collection[str]) -> SyncStatus:
+    if rule.region in silent:
+        return {"state": SyncState.UNKNOWN, "reason": f"{rule.region} does not answer"}
+    pattern = parse(rule.group)
+    hint = "" if pattern.regex else regex_hint(pattern.text)
+    hidden = "" if spelled_group(rule.group) else ", of those that DWCP may describe"
+    reason = f"no consumer group in {rule.region} matches{hidden}; {hint}"
+    return {"state": SyncState.NO_MATCH, "reason": reason.removesuffix("; ")}
+
+
+def _read_not_copied(partition: GroupPartition) -> int:
     """Return how many offsets a group has read at its home that are not copied yet."""
     copied_to = partition["copied_to"]
-    return 0 if copied_to is None else max(0, partition["offset"] - copied_to)
+    return 0 if copied_to is None else max(0, (partition["offset"] or 0) - copied_to)
 
 
-def joined_groups(answers: Iterable[Iterable[dict[str, Any]]], region: str) -> list[dict[str, Any]]:
+def joined_groups(answers: Iterable[Iterable[GroupOffsets]], region: str) -> list[GroupOffsets]:
     """Join what several nodes of a region say of the same groups: each knows some partitions."""
-    found: dict[str, dict[str, Any]] = {}
+    by_name: dict[str, GroupOffsets] = {}
     for row in (row for rows in answers for row in rows):
-        before = found.setdefault(row["group"], row | {"partitions": []})
-        was_known = before["is_known"]
-        before["is_known"] &= row["is_known"]
-        for key in ("error", "left_out", "doubt"):
-            before[key] = before.get(key) or row.get(key, "")
-        for key in ("members_in", "moving_in", "unwatched_in"):
-            if key in row:
-                before[key] = sorted({*before.get(key, ()), *row[key]})
-        if not row["is_known"]:
-            ages = [row.get("age_s"), *([] if was_known else [before.get("age_s")])]
-            before["age_s"] = None if None in ages else max(age or 0.0 for age in ages)
-            before["is_stored"] = before.get("is_stored") or row.get("is_stored", False)
-        if "internal_topics" in row:
-            before["internal_topics"] = _joined_topics(before, row)
+        joined = by_name.setdefault(row["group"], {**row, "partitions": []})
+        _add_findings(joined, row)
         # Nodes learn of a move one by one, and a group's partitions at its home name no copy.
-        if row["home"] == region != before["home"] and row["partitions"]:
-            before["error"] = before["error"] or "its home is changing: try again"
+        if row["home"] == region != joined["home"] and row["partitions"]:
+            joined["error"] = joined["error"] or "its home is changing: try again"
         else:
-            before["partitions"] += row["partitions"]
-    for row in found.values():
-        row["partitions"].sort(key=lambda one: (one["region"], one["topic"], one["partition"]))
-    return [found[group] for group in sorted(found)]
+            joined["partitions"] += row["partitions"]
+    for row in by_name.values():
+        row["partitions"].sort(key=itemgetter("region", "topic", "partition"))
+    return [by_name[name] for name in sorted(by_name)]
 
 
-def _joined_topics(*rows: Mapping[str, Any]) -> list[dict[str, Any]] | None:
-    lists = [row.get("internal_topics", ()) for row in rows]
-    joined: dict[str, dict[str, Any]] = {}
+def _add_findings(joined: GroupOffsets, row: GroupOffsets) -> None:
+    for text in ("error", "left_out", "doubt"):
+        joined[text] = joined[text] or row[text]
+    for regions in ("members_in", "moving_in", "unwatched_in"):
+        if regions in row:
+            joined[regions] = sorted({*joined.get(regions, ()), *row[regions]})
+    if not row["is_known"]:
+        joined["age_s"] = longest(one.get("age_s") for one in (joined, row) if not one["is_known"])
+        joined["is_stored"] = joined.get("is_stored") or row.get("is_stored", False)
+        joined["is_known"] = False
+    if "internal_topics" in row:
+        joined["internal_topics"] = _joined_topics(joined, row)
+
+
+def _joined_topics(*rows: GroupOffsets) -> list[StreamsTopic] | None:
+    lists = [row.get("internal_topics", []) for row in rows]
+    joined: dict[str, StreamsTopic] = {}
     for topic in (topic for topics in lists for topic in topics or ()):
-        before = joined.setdefault(topic["topic"], {**topic})
+        before = joined.setdefault(topic["topic"], topic.copy())
         before["arrived"] = sorted({*before["arrived"], *topic["arrived"]})
         for key in ("error", "warning"):
             before[key] = before[key] or topic[key]
@@ -280,18 +310,18 @@ def _joined_topics(*rows: Mapping[str, Any]) -> list[dict[str, Any]] | None:
     return None if None in lists and not joined else [joined[name] for name in sorted(joined)]
 
 
-def needs_attention(row: Mapping[str, Any]) -> bool:
+def needs_attention(row: SyncStatus) -> bool:
     """Tell whether progress of a group that is not synced may be at risk."""
-    return row["state"] not in (LEFT_OUT, NO_MATCH)
+    return row["state"] not in (SyncState.LEFT_OUT, SyncState.NO_MATCH)
 
 
-def joined_not_synced(answers: Iterable[Iterable[dict[str, Any]]]) -> list[dict[str, Any]]:
+def joined_not_synced(answers: Iterable[Iterable[UnsyncedGroup]]) -> list[UnsyncedGroup]:
     """Join the `groups_not_synced` of several nodes; of each group the worst row, worst first."""
     rows = sorted(
         (row for answer in answers for row in answer),
-        key=lambda row: (not needs_attention(row), row["state"] != "failed", row["group"]),
+        key=lambda row: (not needs_attention(row), row["state"] != SyncState.FAILED, row["group"]),
     )
-    joined: dict[tuple[str, str, str], dict[str, Any]] = {}
+    joined: dict[tuple[str, str, str], UnsyncedGroup] = {}
     for row in rows:
         joined.setdefault((row["group"], row["from"], row["to"]), row)
     return [*joined.values()]

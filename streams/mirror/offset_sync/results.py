@@ -1,11 +1,11 @@
 """What a round of the offset sync has found about one group, on one node."""
 
 from collections.abc import Sequence
-from dataclasses import asdict
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from streams.mirror.groups.internal_topics import InternalTopic
 from streams.mirror.groups.state_check import Arrival
+from streams.mirror.model.group_rows import GroupOffsets
 from streams.mirror.offset_sync.carrier import Carried
 from streams.mirror.offset_sync.movement import Unrest
 
@@ -39,7 +39,7 @@ class GroupResult(NamedTuple):
     age_s: float | None = None
     is_stored: bool = False
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> GroupOffsets:
         """Return its row in `GET /mirror/groups`."""
         moving_in = [region for region, unrest in self.unrest if unrest.has_moved]
         arrivals = self.arrivals
@@ -55,7 +55,7 @@ class GroupResult(NamedTuple):
             "doubt": self.doubt,
             "moving_in": [region for region in moving_in if region not in self.members_in],
             "unwatched_in": [region for region, unrest in self.unrest if not unrest.has_moved],
-            "internal_topics": None if arrivals is None else [*map(asdict, arrivals)],
+            "internal_topics": None if arrivals is None else [*map(Arrival.to_json, arrivals)],
             "age_s": self.age_s,
             "is_stored": self.is_stored,
         }

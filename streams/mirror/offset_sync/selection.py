@@ -1,12 +1,14 @@
 """Which consumer groups and rules a failover of many means, and what is kept of it. Pure."""
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any, Final, NamedTuple
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
 from urllib.parse import quote_plus
 
+from typing_extensions import TypedDict
+
 from streams.mirror.groups.homes import Home, Homes, matches, own_line, plain_name, spelled_group
-from streams.mirror.offset_sync.reports import LEFT_OUT
+from streams.mirror.model.group_rows import FailoverReport, GroupRow, SyncState
 
 BATCH_GROUPS: Final = 50  # they share one round of the sync, and the time for comparing records
 BATCH_QUERY_MAX: Final = 6_000  # characters: other nodes get the names in a URL of up to 8 KB
@@ -14,7 +16,33 @@ UNCHECKED_GROUPS: Final = 500  # in a batch whose home is silent, where each rou
 STORED_MAX: Final = 50_000  # characters of one report in dwcp.settings
 _LINES_KEPT: Final = 5
 
-Json = dict[str, Any]
+
+class SkippedGroup(TypedDict):
+    """A selected group that has nothing to sync."""
+
+    group: str
+    reason: str
+
+
+class SelectedGroups(TypedDict):
+    """The groups that are `here` already, and `batches` of those to move."""
+
+    here: list[str]
+    left_out: list[SkippedGroup]
+    batches: list[list[str]]
+
+
+_Source = TypedDict("_Source", {"from": str})
+
+
+class RuleFailover(_Source):
+    """A group rule, which moves once all of its groups have."""
+
+    rule: str
+    name: str
+    waits_for: list[str]
+    problem: str
+    moved: bool
 
 
 class Choice(NamedTuple):
@@ -37,7 +65,7 @@ class Choice(NamedTuple):
         """What to ask the offset sync for."""
         return self.glob or "*"
 
-    def home_of(self, row: Mapping[str, Any], homes: Homes) -> str:
+    def home_of(self, row: GroupRow, homes: Homes) -> str:
         """Return the region that a group would leave, or ours; empty if it is not selected."""
         name, home = row["group"], homes.of(row["group"])
         if home is None or not matches(name, self.pattern):
@@ -52,22 +80,22 @@ class Choice(NamedTuple):
         origins = {partition["region"] for partition in row["partitions"]}
         if self.source in origins and homes.is_from(name, self.source):
             return self.source
-        return str(row["home"]) if self.source in ("", row["home"]) else ""
+        return row["home"] if self.source in ("", row["home"]) else ""
 
     def came_here(self, home: Home) -> bool:
         """Tell whether a group or rule is here already, from the source that was asked for."""
         return home.region == self.region and self.source in ("", home.before)
 
-    def select(self, rows: Sequence[Json], homes: Homes) -> Json:
+    def select(self, rows: Sequence[GroupRow], homes: Homes) -> SelectedGroups:
         """Sort groups into those `here`, those `left_out`, and `batches` of those to move."""
         named = {spelled_group(home.group) for home in homes.all() if self.came_here(home)}
         here = {name for name in named if name and matches(name, self.pattern)}
-        left_out = []
+        left_out: list[SkippedGroup] = []
         checked: list[str] = []
         unchecked: list[str] = []
         for row in rows:
             home = self.home_of(row, homes)
-            if home and row["state"] == LEFT_OUT:
+            if home and row["state"] == SyncState.LEFT_OUT:
                 left_out.append({"group": row["group"], "reason": row["reason"]})
             elif home == self.region:
                 here.add(row["group"])
@@ -80,9 +108,11 @@ class Choice(NamedTuple):
             "batches": [*_batches(checked), *(unchecked[n : n + UNCHECKED_GROUPS] for n in large)],
         }
 
-    def rules(self, rows: Sequence[Json], homes: Homes) -> dict[Home, list[str]]:
+    def rules(self, rows: Sequence[GroupRow], homes: Homes) -> dict[Home, list[str]]:
         """Return the rules that move with all groups, each with the groups that it still holds."""
-        waiting = [row for row in rows if row["state"] != LEFT_OUT and row["home"] != self.region]
+        waiting = [
+            row for row in rows if row["state"] != SyncState.LEFT_OUT and row["home"] != self.region
+        ]
         own_lines = {own_line(row["group"]) for row in waiting}
         return {
             home: [
@@ -119,18 +149,29 @@ def _batches(names: Iterable[str]) -> Iterator[list[str]]:
         yield batch
 
 
-def brief_report(report: Json) -> Json:
+def brief_report(report: FailoverReport) -> FailoverReport:
     """Return a `move_report` whose size does not grow with groups and partitions."""
-    lists = {key: report[key][:_LINES_KEPT] for key in ("problems", "warnings", "not_copied")}
-    return report | lists | {"groups": []}
+    return {
+        **report,
+        "problems": report["problems"][:_LINES_KEPT],
+        "warnings": report["warnings"][:_LINES_KEPT],
+        "not_copied": report["not_copied"][:_LINES_KEPT],
+        "groups": [],
+    }
 
 
-def stored_report(report: Json) -> Json:
+def stored_report(report: FailoverReport) -> FailoverReport:
     """Return as much of a `move_report` as is kept: every node reads it at each start."""
     return report if len(json.dumps(report)) <= STORED_MAX else brief_report(report)
 
 
-def rule_report(home: Home, waits_for: Sequence[str], problem: str) -> Json:
+def rule_report(home: Home, waits_for: Sequence[str], problem: str) -> RuleFailover:
     """Describe a rule that is to move with all groups."""
-    names = {"rule": home.group, "name": plain_name(home.group), "from": home.region}
-    return names | {"waits_for": waits_for, "problem": problem}
+    return {
+        "rule": home.group,
+        "name": plain_name(home.group),
+        "from": home.region,
+        "waits_for": list(waits_for),
+        "problem": problem,
+        "moved": False,
+    }

@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from connectors.log import TopicPartition
-from streams.mirror.model.problems import Cause
+from streams.mirror.model.problems import Cause, Problem
 from streams.topics import SERVICE_LOGS
 
 # Streams treats the two subscription topics of a foreign-key join as repartition topics too.
@@ -23,7 +23,7 @@ _PURGED: Final = re.compile(
     r"|SUBSCRIPTION-(?:REGISTRATION|RESPONSE)-\d+-topic)"
 )
 _WARNING: Final = re.compile(
-    rf"{Cause.RECORDS_SKIPPED}: the source deleted (\d+) offsets? of \S+ uncopied, in (\d+) "
+    r"the source deleted (\d+) offsets? of \S+ uncopied, in (\d+) "
     r"overruns?: (\d+ to \d+(?:, (?:\.\.\., )?\d+ to \d+)*);"
 )
 _NAMED_MAX: Final = 4  # gaps in a warning, which is written with every position
@@ -41,42 +41,44 @@ class Loss(NamedTuple):
     overruns: int = 0
     gaps: tuple[range, ...] = ()
 
-    def warning(self, tp: TopicPartition) -> str:
-        """Return the text that `read_loss` reads."""
+    def warning(self, tp: TopicPartition) -> Problem:
+        """Return the warning that `read_loss` reads."""
         gaps = [f"{gap.start} to {gap.stop - 1}" for gap in self.gaps]
         if self.overruns > len(gaps):
             gaps.insert(1, "...")
-        return (
-            f"{Cause.RECORDS_SKIPPED}: the source deleted {_counted(self.offsets, 'offset')} of "
+        text = (
+            f"the source deleted {_counted(self.offsets, 'offset')} of "
             f"{tp[0]}/{tp[1]} uncopied, in {_counted(self.overruns, 'overrun')}: "
             f"{', '.join(gaps)}; `dwcp mirror resume` clears this warning"
         )
+        return Problem(Cause.RECORDS_SKIPPED, text)
 
 
-def read_loss(warning: str) -> Loss | None:
+def read_loss(warning: Problem) -> Loss | None:
     """Return None for a warning about anything else."""
-    if (match := _WARNING.match(warning)) is None:
+    match = _WARNING.match(warning.text)
+    if warning.cause != Cause.RECORDS_SKIPPED or match is None:
         return None
     bounds = re.findall(r"(\d+) to (\d+)", match[3])
     gaps = (range(int(first), int(last) + 1) for first, last in bounds)
     return Loss(int(match[1]), int(match[2]), (*gaps,))
 
 
-def with_gap(warnings: tuple[str, ...], tp: TopicPartition, gap: range) -> tuple[str, ...]:
+def with_gap(warnings: tuple[Problem, ...], tp: TopicPartition, gap: range) -> tuple[Problem, ...]:
     """Return a partition's warnings after it has lost these offsets, if there are any."""
     if not gap:
         return warnings
     offsets, overruns, gaps = next(filter(None, map(read_loss, warnings)), Loss())
     named = (*gaps[:1], *(*gaps[1:], gap)[1 - _NAMED_MAX :])
     loss = Loss(offsets + len(gap), overruns + 1, named)
-    return (*(text for text in warnings if read_loss(text) is None), loss.warning(tp))
+    return (*(other for other in warnings if read_loss(other) is None), loss.warning(tp))
 
 
-def loss_ahead(warnings: Iterable[str], offset: int) -> str:
+def loss_ahead(warnings: Iterable[Problem], offset: int) -> str:
     """Return the warning about lost offsets, unless a reader at this source offset is past them."""
-    for text in warnings:
-        if (loss := read_loss(text)) and offset < max(gap.stop for gap in loss.gaps):
-            return text
+    for warning in warnings:
+        if (loss := read_loss(warning)) and offset < max(gap.stop for gap in loss.gaps):
+            return str(warning)
     return ""
 
 

@@ -23,6 +23,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import EpochOffset, Headers, LogRecord, NewRecord, TopicPartition
 from connectors.topic_ids import may_be_same
+from streams.mirror.model.problems import Problem
 from streams.mirror.model.seams import Reversal, ReversedPartition, Seam, Standing
 from streams.mirror.positions.offset_map import OffsetMap
 
@@ -52,7 +53,7 @@ class Position(NamedTuple):
     leader_epoch: int = -1
     target_end: EpochOffset | None = None
     caught_up_ms: int = 0
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Problem, ...] = ()
     seam: Seam | None = None
     next_target: int | None = None
 
@@ -113,7 +114,7 @@ def position_record(source: str, tp: TopicPartition, position: Position) -> NewR
         epoch,
         b"[%d, %d]" % end if end else b"null",
         caught_up_ms,
-        _constant(warnings),
+        _constant(tuple(map(str, warnings))) if warnings else b"[]",
     )
     if seam is not None:
         header = b'%b, "seam": %b}' % (header[:-1], _constant(seam))
@@ -172,7 +173,7 @@ def read_positions(
 
 def _decode_position(value: bytes, headers: Headers) -> Position:
     fields = json.loads(dict(headers).get(_HEADER, b"{}")) | json.loads(value)
-    fields["warnings"] = tuple(fields.get("warnings", ()))
+    fields["warnings"] = tuple(map(Problem.parse, fields.get("warnings", ())))
     if fields.get("seam"):
         fields["seam"] = Seam(*fields["seam"])
     if fields.get("target_end"):

@@ -110,7 +110,7 @@ def state_record(tp: TopicPartition, copy: status.CopyStatus, *, is_routed: bool
         "state": status.UP if is_healthy else copy.state,
         "cause": copy.cause,
         "reason": copy.reason,
-        "warnings": [*copy.warnings],
+        "warnings": [str(warning) for warning in copy.warnings],
         "offset": None if is_healthy and is_routed else copy.offset,
     }
 

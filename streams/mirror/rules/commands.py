@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 
 from schemas.errors import InvalidChangeError
 from streams.mirror.model import copy_status as status
-from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, STORED_WARNINGS
+from streams.mirror.model.topic_rows import TopicRow, warnings_of
 from streams.mirror.rules.fields import start_time_ms
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST, Rule
@@ -45,7 +45,7 @@ class _Stop(NamedTuple):
 
 
 def plan_add(
-    rule: Rule, rules: Sequence[Rule] = (), rows: Sequence[Row] = (), now_ms: int = 0
+    rule: Rule, rules: Sequence[Rule] = (), rows: Sequence[TopicRow] = (), now_ms: int = 0
 ) -> Plan:
     """Add or replace a rule, given the rules of all source regions and the status of their topics.
 
@@ -72,7 +72,7 @@ def plan_add(
     return Plan([rule], warnings)  # stored in any case: an equal rule may come from a file only
 
 
-def check_target_is_free(rule: Rule, rules: Sequence[Rule], rows: Sequence[Row] = ()) -> None:
+def check_target_is_free(rule: Rule, rules: Sequence[Rule], rows: Sequence[TopicRow] = ()) -> None:
     """Raise InvalidChangeError if `as` would make two topics share a mirror topic."""
     taken = [(row["from"], row["topic"], row["target"]) for row in rows if rule.rename]
     taken += [
@@ -87,7 +87,7 @@ def check_target_is_free(rule: Rule, rules: Sequence[Rule], rows: Sequence[Row] 
             raise InvalidChangeError("as", name, remedy)
 
 
-def _effects_on_running(rule: Rule, others: Sequence[Rule], rows: Sequence[Row]) -> list[str]:
+def _effects_on_running(rule: Rule, others: Sequence[Rule], rows: Sequence[TopicRow]) -> list[str]:
     """Say what a rule does, or does not do, to topics that are mirrored already."""
     rivals = [other for other in others if other.source == rule.source]
     unexcluded = rule.pattern._replace(exclude=())
@@ -142,7 +142,7 @@ def plan_pause(rule: Rule, rules: Sequence[Rule]) -> Plan:
 
 
 def plan_resume(
-    rule: Rule, rules: Sequence[Rule], rows: Sequence[Row], at: str, now_ms: int
+    rule: Rule, rules: Sequence[Rule], rows: Sequence[TopicRow], at: str, now_ms: int
 ) -> Plan:
     """End a pause, pass stops or, if there is neither, clear warnings.
 
@@ -178,13 +178,13 @@ def plan_resume(
     if not passed and not rule.paused:
         _refuse_futile(rule, rows, remaining, at)
         cleared = [
-            (row["topic"], text)
+            (row["topic"], warning)
             for row in rows
-            for text in row.get("warnings", ())
-            if text.startswith(STORED_WARNINGS)
+            for warning in warnings_of(row)
+            if warning.cause in STORED_WARNINGS
         ]
         topics = {topic for topic, _ in cleared}
-        warnings += [f"cleared {text}" for _, text in cleared] or [
+        warnings += [f"cleared {warning}" for _, warning in cleared] or [
             f"{rule.topic} is neither paused nor stopped"
         ]
     elif at and not passed:
@@ -207,7 +207,7 @@ def plan_resume(
     )
 
 
-def _refuse_futile(rule: Rule, rows: Sequence[Row], stops: Sequence[_Stop], at: str) -> None:
+def _refuse_futile(rule: Rule, rows: Sequence[TopicRow], stops: Sequence[_Stop], at: str) -> None:
     if stops:
         text = f"{stops[0].topic} is stopped: {stops[0].reason}"
         raise InvalidChangeError("at", at or None, f"choose earliest or latest (--at): {text}")
@@ -224,12 +224,12 @@ def _refuse_futile(rule: Rule, rows: Sequence[Row], stops: Sequence[_Stop], at: 
         )
 
 
-def _stops(rows: Sequence[Row]) -> Iterator[_Stop]:
+def _stops(rows: Sequence[TopicRow]) -> Iterator[_Stop]:
     for row in rows:
         for number, entry in row["partitions"].items():
-            cause = entry.get("cause") or entry["reason"].partition(":")[0]  # release 0.1.0
+            cause = entry["cause"]
             if cause in POSITION_LOST or cause in BAD_RECORD:
-                has_next = cause in BAD_RECORD or entry.get("resume_offset") is not None
+                has_next = cause in BAD_RECORD or entry["resume_offset"] is not None
                 yield _Stop(row["topic"], number, cause, entry["reason"], has_next)
 
 

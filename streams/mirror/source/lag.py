@@ -113,7 +113,7 @@ class Lag:
         if state is None:
             copy.set_state(status.DOWN, outage)
             return copy
-        copy.warnings = state["warnings"]
+        copy.warnings = [Problem.parse(text) for text in state["warnings"]]
         if self.checked_ms is not None:
             copy.checked_s = max(0, now_ms - self.checked_ms) / 1_000
         if state["state"] != status.UP:

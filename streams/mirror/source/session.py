@@ -290,12 +290,12 @@ class MirrorSource:
             self._send_problem(tp, request_id, problem)
 
     def _fail(self, tp: TopicPartition, request_id: int, error: DwcpError) -> None:
-        cause, text, resume_offset = Problem.of(error)
+        problem = Problem.of(error)
         if isinstance(error, CorruptBatchError):
-            text, resume_offset = f"{tp[0]}/{tp[1]}: {text}", error.next_offset
+            problem = Problem(problem.cause, f"{tp[0]}/{tp[1]}: {problem.text}", error.next_offset)
         elif isinstance(error, LogDivergedError):
-            resume_offset = error.diverged_at
-        self._send_problem(tp, request_id, Problem(cause, text, resume_offset))
+            problem = problem._replace(resume_offset=error.diverged_at)
+        self._send_problem(tp, request_id, problem)
 
     def _send_problem(self, tp: TopicPartition, request_id: int, problem: Problem) -> None:
         record = {

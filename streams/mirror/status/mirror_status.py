@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Mapping
 
 from connectors.log import Log
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.status import rows
 from streams.mirror.status.outlook import MirrorOutlook
@@ -27,7 +27,7 @@ class MirrorStatus:
         self._lags = lags
         self._peers = peers
 
-    def own_rows(self) -> list[Row]:
+    def own_rows(self) -> list[TopicRow]:
         """Return the status of this node's partitions, by topic."""
         region, result = self._region, []
         for source, task in sorted(self._tasks.items()):
@@ -37,7 +37,7 @@ class MirrorStatus:
             result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
         return [self._with_mode(self.outlook.annotated(row)) for row in result]
 
-    def expected_rows(self) -> list[Row]:
+    def expected_rows(self) -> list[TopicRow]:
         """Return what to show for partitions that no node reports; see `joined_rows`."""
         region, result = self._region, []
         for source, task in self._tasks.items():
@@ -46,12 +46,12 @@ class MirrorStatus:
             result += rows.topic_rows(region, peer, self._lags.unreported(peer), "source")
         return [*map(self._with_mode, result)]
 
-    def left_out(self) -> list[Row]:
+    def left_out(self) -> list[LeftOutTopic]:
         """Return the topics of other regions that patterns skip only because of their names."""
         tasks = self._tasks.values()
         return [row for task in tasks for row in rows.left_out_rows(task, self._region)]
 
-    def _with_mode(self, row: Row) -> Row:
+    def _with_mode(self, row: TopicRow) -> TopicRow:
         """Say whether a topic is written in transactions; only its target knows."""
         if row["side"] != "target":
             return row
@@ -59,7 +59,7 @@ class MirrorStatus:
         rule = rules.find(*names) or rules.rule_of(*names)
         return row if rule is None else row | {"transactions": rule.transactions}
 
-    def _lagging_rows(self) -> list[Row]:
+    def _lagging_rows(self) -> list[TopicRow]:
         region, result = self._region, []
         for source, task in self._tasks.items():
             if names := task.copier.lagging_topics:

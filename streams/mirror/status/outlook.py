@@ -14,8 +14,9 @@ from connectors.log import BatchReader, FetchedBatches, Log, TopicDescription
 from schemas.errors import DwcpError, OffsetOutOfRangeError
 from streams.forecast.catch_up import CatchUp, Outlook, Trend
 from streams.forecast.retention import Headroom, RetentionTrend, headroom
-from streams.mirror.model.copy_status import CATCHING_UP, UP, Row, row_key
+from streams.mirror.model.copy_status import CATCHING_UP, UP, row_key
 from streams.mirror.model.problems import Cause
+from streams.mirror.model.topic_rows import PartitionRow, TopicRow
 
 log = structlog.get_logger(__name__)
 
@@ -49,13 +50,13 @@ class MirrorOutlook:
     Retention is checked for the topics whose source is our `region`.
     """
 
-    def __init__(self, region: str, log_: Log, rows: Callable[[], Iterable[Row]]) -> None:
+    def __init__(self, region: str, log_: Log, rows: Callable[[], Iterable[TopicRow]]) -> None:
         self._region = region
         self._log = log_
         self._rows = rows
         self._backlogs: dict[tuple[str, str, str], _Backlog] = {}
 
-    def annotated(self, row: Row) -> Row:
+    def annotated(self, row: TopicRow) -> TopicRow:
         """Return a row with the forecasts."""
         backlog = self._backlogs.get(row_key(row)) or _Backlog()
         outlook, loss_s = backlog.outlook, backlog.loss_s
@@ -99,7 +100,7 @@ class MirrorOutlook:
             continues = row["state"] in (UP, CATCHING_UP) and offsets.keys() == backlog.partitions
             if backlog.catch_up is None or done < backlog.catch_up.done or not continues:
                 backlog.catch_up, backlog.partitions = CatchUp(now_s, done), frozenset(offsets)
-            backlog.outlook = backlog.catch_up.observe(now_s, done, row["lag_records"])
+            backlog.outlook = backlog.catch_up.observe(now_s, done, row["lag_records"] or 0)
 
     async def check_retention(self, wall_s: Callable[[], float] = time.time) -> None:
         """Compare the backlog of each of our topics with its retention."""
@@ -123,10 +124,10 @@ class MirrorOutlook:
             began_s = loop.time()
             await self.check_retention()
             # Its fetches may share a slow link with the backlog.
-            is_slow = any(row.get("cause") == Cause.SLOW_LINK for row in self._rows())
+            is_slow = any(row["cause"] == Cause.SLOW_LINK for row in self._rows())
             rest_s = _REST_FACTOR * min(RETENTION_CHECK_S, loop.time() - began_s) if is_slow else 0
 
-    async def _time_to_loss(self, row: Row, backlog: _Backlog, now_s: float) -> float | None:
+    async def _time_to_loss(self, row: TopicRow, backlog: _Backlog, now_s: float) -> float | None:
         topic, lags = row["topic"], _worst_partitions(row["partitions"])
         description = (await self._log.inspect_topics([topic])).get(topic)
         if not lags or not isinstance(description, TopicDescription):
@@ -168,7 +169,7 @@ def _oldest_of(fetched: FetchedBatches) -> _Oldest:
     return _Oldest(time_ms / 1_000 if time_ms > 0 else math.inf, size)
 
 
-def _worst_partitions(partitions: Mapping[str, Row]) -> dict[tuple[int, int], int]:
+def _worst_partitions(partitions: Mapping[str, PartitionRow]) -> dict[tuple[int, int], int]:
     """Return lags by (partition, offset). Only a few are read: each costs a full fetch."""
     behind = [
         (status["lag_s"] or 0.0, status["lag_records"], int(partition), status["offset"])
@@ -180,5 +181,5 @@ def _worst_partitions(partitions: Mapping[str, Row]) -> dict[tuple[int, int], in
     return {(partition, offset): records for _, records, partition, offset in worst}
 
 
-def _is_behind(row: Row) -> bool:
+def _is_behind(row: TopicRow) -> bool:
     return bool(row["lag_records"]) and row["state"] != UP

@@ -6,10 +6,11 @@ from difflib import get_close_matches
 
 from connectors.log import TopicPartition
 from streams.mirror.model import copy_status as status
-from streams.mirror.model.copy_status import CopyStatus, Row, topic_row
+from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.rules.naming import RESERVED, is_internal, target_name
 from streams.mirror.rules.patterns import PatternIndex, regex_hint
 from streams.mirror.rules.rule import Rule
@@ -56,7 +57,7 @@ class Copies(Mapping[tuple[str, TopicPartition], CopyStatus]):
 
 def topic_rows(
     source: str, target: str, copies: Mapping[TopicPartition, CopyStatus], side: str
-) -> list[Row]:
+) -> list[TopicRow]:
     """Group partitions into one row for each topic."""
     by_topic: dict[str, dict[int, CopyStatus]] = defaultdict(dict)
     for (topic, number), copy in copies.items():
@@ -92,7 +93,7 @@ def unreported(task: MirrorTask) -> dict[TopicPartition, CopyStatus]:
     return copies
 
 
-def rule_rows(task: MirrorTask, region: str) -> list[Row]:
+def rule_rows(task: MirrorTask, region: str) -> list[TopicRow]:
     """Return a row for each rule that has no topic to show."""
     rows = []
     shown = {*task.topics, *filter(task.stored.rule_of, task.stored.topics)}
@@ -115,7 +116,7 @@ def rule_rows(task: MirrorTask, region: str) -> list[Row]:
     return rows
 
 
-def missing_rows(task: MirrorTask, region: str) -> list[Row]:
+def missing_rows(task: MirrorTask, region: str) -> list[TopicRow]:
     """Return a row for each mirrored topic that the source does not list, or has not listed."""
     rows = topic_rows(task.source, region, _stored_copies(task, is_ours=True), "target")
     for name, rule in task.stored.unlisted(task.missing).items():
@@ -132,7 +133,7 @@ def missing_rows(task: MirrorTask, region: str) -> list[Row]:
     return rows
 
 
-def left_out_rows(task: MirrorTask, region: str) -> list[Row]:
+def left_out_rows(task: MirrorTask, region: str) -> list[LeftOutTopic]:
     """Return the source's topics that patterns select, but skip."""
     skipped = {name: (reason, True) for name, reason in task.left_out.items()}
     patterns = PatternIndex(rule.pattern for rule in task.rules)

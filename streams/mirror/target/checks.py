@@ -192,7 +192,7 @@ class TargetChecks:
     async def _find_foreign_records(self, partition: Partition, deadline_s: float) -> None:
         """Read offsets that we did not write. Mostly they hold only an aborted transaction."""
         bounds = partition.evidence.bounds
-        if any(warning.startswith(Cause.FOREIGN_RECORDS) for warning in partition.warnings):
+        if any(warning.cause == Cause.FOREIGN_RECORDS for warning in partition.warnings):
             partition.note_check(Scanned(partition.evidence.unexplained))
         while bounds and partition.evidence.unexplained and now_s() < deadline_s:
             gap = partition.evidence.unexplained[0]

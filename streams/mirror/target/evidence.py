@@ -154,9 +154,10 @@ def missed_deletes(topic: MirroredTopic, part: Range, behind_ms: int) -> Problem
         return None
     text = (
         f"{part.topic} was behind for longer than its delete.retention.ms ({tombstone_ms}), "
-        f"so deletes may be missing; delete {topic.target_name} to have it copied again"
+        "so deletes may be missing"
     )
-    return Problem(Cause.DELETES_MAY_BE_MISSING, text)
+    refill = f"{topic.target_name} to have it copied again"
+    return Problem(Cause.DELETES_MAY_BE_MISSING, text, refill=refill)
 
 
 def foreign_records(target: TopicPartition, offset: int, *, may_be_repeats: bool) -> Problem:

@@ -23,7 +23,7 @@ compares the id likewise. Only a search keeps the id, until it finds something.
 
 import itertools
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from enum import Enum, auto
 from typing import Final
 
@@ -100,7 +100,7 @@ class Partition:
         self.position: Position | None = None
         self.decision: Decision | None = None
         self._matched_offset: int | None = None
-        self.warnings: tuple[str, ...] = ()
+        self.warnings: tuple[Problem, ...] = ()
         self._caught_up_ms = 0  # all that the source had at this time is copied
         self._next_target = 0  # where the mirror partition ends, as far as we know
         # Retries.
@@ -310,9 +310,9 @@ class Partition:
         saved = () if self.position is None else self.position.warnings
         # What looked like foreign records may be what has moved the position.
         unsaved = [
-            text
-            for text in self.warnings
-            if text not in saved and not text.startswith(Cause.FOREIGN_RECORDS)
+            warning
+            for warning in self.warnings
+            if warning not in saved and warning.cause != Cause.FOREIGN_RECORDS
         ]
         before, self.position = self.position, position
         self.restart(now_s)
@@ -331,12 +331,13 @@ class Partition:
     def warn(self, problem: Problem) -> None:
         """Keep a warning, one of each cause, until an operator clears it."""
         others = (warning for warning in self.warnings if read_loss(warning) is None)
-        if not any(warning.startswith(f"{problem.cause}:") for warning in others):
-            self.warnings += (str(problem),)
+        if not any(warning.cause == problem.cause for warning in others):
+            # As it will be read back, because `load` compares positions.
+            self.warnings += (Problem.parse(str(problem)),)
 
-    def clear_warnings(self, cause: str = "") -> None:
-        """Drop the warnings of one cause, or all."""
-        self.warnings = tuple(text for text in self.warnings if not text.startswith(cause))
+    def clear_warnings(self, is_over: Callable[[Problem], bool] = lambda _: True) -> None:
+        """Drop some warnings, or all."""
+        self.warnings = tuple(warning for warning in self.warnings if not is_over(warning))
 
     def note_check(self, finding: Finding) -> None:
         """Take what a check of the mirror partition has found."""
@@ -478,7 +479,7 @@ class Partition:
             return False
         return problem.resume_offset is not None or self.topic.rule.on_overrun == OnOverrun.CONTINUE
 
-    def _warnings_after(self, part: Range) -> tuple[str, ...]:
+    def _warnings_after(self, part: Range) -> tuple[Problem, ...]:
         """A gap is counted with the position that passes it, and so exactly once."""
         if self.decision is None or self.decision.lost_from is None:
             return self.warnings

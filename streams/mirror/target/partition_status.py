@@ -17,7 +17,6 @@ from streams.mirror.model.problems import (
     Problem,
     remedy,
     slow_link,
-    without_refill,
 )
 from streams.mirror.target.partition import Partition
 from streams.mirror.topics.topic import MirroredTopic
@@ -90,10 +89,12 @@ def is_up(partition: Partition, around: Surroundings) -> bool:
     return state == status.UP and not _warnings(partition)
 
 
-def _warnings(partition: Partition) -> tuple[str, ...]:
+def _warnings(partition: Partition) -> tuple[Problem, ...]:
     trimmed = partition.evidence.trimmed
-    warnings = partition.warnings + ((str(trimmed),) if trimmed else ()) + partition.topic.warnings
-    return (*map(without_refill, warnings),) if partition.topic.rule.promoted else warnings
+    warnings = partition.warnings + ((trimmed,) if trimmed else ()) + partition.topic.warnings
+    if partition.topic.rule.promoted:
+        return tuple(warning.without_refill() for warning in warnings)
+    return warnings
 
 
 def _verdict(partition: Partition, lag_s: float | None, around: Surroundings) -> Verdict:

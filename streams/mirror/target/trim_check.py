@@ -115,6 +115,6 @@ class TrimCheck:
                 f"{topic.target_name}/{partition.number} lacks the records before source offset "
                 f"{offset}, which have not expired at the source"
             )
-            if not topic.is_original:  # that may hold records which exist nowhere else
-                text += "; delete the topic to refill it"
-            partition.note_check(Trimmed(Problem(Cause.TARGET_TRIMMED, text)))
+            # An original may hold records which exist nowhere else.
+            refill = "" if topic.is_original else "the topic to refill it"
+            partition.note_check(Trimmed(Problem(Cause.TARGET_TRIMMED, text, refill=refill)))

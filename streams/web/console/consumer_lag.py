@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, NamedTuple
 
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.group_rows import GroupRow
 
 Json = dict[str, Any]
 Ends = Mapping[tuple[str, str, int], int]
@@ -21,7 +21,7 @@ class Commit(NamedTuple):
     committed: int | None
 
 
-def commits(groups: Iterable[Row], region: str) -> Iterator[Commit]:
+def commits(groups: Iterable[GroupRow], region: str) -> Iterator[Commit]:
     """Yield what a region knows of commits: its own, and those at each group's home."""
     for row in groups:
         for one in row["partitions"]:

@@ -20,10 +20,13 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, LogError, NodeError
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.older_rows import read_view
+from streams.mirror.model.readiness_rows import FailoverReadiness, RegionView, empty_view
 from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.rules import rule_for
-from streams.mirror.status.readiness import readiness, region_view
+from streams.mirror.status.readiness import readiness
+from streams.mirror.status.region_view import region_view
 from streams.web.console.consumer_lag import commits, joined_lags, lags
 from streams.web.console.federation import Federation
 from streams.web.console.mirror_survey import MirrorSurvey, Shared
@@ -73,29 +76,34 @@ class ReadinessRoute:
         views, silent = await self._all.get()
         if scope == "views":  # for a client that joins the answers of several regions
             return web.json_response({"views": views, "silent": silent})
-        result = readiness(views, silent)
-        lists = ("topics", "groups", "left_out", "left_out_groups", "vanished_acls")
-        result["omitted"] = {key: len(result[key][limit:]) for key in lists}
-        return web.json_response(result | {key: result[key][:limit] for key in lists})
+        return web.json_response(_limited(readiness(views, silent), limit))
 
-    async def _own_view(self) -> Json:
+    async def _own_view(self) -> RegionView:
         if self._survey is not None:
             return await _surveyed_view(self._region, self._survey)
         path = "/mirror/readiness?scope=region"
         views, silent = await self._forwarder.ask_mirrors(path, within_s=REGIONS_S)
         if silent and not views:
             raise NodeError(f"no node that runs the mirror answers: {', '.join(silent)}")
-        return views[0] if views else region_view(self._region, (), (), (), "")
+        return read_view(views[0]) if views else empty_view(self._region)
 
-    async def _all_views(self) -> tuple[list[Json], list[str]]:
+    async def _all_views(self) -> tuple[list[RegionView], list[str]]:
         own, others = await asyncio.gather(
             self._own.get(), self._others.others("/mirror/readiness")
         )
-        views = {view["region"]: view for view in (*others, own)}
+        views = {view["region"]: view for view in (*map(read_view, others), own)}
         return [*views.values()], sorted(self._others.regions.keys() - views.keys())
 
 
-async def _surveyed_view(region: str, survey: MirrorSurvey) -> Json:
+def _limited(result: FailoverReadiness, limit: int) -> FailoverReadiness:
+    result["omitted"] = {}
+    for key in ("topics", "groups", "left_out", "left_out_groups", "vanished_acls"):
+        result["omitted"][key] = len(result[key][limit:])
+        del result[key][limit:]
+    return result
+
+
+async def _surveyed_view(region: str, survey: MirrorSurvey) -> RegionView:
     mirror, deadline_s = survey.mirror, now_s() + KNOWN_S
     topics, groups = await asyncio.gather(survey.topics.get(), survey.groups.get())
     strays = await mirror.stray_groups.recent(topics, groups.rows, deadline_s - now_s())
@@ -107,7 +115,8 @@ async def _surveyed_view(region: str, survey: MirrorSurvey) -> Json:
         groups.doubt,
         left_out=mirror.status.left_out(),
     )
-    return view | {
+    return {
+        **view,
         "group_doubts": strays.doubts,
         "home_regions": sorted(mirror.homes.regions("*")),
         "rights": mirror.standby_rights.rows(topics, groups.rows),
@@ -212,7 +221,7 @@ class DetailRoutes:
         answers = await self._others.others(request.path, (target,), **query)
         return web.json_response(answers[0]) if answers else None
 
-    async def _row(self, key: Key) -> Row:
+    async def _row(self, key: Key) -> TopicRow:
         for row in await self._survey.topics.get():
             if (row["from"], row["to"], row["topic"]) == key:
                 return row

@@ -5,9 +5,12 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.copy_status import Row, joined_rows
+from streams.mirror.model.copy_status import joined_rows
+from streams.mirror.model.group_rows import GroupRow, UnmatchedRule
+from streams.mirror.model.older_rows import read_groups, read_topics
 from streams.mirror.model.timing import now_s, wall_ms
-from streams.mirror.offset_sync.reports import unmatched_rules
+from streams.mirror.model.topic_rows import TopicRow
+from streams.mirror.offset_sync.reports import group_key, unmatched_rules
 from streams.web.console.topic_history import TopicHistory
 from streams.web.mirror.groups import surveyed_groups
 from streams.web.server.forwarding import KNOWN_S, Forwarder
@@ -36,10 +39,10 @@ class Shared(Generic[T]):
 
 
 class Groups(NamedTuple):
-    """See `readiness.region_view`."""
+    """See `region_view`."""
 
-    rows: list[Row]
-    unmatched: list[Row]
+    rows: list[GroupRow]
+    unmatched: list[UnmatchedRule]
     doubt: str
 
 
@@ -57,7 +60,7 @@ class MirrorSurvey:
     """
 
     def __init__(
-        self, mirror: Mirror, forwarder: Forwarder, on_sample: Callable[[int, list[Row]], None]
+        self, mirror: Mirror, forwarder: Forwarder, on_sample: Callable[[int, list[TopicRow]], None]
     ) -> None:
         self.mirror = mirror
         self.history = TopicHistory()
@@ -65,10 +68,10 @@ class MirrorSurvey:
         self.groups = Shared(self._groups)
         self._forwarder = forwarder
         self._on_sample = on_sample
-        self._rows: list[Row] = []
+        self._rows: list[TopicRow] = []
         self._sampled_s: float | None = None
 
-    def sample(self, max_age_s: float = WATCHED_S) -> list[Row]:
+    def sample(self, max_age_s: float = WATCHED_S) -> list[TopicRow]:
         """Return this node's rows, built again if they are older."""
         if self._sampled_s is None or now_s() - self._sampled_s >= max_age_s:
             self._rows, self._sampled_s, at_ms = self.mirror.to_json(), now_s(), wall_ms()
@@ -81,10 +84,11 @@ class MirrorSurvey:
         sync = self.mirror.group_sync
         return {"groups": sync.last_rows(), "is_current": sync.is_current}
 
-    async def _topics(self) -> list[Row]:
+    async def _topics(self) -> list[TopicRow]:
         others, _ = await self._forwarder.ask_mirrors("/mirror?rows=2", within_s=KNOWN_S)
         # An older sample would show partitions that this node has just taken over as unreported.
-        answers = [self.sample(SHARED_S), *(answer["topics"] for answer in others)]
+        answers = [self.sample(SHARED_S)]
+        answers += (read_topics(other["topics"], self.mirror.settings.region) for other in others)
         return joined_rows(answers, self.mirror.status.expected_rows())
 
     async def _groups(self) -> Groups:
@@ -95,7 +99,9 @@ class MirrorSurvey:
             doubt = f"node {', '.join(silent)} of {region} does not answer"
         elif not all(answer["is_current"] for answer in answers):
             doubt = f"the offset sync of {region} has not finished a round recently"
-        rows = surveyed_groups([answer["groups"] for answer in answers], silent, region)
+        rows = surveyed_groups(
+            [read_groups(answer["groups"]) for answer in answers], silent, region
+        )
         homes = self.mirror.homes.all()
         unheard = {home.region for home in homes} if doubt else self.mirror.group_sync.remote.silent
-        return Groups(rows, unmatched_rules(homes, rows, unheard), doubt)
+        return Groups(rows, unmatched_rules(homes, map(group_key, rows), unheard), doubt)

@@ -3,7 +3,9 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
-from streams.mirror.model.copy_status import STATES
+from streams.mirror.model.copy_status import state_rank
+from streams.mirror.model.problems import without_remedy
+from streams.mirror.model.topic_rows import TopicRow
 from streams.web.console.happenings import Happening, Level
 
 Json = dict[str, Any]
@@ -17,7 +19,7 @@ _LEVELS: Final[Mapping[str, Level]] = {
 }
 
 
-def brief_rows(rows: Iterable[Json]) -> list[Json]:
+def brief_rows(rows: Iterable[TopicRow]) -> list[Json]:
     """Return status rows without their partitions."""
     return [{name: row[name] for name in _FIELDS} for row in rows]
 
@@ -59,7 +61,7 @@ def state_changes(now_ms: int, before: Iterable[Json], now: Iterable[Json]) -> I
             changed.setdefault((row["from"], row["to"], state), []).append(row)
     for (source, target, state), (first, *others) in changed.items():
         names = first["topic"] + (f" and {len(others):,} more are" if others else " is")
-        reason = first["reason"].partition("; to ")[0]  # the topic's page has the remedy
+        reason = without_remedy(first["reason"])  # the topic's page has the remedy
         text = f"From {source} to {target}: {reason}".removesuffix(": ") + "."
         yield Happening(now_ms, _LEVELS.get(state, "info"), f"Mirror {names} {state}", text)
 
@@ -82,4 +84,4 @@ def _key(row: Json) -> tuple[str, ...]:
 
 
 def _badness(row: Json) -> tuple[int, bool]:
-    return STATES.index(row["state"]) if row["state"] in STATES else 0, not row["reason"]
+    return state_rank(row["state"]), not row["reason"]

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
+from streams.mirror.model.topic_rows import TopicRow
 from streams.web.console.happenings import Happening, Timeline
 from streams.web.console.links import Behind, IncomingLink, Json, OutgoingLink
 from streams.web.console.mirrors import brief_rows, state_changes
@@ -85,7 +86,7 @@ class Recorder:
             self.observe_mirrors(now_ms, status["copies"])
         self._last_ms = now_ms
 
-    def observe_mirrors(self, now_ms: int, rows: Iterable[Json]) -> None:
+    def observe_mirrors(self, now_ms: int, rows: Iterable[TopicRow]) -> None:
         """Take the mirror's status rows, which may come less often than the rest."""
         before, self._mirrors = self._mirrors, brief_rows(rows)
         incoming = [row for row in self._mirrors if row["to"] == self._region]

@@ -3,10 +3,11 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.copy_status import total
 from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, Cause
+from streams.mirror.model.topic_rows import PartitionRow, TopicRow
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
-from streams.mirror.status.readiness import brief_topic
+from streams.mirror.status.region_view import brief_topic
 
 Json = dict[str, Any]
 
@@ -25,7 +26,7 @@ _EARLIEST: Final[Mapping[str, str]] = {
 _LATEST: Final = "Skips everything written so far. Those records are never mirrored."
 
 
-def topic_detail(row: Row, source: Json, target: Json) -> Json:
+def topic_detail(row: TopicRow, source: Json, target: Json) -> Json:
     """Join a status row with `Inspector.describe` of both ends; one that failed has `error`."""
     return brief_topic(row) | {
         "ends": {"source": _end(source), "target": _end(target)},
@@ -40,7 +41,7 @@ def _end(description: Json) -> Json:
     return {name: description.get(name) for name in names}
 
 
-def _partitions(row: Row, source: Json, target: Json) -> Iterator[Json]:
+def _partitions(row: TopicRow, source: Json, target: Json) -> Iterator[Json]:
     bounds = {
         name: {one["partition"]: one for one in description.get("partitions", ())}
         for name, description in (("source", source), ("target", target))
@@ -51,9 +52,10 @@ def _partitions(row: Row, source: Json, target: Json) -> Iterator[Json]:
             for end, by_partition in bounds.items()
             for name, field in (("start", "start_offset"), ("end", "high_watermark"))
         }
-        if None not in (offsets["source_start"], status["offset"], status["lag_records"]):
+        end = total((status["offset"], status["lag_records"]))
+        if offsets["source_start"] is not None and end is not None:
             # The end that the lag was measured against; a busy partition has grown since.
-            offsets["source_end"] = status["offset"] + status["lag_records"]
+            offsets["source_end"] = end
             offsets["source_start"] = min(offsets["source_start"], offsets["source_end"])
         yield {"partition": int(number), **status, **offsets}
 
@@ -75,12 +77,12 @@ def _differing_settings(source: Json, target: Json) -> list[Json] | None:
     ]
 
 
-def _ways_out(row: Row) -> Iterator[Json]:
+def _ways_out(row: TopicRow) -> Iterator[Json]:
     """Yield each `at` of `resume` that would move a stopped partition, and what it would do."""
     stops = {
         int(number): status
         for number, status in row["partitions"].items()
-        if status.get("cause") in POSITION_LOST | BAD_RECORD
+        if status["cause"] in POSITION_LOST | BAD_RECORD
     }
     effects = {
         "earliest": {number: _EARLIEST[stop["cause"]] for number, stop in stops.items()},
@@ -93,9 +95,9 @@ def _ways_out(row: Row) -> Iterator[Json]:
             yield {"at": at, "partitions": [*by_partition], "effect": effect}
 
 
-def _next(stop: Json) -> str:
+def _next(stop: PartitionRow) -> str:
     if stop["cause"] in BAD_RECORD:
         unit = "batch" if stop["cause"] == Cause.CORRUPT_BATCH else "record"
         return f"Skips the {unit} that cannot be mirrored."
-    has_offset = stop.get("resume_offset") is not None
+    has_offset = stop["resume_offset"] is not None
     return "Continues at the offset that the partition's status names." if has_offset else ""

@@ -6,7 +6,7 @@ from array import array
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.topic_rows import TopicRow
 
 SPAN_S_MAX: Final = 3_600
 SAMPLES_MAX: Final = 240  # of one topic; beyond that, the older half is thinned
@@ -26,19 +26,27 @@ class TopicHistory:
     def __init__(self) -> None:
         self._samples: dict[Key, dict[str, array[float]]] = {}
 
-    def add(self, at_s: float, rows: Iterable[Row]) -> None:
+    def add(self, at_s: float, rows: Iterable[TopicRow]) -> None:
         """Sample these topics, and forget all others."""
         before, self._samples = self._samples, {}
         for row in rows:
             key = (row["from"], row["to"], row["topic"])
             samples = self._samples[key] = before.get(key) or {n: array("d") for n in _SAMPLED}
-            values = row | {"at_s": at_s, "partitions": len(row["partitions"])}
-            if row.get("side") == "source":  # only the target counts what is mirrored
+            values = {
+                "at_s": at_s,
+                "partitions": len(row["partitions"]),
+                "lag_records": row["lag_records"],
+                "lag_s": row["lag_s"],
+                "records": row["records"],
+                "bytes": row["bytes"],
+            }
+            if row["side"] == "source":  # only the target counts what is mirrored
                 values |= {"records": None, "bytes": None}
             expired = max(0, bisect.bisect(samples["at_s"], at_s - SPAN_S_MAX) - 1)
             for name, column in samples.items():
                 del column[:expired]
-                column.append(math.nan if values[name] is None else values[name])
+                value = values[name]
+                column.append(math.nan if value is None else value)
             if len(samples["at_s"]) > SAMPLES_MAX:
                 _thin(samples)
 

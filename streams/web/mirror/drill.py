@@ -16,17 +16,27 @@ from aiohttp import web
 
 from schemas.errors import DwcpError, InvalidChangeError, LogError
 from streams.mirror.cutover.journal import hints_of
-from streams.mirror.cutover.rehearsal import READING_S, WRITING_S, Rehearsal
+from streams.mirror.cutover.rehearsal import (
+    READING_S,
+    WRITING_S,
+    GroupOutcome,
+    Rehearsal,
+    TopicLoss,
+)
 from streams.mirror.cutover.standby_rights import standby_groups, standby_topics
-from streams.mirror.groups.verdict import group_verdict
+from streams.mirror.cutover.stray_groups import targets_of
+from streams.mirror.groups.verdict import group_obstacles
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.copy_status import Row, total
+from streams.mirror.model.copy_status import total
+from streams.mirror.model.group_rows import GroupRow
+from streams.mirror.model.readiness_rows import Verdict
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.offset_sync.reports import unmatched_rules
+from streams.mirror.model.topic_rows import TopicRow
+from streams.mirror.offset_sync.reports import group_key, unmatched_rules
 from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import acl_rows, vanished_text
 from streams.mirror.rights.policy import Hints
-from streams.mirror.status.readiness import Verdict, topic_reason, topic_verdict
+from streams.mirror.status.topic_readiness import topic_reason, topic_verdict
 from streams.web.mirror.cutover_fields import read_options
 from streams.web.server.body import read_fields
 from streams.web.server.lines import begin_lines, end_marker, error_line
@@ -56,8 +66,8 @@ NOTES: Final = (
 class Survey(NamedTuple):
     """Asks all nodes of the region for their status rows, and for their groups as of now."""
 
-    topics: Callable[[], Awaitable[list[Row]]]
-    groups: Callable[[], Awaitable[list[Row]]]
+    topics: Callable[[], Awaitable[list[TopicRow]]]
+    groups: Callable[[], Awaitable[list[GroupRow]]]
 
 
 def add_drill_route(
@@ -102,10 +112,10 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
         remedy = f"{region} is the standby for none of its topics: see `dwcp mirror status`"
         raise InvalidChangeError("from", source, remedy)
     all_groups = await survey.groups()
-    groups, unsynced, strays = standby_groups(all_groups, source), list[str](), list[Row]()
+    groups, unsynced, strays = standby_groups(all_groups, source), list[str](), list[GroupRow]()
     rules = [home for home in mirror.homes.all() if home.region == source]
     try:
-        strays = await mirror.stray_groups.find(source, rows, all_groups)
+        strays = await mirror.stray_groups.find(source, targets_of(rows), all_groups)
         await rehearsal.run(rows, groups, survey.groups)
         consumers = await mirror.clusters.consumers(source, [row["topic"] for row in rows])
         unsynced = [name for name in consumers if mirror.homes.of(name) is None]
@@ -130,7 +140,10 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
         **rights,
         "problems": [*dict.fromkeys(problems)],
         "warnings": [
-            *(f"group {r['name']}: {r['reason']}" for r in unmatched_rules(rules, all_groups, ())),
+            *(
+                f"group {r['name']}: {r['reason']}"
+                for r in unmatched_rules(rules, map(group_key, all_groups), ())
+            ),
             *_warnings(results, unsynced, hints),
         ],
         "notes": NOTES,
@@ -148,7 +161,7 @@ async def _vanished_acls(mirror: Mirror, source: str) -> list[str]:
 
 
 async def _rights(
-    mirror: Mirror, fields: Json, topics: Sequence[Row], groups: Sequence[Row]
+    mirror: Mirror, fields: Json, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
 ) -> tuple[Json, list[str]]:
     rights, source, granted = mirror.standby_rights, fields["from"], []
     await rights.read(source, hints_of(fields))
@@ -164,21 +177,21 @@ async def _rights(
 
 
 def _status_problems(
-    mirror: Mirror, source: str, topics: Sequence[Row], groups: Sequence[Row]
+    mirror: Mirror, source: str, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
 ) -> Iterator[str]:
     for row in topics:
         if topic_verdict(row) != Verdict.READY:
             yield f"topic {row['topic']} is {row['state']}: {topic_reason(row)}".removesuffix(": ")
-    for row in mirror.status.left_out():
-        if row["from"] == source and not row.get("is_copy"):
-            yield f"topic {row['topic']} is left out: {row['reason']}"
+    for left_out in mirror.status.left_out():
+        if left_out["from"] == source and not left_out["is_copy"]:
+            yield f"topic {left_out['topic']} is left out: {left_out['reason']}"
     if groups and not mirror.group_sync.is_current:
         yield "the offset sync has not finished a round recently"
-    for row in groups:
-        yield from group_verdict(row, mirror.clusters.region).obstacles
+    for group in groups:
+        yield from group_obstacles(group, mirror.clusters.region)
 
 
-def _count_problems(topics: Sequence[Json], groups: Sequence[Json]) -> Iterator[str]:
+def _count_problems(topics: Sequence[TopicLoss], groups: Sequence[GroupOutcome]) -> Iterator[str]:
     for topic in topics:
         if topic["lost"] is None:
             yield f"topic {topic['topic']}: what would be lost is unknown"
@@ -189,7 +202,9 @@ def _count_problems(topics: Sequence[Json], groups: Sequence[Json]) -> Iterator[
             yield f"group {group['group']} would skip {group['would_skip']:,} records"
 
 
-def _warnings(groups: Sequence[Json], unsynced: Sequence[str], hints: Hints) -> Iterator[str]:
+def _warnings(
+    groups: Sequence[GroupOutcome], unsynced: Sequence[str], hints: Hints
+) -> Iterator[str]:
     for name in unsynced:
         yield f"group {name} reads these topics, but no rule syncs its offsets"
     for group in groups:

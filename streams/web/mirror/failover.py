@@ -15,6 +15,7 @@ from streams.mirror.cutover.promotion import acl_warnings
 from streams.mirror.groups.homes import Home, own_line, plain_name, spelled_group
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.group_rows import FailoverReport, GroupRow, GroupSurvey
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.offset_sync.selection import (
@@ -51,7 +52,7 @@ class Failover:
     """
 
     def __init__(
-        self, mirror: Mirror, survey: Callable[..., Awaitable[Json]], order: Order
+        self, mirror: Mirror, survey: Callable[..., Awaitable[GroupSurvey]], order: Order
     ) -> None:
         self._mirror = mirror
         self._homes = mirror.homes
@@ -59,7 +60,7 @@ class Failover:
         self._survey = survey
         self._order = order
 
-    async def move_one(self, text: str) -> Json:
+    async def move_one(self, text: str) -> FailoverReport:
         """Move the group of this name, or else the rule; raises InvalidChangeError or LogError."""
         homes, rule = self._homes, self._homes.rule_named(text)
         is_rule = homes.is_rule(rule) and not self._is_group_beside(rule, text)
@@ -130,7 +131,7 @@ class Failover:
         answer: Json = {"reports": [], "here": [], "unchecked": []}
         for name in names:
             row, home = rows.get(name), homes.of(name)
-            source = row and choice.home_of(row, homes)
+            source = "" if row is None else choice.home_of(row, homes)
             if (source or homes.region_of(name)) == self._region:
                 answer["here"].append(name)
                 continue
@@ -151,7 +152,7 @@ class Failover:
         await self._store([report for report in answer["reports"] if report["moved"]])
         return answer
 
-    async def _store(self, reports: Sequence[Json]) -> None:
+    async def _store(self, reports: Sequence[FailoverReport]) -> None:
         moves = [
             (self._homes.moved(own_line(report["name"]), self._region, report["from"]), report)
             for report in reports
@@ -170,13 +171,15 @@ class Failover:
         others = (name for name in names - {text} if self._homes.is_covered(name, [rule]))
         return is_pattern(text) or spelled_group(rule) != text or any(others)
 
-    async def _checked(self, patterns: Sequence[str]) -> Json:
+    async def _checked(self, patterns: Sequence[str]) -> GroupSurvey:
         return await self._survey(patterns, check=True, commit=not self._order.is_dry_run)
 
-    def _passes(self, report: Json) -> bool:
+    def _passes(self, report: FailoverReport) -> bool:
         return self._order.is_forced or not report["problems"]
 
-    def _report(self, rows: Sequence[Json], group: str, source: str, survey: Json) -> Json:
+    def _report(
+        self, rows: Sequence[GroupRow], group: str, source: str, survey: GroupSurvey
+    ) -> FailoverReport:
         report = move_report(rows, group, source, self._region)
         if text := self._unheld(survey):
             report["exact"] = False
@@ -188,13 +191,13 @@ class Failover:
         report["warnings"] += acl_warnings(rules.values(), self._region)
         return report | {"at_ms": wall_ms()}
 
-    def _unheld(self, survey: Json) -> str:
+    def _unheld(self, survey: GroupSurvey) -> str:
         missing = self._mirror.settings.partition_count - len(survey["slots"])
         if not (survey["slots"] and missing):  # a region without state has no such partitions
             return ""
         return f"{missing} partitions of dwcp.state are held by no node that answers"
 
-    def _doubt(self, rule: Home, survey: Json) -> str:
+    def _doubt(self, rule: Home, survey: GroupSurvey) -> str:
         """Say why a rule may cover groups that the survey lacks."""
         if self._order.is_forced:
             return ""

@@ -28,7 +28,9 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.coordinator import return_groups
 from streams.mirror.groups.homes import Home, Homes, matches, plain_name
 from streams.mirror.mirror import Mirror
-from streams.mirror.offset_sync.reports import joined_groups, sync_state, unmatched_rules
+from streams.mirror.model.group_rows import GroupOffsets, GroupRow, GroupSurvey
+from streams.mirror.model.older_rows import read_failover_report, read_groups
+from streams.mirror.offset_sync.reports import group_key, joined_groups, sync_state, unmatched_rules
 from streams.mirror.offset_sync.selection import UNCHECKED_GROUPS, Choice
 from streams.mirror.rules.patterns import Pattern
 from streams.web.mirror.cutover_fields import confirm_cutover
@@ -38,8 +40,8 @@ from streams.web.server.forwarding import FORWARDED, Forwarder
 
 
 def surveyed_groups(
-    answers: list[list[dict[str, Any]]], silent: list[str], region: str
-) -> list[dict[str, Any]]:
+    answers: list[list[GroupOffsets]], silent: list[str], region: str
+) -> list[GroupRow]:
     """Join the rows of a region's nodes and add each group's state; `silent` nodes gave none."""
     rows = joined_groups(answers, region)
     for row in rows:
@@ -47,8 +49,7 @@ def surveyed_groups(
             row["error"] = f"node {', '.join(silent)} of {region} does not answer"
         elif row.get("partition_count", 0) > len(row["partitions"]):
             row["error"] = row["error"] or "a rebalance is moving its partitions: try again"
-        row.update(sync_state(row, region))
-    return rows
+    return [{**row, **sync_state(row, region)} for row in rows]
 
 
 class GroupRoutes:
@@ -74,32 +75,32 @@ class GroupRoutes:
         app.router.add_post("/mirror/failback", self._fail_back)
         app.router.add_get("/mirror/moves", self._moves)
 
-    async def current_rows(self, request: web.Request) -> list[dict[str, Any]]:
+    async def current_rows(self) -> list[GroupRow]:
         """Return all groups after a round of the sync on all nodes; raises LogError."""
-        return [*(await self._survey(request, ["*"], check=False))["groups"]]
+        return (await self._survey(["*"], check=False))["groups"]
 
     async def _show(self, request: web.Request) -> web.Response:
+        check = request.query.get("check") == "true"
+        if FORWARDED in request.headers:
+            patterns = request.query.getall("group", ["*"])
+            commit = request.query.get("commit") == "true"
+            rows = await self._own_rows(patterns, check=check, commit=commit)
+            slots = sorted(self._mirror.slots)
+            return web.json_response({"groups": rows, "slots": slots, "is_batch": True})
         homes = [home.described() for home in self._mirror.homes.all() if home.region]
         pattern = self._mirror.homes.rule_named(request.query.get("group", "*"))
-        survey = await self._survey(
-            request,
-            request.query.getall("group", ["*"]) if FORWARDED in request.headers else [pattern],
-            check=request.query.get("check") == "true",
-            commit=FORWARDED in request.headers and request.query.get("commit") == "true",
-        )
+        survey = await self._survey([pattern], check=check)
         rules = [home for home in self._mirror.homes.all() if matches(home.group, pattern)]
         silent_homes = self._mirror.group_sync.remote.silent
-        unmatched = unmatched_rules(rules, survey["groups"], silent_homes)
+        unmatched = unmatched_rules(rules, map(group_key, survey["groups"]), silent_homes)
         answer = {"region": self._region, "homes": homes, **survey, "unmatched": unmatched}
         return web.json_response(answer)
 
     async def _survey(
-        self, request: web.Request, patterns: Sequence[str], *, check: bool, commit: bool = False
-    ) -> dict[str, Any]:
+        self, patterns: Sequence[str], *, check: bool, commit: bool = False
+    ) -> GroupSurvey:
         """Sync now on all nodes of the region; return their rows, and who did not answer."""
         ours = self._own_rows(patterns, check=check, commit=commit)
-        if FORWARDED in request.headers:
-            return {"groups": await ours, "slots": sorted(self._mirror.slots), "is_batch": True}
         query = urlencode({"group": patterns, "check": str(check).lower()}, doseq=True)
         others = self._forwarder.ask_mirrors(f"/mirror/groups?{query}" + "&commit=true" * commit)
         own_rows, (answers, silent) = await asyncio.gather(ours, others)
@@ -107,17 +108,17 @@ class GroupRoutes:
             remedy = f"a node of {self._region} is too old to move many groups: upgrade it first"
             raise InvalidChangeError("only", patterns, remedy)
         rows = surveyed_groups(
-            [own_rows, *(one["groups"] for one in answers)], silent, self._region
+            [own_rows, *(read_groups(one["groups"]) for one in answers)], silent, self._region
         )
         slots = self._mirror.slots.union(*(answer.get("slots", ()) for answer in answers))
         return {"groups": rows, "slots": sorted(slots), "silent": silent}
 
-    async def _own_rows(self, patterns: Sequence[str], **options: bool) -> list[dict[str, Any]]:
+    async def _own_rows(self, patterns: Sequence[str], **options: bool) -> list[GroupOffsets]:
         """Ask for all patterns at once, so that they share a round of the sync."""
         answers = await asyncio.gather(
             *(self._mirror.group_sync.rows(text, **options) for text in patterns)
         )
-        return [*{(row["group"], row["home"]): row for rows in answers for row in rows}.values()]
+        return [*{group_key(row): row for rows in answers for row in rows}.values()]
 
     async def _add(self, request: web.Request) -> web.Response:
         fields = await self._fields(request, "group", "home", regex=False, exclude=[])
@@ -165,7 +166,7 @@ class GroupRoutes:
             fields = await self._fields(request, "group", force=False)
         await self._current_homes()
         order = Order(is_back, fields["force"], is_dry_run(request))
-        failover = Failover(self._mirror, partial(self._survey, request), order)
+        failover = Failover(self._mirror, self._survey, order)
         if not is_many:
             return web.json_response(await failover.move_one(fields["group"]))
         choice, names = self._choice(body, is_back=is_back), fields["only"]
@@ -192,7 +193,7 @@ class GroupRoutes:
     async def _moves(self, _: web.Request) -> web.Response:
         is_foreign = self._mirror.homes.is_foreign
         moves = [
-            report
+            read_failover_report(report)
             for report in await self._mirror.stored_homes.moves()
             if not is_foreign(Home(report["group"], self._region, 1, report["from"]))
         ]

@@ -10,6 +10,8 @@ from prometheus_client.core import (
     SummaryMetricFamily,
 )
 
+from streams.mirror.model.problems import Problem
+
 Row = Mapping[str, Any]
 
 _GAUGES: Final = {
@@ -41,7 +43,7 @@ def mirror_metrics(region: str, rows: Sequence[Row]) -> Iterator[Metric]:
             size.add_metric(topic, row["bytes"])
         if "timed_records" in row:
             latency.add_metric(topic, row["timed_records"], row["latency_sum_s"])
-        for cause in sorted({warning.partition(":")[0] for warning in row.get("warnings", ())}):
+        for cause in sorted({Problem.parse(text).cause for text in row.get("warnings", ())}):
             warnings.add_metric([row["from"], row["topic"], cause], 1)
     yield from (records, size, latency, warnings)
 

@@ -30,7 +30,9 @@ from schemas.errors import InvalidChangeError, LogError
 from schemas.kernels import kernel_name
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows, legacy_row
+from streams.mirror.model.older_rows import read_topics
 from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import joined_not_synced
 from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
 from streams.mirror.rules.fields import make_rule
@@ -157,7 +159,7 @@ def _add_move_routes(
     topics = partial(_copies, mirror=mirror, forwarder=forwarder)
 
     def survey(request: web.Request) -> Survey:
-        return Survey(partial(topics, request), partial(groups.current_rows, request))
+        return Survey(partial(topics, request), groups.current_rows)
 
     groups.add_to(app)
     add_cutover_routes(app, mirror, forwarder, topics)
@@ -190,9 +192,7 @@ async def _stop(mirror: Mirror, forwarder: Forwarder, source: str) -> list[str]:
     return []
 
 
-async def _copies(
-    request: web.Request, mirror: Mirror, forwarder: Forwarder
-) -> list[dict[str, Any]]:
+async def _copies(request: web.Request, mirror: Mirror, forwarder: Forwarder) -> list[TopicRow]:
     """Return what all nodes of the region know of each topic."""
     return _joined(request, mirror, await _other_nodes(request, forwarder, SILENCE_S))
 
@@ -205,15 +205,12 @@ async def _other_nodes(
     return (await forwarder.ask_mirrors("/mirror?rows=2", within_s=within_s))[0]
 
 
-def _joined(
-    request: web.Request, mirror: Mirror, others: list[dict[str, Any]]
-) -> list[dict[str, Any]]:
+def _joined(request: web.Request, mirror: Mirror, others: list[dict[str, Any]]) -> list[TopicRow]:
     if FORWARDED in request.headers:
         rows = joined_rows([mirror.to_json()])
         return rows if "rows" in request.query else [*map(legacy_row, rows)]
-    return joined_rows(
-        [mirror.to_json(), *(answer["topics"] for answer in others)], mirror.status.expected_rows()
-    )
+    theirs = [read_topics(answer["topics"], mirror.settings.region) for answer in others]
+    return joined_rows([mirror.to_json(), *theirs], mirror.status.expected_rows())
 
 
 def _rules(mirror: Mirror, region: str) -> list[dict[str, Any]]:

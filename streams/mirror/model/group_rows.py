@@ -1,0 +1,166 @@
+"""The offset sync of consumer groups, as nodes, commands and HTTP clients exchange it. Pure.
+
+Class names and docstrings are published in the OpenAPI description. Read another node's rows with
+`older_rows`.
+"""
+
+from enum import StrEnum
+from typing import NotRequired
+
+from typing_extensions import TypedDict
+
+from streams.mirror.model.topic_rows import Direction
+
+
+class SyncState(StrEnum):
+    """The states of a group's offset sync that this release knows."""
+
+    FAILED = "failed"
+    UNKNOWN = "unknown"
+    BEHIND = "behind"
+    SYNCED = "synced"
+    HOME = "home"
+    LEFT_OUT = "left out"  # it has nothing to sync
+    NO_MATCH = "no match"  # of a rule
+
+
+class SyncStatus(TypedDict):
+    """The state of a group's offset sync, as one region sees it."""
+
+    state: str
+    """`failed`, `unknown`, `behind`, `synced`, `home`, `left out` or `no match`."""
+    reason: str
+
+
+class OriginPartition(TypedDict):
+    """A partition in the region where it is produced to."""
+
+    region: str
+    topic: str
+    partition: int
+
+
+class _StandbyOffsets(TypedDict, total=False):
+    home_offset: int | None
+    metadata: str
+    target: str
+    """The topic in the standby; empty if it is not mirrored."""
+    target_offset: int | None
+    """The translated offset."""
+    committed: int | None
+    """The group's committed offset in the standby."""
+    copied_to: int | None
+    lag: int | None
+    skipped: int
+    """Offsets that a consumer would miss if it started in the standby."""
+    may_repeat: int | None
+    """At most so many duplicates; null until that is checked."""
+    error: str
+    warning: str
+    deferred: bool
+    """If present, only a failover commits `target_offset`."""
+
+
+class GroupPartition(OriginPartition, _StandbyOffsets):
+    """A group's position in one partition. Only a standby reports the optional fields."""
+
+    offset: int | None
+    """In the offsets of the partition's own region; null if it is not known."""
+    home_topic: str
+    home_committed: int | None
+
+
+class StreamsTopic(TypedDict):
+    """Whether an internal topic of a Kafka Streams application is complete in the standby."""
+
+    topic: str
+    partition_count: int | None
+    arrived: list[int]
+    error: str
+    warning: str
+
+
+class _StandbyFindings(TypedDict, total=False):
+    partition_count: int
+    moving_in: list[str]
+    """Regions where its offsets move although it has no members."""
+    unwatched_in: list[str]
+    internal_topics: list[StreamsTopic] | None
+    """Null if its home runs a release that does not name them."""
+    age_s: float | None
+    """Age of the last answer of a silent home."""
+    is_stored: bool
+    """It is known only from what the standby's Kafka holds."""
+    is_stray: bool
+    """It consumes at a source from which it is not synced."""
+
+
+class GroupOffsets(_StandbyFindings):
+    """What nodes know of a consumer group. Only a standby reports the optional fields."""
+
+    group: str
+    home: str
+    """The region in which it consumes."""
+    is_known: bool
+    """Whether its home answers."""
+    members_in: list[str]
+    partitions: list[GroupPartition]
+    error: str
+    left_out: str
+    """Why it has nothing to sync."""
+    doubt: str
+
+
+class GroupRow(GroupOffsets, SyncStatus):
+    """A consumer group, as all nodes of a region see it."""
+
+
+class GroupSurvey(TypedDict):
+    """The groups after a round of the offset sync on all nodes of a region."""
+
+    groups: list[GroupRow]
+    slots: list[int]
+    """The partitions of `dwcp.state` whose nodes have answered."""
+    silent: list[str]
+    """The nodes that have not."""
+
+
+class UnmatchedRule(SyncStatus):
+    """A group rule that covers no known group."""
+
+    group: str
+    name: str
+    home: str
+
+
+class UnsyncedGroup(Direction, SyncStatus):
+    """A group or rule that the last round did not sync."""
+
+    group: str
+
+
+class UncopiedOffsets(OriginPartition):
+    """The end of a partition that the standby lacks."""
+
+    from_offset: int
+    offsets: int
+
+
+class FailoverReport(Direction):
+    """What the failover of a group or rule does, or would do."""
+
+    group: str
+    name: str
+    problems: list[str]
+    """Each forbids the failover unless it is forced."""
+    warnings: list[str]
+    exact: bool
+    may_repeat: int | None
+    skipped: int
+    read_not_copied: int
+    not_copied: list[UncopiedOffsets]
+    groups: list[GroupRow]
+    moved: bool
+    at_ms: NotRequired[int]
+    passes: NotRequired[bool]
+    """In a batch: it has moved, or would without the dry run."""

@@ -1,0 +1,224 @@
+"""What regions report for readiness, and the result. Pure.
+
+Class names and docstrings are published in the OpenAPI description. Read another node's view with
+`older_rows`.
+"""
+
+from enum import StrEnum
+from typing import NotRequired
+
+from typing_extensions import TypedDict
+
+from streams.mirror.model.group_rows import SyncStatus, UnmatchedRule
+from streams.mirror.model.topic_rows import BriefTopic, Direction, LeftOutTopic
+
+
+class Verdict(StrEnum):
+    """Whether a failover would go well; the worst first."""
+
+    AT_RISK = "at risk"
+    UNKNOWN = "unknown"
+    READY = "ready"
+    NOT_MIRRORED = "not mirrored"
+
+
+class GroupMove(StrEnum):
+    """How a consumer group would arrive in another region, by its offset sync; the worst first."""
+
+    INEXACT = "not exact"
+    UNKNOWN = "unknown"
+    ONCE_STOPPED = "exact once stopped"  # after a sudden loss it repeats its last seconds
+    EXACT = "exact"
+
+
+class AclRow(TypedDict):
+    """Kafka ACLs that differ only in their operation."""
+
+    resource: str
+    name: str
+    is_prefix: bool
+    principal: str
+    host: str
+    is_allowed: bool
+    operations: list[str]
+
+
+class RegionAcl(AclRow):
+    """ACLs that DWCP has added in a region."""
+
+    region: str
+
+
+class VanishedAcl(RegionAcl):
+    """ACLs of a grant or a fence that have disappeared."""
+
+    purpose: str
+
+
+class MissingPermission(Direction, AclRow):
+    """What an application may do at the source, but not in the standby."""
+
+
+class StandbyPermissions(Direction):
+    """How many permissions applications lack in a standby, and the first of them."""
+
+    count: int
+    missing: list[AclRow]
+    doubt: str
+
+
+class DrillTotals(Direction):
+    """The result of a drill, in records. Null means unknown."""
+
+    at_ms: int
+    ok: bool
+    lost: int | None
+    would_skip: int | None
+    would_repeat: int | None
+    problems: list[str]
+
+
+class LastDrill(DrillTotals):
+    """The last drill for a source. It also has the options of its request."""
+
+    age_s: float
+    rights_missing: int
+
+
+class RecentCutover(Direction):
+    """A cutover that is unfinished or has just ended. It also has the options of its request."""
+
+    topic: str
+    step: str | None
+    waiting: str
+    topics: int
+    groups: int
+    at_ms: int
+    age_s: float
+
+
+class BriefGroup(SyncStatus):
+    """A consumer group as one region sees it, without its partitions."""
+
+    group: str
+    home: str
+    members_in: list[str]
+    is_stray: bool
+    origins: list[str]
+    """The regions whose topics it reads."""
+    has_topics: bool
+    """Whether any of them is mirrored to this region."""
+
+
+class LeftOutGroup(TypedDict):
+    """A group that has nothing to sync."""
+
+    group: str
+    home: str
+    reason: str
+
+
+class _Findings(TypedDict):
+    left_out: list[LeftOutTopic]
+    left_out_groups: list[LeftOutGroup]
+    unmatched: list[UnmatchedRule]
+    vanished_acls: list[VanishedAcl]
+    acl_doubts: dict[str, str]
+    """Why grants and fences could not be checked, by region."""
+    drills: list[LastDrill]
+    cutovers: list[RecentCutover]
+
+
+class RegionView(_Findings):
+    """What one region knows. Its size does not grow with partitions."""
+
+    region: str
+    topics: list[BriefTopic]
+    groups: list[BriefGroup]
+    doubt: str
+    """Why what it knows of groups may be incomplete."""
+    group_doubts: dict[str, str]
+    """Why groups that are not synced may have gone unnoticed, by source."""
+    home_regions: list[str]
+    rights: list[StandbyPermissions]
+
+
+class TopicReadiness(BriefTopic):
+    """A topic with its verdict, which `reason` explains."""
+
+    verdict: Verdict
+
+
+class GroupStandby(TypedDict):
+    """How a group would arrive in a region; null if no region mirrors its topics."""
+
+    region: str | None
+    move: GroupMove
+    reason: str
+
+
+class GroupReadiness(TypedDict):
+    """A consumer group, and the regions that it could fail over to."""
+
+    group: str
+    home: str
+    members_in: list[str]
+    is_stray: bool
+    seen_from: list[str]
+    standbys: list[GroupStandby]
+
+
+_Regions = TypedDict("_Regions", {"from": str, "to": str | None})
+
+
+class DirectionReadiness(_Regions):
+    """What `to` would lack if `from` were lost now. A number that is null is unknown."""
+
+    verdict: Verdict
+    records_at_risk: int | None
+    seconds_at_risk: float | None
+    known_records_at_risk: int
+    checked_s: float | None
+    stored_age_s: float | None
+    topics: int
+    topics_not_ready: int
+    topics_left_out: int
+    groups: dict[str, int]
+    """How many are `inexact`, `unknown`, `once_stopped` and `exact`."""
+    groups_doubt: str
+    rights_missing: int | None
+    rights_doubt: str
+
+
+class FailoverReadiness(_Findings):
+    """What would be lost with each region. Directions, topics and groups have the worst first."""
+
+    verdict: Verdict
+    seen_from: list[str]
+    silent: list[str]
+    directions: list[DirectionReadiness]
+    topics: list[TopicReadiness]
+    groups: list[GroupReadiness]
+    missing_rights: list[MissingPermission]
+    omitted: NotRequired[dict[str, int]]
+    """How many entries `limit` has cut from each list."""
+
+
+def empty_view(region: str) -> RegionView:
+    """Return the view of a region that mirrors nothing."""
+    return {
+        "region": region,
+        "topics": [],
+        "left_out": [],
+        "groups": [],
+        "left_out_groups": [],
+        "unmatched": [],
+        "doubt": "",
+        "group_doubts": {},
+        "home_regions": [],
+        "rights": [],
+        "vanished_acls": [],
+        "acl_doubts": {},
+        "drills": [],
+        "cutovers": [],
+    }
