@@ -12,7 +12,7 @@ from schemas.errors import LogError
 from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.standby_rights import READ_S, RETRY_S, pause_after
 from streams.mirror.inspection.inspector import Inspector
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.readiness_rows import RegionAcl, VanishedAcl
 from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rights.comparison import acl_rows
@@ -49,10 +49,10 @@ class AclWatch:
         await asyncio.gather(*map(self._ask_peer, regions))
         await asyncio.gather(*map(self._check, regions))
 
-    def rows(self) -> list[Row]:
+    def rows(self) -> list[VanishedAcl]:
         """Return the ACLs that have disappeared, as `acl_rows` with `region` and `purpose`."""
         return [
-            {"region": region, "purpose": purpose} | row
+            {"region": region, "purpose": purpose, **row}
             for region in self._regions()
             for purpose in (Purpose.FENCE, Purpose.GRANT)
             for row in acl_rows(e.acl for e in self._gone(region) if e.purpose == purpose)
@@ -67,15 +67,15 @@ class AclWatch:
             and self._ledger.expected(region)
         }
 
-    async def forget(self) -> list[Row]:
+    async def forget(self) -> list[RegionAcl]:
         """Stop expecting what has disappeared or cannot be checked; raises LogError."""
         await self.check(regions := self._regions())
-        rows: list[Row] = []
+        rows: list[RegionAcl] = []
         for region in regions:
             entries = self._ledger.expected(region) if self._errors[region] else self._gone(region)
             acls = sorted(entry.acl for entry in entries)
             await self._ledger.note(region, acls, Purpose.ENDED)
-            rows += ({"region": region} | row for row in acl_rows(acls))
+            rows += ({"region": region, **row} for row in acl_rows(acls))
         return rows
 
     def _regions(self) -> list[str]:

@@ -9,6 +9,7 @@ from connectors.log import GroupCommits, Log, TopicPartition
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.changes import AclChanges
 from streams.mirror.rights.comparison import acl_rows, acl_text
@@ -125,7 +126,7 @@ class Clusters:
         )
 
     async def _audit(self, region: str, added: Sequence[Acl], removed: Sequence[Acl]) -> None:
-        def text(row: Json) -> str:
+        def text(row: AclRow) -> str:
             return f"{acl_text(row)} in {region}"
 
         await self._change_log.announce(

@@ -12,10 +12,11 @@ from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion
 from streams.mirror.cutover.report import KEYS_NAMED
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.inspection.inspector import Inspector, LogRange
-from streams.mirror.model.copy_status import CATCHING_UP, UP, Row
+from streams.mirror.model.copy_status import CATCHING_UP, UP
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import policies
 from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import Rule
@@ -27,7 +28,7 @@ BEGIN_S: Final = 20.0  # for reversed partitions to store their first position
 POLL_S: Final = 0.5
 ANSWER_S: Final = 8.0  # a lost region must not hold up a forced promotion for long
 
-Status = Callable[[], Awaitable[list[Row]]]
+Status = Callable[[], Awaitable[list[TopicRow]]]
 """Returns the rows of all nodes."""
 
 
@@ -48,7 +49,7 @@ class Order(NamedTuple):
 
 
 async def promotable(
-    store: RuleStore, reverser: Reverser, source: str, text: str, rows: Sequence[Row]
+    store: RuleStore, reverser: Reverser, source: str, text: str, rows: Sequence[TopicRow]
 ) -> dict[str, Rule]:
     """Return the same-named mirror topics of a command's argument, promoted or not.
 
@@ -190,7 +191,7 @@ async def stored_reversals(
     reverser: Reverser,
     source: str,
     topics: Sequence[str],
-    rows: Sequence[Row],
+    rows: Sequence[TopicRow],
     positions: Mapping[TopicPartition, Position],
 ) -> dict[str, ReversalPlan]:
     """Return the plans of those promoted topics that are mirrored back already; raises LogError."""
@@ -256,9 +257,9 @@ async def _await_begin(source: str, topics: Collection[str], status: Status) -> 
         await asyncio.sleep(POLL_S)
         rows = {row["topic"]: row for row in await status() if row["from"] == source}
         held_up = {
-            name: rows.get(name, {}).get("reason") or "it is starting"
+            name: (name in rows and rows[name]["reason"]) or "it is starting"
             for name in sorted(topics)
-            if rows.get(name, {}).get("state") not in (UP, CATCHING_UP)
+            if name not in rows or rows[name]["state"] not in (UP, CATCHING_UP)
         }
         if not held_up or now_s() >= deadline_s:
             return [f"{name} is not being mirrored yet: {why}" for name, why in held_up.items()]

@@ -12,12 +12,14 @@ from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.group_rows import GroupRow
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.store import RuleStore
 
-Rows = Callable[[], Awaitable[list[Row]]]
+Rows = Callable[[], Awaitable[list[TopicRow]]]
+GroupRows = Callable[[], Awaitable[list[GroupRow]]]
 """Asks all nodes of the region."""
 
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from schemas.errors import InvalidChangeError, LogUnavailableError
 from streams.mirror.cutover.commands import promotable
-from streams.mirror.cutover.context import Node, Rows
+from streams.mirror.cutover.context import GroupRows, Node, Rows
 from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.cutover.plan import (
@@ -23,12 +23,12 @@ from streams.mirror.cutover.plan import (
 from streams.mirror.cutover.planner import Planner
 from streams.mirror.cutover.standby_rights import standby_topics
 from streams.mirror.groups.homes import matches, own_line, plain_name
-from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync import selection
 from streams.mirror.rules.rules import match_rules
-from streams.mirror.status.readiness import risks
+from streams.mirror.status.topic_readiness import risks
 from streams.mirror.stranded.model import Choice
 
 WAITING_MAX: Final = 1_000  # characters
@@ -55,12 +55,12 @@ async def return_groups(node: Node, source: str, names: Collection[str]) -> list
 class Coordinator:
     """For one request. `plan` and `enter` raise InvalidChangeError or LogError."""
 
-    def __init__(self, node: Node, topics: Rows, groups: Rows, request: Request) -> None:
+    def __init__(self, node: Node, topics: Rows, groups: GroupRows, request: Request) -> None:
         self._node = node
         self._topics, self._groups = topics, groups
         self._request = request
         self._source, self._region = request.source, node.inspector.region
-        self._rows: list[Row] = []
+        self._rows: list[TopicRow] = []
         self._returning = Returning()
         self._promoted: list[str] = []
         self._late: list[str] = []  # topics that appeared after the promotion
@@ -148,7 +148,7 @@ class Coordinator:
         if differing or record.stranded or not is_by_hand:
             record.failback = sorted({*record.failback, *record.unreversed, *reversals})
         rows = [row for row in self._rows if row["topic"] in record.topics]
-        warnings = {accepted_key(row["topic"], text) for row in rows for text in risks(row)}
+        warnings = {accepted_key(row["topic"], risk.cause) for row in rows for risk in risks(row)}
         stranded = {accepted_key(name, Cause.UNREPLICATED_RECORDS) for name in record.failback}
         if self._request.accept_warnings:
             foreseen = {

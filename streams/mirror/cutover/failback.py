@@ -15,11 +15,11 @@ from streams.mirror.cutover.plan import STRANDED_EXPIRED, Plan
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.groups.commits import committed_offsets
 from streams.mirror.inspection.inspector import LogRange, Page, bounds_of, or_raise
-from streams.mirror.model.copy_status import Row
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import policies, replay_overrides
 from streams.mirror.model.seams import Reversal
 from streams.mirror.model.timing import now_s
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import begun_reversal, due_reversal
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
@@ -57,7 +57,7 @@ class Failback:
         self._store = store
         self._paged: tuple[tuple[str, str], float, Reversal] | None = None  # and until when
 
-    async def returning(self, source: str, text: str, rows: Sequence[Row]) -> Returning:
+    async def returning(self, source: str, text: str, rows: Sequence[TopicRow]) -> Returning:
         """Ask the source, given the status of its topics here."""
         query = {"pattern": text, "for_failback": True}
         try:

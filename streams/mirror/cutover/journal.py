@@ -3,11 +3,12 @@
 import contextlib
 import json
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, cast
 
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.plan import ENDED, UNDOING, Record, Step
 from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.model.readiness_rows import LastDrill, RecentCutover
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rights.policy import Hints
@@ -44,9 +45,9 @@ class Journal:
         self._inspector = inspector
         inspector.queries.handlers["cutover"] = self._answer_cutover
 
-    def drills(self) -> list[Json]:
+    def drills(self) -> list[LastDrill]:
         """Return the last drill of each source, with its age."""
-        return [_aged(drill) for drill in self._drills.values() if drill]
+        return [cast("LastDrill", _aged(drill)) for drill in self._drills.values() if drill]
 
     def hints(self, source: str) -> Hints:
         """Return what the last drill was told."""
@@ -65,15 +66,16 @@ class Journal:
         """Return the last cutover for each topic argument."""
         return {record.topic: record for record in self._records() if record.source == source}
 
-    def recent_cutovers(self) -> list[Json]:
+    def recent_cutovers(self) -> list[RecentCutover]:
         """Return those that are unfinished or have just ended, with counts instead of names."""
         records = sorted(self._records(), key=lambda record: -record.at_ms)
         since_ms = wall_ms() - ENDED_SHOWN_MS
         ended = [r for r in records if r.step in ENDED and r.at_ms > since_ms]
-        return [
+        rows = [
             _aged(record.to_json()) | {"topics": len(record.topics), "groups": len(record.groups)}
             for record in (*(r for r in records if r.step not in ENDED), *ended[:SHOWN])
         ]
+        return cast("list[RecentCutover]", rows)
 
     async def save_cutover(self, record: Record) -> None:
         """Store a cutover's progress; raises InvalidChangeError if it is too large, or aborted."""

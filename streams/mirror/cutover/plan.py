@@ -10,7 +10,8 @@ from typing import Any, Final, NamedTuple
 
 from pydantic import BaseModel, Field
 
-from streams.mirror.model.problems import without_refill
+from streams.mirror.model.problems import Problem
+from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.rights.policy import Hints
 from streams.mirror.stranded.model import Choice, Divergence
@@ -20,7 +21,6 @@ ANYWAY: Final = "to cut over anyway, add --accept-warnings"
 CHOOSE: Final = "records are stranded: add --stranded replay, or --stranded skip"
 STRANDED_EXPIRED: Final = "StrandedExpired"  # a risk that only plans know, and status does not
 
-AclRow = dict[str, Any]
 """See `acl_rows`."""
 
 
@@ -155,7 +155,7 @@ class Plan(Record):
     def add_risk(self, topic: str, cause: str, text: str) -> None:
         """Add a problem that the operator may accept."""
         if self.accepts(topic, cause):
-            self.notes.append(f"accepted: {without_refill(text)}")
+            self.notes.append(f"accepted: {Problem.parse(text).without_refill()}")
         else:
             self.problems.append(f"{text}; {ANYWAY}")
 
@@ -173,9 +173,9 @@ class Next(NamedTuple):
     waiting: list[str]
 
 
-def accepted_key(topic: str, warning: str) -> str:
+def accepted_key(topic: str, cause: str) -> str:
     """Name a warning without its text, whose offsets move on."""
-    return f"{topic} {warning.partition(':')[0]}"
+    return f"{topic} {cause}"
 
 
 def first_step(plan: Plan) -> Step:

@@ -1,7 +1,6 @@
 """What is left to do for a cutover, as both clusters are now."""
 
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 from connectors.acls import Acl
 from schemas.errors import LogError
@@ -10,23 +9,20 @@ from streams.mirror.cutover.context import Node
 from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.plan import CHOOSE, Plan, Record, Step
 from streams.mirror.cutover.standby_rights import standby_groups
-from streams.mirror.groups.verdict import group_verdict
-from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, UP, Row
+from streams.mirror.groups.verdict import group_obstacles
+from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, UP
+from streams.mirror.model.group_rows import GroupRow
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.seams import TABLES_IN_DOUBT, Reversal
+from streams.mirror.model.seams import Reversal
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import sync_state
 from streams.mirror.rights.comparison import Scope, Shortfall, Use, acl_rows, compare_rights
 from streams.mirror.rights.fence import denies_everyone, plan_fence
 from streams.mirror.rights.policy import Policy
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rules import match_rules
-from streams.mirror.status.readiness import risks
+from streams.mirror.status.topic_readiness import risks
 from streams.mirror.stranded.model import Choice
-
-_RECONCILED: Final = (
-    Cause.UNREPLICATED_RECORDS,
-    f"{Cause.DELETES_MAY_BE_MISSING}: {TABLES_IN_DOUBT}",
-)
 
 
 class Planner:
@@ -45,7 +41,12 @@ class Planner:
         self._hints = record.hints
 
     async def before_promotion(
-        self, topics: Sequence[Row], groups: Sequence[Row], returning: Returning, *, is_first: bool
+        self,
+        topics: Sequence[TopicRow],
+        groups: Sequence[GroupRow],
+        returning: Returning,
+        *,
+        is_first: bool,
     ) -> None:
         """Plan all steps, given the status of the source's topics and of all groups."""
         plan = self.plan
@@ -77,7 +78,7 @@ class Planner:
             if end["last_stable_offset"] < end["high_watermark"]
         ]
 
-    def after_promotion(self, groups: Sequence[Row]) -> None:
+    def after_promotion(self, groups: Sequence[GroupRow]) -> None:
         """Find the groups that `dwcp mirror promote` has overtaken. The source may be lost."""
         synced = {row["group"] for row in standby_groups(groups, self._source)}
         self.plan.unmoved = [
@@ -102,7 +103,7 @@ class Planner:
             return Policy(region, None, self._hints)
         return await self._clusters.policy(region, self._hints)
 
-    def _plan_failback(self, topics: Sequence[Row], groups: Sequence[Row]) -> None:
+    def _plan_failback(self, topics: Sequence[TopicRow], groups: Sequence[GroupRow]) -> None:
         plan = self.plan
         if plan.choice is None:
             plan.problems.append(CHOOSE)
@@ -126,7 +127,7 @@ class Planner:
             if any(topic["topic"] in stranded for topic in row.get("internal_topics") or ())
         )
 
-    def _after_failback(self, row: Row, reversals: Mapping[str, Reversal]) -> Row:
+    def _after_failback(self, row: GroupRow, reversals: Mapping[str, Reversal]) -> GroupRow:
         """Return a group's row without what the failback's own steps resolve."""
         plan, entries = self.plan, []
         if row["home"] != self._source:
@@ -139,7 +140,7 @@ class Planner:
                 is_old = (entry["committed"] or 0) <= planned.target_end
                 is_resolved |= is_old and not (entry["error"] or planned.is_reconciled)
                 is_past_shared = (
-                    entry["home_offset"] is not None and entry["offset"] >= planned.source
+                    entry["home_offset"] is not None and (entry["offset"] or 0) >= planned.source
                 )
                 if planned.is_reconciled and is_past_shared and wanted < planned.target_end:
                     plan.held_back.append(
@@ -152,29 +153,33 @@ class Planner:
             t for t in row.get("internal_topics") or () if t["topic"] not in plan.unreversed
         ]
         row = row | {"partitions": entries, "internal_topics": internal}
-        return row | sync_state(row, self._region)
+        return {**row, **sync_state(row, self._region)}
 
-    def _plan_topic(self, row: Row) -> None:
+    def _plan_topic(self, row: TopicRow) -> None:
         plan, name = self.plan, row["topic"]
         if row["cause"] == Cause.RETENTION_OVERRUN and plan.accepts(name, row["cause"]):
             plan.overrun.append(name)
         elif row["state"] in (STOPPED, PAUSED, DOWN) and row["cause"] != Cause.PROMOTED:
             plan.problems.append(f"topic {name} is {row['state']}: {row['reason']}")
-        texts = risks(row)
+        warnings = risks(row)
         if name in plan.failback and plan.choice is not Choice.KEEP:
-            texts = [text for text in texts if not text.startswith(_RECONCILED)]
-        for cause, text in {text.partition(":")[0]: text for text in reversed(texts)}.items():
-            plan.add_risk(name, cause, text)
+            warnings = [
+                warning
+                for warning in warnings
+                if warning.cause != Cause.UNREPLICATED_RECORDS and not warning.is_table_doubt
+            ]
+        for cause, warning in {warning.cause: warning for warning in reversed(warnings)}.items():
+            plan.add_risk(name, cause, str(warning))
             if plan.reverse and cause == Cause.FOREIGN_RECORDS:
                 plan.notes.append(_needs_force(name))
 
-    async def _plan_strays(self, groups: Sequence[Row]) -> None:
-        same_named = [{"topic": name, "target": name} for name in self.plan.topics]
+    async def _plan_strays(self, groups: Sequence[GroupRow]) -> None:
+        same_named = {name: name for name in self.plan.topics}
         for stray in await self._node.stray_groups.find(self._source, same_named, groups):
             if stray["group"] not in self.plan.moved:
-                self.plan.problems += group_verdict(stray, self._region).obstacles
+                self.plan.problems += group_obstacles(stray, self._region)
 
-    def _plan_groups(self, consumers: Mapping[str, Consumer], rows: Sequence[Row]) -> None:
+    def _plan_groups(self, consumers: Mapping[str, Consumer], rows: Sequence[GroupRow]) -> None:
         plan, source, homes = self.plan, self._source, self._node.homes
         for name, consumer in consumers.items():
             if homes.of(name) is None:
@@ -187,7 +192,7 @@ class Planner:
         plan.groups = sorted({*plan.groups, *plan.unmoved})
         for row in (row for row in rows if row["home"] == source):
             if (name := row["group"]) in consumers:
-                plan.problems += group_verdict(row, self._region).obstacles
+                plan.problems += group_obstacles(row, self._region)
                 used = (*row["partitions"], *(row.get("internal_topics") or ()))
                 if others := ", ".join(sorted({entry["topic"] for entry in used} - self._topics)):
                     plan.notes.append(f"group {name} also uses {others}, not cut over here")

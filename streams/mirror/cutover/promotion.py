@@ -5,8 +5,9 @@ from datetime import timedelta
 from typing import Any
 
 from connectors.log import TopicPartition
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
+from streams.mirror.model.topic_rows import PartitionRow, TopicRow
 from streams.mirror.rules.rule import Rule
 
 SourceEnds = Mapping[TopicPartition, int]
@@ -15,7 +16,7 @@ SourceEnds = Mapping[TopicPartition, int]
 
 def promotion_report(
     topics: Sequence[str],
-    rows: Sequence[Row],
+    rows: Sequence[TopicRow],
     earlier: SourceEnds,
     ends: SourceEnds,
     doubts: Mapping[TopicPartition, str],
@@ -34,10 +35,11 @@ def promotion_report(
         for row in rows
         for number, entry in row["partitions"].items()
     }
+    unreported = CopyStatus("", "no node reports it").to_json()
     problems, not_copied = [], []
     for tp in sorted({*entries, *ends, *((topic, 0) for topic in topics)}):
-        entry, end = entries.get(tp, {}), ends.get(tp)
-        offset = entry.get("offset")
+        entry, end = entries.get(tp, unreported), ends.get(tp)
+        offset = entry["offset"]
         if problem := next(_problems(entry, earlier.get(tp), end), doubts.get(tp)):
             problems.append(f"{tp[0]}/{tp[1]}: {problem}")
         if offset is None or offset != end:
@@ -45,7 +47,7 @@ def promotion_report(
             not_copied.append(
                 {"topic": tp[0], "partition": tp[1], "from_offset": offset, "offsets": count}
             )
-    warnings = [text for row in rows for text in row.get("warnings", ())]
+    warnings = [text for row in rows for text in row["warnings"]]
     return {"problems": problems, "warnings": warnings, "not_copied": not_copied}
 
 
@@ -63,17 +65,15 @@ def acl_warning(region: str) -> str:
     )
 
 
-def _problems(entry: Row, earlier: int | None, end: int | None) -> Iterator[str]:
-    offset = entry.get("offset")
-    status = ": ".join(
-        filter(None, (entry.get("state", "no node reports it"), entry.get("reason")))
-    )
+def _problems(entry: PartitionRow, earlier: int | None, end: int | None) -> Iterator[str]:
+    offset = entry["offset"]
+    status = ": ".join(filter(None, (entry["state"], entry["reason"])))
     if end is None:
         rest = "its latest records" if offset is None else f"any records from offset {offset} on"
         age_s = entry.get("stored_age_s")
         age = "" if age_s is None else f" (stored {timedelta(seconds=round(age_s))} ago)"
         yield f"the source does not answer, so {rest} may be missing{age}"
-    elif offset is None or offset > end or entry.get("cause") in OFFSETS_INCOMPARABLE:
+    elif offset is None or offset > end or entry["cause"] in OFFSETS_INCOMPARABLE:
         yield f"its lag is unknown ({status})"
     elif end != earlier:
         yield "producers still write to the source: stop them first"

@@ -7,8 +7,9 @@ from typing import Any, Final
 from pydantic import BaseModel, Field
 
 from connectors.log import TopicPartition
-from streams.mirror.cutover.plan import ANYWAY, AclRow, Plan, Step
+from streams.mirror.cutover.plan import ANYWAY, Plan, Step
 from streams.mirror.model.problems import Cause
+from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.stranded.model import Choice, Divergence, Finding, GroupEffect, Keys, Outcome
 

@@ -9,10 +9,11 @@ from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import LogError
 from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.journal import Journal
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.group_rows import GroupRow, SyncState
 from streams.mirror.model.problems import Cause
+from streams.mirror.model.readiness_rows import StandbyPermissions
 from streams.mirror.model.timing import Wakeup, now_s
-from streams.mirror.offset_sync.reports import LEFT_OUT
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rights.comparison import Scope, Shortfall, Use, acl_rows, compare_rights
 from streams.mirror.rights.policy import Hints, Policy
 from streams.mirror.rules.naming import RESERVED
@@ -31,7 +32,7 @@ class _Policies(NamedTuple):
     hints: Hints
 
 
-def standby_topics(rows: Iterable[Row], source: str) -> list[Row]:
+def standby_topics(rows: Iterable[TopicRow], source: str) -> list[TopicRow]:
     """Pick the status rows of the applications' topics for which this region is the standby."""
     return [
         row
@@ -42,9 +43,9 @@ def standby_topics(rows: Iterable[Row], source: str) -> list[Row]:
     ]
 
 
-def standby_groups(rows: Iterable[Row], source: str) -> list[Row]:
+def standby_groups(rows: Iterable[GroupRow], source: str) -> list[GroupRow]:
     """Pick the groups that would fail over to this region."""
-    return [row for row in rows if row["home"] == source and row["state"] != LEFT_OUT]
+    return [row for row in rows if row["home"] == source and row["state"] != SyncState.LEFT_OUT]
 
 
 def pause_after(error: LogError) -> float:
@@ -85,7 +86,9 @@ class StandbyRights:
             self._errors[source], pause_s = str(error), pause_after(error)
         self._due_s[source] = now_s() + pause_s
 
-    def shortfall(self, source: str, topics: Sequence[Row], groups: Sequence[Row]) -> Shortfall:
+    def shortfall(
+        self, source: str, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
+    ) -> Shortfall:
         """Compare as of the last `read`, given `standby_topics` and `standby_groups`."""
         error = self._errors.get(source, "the ACLs have not been read yet")
         if (policies := self._policies.get(source)) is None:
@@ -110,16 +113,23 @@ class StandbyRights:
         result = self._compare(policies.source, policies.target, scope, policies.hints)
         return result._replace(doubts=[error, *result.doubts]) if error else result
 
-    def rows(self, topics: Sequence[Row], groups: Sequence[Row]) -> list[Row]:
+    def rows(
+        self, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
+    ) -> list[StandbyPermissions]:
         """Return the `rights` of `readiness`, given all topics and groups of the region."""
-        rows = []
+        rows: list[StandbyPermissions] = []
         for source in sorted(self._sources()):
             if of_source := standby_topics(topics, source):
                 shortfall = self.shortfall(source, of_source, standby_groups(groups, source))
                 missing = acl_rows(shortfall.missing)
                 rows.append(
-                    {"from": source, "to": self._clusters.region, "count": len(missing)}
-                    | {"missing": missing[:SHOWN], "doubt": "; ".join(shortfall.doubts)}
+                    {
+                        "from": source,
+                        "to": self._clusters.region,
+                        "count": len(missing),
+                        "missing": missing[:SHOWN],
+                        "doubt": "; ".join(shortfall.doubts),
+                    }
                 )
         return rows
 

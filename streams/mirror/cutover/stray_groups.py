@@ -14,21 +14,26 @@ from streams.mirror.cutover.standby_rights import standby_topics
 from streams.mirror.groups.homes import Homes
 from streams.mirror.groups.verdict import stray_row
 from streams.mirror.inspection.inspector import LogRange
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.group_rows import GroupRow, SyncState
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.timing import now_s
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import STALE_S
-from streams.mirror.offset_sync.reports import LEFT_OUT
 from streams.mirror.translation.translator import Copy, NotTranslatableError, Translator, described
 
 REMEMBERED_MAX: Final = 100_000  # pairs of offsets
 
 
 class Strays(NamedTuple):
-    """Rows for `group_verdict`, and by source why there may be more."""
+    """Rows for `group_obstacles`, and by source why there may be more."""
 
-    rows: list[Row]
+    rows: list[GroupRow]
     doubts: dict[str, str]
+
+
+def targets_of(topics: Sequence[TopicRow]) -> dict[str, str]:
+    """Return the names of the mirror topics, by source topic."""
+    return {row["topic"]: row["target"] for row in topics}
 
 
 class StrayGroups:
@@ -41,16 +46,18 @@ class StrayGroups:
         self._translator = translator
         self._not_ahead: set[tuple[Origin, int, int]] = set()
         self._searches: dict[str, asyncio.Task[None]] = {}
-        self._results: dict[str, tuple[float, list[Row] | LogError]] = {}
+        self._results: dict[str, tuple[float, list[GroupRow] | LogError]] = {}
 
-    async def find(self, source: str, topics: Sequence[Row], groups: Sequence[Row]) -> list[Row]:
-        """Search now, given status rows of the source's topics and all groups; raises LogError."""
-        homes, targets = self._homes, {row["topic"]: row["target"] for row in topics}
+    async def find(
+        self, source: str, targets: Mapping[str, str], groups: Sequence[GroupRow]
+    ) -> list[GroupRow]:
+        """Search now, given `targets_of` the source's topics and all groups; raises LogError."""
+        homes = self._homes
         home_regions = homes.regions("*")
         # The sync reads a direct source by our rules, but a linked one answers by its own.
         if not home_regions or (home_regions == {source} and source in self._clusters.logs):
             return []
-        reported = (row["group"] for row in groups if row["state"] != LEFT_OUT)
+        reported = (row["group"] for row in groups if row["state"] != SyncState.LEFT_OUT)
         synced = {name for name in reported if homes.is_from(name, source)}
         consumers = await self._clusters.consumers(source, targets, synced)
         suspects = {name: consumer for name, consumer in consumers.items() if homes.of(name)}
@@ -68,7 +75,9 @@ class StrayGroups:
                 rows.append(stray_row(name, source, home, has_members=consumer.has_members))
         return rows
 
-    async def recent(self, topics: Sequence[Row], groups: Sequence[Row], wait_s: float) -> Strays:
+    async def recent(
+        self, topics: Sequence[TopicRow], groups: Sequence[GroupRow], wait_s: float
+    ) -> Strays:
         """Search all sources. One that takes longer goes on, and serves a later call."""
         sources, started = [], []
         for source in sorted({row["from"] for row in topics} - {self._region}):
@@ -90,9 +99,11 @@ class StrayGroups:
                 strays.rows.extend(result)
         return strays
 
-    async def _search(self, source: str, topics: Sequence[Row], groups: Sequence[Row]) -> None:
+    async def _search(
+        self, source: str, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
+    ) -> None:
         try:
-            result: list[Row] | LogError = await self.find(source, topics, groups)
+            result: list[GroupRow] | LogError = await self.find(source, targets_of(topics), groups)
         except LogError as error:
             result = error
         self._results[source] = now_s(), result

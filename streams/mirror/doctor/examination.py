@@ -196,7 +196,7 @@ class Examination:
         """Report whether DWCP could go on; return the source offset that it has passed."""
         tp, offset = partition.tp, position.offset
         name = "{}/{}".format(*tp)
-        self.report.notes += position.warnings
+        self.report.notes += map(str, position.warnings)
         if not may_be_same(position.topic_id, partition.topic.source.info.topic_id):
             self.report.add(Cause.TOPIC_RECREATED, f"{tp[0]} is not the topic that was copied")
             return 0

@@ -183,7 +183,7 @@ class Preview:
         elif plan.before:
             changed = {name: value for name, value in plan.settings.items() if value}
             warnings = topic_warnings(topic, {**plan.before.effective_settings, **changed})
-            report.notes += (w for w in warnings if not w.startswith(Cause.ACLS_NOT_COPIED))
+            report.notes += (str(w) for w in warnings if w.cause != Cause.ACLS_NOT_COPIED)
 
     async def _read_state(self) -> None:
         """Read what an earlier run has stored: commands override the file."""

@@ -126,11 +126,11 @@ def _coverage(position: Position, status: CopyStatus, ranges: Sequence[Sequence[
     is_target_covered = bool(ranges) and ranges[0][2] <= (seam.target if seam else 0)
     if source_from > (begins_at or 0) and not is_target_covered:
         before, begins_at = _NO_MAP, source_from
-    differences = [text for text in status.warnings if text.startswith(_DIFFERENCES)]
+    differences = [warning for warning in status.warnings if warning.cause in _DIFFERENCES]
     return {
         "copied_to": position.offset,
         "topic_id": position.topic_id,
         "before": before,
         "begins_at": begins_at,
-        "known_differences": differences if seam else [*filter(read_loss, differences)],
+        "known_differences": [str(one) for one in differences if seam or read_loss(one)],
     }

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from connectors.acls import Acl, Resource
+from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.rights.policy import EVERYONE, Hints, Pattern, Policy
 from streams.mirror.rights.strimzi import strimzi_notes
 
@@ -117,14 +118,21 @@ def rights_on(policy: Policy, pattern: Pattern) -> set[Acl]:
     return {right for right in rights if not policy.denies(right)}
 
 
-def acl_rows(acls: Iterable[Acl]) -> list[dict[str, Any]]:
+def acl_rows(acls: Iterable[Acl]) -> list[AclRow]:
     """Return ACLs as JSON values; those that differ only in their operation share a row."""
     operations = defaultdict(list)
     for acl in acls:
         operations[acl._replace(operation="")].append(acl.operation)
     return [
-        {key: value for key, value in acl._asdict().items() if key != "operation"}
-        | {"operations": names}
+        {
+            "resource": acl.resource,
+            "name": acl.name,
+            "is_prefix": acl.is_prefix,
+            "principal": acl.principal,
+            "host": acl.host,
+            "is_allowed": acl.is_allowed,
+            "operations": names,
+        }
         for acl, names in operations.items()
     ]
 

@@ -19,7 +19,7 @@ def warn_of_reversal(partition: Partition, planned: ReversedPartition) -> None:
             "`dwcp mirror cutover --stranded` replays or skips them, and "
             "`dwcp mirror resume` clears this warning"
         )
-        partition.clear_warnings(Cause.UNREPLICATED_RECORDS)
+        partition.clear_warnings(_is_unreplicated)
         partition.warn(Problem(Cause.UNREPLICATED_RECORDS, text))
     if planned.tables_in_doubt:
         text = (
@@ -43,5 +43,9 @@ def clear_reconciled(partitions: Iterable[Partition], reversals: Mapping[str, Re
             reversal = reversals.get(f"{partition.topic.rule.source}/{partition.topic.name}")
             begun = begun_reversal(reversal, partition.number, partition.valid_position)
             if begun is not None and begun.is_reconciled and not begun.tables_in_doubt:
-                partition.clear_warnings(Cause.UNREPLICATED_RECORDS)
-                partition.clear_warnings(f"{Cause.DELETES_MAY_BE_MISSING}: {TABLES_IN_DOUBT}")
+                partition.clear_warnings(_is_unreplicated)
+                partition.clear_warnings(lambda warning: warning.is_table_doubt)
+
+
+def _is_unreplicated(warning: Problem) -> bool:
+    return warning.cause == Cause.UNREPLICATED_RECORDS

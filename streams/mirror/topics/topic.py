@@ -58,7 +58,7 @@ class MirroredTopic:
     is_provisioned: bool = False
     blocker: Problem | None = None
     check_error: Problem | None = None
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Problem, ...] = ()
     refused_settings: dict[tuple[str, str | None], str] = field(default_factory=dict)
     refused_s: float = 0.0
     followed_acls: frozenset[TopicAcl] | None = None
@@ -134,7 +134,7 @@ class MirroredTopic:
     @property
     def expires_with_source(self) -> bool:
         """Whether the mirror topic's retention is at least that of the source."""
-        is_shorter = any(text.startswith(Cause.SHORTER_RETENTION) for text in self.warnings)
+        is_shorter = any(warning.cause == Cause.SHORTER_RETENTION for warning in self.warnings)
         return self.target is not None and not is_shorter
 
     @property
@@ -155,7 +155,7 @@ class MirroredTopic:
         return self.target is not None and partition < self.target.partition_count
 
 
-def topic_warnings(topic: MirroredTopic, target: Settings) -> tuple[str, ...]:
+def topic_warnings(topic: MirroredTopic, target: Settings) -> tuple[Problem, ...]:
     """Return how a mirror topic with these effective settings differs from its source."""
     assert topic.target is not None, "it was inspected"
     source, name = topic.source.info, topic.target_name
@@ -189,7 +189,7 @@ def topic_warnings(topic: MirroredTopic, target: Settings) -> tuple[str, ...]:
             f"set {tiering} on it"
         )
         problems.append(Problem(Cause.TIERED_SOURCE, text))
-    return tuple(map(str, problems))
+    return tuple(problems)
 
 
 def is_harmless(setting: str, value: str | None, source: SourceTopic, target: Settings) -> bool:

@@ -67,7 +67,7 @@ class Copy(NamedTuple):
     @property
     def has_foreign_warning(self) -> bool:
         """Whether records were seen that the position does not account for."""
-        return any(text.startswith(Cause.FOREIGN_RECORDS) for text in self.position.warnings)
+        return any(warning.cause == Cause.FOREIGN_RECORDS for warning in self.position.warnings)
 
     def here(self, hole: Hole) -> LogRange:
         """Return our side of a hole."""

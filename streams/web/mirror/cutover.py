@@ -27,7 +27,7 @@ from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.cutover.commands import Order, promote, reverse
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.protocol.queries import Json
 from streams.web.mirror.cutover_fields import confirm_cutover, read_options
 from streams.web.server.body import is_dry_run, read_fields
@@ -40,7 +40,7 @@ def add_cutover_routes(
     app: web.Application,
     mirror: Mirror,
     forwarder: Forwarder,
-    status: Callable[[web.Request], Awaitable[list[Row]]],
+    status: Callable[[web.Request], Awaitable[list[TopicRow]]],
 ) -> None:
     """Add the routes; `status` returns the mirror's rows on all nodes of the region."""
     region = mirror.inspector.region
