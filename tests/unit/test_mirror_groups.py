@@ -3,6 +3,7 @@
 from typing import Any
 
 from streams.mirror.groups.homes import Home, Homes
+from streams.mirror.model.older_rows import read_groups
 from streams.mirror.offset_sync.reports import move_report, unmatched_rules
 from streams.mirror.rules.patterns import Pattern
 from streams.web.mirror.groups import surveyed_groups
@@ -40,7 +41,7 @@ def problems(**found: Any) -> list[str]:
     row = {"group": "g", "home": "east", "is_known": True, "members_in": [], "error": ""}
     row |= {name: value for name, value in found.items() if name in row}
     row["partitions"] = [place | {name: found.get(name, at) for name, at in offsets.items()}]
-    said: list[str] = move_report([row], "g", "east", "west")["problems"]
+    said: list[str] = move_report(read_groups([row]), "g", "east", "west")["problems"]
     return said
 
 
@@ -60,6 +61,7 @@ def test_a_group_that_has_moved_here_for_only_some_nodes_cannot_move_and_says_wh
     carried = origin | copy | {"partition": 0, "skipped": 0, "lag": 0}
     before = group | {"home": "east", "partitions": [carried], "partition_count": 2}
     after = group | {"home": "west", "partitions": [origin | {"partition": 1}]}
+    before, after = read_groups([before, after])
 
     (row,) = surveyed_groups([[before], [after]], [], "west")
     assert "its home is changing" in row["reason"]
@@ -80,7 +82,7 @@ def test_a_list_of_dotted_names_is_not_tried_against_every_group(monkeypatch: An
     for region in ("east", "north"):
         selected = {group for group in groups if homes.is_from(group, region)}
         assert selected == {*groups[:299], "aXb-0"} - {"a.b-7"}
-    unmatched = unmatched_rules(rules, [{"group": group, "home": "east"} for group in groups], ())
+    unmatched = unmatched_rules(rules, [(group, "east") for group in groups], ())
     assert [rule["name"] for rule in unmatched] == ["a.b-7"] * 2
     assert len(tried) < 5 * len(groups)
 

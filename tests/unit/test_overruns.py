@@ -2,12 +2,13 @@
 
 import pytest
 
+from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.positions.overruns import application_ids, loss_ahead, read_loss, with_gap
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
 
-OTHER = "RecordsSkipped: `resume --at next` passed over records of t/0"
+OTHER = Problem(Cause.RECORDS_SKIPPED, "`resume --at next` passed over records of t/0")
 
 
 def test_many_overruns_make_one_short_warning():
@@ -15,10 +16,11 @@ def test_many_overruns_make_one_short_warning():
     for start in range(10, 1_010, 10):
         warnings = with_gap(warnings, ("t", 0), range(start, start + 2))
 
-    other, text = warnings
+    other, warning = warnings
+    text = str(warning)
     assert other == OTHER
     assert "200 offsets of t/0 uncopied, in 100 overruns: 10 to 11, ..., 980 to 981, 990" in text
-    assert read_loss(text).gaps[-1] == range(1_000, 1_002)
+    assert read_loss(Problem.parse(text)).gaps[-1] == range(1_000, 1_002)
     assert [loss_ahead(warnings, offset) for offset in (0, 1_001, 1_002)] == [text, text, ""]
 
 

@@ -5,6 +5,8 @@ import pytest
 from dwcp.cli.mirror.readiness import _show
 from dwcp.cli.output import console
 from streams.mirror.model.copy_status import CopyStatus, topic_row
+from streams.mirror.model.older_rows import read_view
+from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view
 from streams.web.console.consumer_lag import Commit, lags
@@ -29,7 +31,7 @@ def group(state="synced", members_in=(), name="billing"):
 
 
 def view(region, rows=(), groups=(), unmatched=(), doubt=""):
-    return region_view(region, rows, groups, unmatched, doubt)
+    return read_view(region_view(region, rows, groups, unmatched, doubt))
 
 
 def totals(*views):
@@ -45,8 +47,8 @@ def totals(*views):
         (row("paused", 0), ("at risk", 0, 0)),
         (row("starting", None), ("unknown", None, None)),
         (row("down", 5, None), ("at risk", None, None)),
-        (row(warnings=["RecordsSkipped: 3"]), ("at risk", 0, 0)),
-        (row(warnings=["TieredSource: disks"]), ("ready", 0, 0)),
+        (row(warnings=[Problem(Cause.RECORDS_SKIPPED, "3")]), ("at risk", 0, 0)),
+        (row(warnings=[Problem(Cause.TIERED_SOURCE, "disks")]), ("ready", 0, 0)),
         (row("a later release's state"), ("at risk", 0, 0)),
     ],
 )
@@ -159,7 +161,7 @@ def test_history_stays_bounded_and_keeps_rates_over_the_whole_hour():
 @pytest.mark.parametrize("flag", [{}, {"is_copy": False}, {"is_copy": True}])
 def test_a_topic_that_is_left_out_is_listed_and_at_risk_unless_it_is_a_copy(others, flag):
     left_out = {"from": "east", "to": "west", "topic": "b.orders", "reason": "its name"} | flag
-    result = readiness([region_view("west", others, (), (), "", left_out=[left_out])])
+    result = readiness([read_view(view("west", others) | {"left_out": [left_out]})])
     with console.capture() as capture:
         _show(result)
 

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from dwcp.cli import main
 from dwcp.cli.mirror.status import show_rows
 from dwcp.cli.output import console
+from streams.mirror.model.older_rows import read_topics
 from streams.mirror.offset_sync.reports import move_report
 from streams.web.console.merging import join_nodes, join_regions
 from streams.web.console.recorder import Recorder
@@ -90,7 +91,11 @@ def test_a_link_that_reconnects_does_not_lag_by_the_whole_log():
 def test_the_cli_names_each_partition_with_its_cause():
     reasons = {"0": "", "1": "NoLeader: wait", "2": "CorruptBatch: at 5"}
     with console.capture() as capture:
-        show_rows([UNKNOWN | {"partitions": {p: {"reason": r} for p, r in reasons.items()}}])
+        show_rows(
+            read_topics(
+                [UNKNOWN | {"partitions": {p: {"reason": r} for p, r in reasons.items()}}], "east"
+            )
+        )
 
     for text in ("unknown", "NoLeader: wait (partition 1)", "CorruptBatch: at 5 (partition 2)"):
         assert text in capture.get()
@@ -99,9 +104,9 @@ def test_the_cli_names_each_partition_with_its_cause():
 def test_the_cli_shows_the_delivery_once_a_topic_is_written_without_transactions():
     rows = [UP | {"topic": "history", "transactions": False}, UP | {"transactions": True}]
     with console.capture() as mixed:
-        show_rows(rows)
+        show_rows(read_topics(rows, "east"))
     with console.capture() as usual:
-        show_rows(rows[1:])
+        show_rows(read_topics(rows[1:], "east"))
 
     words = " ".join(mixed.get().split())
     assert "history west east at least once" in words
@@ -111,12 +116,24 @@ def test_the_cli_shows_the_delivery_once_a_topic_is_written_without_transactions
 
 def test_the_cli_counts_partitions_beyond_the_first_few_of_a_cause():
     partitions = {
-        str(p): {"cause": "NoLeader", "reason": f"NoLeader: no broker leads orders/{p}"}
+        str(p): {
+            "state": "waiting",
+            "cause": "NoLeader",
+            "reason": f"NoLeader: no broker leads orders/{p}",
+        }
         for p in range(300)
     }
-    partitions["300"] = {"cause": "CorruptBatch", "reason": "CorruptBatch: at 5"}
+    partitions["300"] = {
+        "state": "waiting",
+        "cause": "CorruptBatch",
+        "reason": "CorruptBatch: at 5",
+    }
     with console.capture() as capture:
-        show_rows([UNKNOWN | {"reason": partitions["0"]["reason"], "partitions": partitions}])
+        show_rows(
+            read_topics(
+                [UNKNOWN | {"reason": partitions["0"]["reason"], "partitions": partitions}], "east"
+            )
+        )
 
     assert capture.get().count("no broker leads") == 3
     for text in ("NoLeader: 297 more partitions", "CorruptBatch: at 5 (partition 300)"):

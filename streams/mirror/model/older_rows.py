@@ -78,8 +78,6 @@ def _partition(entry: _Json) -> _Json:
 
 def _with_cause(row: _Json) -> _Json:
     """Release 0.1.0 has no warnings, and names a cause only in the reason."""
-    if "cause" in row:
-        return row
     return {"cause": Problem.parse(row["reason"]).cause, "warnings": []} | row
 
 

@@ -11,6 +11,7 @@ from connectors.log import LogRecord
 from schemas import registry
 from schemas.errors import PeerRefusedError
 from schemas.registry import decode_bare, encode_bare, fingerprint_of, wire_schema
+from streams.mirror.model.problems import Problem
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.records import Position, map_record, position_record, read_positions
 from streams.mirror.rules.rule import Rule
@@ -141,7 +142,9 @@ def stored(key, value, headers=()):
 
 
 def test_a_position_keeps_the_released_bytes_and_its_newer_fields():
-    position = Position(7, "s", "t", leader_epoch=3, caught_up_ms=9, warnings=("late",))
+    position = Position(
+        7, "s", "t", leader_epoch=3, caught_up_ms=9, warnings=(Problem("Any", "late"),)
+    )
     record = position_record("east", ORDERS, position)
     offsets = map_record("east", ORDERS, position, OffsetMap([(0, 7, 2, 7)]))
 
