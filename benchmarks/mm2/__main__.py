@@ -48,7 +48,7 @@ from benchmarks.mm2.aims import has_failed, judge
 from benchmarks.mm2.programs import go_programs
 from benchmarks.mm2.replicators import LOOPBACK_SETTINGS, MM2_VERSION, NAMES, WAN_SETTINGS, mm2_jars
 from benchmarks.mm2.shapes import SHAPES
-from benchmarks.mm2.site import Row
+from benchmarks.mm2.site import Row, default_congestion_control
 from benchmarks.mm2.tables import aims_table, table, wide_table
 from benchmarks.wan.emulator import why_missing
 from connectors.embedded.jars import KAFKA_VERSION, ensure_jars
@@ -62,6 +62,7 @@ PARTS: Final = {
     "copy": full_topics.copy,
     "backlog": full_topics.backlog,
 }
+_OVER_WAN: Final = {"live", "wan"}
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -85,6 +86,11 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
     )
     parser.add_argument("--mb", type=int, help="of record values to copy; default: by shape")
     parser.add_argument("--seconds", type=float, default=20.0, help="that count, of each rate")
+    parser.add_argument(
+        "--congestion-control",
+        choices=("bbr", "cubic"),
+        help="of the brokers on the emulated WAN; default: the host's",
+    )
     parser.add_argument("--rows", type=Path, help="add to the report in this file")
     parser.add_argument("--source", type=Path, help="folder that keeps the shapes for later runs")
     parser.add_argument("--keep", type=Path, help="new folder for replicators' logs")
@@ -95,7 +101,7 @@ def _options(arguments: Sequence[str]) -> argparse.Namespace:
         parser.error(f"{' '.join(options.parts)}: choose among {', '.join(PARTS)}")
     if options.mb is not None and options.mb <= 0:
         parser.error(f"--mb {options.mb}: give a positive number")
-    if {"live", "wan"} & {*options.parts} and (missing := why_missing()):
+    if _OVER_WAN & {*options.parts} and (missing := why_missing()):
         sys.exit(missing)
     return options
 
@@ -121,6 +127,10 @@ async def _run(report: Row, options: argparse.Namespace) -> None:
     began = time.strftime("%FT%T")
     for part in options.parts:
         async for row in PARTS[part](options):
+            if part in _OVER_WAN:
+                row["congestion_control"] = (
+                    options.congestion_control or default_congestion_control()
+                )
             report["rows"].append(row | {"run": began})
             if options.rows:
                 options.rows.parent.mkdir(parents=True, exist_ok=True)

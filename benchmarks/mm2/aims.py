@@ -75,6 +75,8 @@ def judge(rows: Sequence[Row]) -> list[Row]:
 
 def _verdict(aim: Aim, ours: Row, theirs: Row) -> Row:
     is_rate = aim.figure == "records_per_s"
+    if ours.get("congestion_control") != theirs.get("congestion_control"):
+        theirs = {}
     value, rival_value = ours.get(aim.figure), theirs.get(aim.figure)
     ratio = value / rival_value if value is not None and rival_value else None
     if has_failed(ours):

@@ -86,7 +86,12 @@ async def on_loopback(options: argparse.Namespace) -> AsyncIterator[Row]:
 async def over_wan(options: argparse.Namespace) -> AsyncIterator[Row]:
     """Yield a row for each shape and replicator."""
     plan = dict.fromkeys(options.shapes or ["default"], chosen(options, WAN_REPLICATORS))
-    async with open_site(LINE, can_hide=True, source_folder=options.source) as site:
+    async with open_site(
+        LINE,
+        congestion_control=options.congestion_control,
+        can_hide=True,
+        source_folder=options.source,
+    ) as site:
         async for row in _take_turns(site, "wan", plan, options):
             yield row
 

@@ -40,7 +40,7 @@ DRAIN_MAX_S: Final = 20.0
 async def run(options: argparse.Namespace) -> AsyncIterator[Row]:
     """Let the replicators take turns, and yield a row for each rate."""
     pool = documents()
-    async with open_site(LINE) as site:
+    async with open_site(LINE, congestion_control=options.congestion_control) as site:
         for number, name in enumerate(chosen(options, REPLICATORS)):
             topic = STATE_TOPIC if name == STATE else f"live{number}"
             job = new_job(site, options, f"live{number}", topic, WAN_SETTINGS)

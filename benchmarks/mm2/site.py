@@ -181,13 +181,19 @@ def _denial(topic: str | None) -> tuple[Any, ...]:
 
 @contextlib.asynccontextmanager
 async def open_site(
-    line: LinkShape | None = None, *, has_proxies: bool = False, **options: Any
+    line: LinkShape | None = None,
+    *,
+    has_proxies: bool = False,
+    congestion_control: str | None = None,
+    **options: Any,
 ) -> AsyncIterator[Site]:
     """Run the brokers of a new `Site` during the block."""
     with (
         tempfile.TemporaryDirectory(prefix="dwcp-mm2-") as folder,
         EmulatedWan(line, backward=line) if line else contextlib.nullcontext() as wan,
     ):
+        if wan and congestion_control:
+            wan.set_congestion_control(congestion_control)
         site = Site(Path(folder), wan, **options)
         try:
             if has_proxies:
@@ -207,6 +213,11 @@ async def open_site(
                     broker.kill()  # an orderly stop flushes every partition
             await asyncio.gather(site.source.stop(), site.target.stop())
             await asyncio.gather(*(proxy.stop() for proxy in site.proxies.values()))
+
+
+def default_congestion_control() -> str:
+    """Return the host's, which new namespaces inherit."""
+    return Path("/proc/sys/net/ipv4/tcp_congestion_control").read_text().strip()
 
 
 def say(text: str) -> None:

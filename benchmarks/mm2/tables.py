@@ -28,7 +28,8 @@ def table(rows: Sequence[Row]) -> list[str]:
         names = (*figures, "others_cores")
         turns: dict[tuple[str, str], list[Row]] = {}
         for row in (row for row in rows if row.get("part") == part):
-            turns.setdefault((case_of(row), row["replicator"]), []).append(row)
+            case = ", ".join(filter(None, (case_of(row), row.get("congestion_control"))))
+            turns.setdefault((case, row["replicator"]), []).append(row)
         body = []
         for (case, replicator), same in sorted(turns.items()):
             rivals = [] if replicator == MM2 else turns.get((case, MM2), [])

@@ -40,6 +40,7 @@ A_ADDRESS: Final = "10.79.0.1"
 B_ADDRESS: Final = "10.79.0.2"
 QUEUE_BYTES_MIN: Final = 64_000  # what the smallest home router has
 SOURCE: Final = Path(__file__).with_name("relay.c")
+_PEER_HOSTS: Final[dict[Side, int]] = {"a": 2, "b": 1}
 _CLONE_NEWNET: Final = 0x40000000
 _FILES: Final = {"a": 60, "b": 61}  # as in relay.c
 
@@ -211,6 +212,19 @@ class EmulatedWan:
             fixed = {"queue_bytes": int(queues[one])} | fields
             changed[one] = self._shapes[one] = replace(self._shapes[one], **fixed)
         self._apply(path, changed)
+
+    def set_congestion_control(self, name: str) -> None:
+        """Choose it for new connections over the paths, unless their sockets choose their own.
+
+        It is set on the routes, because a namespace's default must be on the host's allowed list.
+        """
+        if shutil.which("ip") is None:
+            raise WanError("choosing the congestion control needs the program ip, of iproute2")
+        for side, peer in _PEER_HOSTS.items():
+            for path in range(self._path_count):
+                route = [f"10.79.{path}.{peer}", "dev", f"wan{path}", "congctl", name]
+                if self.popen(side, ["ip", "route", "replace", *route]).wait() != 0:
+                    raise WanError(f"the kernel refuses the congestion control {name}")
 
     def cut(self, way: Way = "both", path: int = 0) -> None:
         """Lose everything that arrives in this direction from now on."""

@@ -38,7 +38,13 @@ from connectors.kafka.protocol.error_codes import error_class
 from connectors.kafka.protocol.frames import FrameReceiver
 from connectors.kafka.protocol.requests import Produce
 from connectors.kafka.protocol.versioned import VersionedRequest
-from connectors.kafka.transfers import Inflow, Transfer, drop_unsent, tcp_round_trip_s
+from connectors.kafka.transfers import (
+    Inflow,
+    Transfer,
+    drop_unsent,
+    out_of_order_packets,
+    tcp_round_trip_s,
+)
 
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
@@ -113,6 +119,11 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
     def tcp_round_trip_s(self) -> float:
         """To the broker, or to a proxy before it; 0 if unknown."""
         return 0.0 if self._writer is None else tcp_round_trip_s(self._writer.transport)
+
+    @property
+    def out_of_order_packets(self) -> int:
+        """How many have arrived behind a gap, as after a loss; 0 if unknown."""
+        return 0 if self._writer is None else out_of_order_packets(self._writer.transport)
 
     @property
     def is_idle(self) -> bool:

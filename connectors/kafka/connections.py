@@ -121,6 +121,11 @@ class Connections:
         self.replace(address, lane)
         return await asyncio.shield(self._opening[key])
 
+    def out_of_order_packets(self, address: Address, lane: AnyLane) -> int:
+        """Return the count of the present connection; a new one starts at 0."""
+        connection = self._open.get((address, lane))
+        return 0 if connection is None else connection.out_of_order_packets
+
     def replace(self, address: Address, lane: AnyLane) -> None:
         """Open a new connection; the present one is used until then, and finishes its request."""
         key = (address, lane)

@@ -24,6 +24,7 @@ if sys.platform == "linux":
 LOOK_S: Final = 0.5  # most responses come sooner, and cost no look at the socket
 _HARMLESS_BYTES: Final = 16 << 10
 _MIN_RTT: Final = struct.Struct("=148xi")  # `tcpi_min_rtt`, in µs; -1 before the first
+_OUT_OF_ORDER: Final = struct.Struct("=224xI")  # `tcpi_rcv_ooopack`, since Linux 5.4
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
 
 
@@ -132,11 +133,20 @@ def unacknowledged_bytes(transport: asyncio.WriteTransport) -> int:
 
 def tcp_round_trip_s(transport: asyncio.BaseTransport) -> float:
     """Return the least round trip that the kernel has seen; 0 where it does not tell."""
+    return max(0, _tcp_info(transport, _MIN_RTT)) / 1e6
+
+
+def out_of_order_packets(transport: asyncio.BaseTransport) -> int:
+    """Return how many packets have arrived behind a gap; 0 where the kernel does not tell."""
+    return _tcp_info(transport, _OUT_OF_ORDER)
+
+
+def _tcp_info(transport: asyncio.BaseTransport, field: struct.Struct) -> int:
     if sys.platform == "linux" and (connection := transport.get_extra_info("socket")):
-        with contextlib.suppress(OSError, struct.error):
-            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size)
-            return max(0.0, float(_MIN_RTT.unpack(info)[0]) / 1e6)
-    return 0.0
+        with contextlib.suppress(OSError, ValueError, struct.error):
+            info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, field.size)
+            return int(field.unpack(info)[0])
+    return 0
 
 
 def drop_unsent(transport: asyncio.WriteTransport) -> None:

@@ -149,7 +149,12 @@ async def test_a_slow_first_commit_leaves_no_long_queue(mirrors):
     assert copy.share >= 0.85
 
 
-async def test_a_loss_at_a_distant_broker_holds_up_few_partitions_and_ends_their_connection():
+@pytest.mark.parametrize(
+    ("earlier_gaps", "gaps", "replaced"), [(0, 2, [0]), (0, 0, []), (2, 0, [])]
+)
+async def test_a_late_response_delays_few_partitions_and_only_a_loss_ends_their_connection(
+    earlier_gaps, gaps, replaced
+):
     cluster = Cluster("wide", partitions=PARTITIONS)
     source = ThinSource(cluster, FAST, round_trip_s=0.1)
     reader = await source.open_batches()
@@ -165,11 +170,13 @@ async def test_a_loss_at_a_distant_broker_holds_up_few_partitions_and_ends_their
 
     for partition in range(PARTITIONS):
         reader.follow("wide", partition, 0)
+    source.out_of_order[0] = earlier_gaps
     for _ in range(5):
         await delays_s()
     source.stalled.add(0)
+    source.out_of_order[0] += gaps
     delays = await delays_s()
     await reader.close()
 
     assert delays[PARTITIONS // 2] < 0.15 < delays[-1]
-    assert source.replaced == [0]
+    assert source.replaced == replaced

@@ -3,6 +3,9 @@
 Fetches leave a connection idle between responses. On such a connection, a few losses make a
 broker's BBR estimate a fraction of the path's rate, and send that slowly for seconds. A client
 cannot choose the broker's congestion control, but a new connection starts without that past.
+
+A late response alone is no evidence of a loss: after an idle time, CUBIC needs a second round trip
+for more than about 14 kB (RFC 5681, 4.1). So packets must also have arrived behind a gap.
 """
 
 import math
@@ -22,15 +25,24 @@ class Losses:
 
     def __init__(self) -> None:
         self._prompt_counts = Counter[Hashable]()
+        self._out_of_order = Counter[Hashable]()
         self._harmed: set[Hashable] = set()
         self._replaced_s = -math.inf
 
-    def note_response(self, connection: Hashable, size_bytes: int, trips: float) -> None:
-        """Take a response that took so many round trips to arrive."""
+    def note_response(
+        self, connection: Hashable, size_bytes: int, trips: float, out_of_order: int
+    ) -> None:
+        """Take a response that took so many round trips to arrive.
+
+        `out_of_order` counts the packets that the connection has ever received behind a gap.
+        """
+        had_gap = out_of_order > self._out_of_order[connection]
+        self._out_of_order[connection] = out_of_order
         if trips < PROMPT_TRIPS:
             self._prompt_counts[connection] += 1
         elif (
-            trips > LOSS_TRIPS
+            had_gap
+            and trips > LOSS_TRIPS
             and size_bytes <= BYTES_MAX
             and self._prompt_counts[connection] >= PROMPT_MIN
         ):

@@ -146,7 +146,8 @@ class Rounds:
             own_bytes = sum(len(data.records) for data in response.partitions.values())
             trips = took_s / max(DISTANT_S, self._connections.tcp_round_trip_s)
             if own_bytes:
-                self._losses.note_response(channel, own_bytes, trips)
+                out_of_order = self._connections.out_of_order_packets(*channel)
+                self._losses.note_response(channel, own_bytes, trips, out_of_order)
             if self._losses.take_replacement(channel, now_s):
                 self._connections.replace(*channel)
         self._first_bytes.pop(channel, None)

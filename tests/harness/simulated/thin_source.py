@@ -7,6 +7,7 @@ sessions. Connections share the line packet by packet.
 """
 
 import asyncio
+from collections import Counter
 from functools import cache
 
 from connectors.batches.record_batch import rebuilt
@@ -20,13 +21,14 @@ PARTITION_BYTES = 40  # of a response, beside its records
 
 
 class ThinSource(FakeBroker):
-    """Each record is a batch. The next response on a connection in `stalled` loses a packet."""
+    """Each record is a batch. The next response on a connection in `stalled` is late."""
 
     def __init__(self, cluster, bytes_per_s, round_trip_s=0.001):
         super().__init__(cluster)
         self.bytes_per_s = bytes_per_s
         self.least_response_s = self.tcp_round_trip_s = round_trip_s
         self.stalled, self.replaced = set(), []
+        self.out_of_order = Counter()  # packets, by connection
         self._line = asyncio.Lock()
         self._batch = cache(lambda tp, at: rebuilt(cluster.read(*tp, at, at + 1).records, at + 1))
 
@@ -41,6 +43,9 @@ class ThinSource(FakeBroker):
 
     def replace(self, _address, lane):
         self.replaced.append(lane)
+
+    def out_of_order_packets(self, _address, lane):
+        return self.out_of_order[lane]
 
     def take(self):
         return self._client()

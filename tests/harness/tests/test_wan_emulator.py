@@ -1,5 +1,6 @@
 """The emulated WAN does what it says: packets late, lost, overtaken, refused, cut, counted."""
 
+import shutil
 import socket
 import subprocess
 import sys
@@ -162,6 +163,18 @@ def test_each_path_has_its_own_shape_and_counters() -> None:
 
         assert wan.counters(1)["ab"]["loss_drops"] == 5
         assert wan.counters(0)["ab"]["packets"] == 0
+
+
+@pytest.mark.skipif(shutil.which("ip") is None, reason="needs iproute2")
+def test_both_ends_of_a_connection_get_the_chosen_congestion_control() -> None:
+    with EmulatedWan(FAST) as wan, wan.socket("a") as server, wan.socket("b") as client:
+        wan.set_congestion_control("reno")
+        server.bind((A_ADDRESS, PORT))
+        server.listen()
+        client.connect((A_ADDRESS, PORT))
+        with server.accept()[0] as accepted:
+            for end in (client, accepted):
+                assert end.getsockopt(socket.IPPROTO_TCP, socket.TCP_CONGESTION, 4) == b"reno"
 
 
 def test_an_unknown_field_is_refused_by_name() -> None:
