@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
+from streams.mirror.model.group_rows import FailoverReport
+
 POLL_S: Final = 1.0
 
 Json = dict[str, Any]
@@ -20,7 +22,7 @@ class ManyGroups:
     """
 
     def __init__(self, ask: Ask, selection: Json, *, is_dry_run: bool) -> None:
-        self.reports: dict[str, Json] = {}
+        self.reports: dict[str, FailoverReport] = {}
         self.on_progress: Callable[[int, int, int], None] = lambda *_: None
         self._ask = ask
         self._selection = selection

@@ -1,7 +1,7 @@
 """The OpenAPI description: the routes of `openapi.yaml`, with schemas derived from types.
 
 In the file, a response may be written as `{json: [TYPE, ...]}` or `{lines: [TYPE, ...]}`, with
-names from `streams.web.answers`. Its description defaults to the first type's docstring.
+names from `_MODULES`. Its description defaults to the first type's docstring.
 """
 
 import functools
@@ -11,19 +11,45 @@ from pathlib import Path
 from typing import Any, Final
 
 import yaml
-from pydantic import ConfigDict, TypeAdapter
+from pydantic import BaseModel, ConfigDict, TypeAdapter
 from typing_extensions import is_typeddict
 
-from streams.web.answers import common, federation, keys, logs, node, state, workloads
+from streams.mirror.model import readiness_rows
+from streams.web.answers import (
+    common,
+    failover,
+    federation,
+    keys,
+    logs,
+    mirror,
+    mirror_offsets,
+    node,
+    state,
+    workloads,
+)
 
 Json = dict[str, Any]
 
 _SCHEMAS: Final = "#/components/schemas/"
 _MEDIA_TYPES: Final = {"json": "application/json", "lines": "application/x-ndjson"}
+_MODULES: Final = (
+    common,
+    failover,
+    federation,
+    keys,
+    logs,
+    mirror,
+    mirror_offsets,
+    node,
+    readiness_rows,
+    state,
+    workloads,
+)
 _TYPES: Final = {
     name: answer
-    for module in (common, federation, keys, logs, node, state, workloads)
-    for name, answer in inspect.getmembers(module, is_typeddict)
+    for module in _MODULES
+    for name, answer in inspect.getmembers(module, inspect.isclass)
+    if is_typeddict(answer) or BaseModel in answer.__mro__[1:]
 }
 
 
@@ -58,6 +84,6 @@ def _schemas(names: set[str]) -> Json:
     adapter = TypeAdapter[Any](together, config=ConfigDict(use_attribute_docstrings=True))
     schemas: Json = adapter.json_schema(ref_template=_SCHEMAS + "{model}")["$defs"]
     for schema in schemas.values():
-        for member in schema["properties"].values():
+        for member in schema.get("properties", {}).values():
             member.pop("title", None)  # code generators would make a type of each
     return schemas

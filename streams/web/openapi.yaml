@@ -192,22 +192,22 @@ paths:
   /mirror:
     get:
       summary: Mirrored topics with state and lag, topics and groups that are left out, mirror rules and their overrides, and residency rules
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses: {"200": {json: [MirrorStatus]}}
     post:
       summary: Mirror a topic into this region
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [RuleChanged]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/rules:
     get:
       summary: The rules of topics and consumer groups, and the regions to mirror from
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses: {"200": {json: [MirrorRules]}}
   /mirror/readiness:
     get:
       summary: Records, seconds and consumer groups at risk if a region is lost, the worst first; unknown is null
       parameters:
         - {name: limit, in: query, description: The most topics and groups to list; totals count all, schema: {type: integer}}
         - {name: scope, in: query, description: "Return the unjudged input instead: of all regions that answer, of this region, or this node's groups", schema: {type: string, enum: [views, region, node]}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [FailoverReadiness, RegionViews, RegionView, NodeGroups]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/topic:
     get:
       summary: One mirrored topic with offsets at both ends, differing settings, and the ways out of a stop
@@ -215,7 +215,7 @@ paths:
         - {name: from, in: query, required: true, description: Source region, schema: {type: string}}
         - {name: to, in: query, required: true, description: Target region, schema: {type: string}}
         - {name: topic, in: query, required: true, schema: {type: string}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [TopicDetail]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/history:
     get:
       summary: Lag and throughput of one mirrored topic over time, in columns
@@ -224,27 +224,27 @@ paths:
         - {name: to, in: query, required: true, description: Target region, schema: {type: string}}
         - {name: topic, in: query, required: true, schema: {type: string}}
         - {name: span_s, in: query, schema: {type: integer, default: 900, maximum: 3600}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [MirrorHistory]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/consumer-lag:
     get:
       summary: The lag of each synced consumer group in each region
       parameters: [{name: group, in: query, description: Only this group and with its partitions, schema: {type: string}}]
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses: {"200": {json: [ConsumerLags]}}
   /mirror/remove:
     post:
       summary: Remove a mirror rule, or with `override` only what commands stored against the file; the mirror topic stays
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [RuleChanged]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/pause:
     post:
       summary: Pause a mirror
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [RuleChanged]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/resume:
     post:
       summary: Resume a mirror, with `at` also where records are gone (earliest, latest) or one is refused (next); 400 if `at` applies to no partition
       requestBody: {$ref: "#/components/requestBodies/Mirrored"}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [RuleChanged]}, "400": {$ref: "#/components/responses/Error"}}
   /moves:
     get:
       summary: Images and guests that this node moves to other regions, the oldest first
@@ -418,16 +418,16 @@ paths:
       parameters:
         - {name: group, in: query, description: A name or pattern, schema: {type: string}}
         - {name: check, in: query, description: Also compare the next records as a failover does, schema: {type: boolean}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [SyncedGroups]}, "503": {$ref: "#/components/responses/Error"}}
     post:
       summary: Sync the offsets of a group, or of a pattern of groups, from its home region
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing, home: eu-west}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [GroupRuleAdded]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/groups/remove:
     post:
       summary: Stop syncing a group's offsets
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [GroupRulesRemoved]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/failover:
     post:
       summary: Move a consumer group to this region, unless that would skip records
@@ -437,20 +437,20 @@ paths:
         batch, the rules whose groups have all moved follow them.
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing, force: false}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [FailoverReport, FailoverSelection, SingleGroup, FailoverBatch]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/failback:
     post:
       summary: Move consumer groups back after a failover, with the same fields
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {group: billing, force: false}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [FailoverReport, FailoverSelection, SingleGroup, FailoverBatch]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/ranges:
     get:
       summary: Corresponding offset ranges of a topic and its mirror topic
       parameters:
         - {name: from, in: query, required: true, description: Source region, schema: {type: string}}
         - {name: topic, in: query, required: true, schema: {type: string}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [EqualRanges]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/checksum:
     get:
       summary: Number and checksum of the records of a topic here, null if some of them are gone
@@ -460,7 +460,7 @@ paths:
         - {name: from_offset, in: query, required: true, schema: {type: integer}}
         - {name: to_offset, in: query, required: true, schema: {type: integer}}
         - {name: region, in: query, description: Ask this region over the link instead, schema: {type: string}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [RangeChecksum]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/repeats:
     get:
       summary: Repeats in a range of a copy that was written at least once, null if it differs in anything else
@@ -473,7 +473,7 @@ paths:
         - {name: to_offset, in: query, required: true, schema: {type: integer}}
         - {name: target_from, in: query, required: true, schema: {type: integer}}
         - {name: target_to, in: query, required: true, schema: {type: integer}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [RangeDuplicates]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/promote:
     post:
       summary: Make a same-named mirror topic a normal topic, unless it may lack records
@@ -490,12 +490,12 @@ paths:
     post:
       summary: Stop reporting the grants and fences that have disappeared or cannot be checked
       requestBody: {content: {application/json: {schema: {type: object}, example: {}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [ForgottenAcls]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/drill:
     post:
       summary: Rehearse the loss of a source; answers with JSON lines of progress, and last the report
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: eu-west, grant: false}}}}
-      responses: {"200": {description: JSON lines, content: {application/x-ndjson: {}}}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {lines: [DrillFinished, DrillProgress, EndMarker, Error]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/cutover:
     post:
       summary: Store the step that a cutover has reached; grant and aborting are also carried out
@@ -538,11 +538,11 @@ paths:
         - {name: offsets, in: query, required: true, description: "The next offset to read in each partition: 0:1200,1:950", schema: {type: string}}
         - {name: back, in: query, description: The offsets are those of the mirror topic, schema: {type: boolean}}
         - {name: to, in: query, description: Refuse unless this is the node's region, schema: {type: string}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [TranslatedOffsets]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/moves:
     get:
       summary: Reports of recent failovers into this region
-      responses: {"200": {$ref: "#/components/responses/Object"}}
+      responses: {"200": {json: [RecentFailovers]}}
   /forecasts:
     get:
       summary: What each link of this node can carry in the next seconds

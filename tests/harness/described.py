@@ -1,12 +1,15 @@
 """Checks a node's answers against its OpenAPI description."""
 
 import copy
+import functools
 import json
 import re
 
 from jsonschema import Draft202012Validator
 
-OPEN = ("Status",)  # says that it has further keys
+from streams.web import openapi
+
+OPEN = ("Status", "LastDrill", "RecentCutover")  # they say that they have further keys
 
 
 class Description:
@@ -21,6 +24,7 @@ class Description:
             for route, operations in document["paths"].items()
             for method, operation in operations.items()
         }
+        self._valid_shapes = set()
         self.unchecked = {
             operation
             for operation, responses in self._responses.items()
@@ -41,8 +45,31 @@ class Description:
             if status == 200:
                 self.unchecked.discard(operation)
 
+    def check_success(self, method, path, text):
+        """Check a body or line of a 200. Simulations poll a lot, so each shape is checked once."""
+        operation = method, path.partition("?")[0]
+        shape = operation, _shape(json.loads(text))
+        if shape not in self._valid_shapes:
+            (media_type,) = self._responses[operation]["200"].get("content", ["application/json"])
+            self.check(*operation, 200, {"Content-Type": media_type}, text)
+            self._valid_shapes.add(shape)
+
     def _route(self, method, path):
         routes = [route for verb, route in self._responses if verb == method]
         return max(
             (r for r in routes if re.fullmatch(re.sub(r"{\w+}", "(?s:.+)", r), path)), key=len
         )
+
+
+@functools.cache
+def published():
+    """Return the description that nodes serve."""
+    return Description(json.loads(openapi.description()))
+
+
+def _shape(value):
+    if isinstance(value, dict):
+        return tuple((key, _shape(member)) for key, member in value.items())
+    if isinstance(value, list):
+        return frozenset(map(_shape, value))
+    return type(value)

@@ -41,4 +41,6 @@ def test_every_reference_resolves_and_every_answer_type_is_used() -> None:
 
     assert not [name for section, name in references if name not in components[section]]
     unused = openapi._TYPES.keys() - components["schemas"].keys()
-    assert {name for name in unused if not name.startswith("_")} == {"MayBeOff", "LogSummary"}
+    bases = (getattr(answer, "__orig_bases__", ()) for answer in openapi._TYPES.values())
+    assert unused <= {base.__name__ for of_answer in bases for base in of_answer} | {"LogSummary"}
+    assert not [name for name in components["schemas"] if "__" in name], "two types share a name"

@@ -13,6 +13,7 @@ from dwcp.cli.mirror.drill_report import html_report, show_report
 from dwcp.cli.output import FAILED, emit_json, json_option, progress_console
 from dwcp.client.http import get_lines
 from schemas.errors import ConfigError, NodeError
+from streams.mirror.model.readiness_rows import DrillReport
 
 R = TypeVar("R")
 
@@ -80,8 +81,9 @@ def drill(html: Path | None, *, as_json: bool, **options: Any) -> None:
         raise SystemExit(FAILED)
 
 
-async def _ask(options: Mapping[str, Any]) -> dict[str, Any]:
-    url, report = region_url(options["target"], options["url"]), {}
+async def _ask(options: Mapping[str, Any]) -> DrillReport:
+    url = region_url(options["target"], options["url"])
+    report: DrillReport | None = None
     fields = direction_fields(options) | {"grant": options["grant"]}
     columns = (TextColumn("partitions"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
     progress_console.print("watching producers and consumers, then comparing records")
@@ -89,8 +91,8 @@ async def _ask(options: Mapping[str, Any]) -> dict[str, Any]:
     with Progress(*columns, console=progress_console, transient=True, disable=is_hidden) as bar:
         task = bar.add_task("", total=None)
         async for line in get_lines(url, "/mirror/drill", {}, options["access"], fields):
-            report = line.get("report", {})
+            report = line.get("report")
             bar.update(task, completed=line.get("done"), total=line.get("planned") or None)
-    if not report:
+    if report is None:
         raise NodeError(f"{url}: the node stopped during the drill: repeat it")
     return report

@@ -1,6 +1,6 @@
 """A drill's report for people: the same sections as text, or as one HTML page."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from html import escape
 from typing import Any, Final, NamedTuple
 
@@ -9,6 +9,7 @@ from rich.table import Table
 from dwcp.cli.acl_commands import acl_command
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import console
+from streams.mirror.model.readiness_rows import DrillReport
 from streams.mirror.rights.comparison import acl_text, right_text
 
 SHOWN: Final = 20  # rows of a section in a terminal
@@ -24,8 +25,6 @@ th { font-weight: 400; opacity: .75; } th:first-child, td:first-child { text-ali
 pre { padding: .7rem; background: #8882; white-space: pre-wrap; font-size: .8rem; }
 """
 
-Json = dict[str, Any]
-
 
 class _Section(NamedTuple):
     """Without `columns`, each row is one line."""
@@ -36,7 +35,7 @@ class _Section(NamedTuple):
     is_code: bool = False
 
 
-def show_report(report: Json) -> None:
+def show_report(report: DrillReport) -> None:
     """Print it, with the verdict last."""
     console.print(_dateline(report))
     for section in _sections(report):
@@ -59,7 +58,7 @@ def show_report(report: Json) -> None:
     )
 
 
-def html_report(report: Json) -> str:
+def html_report(report: DrillReport) -> str:
     """Return a page that needs no other file."""
 
     def tags(name: str, texts: Iterable[str]) -> str:
@@ -83,11 +82,11 @@ def html_report(report: Json) -> str:
     return "\n".join([*parts, "</html>\n"])
 
 
-def _sections(report: Json) -> list[_Section]:
+def _sections(report: DrillReport) -> list[_Section]:
     def lines(title: str, texts: Iterable[str], *, is_code: bool = False) -> _Section:
         return _Section(title, [[text] for text in texts], is_code=is_code)
 
-    def counts(title: str, rows: list[Json], *keys: str) -> _Section:
+    def counts(title: str, rows: Sequence[Mapping[str, Any]], *keys: str) -> _Section:
         name, *figures = keys
         rows = sorted(rows, key=lambda r: [(r[k] is not None, -(r[k] or 0)) for k in figures])
         cells = [[row[name], *(_count(row[key]) for key in figures)] for row in rows]
@@ -114,18 +113,18 @@ def _sections(report: Json) -> list[_Section]:
     return [section for section in sections if section.rows]
 
 
-def _verdict(report: Json) -> str:
+def _verdict(report: DrillReport) -> str:
     return "The drill passed" if report["ok"] else "The drill failed"
 
 
-def _dateline(report: Json) -> str:
+def _dateline(report: DrillReport) -> str:
     return (
         f"Drill of {report['time']}, {report['duration_s']:g} s: "
         f"what would happen if {report['from']} were lost and {report['to']} took over."
     )
 
 
-def _totals(report: Json) -> str:
+def _totals(report: DrillReport) -> str:
     lost, skipped, repeated = (
         _count(report[key]) for key in ("lost", "would_skip", "would_repeat")
     )

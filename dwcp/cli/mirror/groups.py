@@ -23,6 +23,8 @@ from dwcp.cli.output import (
 from dwcp.client.failover import POLL_S, Ask, Json, ManyGroups
 from dwcp.client.http import NodeAccess, get_from_all, post_json
 from schemas.errors import ConfigError, NodeError
+from streams.mirror.model.group_rows import FailoverReport
+from streams.mirror.model.older_rows import read_failover_report
 
 SYNC_S: Final = 60.0  # a node syncs the groups first, and may wait for a silent home
 _TOO_OLD: Final = (
@@ -221,10 +223,10 @@ async def _move_many(many: ManyGroups, deadline_s: float, *, as_json: bool) -> b
 
 async def _until_moved(
     ask: Callable[[], Awaitable[dict[str, Any]]], wait_s: float
-) -> dict[str, Any]:
+) -> FailoverReport:
     """Ask again while there are problems; most pass when consumers end and copies catch up."""
     deadline_s, told = time.monotonic() + wait_s, None
-    while (found := await ask())["problems"] and not found["moved"]:
+    while (found := read_failover_report(await ask()))["problems"] and not found["moved"]:
         if time.monotonic() > deadline_s:
             break
         if found["problems"] != told:
@@ -234,10 +236,10 @@ async def _until_moved(
     return found
 
 
-def _show(found: dict[str, Any]) -> None:
+def _show(found: FailoverReport) -> None:
     for text in found["problems"]:
         console.print(visible(text))
-    for text in found.get("warnings", ()):
+    for text in found["warnings"]:
         console.print(styled("warning:", "yellow"), visible(text))
     for one in found["not_copied"]:
         place = f"{one['topic']}/{one['partition']} of {one['region']}"
@@ -259,13 +261,13 @@ def _name(rule: str) -> str:
     return visible(plain_name(rule))
 
 
-def _outcome(report: dict[str, Any]) -> str:
+def _outcome(report: FailoverReport) -> str:
     """Promise only what the node has checked; a node of release 0.1.0 checks nothing."""
-    if report.get("exact"):
+    if report["exact"]:
         return f"nothing {'is' if report['moved'] else 'would be'} skipped or duplicated"
-    if report.get("skipped"):
+    if report["skipped"]:
         return f"about {report['skipped']:,} records are skipped"
-    if report.get("may_repeat") is None or report["problems"]:
+    if report["may_repeat"] is None or report["problems"]:
         return "its position could not be confirmed, so records may be duplicated or skipped"
     if report["may_repeat"]:
         return f"up to {report['may_repeat']:,} records may be duplicated"

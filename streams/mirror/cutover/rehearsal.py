@@ -10,8 +10,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
-from typing_extensions import TypedDict
-
 from connectors.log import TopicPartition
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
@@ -23,6 +21,7 @@ from streams.mirror.model.copy_status import CATCHING_UP_S, total
 from streams.mirror.model.group_rows import GroupPartition, GroupRow
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
+from streams.mirror.model.readiness_rows import GroupOutcome, TopicLoss
 from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.move_check import RECORDS_AHEAD
@@ -40,24 +39,6 @@ class Outcome(NamedTuple):
     skipped: int | None = None
     repeated: int | None = None
     not_compared: int = 0
-
-
-class TopicLoss(TypedDict):
-    """How many records of a topic the standby would lack; null if that is unknown."""
-
-    topic: str
-    target: str
-    lost: int | None
-
-
-class GroupOutcome(TypedDict):
-    """How many records a group would skip, and read twice; null if that is unknown."""
-
-    group: str
-    would_skip: int | None
-    would_repeat: int | None
-    not_compared: int
-    """Offsets of its backlog beyond what the drill reads."""
 
 
 class _Start(NamedTuple):

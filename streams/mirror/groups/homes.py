@@ -5,11 +5,12 @@ Each group is at home in one region: positions flow only from there. A failover 
 
 import re
 from collections.abc import Callable, Collection, Iterable
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from functools import lru_cache
-from typing import Any, Final
+from typing import Final
 
 from schemas.errors import InvalidChangeError
+from streams.mirror.model.group_rows import GroupHome, GroupRule
 from streams.mirror.rules.patterns import (
     PatternIndex,
     is_pattern,
@@ -37,15 +38,24 @@ class Home:
     moves: int = 0
     before: str = ""
 
-    def to_json(self) -> dict[str, Any]:
+    def to_json(self) -> GroupHome:
         """Return it as JSON values."""
-        return asdict(self)
+        return {
+            "group": self.group,
+            "region": self.region,
+            "moves": self.moves,
+            "before": self.before,
+        }
 
-    def described(self) -> dict[str, Any]:
+    def described(self) -> GroupRule:
         """Return `to_json` with the parts of its pattern, for people."""
         _, regex, exclude = parse(self.group)
-        parts = {"name": plain_name(self.group), "regex": regex, "exclude": [*exclude]}
-        return self.to_json() | parts
+        return {
+            **self.to_json(),
+            "name": plain_name(self.group),
+            "regex": regex,
+            "exclude": [*exclude],
+        }
 
 
 def matches(group: str, *patterns: str) -> bool:

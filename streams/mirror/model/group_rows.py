@@ -125,6 +125,25 @@ class GroupSurvey(TypedDict):
     """The nodes that have not."""
 
 
+class GroupHome(TypedDict):
+    """A group rule, as it is stored."""
+
+    group: str
+    region: str
+    """Where its groups consume."""
+    moves: int
+    before: str
+    """The region from which it last failed over."""
+
+
+class GroupRule(GroupHome):
+    """A consumer group, or a pattern of groups, whose offsets are synced."""
+
+    name: str
+    regex: bool
+    exclude: list[str]
+
+
 class UnmatchedRule(SyncStatus):
     """A group rule that covers no known group."""
 

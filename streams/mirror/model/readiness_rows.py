@@ -67,6 +67,24 @@ class StandbyPermissions(Direction):
     doubt: str
 
 
+class TopicLoss(TypedDict):
+    """How many records of a topic the standby would lack; null if that is unknown."""
+
+    topic: str
+    target: str
+    lost: int | None
+
+
+class GroupOutcome(TypedDict):
+    """How many records a group would skip, and read twice; null if that is unknown."""
+
+    group: str
+    would_skip: int | None
+    would_repeat: int | None
+    not_compared: int
+    """Offsets of its backlog beyond what the drill reads."""
+
+
 class DrillTotals(Direction):
     """The result of a drill, in records. Null means unknown."""
 
@@ -76,6 +94,26 @@ class DrillTotals(Direction):
     would_skip: int | None
     would_repeat: int | None
     problems: list[str]
+
+
+class DrillPermissions(TypedDict):
+    """What applications may not do in the standby, and the ACLs that would allow it."""
+
+    missing_rights: list[AclRow]
+    to_grant: list[AclRow]
+    granted: list[AclRow]
+    rights_notes: list[str]
+
+
+class DrillReport(DrillTotals, DrillPermissions):
+    """What the loss of the source would cost, in records. Null means unknown."""
+
+    time: str
+    duration_s: float
+    topics: list[TopicLoss]
+    groups: list[GroupOutcome]
+    warnings: list[str]
+    notes: list[str]
 
 
 class LastDrill(DrillTotals):

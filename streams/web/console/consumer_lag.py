@@ -2,11 +2,12 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from streams.mirror.model.copy_status import total
 from streams.mirror.model.group_rows import GroupRow
+from streams.web.answers.failover import ConsumerLag, PartitionLag
 
-Json = dict[str, Any]
 Ends = Mapping[tuple[str, str, int], int]
 """High watermarks by region, topic and partition."""
 
@@ -31,9 +32,9 @@ def commits(groups: Iterable[GroupRow], region: str) -> Iterator[Commit]:
                 yield Commit(name, region, one["target"], number, one["committed"])
 
 
-def lags(known: Iterable[Commit], ends: Ends, *, with_partitions: bool) -> list[Json]:
+def lags(known: Iterable[Commit], ends: Ends, *, with_partitions: bool) -> list[ConsumerLag]:
     """Return one entry for each group and region. Its lag is unknown if any partition's is."""
-    by_place: dict[tuple[str, str], list[Json]] = defaultdict(list)
+    by_place: dict[tuple[str, str], list[PartitionLag]] = defaultdict(list)
     for group, region, topic, partition, committed in known:
         end = ends.get((region, topic, partition))
         lag = None if end is None or committed is None else max(0, end - committed)
@@ -42,15 +43,17 @@ def lags(known: Iterable[Commit], ends: Ends, *, with_partitions: bool) -> list[
         )
     result = []
     for (group, region), partitions in by_place.items():
-        each = [partition["lag"] for partition in partitions]
-        entry = {"group": group, "region": region, "lag": None if None in each else sum(each)}
-        result.append(entry | ({"partitions": partitions} if with_partitions else {}))
+        lag = total(partition["lag"] for partition in partitions)
+        entry = ConsumerLag(group=group, region=region, lag=lag)
+        if with_partitions:
+            entry["partitions"] = partitions
+        result.append(entry)
     return result
 
 
-def joined_lags(answers: Iterable[Iterable[Json]]) -> list[Json]:
+def joined_lags(answers: Iterable[Iterable[ConsumerLag]]) -> list[ConsumerLag]:
     """Join the entries of several regions; the first that knows a lag counts."""
-    best: dict[tuple[str, str], Json] = {}
+    best: dict[tuple[str, str], ConsumerLag] = {}
     for entry in (entry for answer in answers for entry in answer):
         place = (entry["group"], entry["region"])
         if place not in best or (best[place]["lag"] is None and entry["lag"] is not None):

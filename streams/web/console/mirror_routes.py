@@ -27,6 +27,7 @@ from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.rules import rule_for
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view
+from streams.web.answers.failover import ConsumerLag, ConsumerLags, RegionViews
 from streams.web.console.consumer_lag import commits, joined_lags, lags
 from streams.web.console.federation import Federation
 from streams.web.console.mirror_survey import MirrorSurvey, Shared
@@ -75,7 +76,7 @@ class ReadinessRoute:
             raise InvalidChangeError("scope", scope, "leave it out, or choose views or region")
         views, silent = await self._all.get()
         if scope == "views":  # for a client that joins the answers of several regions
-            return web.json_response({"views": views, "silent": silent})
+            return web.json_response(RegionViews(views=views, silent=silent))
         return web.json_response(_limited(readiness(views, silent), limit))
 
     async def _own_view(self) -> RegionView:
@@ -153,7 +154,7 @@ class DetailRoutes:
         rules = self._survey.mirror.rules.of(row["from"]) if row["to"] == self._region else []
         own = next((rule for rule in rules if rule.topic == row["topic"]), None)
         rule = own or rule_for(rules, row["topic"])
-        return web.json_response(topic_detail(row, *ends) | {"rule": rule and rule.to_fields()})
+        return web.json_response(topic_detail(row, *ends, rule))
 
     async def _history(self, request: web.Request) -> web.Response:
         key, span_s = _key(request), whole_number(request, "span_s", _SPAN_S, SPAN_S_MAX)
@@ -175,14 +176,16 @@ class DetailRoutes:
     async def _consumer_lag(self, request: web.Request) -> web.Response:
         name = request.query.get("group")
         if "scope" in request.query:
-            return web.json_response({"lags": await self._own_lags(name)})
+            return web.json_response(ConsumerLags(lags=await self._own_lags(name)))
         query: Json = {} if name is None else {"group": name}
         own, others = await asyncio.gather(
             self._own_lags(name), self._others.others(request.path, **query)
         )
-        return web.json_response({"lags": joined_lags([own, *(one["lags"] for one in others)])})
+        return web.json_response(
+            ConsumerLags(lags=joined_lags([own, *(one["lags"] for one in others)]))
+        )
 
-    async def _own_lags(self, name: str | None) -> list[Json]:
+    async def _own_lags(self, name: str | None) -> list[ConsumerLag]:
         groups = await self._survey.groups.get()
         known = [*commits((g for g in groups.rows if name in (None, g["group"])), self._region)]
         topics: dict[str, set[str]] = defaultdict(set)

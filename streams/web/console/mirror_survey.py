@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Final, Generic, NamedTuple, TypeVar
 
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows
@@ -11,6 +11,7 @@ from streams.mirror.model.older_rows import read_groups, read_topics
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, unmatched_rules
+from streams.web.answers.failover import NodeGroups
 from streams.web.console.topic_history import TopicHistory
 from streams.web.mirror.groups import surveyed_groups
 from streams.web.server.forwarding import KNOWN_S, Forwarder
@@ -20,7 +21,6 @@ UNWATCHED_S: Final = 60.0  # between samples without a viewer: only for charts a
 SHARED_S: Final = 1.0
 
 T = TypeVar("T")
-Json = dict[str, Any]
 
 
 class Shared(Generic[T]):
@@ -79,7 +79,7 @@ class MirrorSurvey:
             self._on_sample(at_ms, self._rows)
         return self._rows
 
-    def own_groups(self) -> Json:
+    def own_groups(self) -> NodeGroups:
         """Return this node's part of `groups`."""
         sync = self.mirror.group_sync
         return {"groups": sync.last_rows(), "is_current": sync.is_current}
@@ -94,14 +94,17 @@ class MirrorSurvey:
     async def _groups(self) -> Groups:
         region, path = self.mirror.inspector.region, "/mirror/readiness?scope=node"
         others, silent = await self._forwarder.ask_mirrors(path, within_s=KNOWN_S)
-        answers, doubt = [self.own_groups(), *others], ""
+        answers = [self.own_groups()]
+        answers += (
+            NodeGroups(groups=read_groups(other["groups"]), is_current=other["is_current"])
+            for other in others
+        )
+        doubt = ""
         if silent:
             doubt = f"node {', '.join(silent)} of {region} does not answer"
         elif not all(answer["is_current"] for answer in answers):
             doubt = f"the offset sync of {region} has not finished a round recently"
-        rows = surveyed_groups(
-            [read_groups(answer["groups"]) for answer in answers], silent, region
-        )
+        rows = surveyed_groups([answer["groups"] for answer in answers], silent, region)
         homes = self.mirror.homes.all()
         unheard = {home.region for home in homes} if doubt else self.mirror.group_sync.remote.silent
         return Groups(rows, unmatched_rules(homes, map(group_key, rows), unheard), doubt)

@@ -1,13 +1,21 @@
 """One mirror topic beside its source: offsets, differing settings, ways out of a stop. Pure."""
 
 from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, cast
 
 from streams.mirror.model.copy_status import total
 from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, Cause
 from streams.mirror.model.topic_rows import PartitionRow, TopicRow
-from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
+from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS, Rule
 from streams.mirror.status.region_view import brief_topic
+from streams.web.answers.mirror import (
+    DifferingSetting,
+    PartitionDetail,
+    ResumeChoice,
+    RuleOptions,
+    TopicDetail,
+    TopicEnd,
+)
 
 Json = dict[str, Any]
 
@@ -26,41 +34,58 @@ _EARLIEST: Final[Mapping[str, str]] = {
 _LATEST: Final = "Skips everything written so far. Those records are never mirrored."
 
 
-def topic_detail(row: TopicRow, source: Json, target: Json) -> Json:
+def topic_detail(
+    row: TopicRow, source: Json, target: Json, rule: Rule | None = None
+) -> TopicDetail:
     """Join a status row with `Inspector.describe` of both ends; one that failed has `error`."""
-    return brief_topic(row) | {
+    return {
+        **brief_topic(row),
         "ends": {"source": _end(source), "target": _end(target)},
         "partitions": [*_partitions(row, source, target)],
         "settings": _differing_settings(source, target),
         "ways_out": [*_ways_out(row)],
+        "rule": None if rule is None else cast("RuleOptions", rule.to_fields()),
     }
 
 
-def _end(description: Json) -> Json:
-    names = ("partition_count", "replication_factor", "under_replicated", "error")
-    return {name: description.get(name) for name in names}
-
-
-def _partitions(row: TopicRow, source: Json, target: Json) -> Iterator[Json]:
-    bounds = {
-        name: {one["partition"]: one for one in description.get("partitions", ())}
-        for name, description in (("source", source), ("target", target))
+def _end(description: Json) -> TopicEnd:
+    return {
+        "partition_count": description.get("partition_count"),
+        "replication_factor": description.get("replication_factor"),
+        "under_replicated": description.get("under_replicated"),
+        "error": description.get("error"),
     }
+
+
+def _partitions(row: TopicRow, source: Json, target: Json) -> Iterator[PartitionDetail]:
+    source_bounds = _bounds(source)
+    target_bounds = _bounds(target)
     for number, status in row["partitions"].items():
-        offsets = {
-            f"{end}_{name}": by_partition.get(int(number), {}).get(field)
-            for end, by_partition in bounds.items()
-            for name, field in (("start", "start_offset"), ("end", "high_watermark"))
-        }
-        end = total((status["offset"], status["lag_records"]))
-        if offsets["source_start"] is not None and end is not None:
+        source_start, source_end = source_bounds.get(int(number), (None, None))
+        target_start, target_end = target_bounds.get(int(number), (None, None))
+        measured_end = total((status["offset"], status["lag_records"]))
+        if source_start is not None and measured_end is not None:
             # The end that the lag was measured against; a busy partition has grown since.
-            offsets["source_end"] = end
-            offsets["source_start"] = min(offsets["source_start"], offsets["source_end"])
-        yield {"partition": int(number), **status, **offsets}
+            source_end = measured_end
+            source_start = min(source_start, source_end)
+        yield {
+            "partition": int(number),
+            **status,
+            "source_start": source_start,
+            "source_end": source_end,
+            "target_start": target_start,
+            "target_end": target_end,
+        }
 
 
-def _differing_settings(source: Json, target: Json) -> list[Json] | None:
+def _bounds(description: Json) -> dict[int, tuple[int, int]]:
+    return {
+        row["partition"]: (row["start_offset"], row["high_watermark"])
+        for row in description.get("partitions", ())
+    }
+
+
+def _differing_settings(source: Json, target: Json) -> list[DifferingSetting] | None:
     """Return None unless both ends are known. Kafka versions differ in the settings they have."""
     if "settings" not in source or "settings" not in target:
         return None
@@ -77,7 +102,7 @@ def _differing_settings(source: Json, target: Json) -> list[Json] | None:
     ]
 
 
-def _ways_out(row: TopicRow) -> Iterator[Json]:
+def _ways_out(row: TopicRow) -> Iterator[ResumeChoice]:
     """Yield each `at` of `resume` that would move a stopped partition, and what it would do."""
     stops = {
         int(number): status

@@ -25,6 +25,7 @@ from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.pairing import count_repeats
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import QueryError
+from streams.web.answers.mirror_offsets import RangeChecksum, RangeDuplicates
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
 
@@ -69,7 +70,7 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
             )
         without_ids = request.query.get("schema_ids") == "without"
         result = await mirror.inspector.checksum(region, range_, without_ids=without_ids)
-        return web.json_response({"sum": result, "region": region})
+        return web.json_response(RangeChecksum(sum=result, region=region))
 
     async def repeats(request: web.Request) -> web.Response:
         def log_range(topic: str, *bounds: str) -> LogRange:
@@ -79,7 +80,7 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
         source = log_range("topic", "from_offset", "to_offset")
         copy = log_range("target", "target_from", "target_to")
         count = await count_repeats(mirror.inspector, _text(request, "from"), source, copy)
-        return web.json_response({"repeats": count})
+        return web.json_response(RangeDuplicates(repeats=count))
 
     app.router.add_get("/mirror/repeats", repeats)
     app.router.add_get("/mirror/ranges", ranges)

@@ -19,9 +19,7 @@ from streams.mirror.cutover.journal import hints_of
 from streams.mirror.cutover.rehearsal import (
     READING_S,
     WRITING_S,
-    GroupOutcome,
     Rehearsal,
-    TopicLoss,
 )
 from streams.mirror.cutover.standby_rights import standby_groups, standby_topics
 from streams.mirror.cutover.stray_groups import targets_of
@@ -29,7 +27,13 @@ from streams.mirror.groups.verdict import group_obstacles
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import total
 from streams.mirror.model.group_rows import GroupRow
-from streams.mirror.model.readiness_rows import Verdict
+from streams.mirror.model.readiness_rows import (
+    DrillPermissions,
+    DrillReport,
+    GroupOutcome,
+    TopicLoss,
+    Verdict,
+)
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, unmatched_rules
@@ -37,6 +41,11 @@ from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import acl_rows, vanished_text
 from streams.mirror.rights.policy import Hints
 from streams.mirror.status.topic_readiness import topic_reason, topic_verdict
+from streams.web.answers.failover import (
+    DrillFinished,
+    DrillProgress,
+    ForgottenAcls,
+)
 from streams.web.mirror.cutover_fields import read_options
 from streams.web.server.body import read_fields
 from streams.web.server.lines import begin_lines, end_marker, error_line
@@ -93,20 +102,18 @@ def add_drill_route(
     async def on_forget(request: web.Request) -> web.Response:
         for name, value in (await read_fields(request, mirror.clusters.region)).items():
             raise InvalidChangeError(name, value, "leave it out: this route takes no fields")
-        return web.json_response({"forgotten": await mirror.acl_watch.forget()})
+        return web.json_response(ForgottenAcls(forgotten=await mirror.acl_watch.forget()))
 
     app.router.add_post("/mirror/drill", on_drill)
     app.router.add_post("/mirror/forget-acls", on_forget)
 
 
-async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Json) -> Json:
+async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Json) -> DrillReport:
     """Return the report; raises InvalidChangeError, or LogError if our own Kafka fails."""
-    source, region, hints, at_ms = (
-        fields["from"],
-        mirror.clusters.region,
-        hints_of(fields),
-        wall_ms(),
-    )
+    source = fields["from"]
+    region = mirror.clusters.region
+    hints = hints_of(fields)
+    at_ms = wall_ms()
     rows = standby_topics(await survey.topics(), source)
     if not rows:
         remedy = f"{region} is the standby for none of its topics: see `dwcp mirror status`"
@@ -125,7 +132,7 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
     topics, results = [*map(rehearsal.topic_result, rows)], [*map(rehearsal.group_result, groups)]
     problems = [*_status_problems(mirror, source, rows, [*groups, *strays]), *rehearsal.errors]
     problems += (*doubts, *await _vanished_acls(mirror, source), *_count_problems(topics, results))
-    report = {
+    report: DrillReport = {
         "from": source,
         "to": region,
         "at_ms": at_ms,
@@ -146,9 +153,9 @@ async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Js
             ),
             *_warnings(results, unsynced, hints),
         ],
-        "notes": NOTES,
+        "notes": list(NOTES),
     }
-    await mirror.journal.save_drill(report, hints)
+    await mirror.journal.save_drill(dict(report), hints)
     return report
 
 
@@ -162,7 +169,7 @@ async def _vanished_acls(mirror: Mirror, source: str) -> list[str]:
 
 async def _rights(
     mirror: Mirror, fields: Json, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
-) -> tuple[Json, list[str]]:
+) -> tuple[DrillPermissions, list[str]]:
     rights, source, granted = mirror.standby_rights, fields["from"], []
     await rights.read(source, hints_of(fields))
     shortfall = rights.shortfall(source, topics, groups)
@@ -171,9 +178,13 @@ async def _rights(
         await mirror.clusters.changes(mirror.clusters.region).grant(granted := shortfall.grants)
         await rights.read(source, hints_of(fields))
         shortfall = rights.shortfall(source, topics, groups)
-    acls = {"missing_rights": shortfall.missing, "to_grant": shortfall.grants, "granted": granted}
-    rows = {key: acl_rows(acls[key]) for key in acls}
-    return {**rows, "rights_notes": notes}, [*shortfall.obstacles, *shortfall.doubts]
+    permissions = DrillPermissions(
+        missing_rights=acl_rows(shortfall.missing),
+        to_grant=acl_rows(shortfall.grants),
+        granted=acl_rows(granted),
+        rights_notes=list(notes),
+    )
+    return permissions, [*shortfall.obstacles, *shortfall.doubts]
 
 
 def _status_problems(
@@ -215,5 +226,5 @@ def _warnings(
         yield f"permissions were not checked for {', '.join(hints.ignore)}"
 
 
-def _line(value: Json) -> bytes:
+def _line(value: DrillProgress | DrillFinished) -> bytes:
     return json.dumps(value).encode() + b"\n"

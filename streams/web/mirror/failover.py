@@ -6,7 +6,7 @@ answer names them in `batches`. The same request with a batch as `"only"` moves 
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -28,12 +28,11 @@ from streams.mirror.offset_sync.selection import (
 )
 from streams.mirror.rules.patterns import is_pattern, regex_hint
 from streams.mirror.rules.rules import match_rules
+from streams.web.answers.failover import FailoverBatch, FailoverSelection, SingleGroup
 
 log = structlog.get_logger(__name__)
 
 _NOT_FROM_HERE: Final = "the last one did not take it from {}: use `dwcp mirror failover`"
-
-Json = dict[str, Any]
 
 
 class Order(NamedTuple):
@@ -91,7 +90,7 @@ class Failover:
             log.info("mirror.group_moved", group=group, source=source)
         return report
 
-    async def select(self, choice: Choice) -> Json:
+    async def select(self, choice: Choice) -> FailoverSelection | SingleGroup:
         """Say what a choice means, and move its rules if they are free.
 
         Raises:
@@ -121,14 +120,14 @@ class Failover:
         moved = (homes.moved(home.group, self._region, home.region) for home in free)
         await self._mirror.stored_homes.save(*moved)
         listed = [report | {"moved": home in free} for home, report in reports.items()]
-        return selection | {"is_single": False, "to": self._region, "rules": listed}
+        return FailoverSelection(**selection, is_single=False, to=self._region, rules=listed)
 
-    async def move_batch(self, choice: Choice, names: Sequence[str]) -> Json:
+    async def move_batch(self, choice: Choice, names: Sequence[str]) -> FailoverBatch:
         """Move those of the named groups that can; raises LogError."""
         homes = self._homes
         survey = await self._checked(names if is_one_batch(names) else [choice.pattern])
         rows = {row["group"]: row for row in survey["groups"]}
-        answer: Json = {"reports": [], "here": [], "unchecked": []}
+        answer: FailoverBatch = {"reports": [], "here": [], "unchecked": []}
         for name in names:
             row, home = rows.get(name), homes.of(name)
             source = "" if row is None else choice.home_of(row, homes)

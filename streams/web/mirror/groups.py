@@ -33,6 +33,12 @@ from streams.mirror.model.older_rows import read_failover_report, read_groups
 from streams.mirror.offset_sync.reports import group_key, joined_groups, sync_state, unmatched_rules
 from streams.mirror.offset_sync.selection import UNCHECKED_GROUPS, Choice
 from streams.mirror.rules.patterns import Pattern
+from streams.web.answers.failover import (
+    GroupRuleAdded,
+    GroupRulesRemoved,
+    RecentFailovers,
+    SyncedGroups,
+)
 from streams.web.mirror.cutover_fields import confirm_cutover
 from streams.web.mirror.failover import Failover, Order
 from streams.web.server.body import is_dry_run, read_fields
@@ -93,7 +99,12 @@ class GroupRoutes:
         rules = [home for home in self._mirror.homes.all() if matches(home.group, pattern)]
         silent_homes = self._mirror.group_sync.remote.silent
         unmatched = unmatched_rules(rules, map(group_key, survey["groups"]), silent_homes)
-        answer = {"region": self._region, "homes": homes, **survey, "unmatched": unmatched}
+        answer: SyncedGroups = {
+            "region": self._region,
+            "homes": homes,
+            **survey,
+            "unmatched": unmatched,
+        }
         return web.json_response(answer)
 
     async def _survey(
@@ -140,7 +151,8 @@ class GroupRoutes:
         if home is not None and home.group == group != added.group:  # its options have changed
             await self._mirror.stored_homes.save(homes.removed(group, self._region))
         hints = pattern.hints()
-        return web.json_response(added.to_json() | ({"warnings": hints} if hints else {}))
+        answer: GroupRuleAdded = {**added.to_json(), "warnings": list(hints)}
+        return web.json_response(answer if hints else added.to_json())
 
     async def _remove(self, request: web.Request) -> web.Response:
         group = (await self._fields(request, "group"))["group"]
@@ -148,7 +160,7 @@ class GroupRoutes:
         removed = homes.meant(homes.rule_named(group))
         await self._mirror.stored_homes.save(*(homes.removed(n, self._region) for n in removed))
         return web.json_response(
-            {"group": group, "removed": removed, "names": [*map(plain_name, removed)]}
+            GroupRulesRemoved(group=group, removed=removed, names=[*map(plain_name, removed)])
         )
 
     async def _fail_over(self, request: web.Request) -> web.Response:
@@ -197,7 +209,7 @@ class GroupRoutes:
             for report in await self._mirror.stored_homes.moves()
             if not is_foreign(Home(report["group"], self._region, 1, report["from"]))
         ]
-        return web.json_response({"moves": moves})
+        return web.json_response(RecentFailovers(moves=moves))
 
     async def _current_homes(self) -> Homes:
         """A command must count on from the last move, which this node may not have read yet."""

@@ -22,7 +22,7 @@ is paused or resumed. Answers add "warnings", "resumed" and "unchanged" where th
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from aiohttp import web
 
@@ -38,6 +38,7 @@ from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resum
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.rules.rule import Rule
+from streams.web.answers.mirror import MirrorRules, MirrorStatus, RuleChanged, TopicRule
 from streams.web.mirror.checksums import add_checksum_routes
 from streams.web.mirror.cutover import KEEPS_ORIGINALS, add_cutover_routes, settle_region
 from streams.web.mirror.drill import Survey, add_drill_route
@@ -69,7 +70,7 @@ def add_routes(
         kept = mirror.settings.residency.to_json()
         others = await _other_nodes(request, forwarder, KNOWN_S)
         kernels = {name for other in others for name in other.get("batch_kernel", {}).values()}
-        found: dict[str, Any] = {
+        status: MirrorStatus = {
             "topics": _joined(request, mirror, others),
             "rules": _rules(mirror, region),
             "residency": {region: kept},
@@ -90,14 +91,14 @@ def add_routes(
             ),
         }
         if FORWARDED in request.headers:
-            found[KEEPS_ORIGINALS] = True
-        return web.json_response(found)
+            return web.json_response({**status, KEEPS_ORIGINALS: True})
+        return web.json_response(status)
 
     async def show_rules(_: web.Request) -> web.Response:
         homes = [home.described() for home in mirror.homes.all() if home.region]
         sources = sorted(mirror.regions - {region})
         return web.json_response(
-            {"rules": _rules(mirror, region), "homes": homes, "sources": sources}
+            MirrorRules(rules=_rules(mirror, region), homes=homes, sources=sources)
         )
 
     async def add(request: web.Request) -> web.Response:
@@ -138,8 +139,7 @@ def add_routes(
             *plan.warnings,
             *(await _stop(mirror, forwarder, named.source) if stops else ()),
         ]
-        notes = {"unchanged": not plan.rules, "warnings": warnings, "resumed": plan.resumed}
-        return _answer(named, region, notes)
+        return web.json_response(_carried_out(plan, _changed(named, region, warnings)))
 
     app.router.add_get("/mirror", show)
     app.router.add_get("/mirror/rules", show_rules)
@@ -180,7 +180,8 @@ async def _remove(
         rule = mirror.rules.get(source, topic)
         await mirror.rule_store.remove(source, topic)
         warnings = [*removal_warnings(rule, mirror.rules.of(source))]
-    return _answer(rule, region, {"warnings": warnings + await _stop(mirror, forwarder, source)})
+    warnings += await _stop(mirror, forwarder, source)
+    return web.json_response(_changed(rule, region, warnings))
 
 
 async def _stop(mirror: Mirror, forwarder: Forwarder, source: str) -> list[str]:
@@ -213,19 +214,30 @@ def _joined(request: web.Request, mirror: Mirror, others: list[dict[str, Any]]) 
     return joined_rows([mirror.to_json(), *theirs], mirror.status.expected_rows())
 
 
-def _rules(mirror: Mirror, region: str) -> list[dict[str, Any]]:
+def _rules(mirror: Mirror, region: str) -> list[TopicRule]:
     rules = mirror.rules.all()
-    return [rule.to_fields() | {"to": region, "promoted": rule.promoted} for rule in rules]
+    rows = [rule.to_fields() | {"to": region, "promoted": rule.promoted} for rule in rules]
+    return cast("list[TopicRule]", rows)
 
 
-def _answer(rule: Rule, region: str, notes: dict[str, Any]) -> web.Response:
-    names = {
+def _changed(rule: Rule, region: str, warnings: list[str]) -> RuleChanged:
+    answer: RuleChanged = {
         "from": rule.source,
         "to": region,
         "topic": rule.topic,
         "target": target_name(rule, "*" if rule.regex else rule.topic),
     }
-    return web.json_response(names | {key: value for key, value in notes.items() if value})
+    if warnings:
+        answer["warnings"] = warnings
+    return answer
+
+
+def _carried_out(plan: Plan, answer: RuleChanged) -> RuleChanged:
+    if not plan.rules:
+        answer["unchanged"] = True
+    if plan.resumed:
+        answer["resumed"] = list(plan.resumed)
+    return answer
 
 
 def _check_source(rule: Rule, region: str, mirror: Mirror) -> None:

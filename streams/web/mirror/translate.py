@@ -10,6 +10,7 @@ GET  /mirror/translate        ?from=REGION&topic=TOPIC&offsets=0:1200,1:950: whe
 """
 
 import asyncio
+from typing import cast
 
 from aiohttp import web
 
@@ -20,6 +21,7 @@ from streams.mirror.translation.partition_offsets import (
     TranslatedOffset,
     parse_offsets,
 )
+from streams.web.answers.mirror_offsets import TranslatedOffsets, TranslatedPartition
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
 _UNANSWERED = TranslatedOffset(None, reason="the node that mirrors it does not answer: try again")
@@ -31,8 +33,7 @@ def add_translate_route(app: web.Application, mirror: Mirror, forwarder: Forward
 
     async def translate(request: web.Request) -> web.Response:
         source, topic, offsets, back = _read_query(request, region)
-        names = {"from": source, "to": region, "topic": topic}
-        names["target"] = lookup.target_of(source, topic)
+        target = lookup.target_of(source, topic)
         ours = lookup.translate(source, topic, offsets, back=back)
         if FORWARDED in request.headers:
             rows = [result.to_json(n, offsets[n]) for n, result in (await ours).items()]
@@ -46,7 +47,16 @@ def add_translate_route(app: web.Application, mirror: Mirror, forwarder: Forward
             for number, offset in sorted(offsets.items())
         ]
         is_exact = all(row["exact"] for row in rows)
-        return web.json_response(names | {"back": back, "exact": is_exact, "partitions": rows})
+        answer: TranslatedOffsets = {
+            "from": source,
+            "to": region,
+            "topic": topic,
+            "target": target,
+            "back": back,
+            "exact": is_exact,
+            "partitions": cast("list[TranslatedPartition]", rows),
+        }
+        return web.json_response(answer)
 
     app.router.add_get("/mirror/translate", translate)
 

@@ -34,6 +34,7 @@ from streams.security.audit import read_acts
 from streams.settings_topic import load_settings
 from streams.web.mirror.routes import add_routes
 from streams.web.server.forwarding import FORWARDED
+from tests.harness.described import published
 from tests.harness.simulated.mirror import SLOTS, session
 from tests.harness.waiting import pause_s
 
@@ -254,7 +255,7 @@ class Regions:
         return self.target._task("east")
 
     async def ask(self, node, path, body=None, headers=None):
-        """Make an HTTP request as the commands do, and return the answer's JSON."""
+        """Make an HTTP request as the commands do, check the answer, and return its JSON."""
         if node not in self._routes:
             self._routes[node] = self._router(node)
         method = "GET" if body is None else "POST"
@@ -265,6 +266,11 @@ class Regions:
 
         request.read = read
         response = await (await self._routes[node].resolve(request)).handler(request)
+        if FORWARDED not in request.headers:
+            text = response.text
+            published().check_success(
+                method, path, text if isinstance(text, str) else text.decode()
+            )
         return parse_answer(path, response.text)
 
     def _router(self, node):

@@ -10,13 +10,22 @@ from connectors.kernel.selection import KernelName
 from connectors.log import TopicSpec
 from connectors.memory import MemoryGroups, MemoryLog
 from dwcp.cli import main
-from dwcp.client.http import get_json, post_json
+from dwcp.client import http
+from dwcp.client.http import post_json
 from schemas.errors import NodeError
 from streams.web.console.routes import Console
 from tests.harness.console_nodes import Regions
+from tests.harness.described import published
 from tests.harness.waiting import pause_s, until
 
 ORDERS = "from=east&to=west&topic=orders"
+
+
+async def get_json(url, path):
+    body = await http.get_json(url, path)
+    if path.startswith("/mirror"):
+        published().check_success("GET", path, json.dumps(body))
+    return body
 
 
 async def answer(node, path, predicate):
@@ -119,6 +128,11 @@ async def test_the_figures_of_a_busy_partition_add_up(regions):
         await pause_s(0.7)
 
 
+async def test_each_scope_of_readiness_answers_as_described(regions):
+    for scope, key in (("node", "groups"), ("region", "topics"), ("views", "views")):
+        assert (await get_json(regions.targets[0].url, f"/mirror/readiness?scope={scope}"))[key]
+
+
 async def test_a_shortened_list_says_how_much_it_omits(regions):
     for limit, omitted in ((0, 1), (5, 0)):
         readiness = await get_json(regions.source.url, f"/mirror/readiness?limit={limit}")
@@ -152,7 +166,13 @@ async def test_what_is_left_out_reaches_readiness_and_status_on_every_node(regio
         lambda s: [(row["group"], row["state"]) for row in s["groups_not_synced"]] == expected,
     )
 
-    topic = {"from": "east", "to": "west", "topic": "b.orders", "reason": "its name"}
+    topic = {
+        "from": "east",
+        "to": "west",
+        "topic": "b.orders",
+        "reason": "its name",
+        "is_copy": False,
+    }
     for node in regions.targets:
         monkeypatch.setattr(node.mirror.status, "left_out", lambda: [topic])
     for node in regions.nodes:
