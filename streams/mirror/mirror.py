@@ -37,7 +37,8 @@ from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.protocol.units import unit_modes
-from streams.mirror.registry.schema_translator import KnownIds, SchemaTranslator
+from streams.mirror.registry.known_ids import KnownIds
+from streams.mirror.registry.schema_translator import SchemaTranslator
 from streams.mirror.rights.ledger import Ledger
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
@@ -146,7 +147,7 @@ class Mirror:
         self._lags = PeerLags(log_, self._workload)
         self.status = MirrorStatus(region, log_, self._tasks, self._lags, self._targets)
         self._trim_check = TrimCheck(log_, self.inspector, self._tasks)
-        self._schema_ids: KnownIds = {}
+        self._schema_ids = KnownIds()
         self._mirrormaker_topics: dict[tuple[str, str], MirrorMakerTopic] = {}
 
     async def run(self) -> None:

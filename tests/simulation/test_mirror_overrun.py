@@ -11,7 +11,8 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.groups.homes import Home
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.status.readiness import Verdict, topic_verdict
+from streams.mirror.model.readiness_rows import Verdict
+from streams.mirror.status.topic_readiness import topic_verdict
 from streams.mirror.target import upstream
 from tests.harness.simulated.mirror_commands import promote, reverse, row_in, translated, verify
 from tests.harness.simulated.mirror_files import IDENTITY

@@ -11,6 +11,7 @@ from connectors.log import NewRecord
 from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.registry.client import Registry
+from streams.mirror.registry.known_ids import KnownIds, SourceId
 from streams.mirror.registry.schema_ids import OpenedBatch, SchemaId, without_id
 from streams.mirror.registry.schema_translator import SchemaTranslator
 from streams.mirror.rules.rule import Rule
@@ -79,7 +80,7 @@ def translated(batch: bytes, *answers: list[str] | None) -> list[bytes]:
         assert await translator.translated(Rule("east", "orders"), "orders", [batch]) == first
         return first
 
-    translator = SchemaTranslator("east", Copied(""), {}, ask)
+    translator = SchemaTranslator("east", Copied(""), KnownIds(), ask)
     found = run(twice())
     assert not left
     return found
@@ -101,7 +102,8 @@ def test_a_registry_may_know_a_new_schema_a_moment_later(first: list[str] | None
 
 async def test_batches_that_expand_a_lot_are_not_all_open_at_once():
     batches = [build_batch([NewRecord(None, framed(1, bytes(1 << 20)))], ZSTD)] * 60
-    known = {("east", "orders", SchemaId(is_key=False, number=1)): (2, float("inf"))}
+    known = KnownIds()
+    known.note_translated(SourceId("east", "orders", SchemaId(is_key=False, number=1)), 2)
     translator = SchemaTranslator("east", None, known, lambda _: None)
     tracemalloc.start()
     try:

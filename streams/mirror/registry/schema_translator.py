@@ -5,7 +5,6 @@ its own: neither region has to reach the other's registry.
 """
 
 import asyncio
-import math
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
@@ -19,6 +18,7 @@ from schemas.registry import Record
 from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.messages import request
 from streams.mirror.registry.client import Registry
+from streams.mirror.registry.known_ids import KnownIds, SourceId
 from streams.mirror.registry.schema_ids import NO_NUMBER, OpenedBatch, SchemaId, name_of, subject
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
@@ -26,22 +26,15 @@ from streams.mirror.rules.rule import Rule
 log = structlog.get_logger(__name__)
 
 ANSWER_S: Final = 15.0
-FORGET_S: Final = 10.0  # that a number is no schema's: it may become one
 FOLLOWER_S: Final = 1.0  # after which all nodes of a registry know what was registered at one
-KNOWN_MAX: Final = 100_000  # numbers that look like ids may be many
 INLINE_BYTES: Final = 65_536  # more is opened in a thread
-
-KnownIds = dict[tuple[str, str, SchemaId], tuple[int | str, float]]
-"""Ids or GUIDs here, by region, topic and id there; each with the time until which that holds.
-
-An id 0 here: it is none, and stays. An id 0 there: all that have no entry of their own; after its
-time it only says that one of them was none.
-"""
 
 
 async def describe_schema(registry: Registry | None, asked: Record) -> Record:
     """Answer what a schema of a topic of ours is."""
-    schema, versions, error = _schema_of(asked), None, ""
+    schema = _schema_of(asked)
+    versions = None
+    error = ""
     if registry is None:
         error = "no mirror.schema_registry.url in its configuration, or no link to it"
     else:
@@ -82,17 +75,25 @@ class SchemaTranslator:
 
     def hear(self, answers: Sequence[Record]) -> None:
         """Take what the source says of schemas."""
-        for one in answers:
-            topic, schema = one["topic"], _schema_of(one)
+        for answer in answers:
+            topic = answer["topic"]
+            schema = _schema_of(answer)
             if schema.number == NO_NUMBER and not schema.guid:
-                log.warning("schemas.no_guids", source=self._source, text="upgrade its nodes")
-                answered = [key for key in self._answers if key[0] == topic and key[1].guid]
-                answer = {"versions": [], "error": ""}  # the GUIDs stay, as they did before
+                self._keep_guids(topic)
             else:
-                answered, answer = [(topic, schema)], one
-            for waiting in map(self._answers.get, answered):
-                if waiting is not None and not waiting.done():
-                    waiting.set_result(answer)
+                self._resolve(topic, schema, answer)
+
+    def _keep_guids(self, topic: str) -> None:
+        """An older source drops the GUID of a question. Its records then keep their GUIDs."""
+        log.warning("schemas.no_guids", source=self._source, text="upgrade its nodes")
+        for asked_topic, schema in self._answers:
+            if asked_topic == topic and schema.guid:
+                self._resolve(topic, schema, {"versions": [], "error": ""})
+
+    def _resolve(self, topic: str, schema: SchemaId, answer: Record) -> None:
+        waiting = self._answers.get((topic, schema))
+        if waiting is not None and not waiting.done():
+            waiting.set_result(answer)
 
     async def translated(self, rule: Rule, topic: str, batches: Sequence[bytes]) -> list[bytes]:
         """Return batches of a topic with the ids of our registry.
@@ -114,16 +115,15 @@ class SchemaTranslator:
             opened = _opened(batches) if is_small else await asyncio.to_thread(_opened, batches)
         except UnreadableBatchError as error:
             raise SchemaRegistryError(f"cannot translate schema ids: {error}") from error
-        wanted = {one for batch in opened for one in batch.ids}
+        wanted = {schema for batch in opened for schema in batch.ids}
         # In turn: where keys are just numbers, the answer for one of them holds for all.
-        ids = {one: await self._here(rule, topic, one) for one in wanted}
+        ids = {schema: await self._target_id(rule, topic, schema) for schema in wanted}
         return _closed(opened, ids) if is_small else await asyncio.to_thread(_closed, opened, ids)
 
-    async def _here(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
-        for key in (schema, schema._replace(number=0)):
-            number, until_s = self._known.get((self._source, topic, key), (0, 0.0))
-            if until_s > now_s():
-                return number or name_of(schema)
+    async def _target_id(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
+        known = self._known.get(SourceId(self._source, topic, schema), now_s())
+        if known is not None:
+            return known
         learning = self._learning.get((topic, schema))
         if learning is None:  # all partitions of a topic want it at once
             learning = asyncio.create_task(self._learn(rule, topic, schema))
@@ -134,24 +134,19 @@ class SchemaTranslator:
     async def _learn(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
         if self._registry is None:
             raise SchemaRegistryError("no mirror.schema_registry.url in our configuration")
-        others = (self._source, topic, schema._replace(number=0))
+        source_id = SourceId(self._source, topic, schema)
         versions = await self._versions(topic, schema)
-        if not versions and others not in self._known:
-            # The registry may learn of it only now. Where numbers are just numbers, wait once.
+        if not versions and not self._known.subject_had_unknown_ids(source_id):
+            # A follower of the registry may lag. For data that only looks like ids, wait once.
             await asyncio.sleep(FOLLOWER_S)
             versions = await self._versions(topic, schema)
-        if len(self._known) >= KNOWN_MAX:
-            self._known.clear()
-        if versions:
-            write = self._registry.write_for_guid if schema.guid else self._registry.write
-            number: int | str = await write(versions, partial(target_name, rule))
-            self._known[self._source, topic, schema] = (number, math.inf)
-            self._known.pop(others, None)
-            return number
-        self._known.setdefault(others, (0, 0.0))
-        known = others if versions is None else (self._source, topic, schema)
-        self._known[known] = (0, now_s() + FORGET_S)
-        return name_of(schema)
+        if not versions:
+            self._known.note_unknown(source_id, now_s(), has_subject=versions is not None)
+            return name_of(schema)
+        write = self._registry.write_for_guid if schema.guid else self._registry.write
+        target_id: int | str = await write(versions, partial(target_name, rule))
+        self._known.note_translated(source_id, target_id)
+        return target_id
 
     async def _versions(self, topic: str, schema: SchemaId) -> list[str] | None:
         """Ask the source what a schema is; see `Registry.read`."""
@@ -178,7 +173,8 @@ def _schema_of(message: Record) -> SchemaId:
 
 def _opened(batches: Sequence[bytes]) -> list[OpenedBatch]:
     """Open the first batches, until they reach `OPEN_BYTES`."""
-    opened, size = [], 0
+    opened = []
+    size = 0
     for batch in batches:
         opened.append(OpenedBatch(batch))
         size += opened[-1].size_bytes

@@ -1,4 +1,4 @@
-"""What a node saw of one link, second by second: numbers, state, and what to say of a change. Pure.
+"""One link's figures and state for each second, and an event for each change of state. Pure.
 
 All numbers are differences of counters that `/status` has anyway.
 """
@@ -6,15 +6,17 @@ All numbers are differences of counters that `/status` has anyway.
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from streams.web.console.happenings import Happening, Level
 from streams.web.console.series import Series, thinned
+from streams.web.console.timeline import Level, TimelineEvent
 
 BEHIND_S: Final = 5.0  # a link that is up is behind from here on
 CAUGHT_UP_S: Final = 2.0  # until here: what is under way, and the second between two looks
 MISSED_SECONDS: Final = 2  # a session that starts over is no link that is down
 SETTLING_SECONDS: Final = 10  # for a first session, and for the next one after a rebalance
 _RATE_SECONDS: Final = 5
-_PICTURE_POINTS: Final = 90
+_SPARKLINE_POINTS: Final = 90
+# Every release closes a session with this text at a rebalance, and sends no code for it.
+_REBALANCE: Final = "partitions moved"
 
 Json = dict[str, Any]
 Behind = tuple[int, float]
@@ -29,7 +31,8 @@ class _Counters:
 
     def rates(self, counters: Mapping[str, float], seconds: float) -> dict[str, float | None]:
         """Return growth a second; a counter that fell began anew."""
-        last, self._last = self._last or counters, counters
+        last = self._last or counters
+        self._last = counters
         return {
             name: round(max(0.0, value - last.get(name, 0.0)) / seconds, 1)
             for name, value in counters.items()
@@ -59,15 +62,17 @@ class OutgoingLink:
         )
         self._ends = (origin, target)
         self._counters = _Counters()
-        self._state, self._reason, self._since_ms = "connecting", "", now_ms
+        self._state = "connecting"
+        self._reason = ""
+        self._since_ms = now_ms
         self._behind: Behind = (0, 0.0)
         self._missed = 0
         self._encoding = ""
 
     def observe(
         self, now_ms: int, seconds: float, links: Sequence[Json], sample: Json, behind: Behind
-    ) -> Happening | None:
-        """Take one second; return what is worth telling.
+    ) -> TimelineEvent | None:
+        """Take one second; return an event if the state has changed.
 
         Args:
             now_ms: Unix milliseconds.
@@ -77,13 +82,13 @@ class OutgoingLink:
             behind: What the peer lacks.
         """
         self._behind = behind
-        is_up = any(one["state"] in ("up", "path") for one in links)
-        self._encoding = ", ".join(sorted({one.get("encoding", "") for one in links} - {""}))
-        rtts_ms = [one["rtt_ms"] for one in links if one["rtt_ms"] is not None]
+        is_up = any(link["state"] in ("up", "path") for link in links)
+        self._encoding = ", ".join(sorted({link.get("encoding", "") for link in links} - {""}))
+        rtts_ms = [link["rtt_ms"] for link in links if link["rtt_ms"] is not None]
         counters = {
-            "sent_bytes_s": float(sum(one["wire_bytes"] for one in links)),
+            "sent_bytes_s": float(sum(link["wire_bytes"] for link in links)),
             "raw_bytes_s": float(
-                sum(one["raw_bytes"] + one.get("copied_bytes", 0) for one in links)
+                sum(link["raw_bytes"] + link.get("copied_bytes", 0) for link in links)
             ),
         }
         row = self._counters.rates(counters, seconds)
@@ -94,13 +99,13 @@ class OutgoingLink:
             row["repeated_share"] = round(sample.get("repeated_share", 0.0), 4)
         self.series.add(now_ms // 1_000, row)
         self._missed = 0 if is_up else self._missed + 1
-        is_moving = 0 < self._missed < MISSED_SECONDS and self._state != "connecting"
-        return self._judge(now_ms, _reason(links), is_up=is_up or is_moving)
+        is_restarting = 0 < self._missed < MISSED_SECONDS and self._state != "connecting"
+        return self._change_state(now_ms, _reason(links), is_up=is_up or is_restarting)
 
     def to_json(self) -> Json:
         """Return state and totals of the last quarter of an hour."""
-        sent = [one or 0.0 for one in self.series.column("sent_bytes_s")]
-        raw = [one or 0.0 for one in self.series.column("raw_bytes_s")]
+        sent = [value or 0.0 for value in self.series.column("sent_bytes_s")]
+        raw = [value or 0.0 for value in self.series.column("raw_bytes_s")]
         last = sent[-_RATE_SECONDS:]
         return {
             "from": self._ends[0],
@@ -116,38 +121,44 @@ class OutgoingLink:
             "raw_bytes": round(sum(raw)),
             "rtt_ms": (self.series.column("rtt_ms", 1) or [None])[-1],
             "encoding": self._encoding,
-            "picture": thinned(sent, _PICTURE_POINTS),
+            "picture": thinned(sent, _SPARKLINE_POINTS),
         }
 
     def _done_s(self) -> float | None:
         """Return when it will have caught up at the speed of the last seconds."""
-        behind = [one or 0.0 for one in self.series.column("behind_records", _RATE_SECONDS + 1)]
+        behind = [value or 0.0 for value in self.series.column("behind_records", _RATE_SECONDS + 1)]
         if self._state != "catching up" or behind[-1] >= behind[0]:
             return None
         return round(behind[-1] * (len(behind) - 1) / (behind[0] - behind[-1]), 1)
 
-    def _judge(self, now_ms: int, reason: str, *, is_up: bool) -> Happening | None:
-        was = self._state
-        is_rebalancing = was != "down" and "partitions moved" in reason.lower()
-        if is_up:
-            limit_s = BEHIND_S if was == "up" else CAUGHT_UP_S
-            state = "catching up" if self._behind[1] >= limit_s else "up"
-        elif (was == "connecting" or is_rebalancing) and self._missed < SETTLING_SECONDS:
-            state = "connecting"
-        else:
-            state = "connecting" if was == "connecting" and not reason else "down"
-        self._reason = reason if state == "down" else ""
-        if state == was:
+    def _change_state(self, now_ms: int, reason: str, *, is_up: bool) -> TimelineEvent | None:
+        previous = self._state
+        self._state = self._state_when_up() if is_up else self._state_when_down(reason)
+        self._reason = reason if self._state == "down" else ""
+        if self._state == previous:
             return None
-        seconds = (now_ms - self._since_ms) / 1_000
-        self._state, self._since_ms = state, now_ms
-        said = self._said(was, seconds)
-        return said and Happening(now_ms, *said, *self._ends)
+        description = self._describe_change(previous, (now_ms - self._since_ms) / 1_000)
+        self._since_ms = now_ms
+        return None if description is None else TimelineEvent(now_ms, *description, *self._ends)
 
-    def _said(self, was: str, seconds: float) -> tuple[Level, str, str] | None:
-        """Return level, title and text of a change; None for what nobody wants to read."""
+    def _state_when_up(self) -> str:
+        _, lag_s = self._behind
+        limit_s = BEHIND_S if self._state == "up" else CAUGHT_UP_S
+        return "catching up" if lag_s >= limit_s else "up"
+
+    def _state_when_down(self, reason: str) -> str:
+        """A start and a rebalance raise an alarm only if they last."""
+        is_early = self._missed < SETTLING_SECONDS
+        if self._state == "connecting" and (is_early or not reason):
+            return "connecting"
+        if self._state != "down" and is_early and _REBALANCE in reason.lower():
+            return "connecting"
+        return "down"
+
+    def _describe_change(self, previous: str, seconds: float) -> tuple[Level, str, str] | None:
+        """Return level, title and text of a change; None for a routine one."""
         records, oldest_s = self._behind
-        match was, self._state:
+        match previous, self._state:
             case _, "down":
                 return "alarm", "went down", self._reason
             case "down", "catching up":
@@ -170,7 +181,9 @@ class IncomingLink:
         self.series = Series({"records_s": False, "delay_p50_ms": False, "delay_p99_ms": True})
         self._ends = (origin, target)
         self._counters = _Counters()
-        self._state, self._reason, self._since_ms = "up", "", now_ms
+        self._state = "up"
+        self._reason = ""
+        self._since_ms = now_ms
         self._behind: Behind = (0, 0.0)
 
     def observe(
@@ -189,10 +202,11 @@ class IncomingLink:
             row["delay_p50_ms"] = round(delays[len(delays) // 2], 1)
             row["delay_p99_ms"] = round(delays[len(delays) * 99 // 100], 1)
         self.series.add(now_ms // 1_000, row)
-        state = "up" if any(one["state"] == "up" for one in links) else "down"
+        state = "up" if any(link["state"] == "up" for link in links) else "down"
         self._reason = _reason(links) if state == "down" else ""
         if state != self._state:
-            self._state, self._since_ms = state, now_ms
+            self._state = state
+            self._since_ms = now_ms
 
     def to_json(self, now_ms: int) -> Json:
         """Return what this end knows; the other one knows more."""
@@ -211,13 +225,15 @@ class IncomingLink:
     def _delay_ms(self) -> float | None:
         """Return how late changes were to be seen here in the last seconds."""
         known = [
-            one for one in self.series.column("delay_p50_ms", _RATE_SECONDS) if one is not None
+            value
+            for value in self.series.column("delay_p50_ms", _RATE_SECONDS)
+            if value is not None
         ]
         return known[-1] if known else None
 
 
 def _reason(links: Sequence[Json]) -> str:
     """Return why one of a peer's addresses fails, as a sentence: the error without its kind."""
-    text = next((one["error"] for one in links if one["error"]), "")
-    said = text.partition(": ")[2] or text
-    return f"{said[:1].upper()}{said[1:]}." if said else ""
+    text = next((link["error"] for link in links if link["error"]), "")
+    message = text.partition(": ")[2] or text
+    return f"{message[:1].upper()}{message[1:]}." if message else ""

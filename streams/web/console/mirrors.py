@@ -6,7 +6,7 @@ from typing import Any, Final
 from streams.mirror.model.copy_status import state_rank
 from streams.mirror.model.problems import without_remedy
 from streams.mirror.model.topic_rows import TopicRow
-from streams.web.console.happenings import Happening, Level
+from streams.web.console.timeline import Level, TimelineEvent
 
 Json = dict[str, Any]
 
@@ -51,7 +51,9 @@ def summary(views: Sequence[Json]) -> Json:
     }
 
 
-def state_changes(now_ms: int, before: Iterable[Json], now: Iterable[Json]) -> Iterator[Happening]:
+def state_changes(
+    now_ms: int, before: Iterable[Json], now: Iterable[Json]
+) -> Iterator[TimelineEvent]:
     """Yield one event per direction and new state, however many topics changed to it."""
     previous = {_key(row): row["state"] for row in before}
     changed: dict[tuple[str, str, str], list[Json]] = {}
@@ -63,7 +65,7 @@ def state_changes(now_ms: int, before: Iterable[Json], now: Iterable[Json]) -> I
         names = first["topic"] + (f" and {len(others):,} more are" if others else " is")
         reason = without_remedy(first["reason"])  # the topic's page has the remedy
         text = f"From {source} to {target}: {reason}".removesuffix(": ") + "."
-        yield Happening(now_ms, _LEVELS.get(state, "info"), f"Mirror {names} {state}", text)
+        yield TimelineEvent(now_ms, _LEVELS.get(state, "info"), f"Mirror {names} {state}", text)
 
 
 def _in_doubt(row: Json) -> Json:

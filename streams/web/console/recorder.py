@@ -4,10 +4,10 @@ from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
 from streams.mirror.model.topic_rows import TopicRow
-from streams.web.console.happenings import Happening, Timeline
 from streams.web.console.links import Behind, IncomingLink, Json, OutgoingLink
 from streams.web.console.mirrors import brief_rows, state_changes
 from streams.web.console.series import Positions
+from streams.web.console.timeline import Timeline, TimelineEvent
 
 if TYPE_CHECKING:  # a node that only mirrors does not import state
     from streams.state.crdt.store import Digest
@@ -143,19 +143,19 @@ class Recorder:
             return
         for reason, count in _grown(last["deadletters"], status["deadletters"]):
             text = f"{reason}: {count:,} since this node started."
-            self.timeline.note(Happening(now_ms, "warning", "Records were dead-lettered", text))
+            self.timeline.note(TimelineEvent(now_ms, "warning", "Records were dead-lettered", text))
         for peer, _ in _grown(last["contradictions"], status["contradictions"]):
             text = f"{self._region} and {peer} saw the same writes and hold other state."
             self.timeline.note(
-                Happening(now_ms, "alarm", "Two regions contradict each other", text)
+                TimelineEvent(now_ms, "alarm", "Two regions contradict each other", text)
             )
         holds, troubles = status["ownership"]["holds"], status["ownership"]["troubles"]
         if last["ownership"]["holds"] != holds:
             text = f"{status['node']} now holds {', '.join(map(str, holds)) or 'none'}."
-            self.timeline.note(Happening(now_ms, "info", "Partitions moved", text))
+            self.timeline.note(TimelineEvent(now_ms, "info", "Partitions moved", text))
         for partition in troubles.keys() - last["ownership"]["troubles"].keys():
             title, text = f"Partition {partition} stopped", troubles[partition]["message"]
-            self.timeline.note(Happening(now_ms, "alarm", title, text))
+            self.timeline.note(TimelineEvent(now_ms, "alarm", title, text))
 
 
 def _by_peer(links: Iterable[Json]) -> dict[str, list[Json]]:

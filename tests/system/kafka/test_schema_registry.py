@@ -14,6 +14,7 @@ from connectors.log import NewRecord
 from schemas.errors import SchemaRegistryError
 from streams.mirror.inspection.checksums import digest
 from streams.mirror.registry.client import Registry
+from streams.mirror.registry.known_ids import KnownIds
 from streams.mirror.registry.schema_translator import SchemaTranslator, describe_schema
 from streams.mirror.rules.rule import Rule
 
@@ -106,7 +107,7 @@ async def mirrored(source_url, target_url, *records, knows_guids=True):
         answers.extend(asyncio.ensure_future(answer(asked)) for asked in request["schemas"])
 
     answers = []
-    translator = SchemaTranslator("east", Registry(target_url), {}, ask)
+    translator = SchemaTranslator("east", Registry(target_url), KnownIds(), ask)
     batch = build_batch(records, ZSTD)
     [translated] = await translator.translated(Rule("east", "orders"), "orders", [batch])
     assert [*map(digest, read_records(translated))] == [*map(digest, read_records(batch))]

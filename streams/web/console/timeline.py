@@ -11,7 +11,7 @@ Level = Literal["alarm", "warning", "info"]
 
 
 @dataclass(frozen=True, slots=True)
-class Happening:
+class TimelineEvent:
     """Something that an operator may want to know.
 
     Attributes:
@@ -38,9 +38,9 @@ class Timeline:
 
     def __init__(self, region: str) -> None:
         self._region = region
-        self._events: deque[Happening] = deque(maxlen=EVENTS_MAX)
+        self._events: deque[TimelineEvent] = deque(maxlen=EVENTS_MAX)
 
-    def note(self, event: Happening) -> None:
+    def note(self, event: TimelineEvent) -> None:
         """Add an event; the same once more within seconds takes the place of the first."""
         last = self._events[-1] if self._events else None
         if last is not None and _is_same(last, event):
@@ -53,6 +53,6 @@ class Timeline:
         return [asdict(event) | {"region": self._region} for event in newest]
 
 
-def _is_same(last: Happening, event: Happening) -> bool:
+def _is_same(last: TimelineEvent, event: TimelineEvent) -> bool:
     what = (last.title, last.origin, last.target)
     return what == (event.title, event.origin, event.target) and event.at_ms - last.at_ms < SAME_MS
