@@ -22,7 +22,7 @@ from dwcp.config.region import RegionConfig, load_config
 from schemas.access_errors import TlsError
 from streams.mirror.model.copy_status import STATES
 from streams.mirror.model.problems import Cause
-from streams.mirror.status.readiness import Verdict
+from streams.mirror.model.readiness_rows import Verdict
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.repository import ROOT, committed_files, name_of
 
