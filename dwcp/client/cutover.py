@@ -11,12 +11,14 @@ from typing import Any, Final
 from urllib.parse import urlencode
 
 from dwcp.client.failover import POLL_S, ManyGroups
+from dwcp.client.handover import SourceRecord, is_unavailable
 from dwcp.client.stranded import Json, Post, reconcile, save_stranded
 from schemas.errors import ConfigError, NodeError
 from streams.mirror.cutover.plan import (
     AFTER_PROMOTION,
     UNDOING,
     VISIBLE,
+    HandoverAction,
     Next,
     Plan,
     Step,
@@ -59,6 +61,7 @@ class Cutover:
         self.on_progress: Callable[[str, int, int], None] = lambda *_: None
         self._target = target
         self._source = source
+        self._record = SourceRecord(source)
         self._fields: Json = fields | {"begin": True}
         self._stranded_file = stranded_file
         self._saved: list[object] = []
@@ -110,19 +113,43 @@ class Cutover:
             raise
 
     async def abort(self, *, is_dry_run: bool) -> None:
-        """Remove the fence, and return the groups."""
-        await self._load(step=Step.ABORTING)
+        """Remove the fence, and return the groups. Without the target, the source does it alone."""
+        try:
+            await self._load(step=Step.ABORTING)
+        except NodeError as error:
+            if not is_unavailable(error) or "to" not in self._fields:
+                raise
+            await self._abort_alone(error, is_dry_run=is_dry_run)
+            return
         await self._lift(_DRY)
         if not is_dry_run:
             await self._enter(Step.ABORTING)
             await self._restore_settings(self._plan.failback)
             await self._lift()
             await self._enter(Step.ABORTED)
+            await self._record.end(self._plan)
+        self.report.ok = True
+
+    async def _abort_alone(self, cause: NodeError, *, is_dry_run: bool) -> None:
+        target = self._fields["to"]
+        try:
+            answer = await self._record.abort(target, self._fields["topic"], _DRY * is_dry_run)
+        except NodeError as error:
+            text = f"{target} does not answer, and the source cannot abort alone: {error}"
+            raise NodeError(text, status=error.status) from cause
+        self.report = Report.of(Plan.model_validate(self._fields | answer.model_dump()))
+        self.report.step = None if is_dry_run else Step.ABORTED
+        self.report.lifted = answer.lifted
+        self.report.warnings = [
+            f"{target} does not answer: when it is back, repeat the cutover or this abort",
+            *answer.warnings,
+        ]
         self.report.ok = True
 
     async def _run(self, deadline_s: float) -> None:
         clock, report = asyncio.get_running_loop().time, self.report
         if self._plan.step not in AFTER_PROMOTION:
+            self._warn(await self._record.begin(self._plan))
             await self._enter(first_step(self._plan))
         while (stop := await self._round()).waiting:
             is_over = clock() >= deadline_s or stop.step is Step.REVERSE  # which has waited itself
@@ -134,6 +161,8 @@ class Cutover:
             await asyncio.sleep(POLL_S)
         self._fields["reverse"] = report.reversed
         await self._enter(Step.DONE)
+        if report.reversed:
+            await self._record.end(self._plan)
         report.ok = not report.problems
 
     async def _round(self) -> Next:
@@ -166,7 +195,9 @@ class Cutover:
 
     async def _fence(self) -> list[str]:
         await self._reach(Step.FENCE)
+        await self._record.confirm(self._plan)
         await self._change_fence(self._unless_aborted())
+        await self._record.confirm(self._plan)  # an abort may have overtaken the fence
         return []
 
     async def _drain(self) -> list[str]:
@@ -177,6 +208,7 @@ class Cutover:
     async def _reconcile(self) -> list[str]:
         plan, stranded = self._plan, self.report.stranded
         assert plan.choice is not None, "without one, the plan has a problem"
+        await self._record.confirm(plan)
         await self._reach(Step.RECONCILE)
         await self._save_stranded()
         differing = [divergence for divergence in plan.divergences if divergence.may_differ]
@@ -202,6 +234,7 @@ class Cutover:
             return await self._target("/mirror/failover" + self._unless_aborted(), choice | fields)
 
         names = self._fields["moved"] = self._plan.unmoved  # an abort must know of them
+        await self._record.confirm(self._plan)
         if not {*names} <= {*self._plan.moved}:
             await self._enter(Step.GROUPS)
         batches = [*_portions(names, BATCH_GROUPS)]
@@ -215,6 +248,7 @@ class Cutover:
 
     async def _promote(self) -> list[str]:
         await self._reach(Step.PROMOTE)
+        await self._record.confirm(self._plan, HandoverAction.HAND_OVER)
         path = "/mirror/promote" + self._unless_aborted()
         answer = await self._target(path, self._order(self._plan.topics))
         if not answer["promoted"]:
@@ -348,9 +382,11 @@ class Cutover:
 
     async def _end_with(self, error: NodeError) -> None:
         """Note an error for the console. After an abort, undo what an older node allowed."""
-        is_aborted = False
+        is_aborted = self._record.is_aborted
+        # Without the handover no promotion is in flight, so it must not hold up the abort.
+        step = Step.DRAIN if is_aborted else self.report.step
         try:
-            await self._enter(self.report.step or Step.FENCE, [str(error)])
+            await self._enter(step or Step.FENCE, [str(error)])
         except NodeError:
             with contextlib.suppress(NodeError):  # the caller reports the first error
                 is_aborted = (await self._fetch(step=Step.ABORTING)).step in UNDOING

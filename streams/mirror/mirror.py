@@ -12,6 +12,7 @@ from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
 from streams.mirror.cutover.acl_watch import AclWatch
 from streams.mirror.cutover.clusters import Clusters
+from streams.mirror.cutover.departures import Departures
 from streams.mirror.cutover.failback import Failback
 from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
@@ -134,6 +135,7 @@ class Mirror:
         self.acl_watch = AclWatch(self.clusters, self.inspector, settings.peers)
         self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
         self.journal = Journal(view, self.inspector)
+        self.departures = Departures(region, view, self.rules, self.stored_homes)
         self.failback = Failback(log_, self.reverser, self.rule_store)
         change_log = ChangeLog(log_, region, settings.node)
         self.restorer = Restorer(log_, self.marks.saved_settings, change_log)

@@ -508,6 +508,12 @@ paths:
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: eu-west, topics: [orders], lift: false}}}}
       responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+  /mirror/handover:
+    post:
+      summary: At the source of a cutover, record its beginning, handover or end, or abort it without the target
+      parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
+      requestBody: {content: {application/json: {schema: {type: object}, example: {target: eu-west, topic: orders, action: abort}}}}
+      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/stranded:
     post:
       summary: A page of the records that never reached the region which has promoted a topic

@@ -80,7 +80,8 @@ async def test_an_abort_wins_before_any_request(locked, is_direct, requests):
     ask, count = locked.ask, itertools.count(1)
 
     async def ask_after_an_abort(node, path, body):
-        if "show=settings" not in path and next(count) == requests:
+        is_counted = "show=settings" not in path and path != "/mirror/handover"
+        if is_counted and next(count) == requests:
             await abort(locked, is_direct=is_direct)
         return await ask(node, path, body)
 

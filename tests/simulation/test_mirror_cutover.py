@@ -503,7 +503,7 @@ async def test_two_nodes_promote_and_answer_for_each_others_partitions(regions):
     [
         ("promote", ["--wait=0"], 1, "not promoted"),
         ("promote", ["--dry-run"], 1, "not promoted"),
-        ("promote", ["--force"], 0, "will list what stayed in a"),
+        ("promote", ["--force"], 0, "when a is back, fail back"),
         ("reverse", [], 1, "not reversed"),
         ("reverse", ["--force"], 0, "1200         1204        5"),
     ],

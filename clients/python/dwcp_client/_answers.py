@@ -33,6 +33,7 @@ _FIELDS: Final = {
     "/mirror/forget-acls": ("forgotten",),
     "/mirror/groups": ("groups", "group"),
     "/mirror/groups/remove": ("group",),
+    "/mirror/handover": ("attempt",),
     "/mirror/pause": ("topic",),
     "/mirror/promote": ("topic",),
     "/mirror/ranges": ("ranges",),

@@ -59,7 +59,7 @@ def promote(**options: Any) -> None:
     if report["promoted"]:
         outcome = f"promoted: start the producers in {report['to']}"
         if report["problems"]:
-            outcome += f"; `dwcp mirror reverse` will list what stayed in {report['from']}"
+            outcome += f"; when {report['from']} is back, fail back with `dwcp mirror cutover`"
     else:
         outcome = "not promoted; --force accepts this" if report["problems"] else "can be promoted"
     _finish(report, outcome, options)

@@ -34,7 +34,10 @@ def show_plan(plan: Report, *, is_reversing: bool) -> None:
         _RECONCILING[stranded.choice] if stranded and stranded.records else "nothing to append"
     )
     steps: dict[Step, tuple[str, Iterable[str]]] = {
-        Step.STANDBY: (f"mirror from {source} to {target}, while the clients keep running", ()),
+        Step.STANDBY: (
+            f"mirror from {source} to {target}, while the clients keep running",
+            (f"first, in {target}: {acl_text(row)}" for row in plan.target_fence),
+        ),
         Step.FENCE: (f"ACLs to add in {source}: {len(plan.fence):,}", map(acl_text, plan.fence)),
         Step.TRANSACTIONS: ("wait until none is open", ()),
         Step.CONSUMERS: ("wait until you have stopped them", ()),

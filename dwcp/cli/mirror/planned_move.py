@@ -17,6 +17,7 @@ from dwcp.cli.mirror.drill import direction_fields, hint_options
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.cutover import Cutover
 from dwcp.client.http import get_json, post_json
+from dwcp.client.stranded import Json, Post
 from schemas.errors import ConfigError, NodeError
 from streams.mirror.cutover.plan import CHOOSE
 from streams.mirror.rights.comparison import acl_text
@@ -41,7 +42,11 @@ command to continue."""
 @click.option("--to", "target", required=True, help="Region of the mirror topic.")
 @click.option("--dry-run", is_flag=True, help="Only show the plan.")
 @click.option("--yes", is_flag=True, help="Do not ask in a terminal before beginning.")
-@click.option("--abort", is_flag=True, help="Restore the source's ACLs; until the promotion.")
+@click.option(
+    "--abort",
+    is_flag=True,
+    help="Restore the source's ACLs, even if the target is lost; until the promotion.",
+)
 @click.option(
     "--wait",
     "wait_s",
@@ -130,11 +135,28 @@ def _command(options: Mapping[str, Any]) -> Cutover:
     if options["accept_warnings"]:  # nodes of 0.3.0 refuse the field
         fields["accept_warnings"] = True
     return Cutover(
-        partial(post_json, region_url(options["target"], options["url"]), access=access),
+        _target(options, source_url),
         partial(post_json, source_url, access=access) if source_url else None,
         fields,
         options["stranded_file"] or (None if options["dry_run"] else Path("stranded.jsonl")),
     )
+
+
+def _target(options: Mapping[str, Any], source_url: str | None) -> Post:
+    """A process that has died is no longer listed, which must not prevent an abort."""
+
+    async def unknown(_path: str, _fields: Json) -> Json:
+        raise NodeError(f"no node of {options['target']} is known")
+
+    try:
+        url = region_url(options["target"], options["url"])
+    except ConfigError:
+        if options["abort"] and source_url:
+            return unknown
+        raise
+    if options["abort"] and url == source_url:
+        return unknown
+    return partial(post_json, url, access=options["access"])
 
 
 def _prepare(command: Cutover, options: Mapping[str, Any], *, may_ask: bool) -> None:

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from connectors.log import TopicPartition
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.cutover.commit_markers import promotion_notes
+from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
 from streams.mirror.cutover.report import KEYS_NAMED
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
@@ -41,6 +42,7 @@ class Order(NamedTuple):
     only: Collection[str] = ()  # narrows `topic` to these names
     confirm: Callable[[], Awaitable[None]] | None = None  # raises if its cutover was aborted
     ends_cutover: bool = False
+    taken_back: Collection[str] = ()  # see `Departures.take_back`
 
     def goes_ahead(self, problems: Sequence[str]) -> bool:
         """Tell whether anything is to be changed."""
@@ -91,9 +93,15 @@ async def promote(
     """
     source, inspector = order.source, reverser.inspector
     await store.catch_up()
-    rules = await promotable(store, reverser, source, order.topic, await status())
+    try:
+        rules = await promotable(store, reverser, source, order.topic, await status())
+    except InvalidChangeError:
+        if not order.taken_back:
+            raise
+        rules = {}
     topics = [name for name in rules if not order.only or name in order.only]
-    if not topics:
+    topics = [name for name in topics if name not in order.taken_back]
+    if not (topics or order.taken_back):
         raise InvalidChangeError("only", order.only, f"name topics that {order.topic} selects")
     earlier = _ends(await _source_partitions(inspector, source, topics))
 
@@ -107,7 +115,7 @@ async def promote(
     result = await report()
     pending = [name for name in topics if not rules[name].promoted]
     # A repeated command settles again: the first may have failed at that.
-    if order.goes_ahead(result["problems"] if pending else ()):
+    if topics and order.goes_ahead(result["problems"] if pending else ()):
         if order.confirm is not None:
             await order.confirm()
         await store.save(
@@ -125,7 +133,11 @@ async def promote(
     notes = promotion_notes(
         {name: rules[name] for name in topics}, await reverser.positions(source)
     )
-    return result | {"notes": notes, "topics": topics, "promoted": not pending}
+    if order.taken_back:
+        notes.append(f"this ends the cutover to {source}: whatever was written there is stranded")
+    is_promoted = not pending and not (order.taken_back and order.dry_run)
+    topics = sorted({*topics, *order.taken_back})
+    return result | {"notes": notes, "topics": topics, "promoted": is_promoted}
 
 
 async def reverse(
@@ -147,6 +159,8 @@ async def reverse(
     store.require_current_nodes("topic", order.topic)
     await store.catch_up()
     topics = await reverser.promoted_topics(source, order.topic, order.only)
+    if order.ends_cutover and any(f"{source}/{n}" in store.rules.taken_back for n in topics):
+        raise AbortedError(order.topic)
     positions = await reverser.positions(source)
     done = await stored_reversals(reverser, source, topics, await status(), positions)
     pending = [await reverser.plan(source, name, positions) for name in topics if name not in done]

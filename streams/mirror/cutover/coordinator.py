@@ -102,14 +102,32 @@ class Coordinator:
         if step is Step.ABORTED:  # another abort must not undo a later failover
             record.moved = []
         await node.journal.save_cutover(record)
+        warnings = []
+        if request.begin and record.failback and step not in UNDOING and not self._promoted:
+            warnings += await self._fence_target(record)
+        return warnings + await self._carry_out(record)
+
+    async def _carry_out(self, record: Record) -> list[str]:
+        node = self._node
+        step = record.step
         # Consumers may have come back to the source since their groups moved.
-        if step in (Step.FENCE, Step.CONSUMERS, Step.ABORTING) and not self._promoted:
+        is_early = step in (Step.STANDBY, Step.FENCE, Step.CONSUMERS, Step.ABORTING)
+        if is_early and not self._promoted:
             return await return_groups(node, self._source, record.moved)
-        if step is Step.RECONCILE and request.reconciled:
-            await node.failback.finish(self._source, record.failback, request.unequal)
+        if step is Step.RECONCILE and self._request.reconciled:
+            await node.failback.finish(self._source, record.failback, self._request.unequal)
         if step is Step.GRANT and not record.waiting:
             await self._grant(record)
             return await self._fail_back_rules(record)
+        return []
+
+    async def _fence_target(self, record: Record) -> list[str]:
+        """A failback can do without this fence, because what passes it is stranded."""
+        if acls := await Planner(self._node, record).target_fence():
+            try:
+                await self._node.clusters.changes(self._region).fence(acls)
+            except InvalidChangeError as error:
+                return [f"{self._region} is not fenced: {error}"]
         return []
 
     async def _load(self) -> Record:

@@ -23,6 +23,7 @@ from streams.mirror.model.timing import now_s
 from streams.mirror.positions.records import begun_reversal, due_reversal
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
+from streams.mirror.rules.rules import match_rules
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.stranded.model import Choice, Divergence
 
@@ -73,6 +74,8 @@ class Failback:
             positions = await self._reverser.positions(source)
             done = await stored_reversals(self._reverser, source, topics, rows, positions)
             topics = [name for name in topics if name not in done]
+        taken_back = match_rules(self._store.rules.of(source), reply.get("taken_back", ()))
+        topics = sorted({*topics, *(name for name in taken_back if taken_back[name].promoted)})
         return Returning(topics, reply["deleted"], reply["others"])
 
     async def note_originals(self, source: str, empty: Collection[str]) -> None:
@@ -247,8 +250,9 @@ class Failback:
             _add_expired(plan, reversal, home, survivor)
 
     async def _still_written(self, plan: Plan) -> list[str]:
-        """Nothing fences this region's producers, which may have started again with its brokers."""
-        ends = {d.tp: d.to_offset for d in plan.divergences if d.topic in plan.unreversed}
+        """Find producers that have started again with the brokers, and that no fence will stop."""
+        unfenced = {*plan.unreversed} - {row["name"] for row in plan.target_fence}
+        ends = {d.tp: d.to_offset for d in plan.divergences if d.topic in unfenced}
         if not ends:
             return []
         await asyncio.sleep(QUIET_S)

@@ -111,6 +111,7 @@ class Handovers:
         text, rules = str(query["pattern"]), self._rules.of(peer)
         topics = await self.same_named(peer, text)
         reply: Json = {"topics": topics, "mirrored": [*filter(self._rules.source_of, topics)]}
+        reply["taken_back"] = self._taken_back(peer, text)
         if query.get("for_failback"):
             selects, existing = selection(rules, text).matches, await self._log.list_topics()
             promoted = {rule.topic for rule in rules if rule.promoted and selects(rule.topic)}
@@ -123,6 +124,12 @@ class Handovers:
             ]
         return reply
 
+    def _taken_back(self, peer: str, text: str) -> list[str]:
+        selects = selection(self._rules.of(peer), text).matches
+        keys = (key.partition("/") for key in self._rules.taken_back)
+        names = (name for region, _, name in keys if region == peer and selects(name))
+        return sorted(name for name in names if not self._rules.source_of(name))
+
     async def _answer_reversal(self, peer: str, query: Json) -> Json:
         reversal = self._rules.reversals.get(f"{peer}/{query['topic']}")
         return {"reversal": reversal and reversal.to_json()}
@@ -131,6 +138,9 @@ class Handovers:
         name = str(query["topic"])
         if refusal := self.inspector.refusal(name, peer):
             raise ResidencyError(refusal)
+        return await self._describe_handover(peer, name)
+
+    async def _describe_handover(self, peer: str, name: str) -> Json:
         topic = described(await self._log.inspect_topics([name]), name)
         rule = rule_for(self._rules.of(peer), name) or Rule(peer, name)
         origins = [Origin(peer, name, number) for number in range(topic.info.partition_count)]
@@ -144,6 +154,7 @@ class Handovers:
                 copy.origin.partition for copy in mirrored if await self._is_in_doubt(copy, topic)
             ],
             "is_original": reversal is not None and not reversal.was_standby,
+            "is_taken_back": f"{peer}/{name}" in self._rules.taken_back,
             "topic_id": topic.info.topic_id,
             "options": {option: getattr(rule, option) for option in KEPT_OPTIONS},
             "partitions": [

@@ -92,6 +92,33 @@ class Request(Options):
     unequal: list[str] = []
 
 
+class HandoverAction(StrEnum):
+    """What a command tells the source."""
+
+    BEGIN = "begin"
+    CONFIRM = "confirm"
+    HAND_OVER = "hand-over"
+    END = "end"
+    ABORT = "abort"
+
+
+class HandoverRequest(BaseModel, extra="forbid"):
+    """The body of `POST /mirror/handover`.
+
+    Attributes:
+        attempt: From the answer to `begin`.
+        is_new: The target has no unfinished cutover of this argument.
+    """
+
+    target: str
+    topic: str
+    action: HandoverAction
+    attempt: int = 0
+    is_new: bool = False
+    topics: list[str] = []
+    groups: list[str] = []
+
+
 class Record(Options):
     """What `dwcp.settings` keeps of a cutover.
 
@@ -129,6 +156,7 @@ class Plan(Record):
         problems: What forbids going on.
         overrun: Topics whose mirror back has stopped at expired records, as the operator accepts.
         lagging: What `standby` waits for; likewise `transactions` and `consumers`.
+        target_fence: What a failback first adds in the region that has come back.
         divergences: The partitions of a failback that are not reconciled yet.
         held_back: Groups whose synced offsets have yet to pass the stranded records.
         is_direct: The target's node can change the source cluster itself.
@@ -140,6 +168,7 @@ class Plan(Record):
     notes: list[str] = []
     overrun: list[str] = []
     lagging: list[str] = []
+    target_fence: list[AclRow] = []
     fence: list[AclRow] = []
     transactions: list[str] = []
     consumers: list[str] = []

@@ -52,9 +52,11 @@ class Planner:
         mirrored = self._topics - {*plan.unreversed}
         topics = [row for row in topics if row["topic"] in mirrored]
         if plan.failback:
+            if is_first:
+                plan.target_fence = acl_rows(await self.target_fence())
             reversals = await self._node.failback.extend(plan, returning, is_first=is_first)
             groups = [self._after_failback(row, reversals) for row in groups]
-            self._plan_failback(topics, groups)
+            self._plan_failback(topics, groups, is_first=is_first)
         for row in topics:
             self._plan_topic(row)
         consumers = await self._clusters.consumers(self._source, self._topics)
@@ -91,6 +93,25 @@ class Planner:
         if self._wide_fence(source := await self.policy(self._source)):
             self._plan_fence(source)
 
+    async def target_fence(self) -> list[Acl]:
+        """Return the ACLs that would stop producers here during a failback, but not the mirror."""
+        plan = self.plan
+        policy = await self.policy(self._region)
+        topics = sorted({*plan.failback}.intersection(await self._node.log.list_topics()))
+        fence = plan_fence(policy, topics, plan.producers, self._hints)
+        open_to_all = {acl.name for acl in fence.acls if denies_everyone(acl)}
+        acls = [a for a in fence.acls if a.name not in open_to_all and a not in policy.stored]
+        obstacles = [*fence.obstacles]
+        if acls:
+            try:
+                await self._clusters.changes(self._region).check()
+            except LogError as error:
+                obstacles.append(str(error))
+        if obstacles or open_to_all:
+            reason = obstacles[0] if obstacles else "everyone may write, and --producer is missing"
+            plan.notes.append(f"keep the producers in {self._region} stopped yourself: {reason}")
+        return [] if obstacles else acls
+
     async def shortfall(self, target: Policy) -> Shortfall:
         """Return what the applications lack here."""
         consumers = await self._clusters.consumers(self._source, self._topics)
@@ -102,11 +123,14 @@ class Planner:
             return Policy(region, None, self._hints)
         return await self._clusters.policy(region, self._hints)
 
-    def _plan_failback(self, topics: Sequence[Row], groups: Sequence[Row]) -> None:
+    def _plan_failback(
+        self, topics: Sequence[Row], groups: Sequence[Row], *, is_first: bool
+    ) -> None:
         plan = self.plan
         if plan.choice is None:
             plan.problems.append(CHOOSE)
-        if plan.step in (None, Step.STANDBY):  # the clients need not wait for the backlog
+        # The clients need not wait for the backlog, which a second outage may have left too.
+        if is_first or plan.step in (None, Step.STANDBY):
             states = {
                 row["topic"]: UP if row["state"] == UP else f"{row['state']}: {row['reason']}"
                 for row in topics

@@ -83,6 +83,7 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     grants: list[AclRow]
     problems: list[str]
     notes: list[str]
+    target_fence: list[AclRow] = []
     stranded: Stranded | None = None
     settings: list[SettingChange] = []
     reversed: bool = False

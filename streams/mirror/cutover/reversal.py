@@ -18,6 +18,7 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
 from streams.mirror.cutover.settings_preview import SettingsPreview, preview_settings
 from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.records import Position
@@ -93,6 +94,7 @@ class Reverser(Handovers):
         """
         region = self.inspector.region
         reply = await self.inspector.queries.ask(source, "promoted", {"pattern": text})
+        reply["topics"] = sorted({*reply["topics"], *reply.get("taken_back", ())})
         if only:
             reply = {key: sorted({*reply[key]} & {*only}) for key in ("topics", "mirrored")}
         if reply["mirrored"]:
@@ -123,6 +125,11 @@ class Reverser(Handovers):
         if not descriptions:
             return as_new
         home = described(descriptions, topic)
+        if reply.get("is_taken_back"):
+            ours = await self._describe_handover(source, topic)
+            if ours["mirrored_ms"] > reply["mirrored_ms"]:
+                reply |= await self._from_own_positions(source, home, ours, reply["topic_id"])
+                rule = self._rule(source, topic, ours["options"])
         partitions = await self._plan_partitions(rule, home, reply, positions)
         problems = [
             f"{topic}/{number}: {source} has records of its own from before its promotion, written "
@@ -141,6 +148,23 @@ class Reverser(Handovers):
             reply["topic_id"], home.info.topic_id, partitions, planned_ms, was_standby
         )
         return ReversalPlan(rule, reversal, problems, await self._preview(rule))
+
+    async def _from_own_positions(
+        self, source: str, home: TopicDescription, ours: Json, source_id: str
+    ) -> Json:
+        """Answer in place of a source that took a topic back before it could mirror it."""
+        handovers = []
+        for row in ours["partitions"]:
+            own = Handover(*row)
+            if own.home_id and not may_be_same(own.home_id, source_id):
+                raise _unrelated(home.info.name, f"it was recreated in {source}")
+            home_id = home.info.topic_id if own.home_id else ""
+            swapped = Handover(own.home_end, own.promoted_end, home_id=home_id)
+            handovers.append(swapped._replace(ends_differ=own.ends_differ))
+        settings = (await self.inspector.describe(source, home.info.name))["settings"]
+        is_old = may_have_lost_tombstones(settings, wall_ms() - ours["mirrored_ms"])
+        in_doubt = [*range(len(handovers))] if is_old else ours["tables_in_doubt"]
+        return {"partitions": handovers, "tables_in_doubt": in_doubt}
 
     async def preview(self, source: str, topic: str, *, keep_retention: bool) -> SettingsPreview:
         """Say what a reversal would do to a topic's settings; it need not be promoted yet."""

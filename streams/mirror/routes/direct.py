@@ -36,7 +36,7 @@ from streams.mirror.routes.restore import LostTopics
 from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, match_rules
-from streams.mirror.rules.stored import RULES, RuleLoader
+from streams.mirror.rules.stored import RULES, TAKEN_BACK, RuleLoader
 from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.catalog import DENIED_RETRY_S
 from streams.mirror.topics.mark_store import MarkStore
@@ -174,6 +174,7 @@ class DirectSource:
             self._hidden_regions.add(self._target)
         loader = RuleLoader(self._source_rules, lambda source: source == self._target)
         view.subscribe(RULES, loader.load)  # a promoted topic is no copy
+        view.subscribe(TAKEN_BACK, self._source_rules.note_taken_back)
         view.subscribe(HOMES, self._on_home)
         view.subscribe(ADDED_ACLS, self._mirror.clusters.ledger.learn)
         await view.follow()

@@ -57,6 +57,8 @@ class Rules:
         same_named: `<source>/<topic>` of each topic whose copy here has the same name.
         renamed: Source region and topic of each mirror topic that a rule has named.
         reversals: Where reversed topics begin, by the key of their rule.
+        taken_back: `<target>/<topic>` of each topic that a cutover had handed over, and that was
+            promoted here by force before it was mirrored back.
     """
 
     def __init__(self, configured: Iterable[Rule] = (), always: Iterable[str] = ()) -> None:
@@ -71,6 +73,14 @@ class Rules:
         self.same_named: set[str] = set()
         self.renamed: dict[str, tuple[str, str]] = {}
         self.reversals: dict[str, Reversal] = {}
+        self.taken_back: set[str] = set()
+
+    def note_taken_back(self, key: str, value: object) -> None:
+        """Take a stored setting; None: the topic was handed over again."""
+        if value is None:
+            self.taken_back.discard(key)
+        else:
+            self.taken_back.add(key)
 
     def change(self, key: str, rule: Rule | None) -> None:
         """Take what a command said of a rule; None: removed."""

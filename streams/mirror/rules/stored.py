@@ -13,6 +13,7 @@ RULES: Final = "mirror"  # begins the keys that `RuleLoader` reads
 _OPTIONS: Final = "-options"
 _EXTENDED: Final = "-extended"
 _AT_LEAST_ONCE: Final = "at_least_once"  # in `_OPTIONS`: a whole rule without transactions
+TAKEN_BACK: Final = "taken-back/"  # `Rules.taken_back`
 REVERSED: Final = f"{RULES}-reversed/"  # `Rules.reversals`
 # Release 0.1.0 ignores a stored rule that has any other field.
 _BASE_FIELDS: Final = (

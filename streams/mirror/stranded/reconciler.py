@@ -151,7 +151,9 @@ class Reconciler:
         self, home: str, divergence: Divergence, positions: Mapping[TopicPartition, Position]
     ) -> Comparison:
         name, kept = divergence.topic, self._comparisons
-        if f"{home}/{name}" not in self._rules.same_named or self._rules.source_of(name):
+        key = f"{home}/{name}"
+        is_from_home = key in self._rules.same_named or key in self._rules.taken_back
+        if not is_from_home or self._rules.source_of(name):
             raise InvalidChangeError("topic", name, f"name one that was promoted here from {home}")
         topic = described(await self._log.inspect_topics([name]), name)
         if not may_be_same(divergence.survivor_id, topic.info.topic_id):

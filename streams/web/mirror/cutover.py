@@ -53,6 +53,11 @@ def add_cutover_routes(
     async def on_promote(request: web.Request) -> web.Response:
         order = await _read_order(request, region)
         order = order._replace(confirm=partial(confirm_cutover, request, mirror))
+        if order.force:
+            taken_back = await mirror.departures.take_back(
+                order.source, order.topic, order.only, is_dry_run=order.dry_run
+            )
+            order = order._replace(taken_back=taken_back)
         settle = partial(settle_region, mirror, forwarder, order.source)
         rows = partial(status, request)
         report = await promote(mirror.rule_store, mirror.reverser, order, rows, settle)

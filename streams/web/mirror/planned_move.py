@@ -8,6 +8,8 @@ POST /mirror/cutover          with ?dry_run=true: the plan for "from" and "topic
                               "waiting" for; `grant` and `aborting` are also carried out
 POST /mirror/fence            denies writes to "topics" of "region"; "lift": true undoes
                               that, and ?dry_run=true checks the right to change ACLs
+POST /mirror/handover         at the source: records an "action" of the cutover of "topic" to
+                              "target". `abort` also lifts the fence and keeps the groups
 POST /mirror/stranded         the stranded records of a "topic" and "partition" from an
                               "offset" on. A POST, so that it is audited and needs the
                               write permission
@@ -18,15 +20,18 @@ POST /mirror/settings/undo    gives promoted "topics" their timestamp settings b
 """
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from functools import partial
 
 from aiohttp import web
 
+from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import InvalidChangeError
+from streams.mirror.cutover.answers import HandoverAnswer
 from streams.mirror.cutover.coordinator import Coordinator
 from streams.mirror.cutover.journal import hints_of
-from streams.mirror.cutover.plan import Request, Step
+from streams.mirror.cutover.plan import HandoverAction, HandoverRequest, Request, Step
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Json
@@ -65,6 +70,7 @@ def add_planned_move_routes(
 
     app.router.add_post("/mirror/cutover", on_cutover)
     app.router.add_post("/mirror/fence", partial(_fence, mirror))
+    app.router.add_post("/mirror/handover", partial(_handover, mirror))
     app.router.add_post("/mirror/stranded", partial(_stranded, mirror, survey))
     app.router.add_post("/mirror/reconcile", partial(_reconcile, mirror))
     app.router.add_post("/mirror/settings/undo", partial(_restore_settings, mirror))
@@ -90,6 +96,28 @@ async def _fence(mirror: Mirror, request: web.Request) -> web.Response:
     return web.json_response({"acls": acl_rows(acls)})
 
 
+async def _handover(mirror: Mirror, request: web.Request) -> web.Response:
+    region = mirror.inspector.region
+    asked = parsed(HandoverRequest, await read_fields(request, region))
+    if asked.target == region or not asked.target or "/" in asked.target:
+        raise InvalidChangeError(
+            "target", asked.target, f"name the region that {region} is left for"
+        )
+    departure = await mirror.departures.record(asked, is_dry_run=is_dry_run(request))
+    answer = HandoverAnswer.model_validate(departure.model_dump())
+    if asked.action is HandoverAction.ABORT:
+        changes = mirror.clusters.changes(region)
+        fence = []
+        # Where DWCP cannot even read ACLs, it has fenced nothing.
+        with contextlib.suppress(KafkaAccessError, UnsupportedApiError):
+            fence = await changes.fence_of(departure.topics)
+        answer.lifted = acl_rows(fence)
+        if not is_dry_run(request):
+            answer.warnings = await _restore(mirror, asked.target, departure.topics)
+            await changes.lift(fence)
+    return web.json_response(answer.model_dump(mode="json"))
+
+
 async def _stranded(
     mirror: Mirror, survey: Callable[[web.Request], Survey], request: web.Request
 ) -> web.Response:
@@ -105,10 +133,16 @@ async def _stranded(
 
 async def _restore_settings(mirror: Mirror, request: web.Request) -> web.Response:
     fields = await read_options(request, mirror, {"from": "", "topics": []})
+    return web.json_response({"warnings": await _restore(mirror, fields["from"], fields["topics"])})
+
+
+async def _restore(mirror: Mirror, source: str, topics: list[str]) -> list[str]:
     await mirror.rule_store.catch_up()
-    rules = match_rules(mirror.rules.of(fields["from"]), fields["topics"])
-    promoted = [name for name in rules if rules[name].promoted and not mirror.rules.source_of(name)]
-    return web.json_response({"warnings": (await mirror.restorer.restore(promoted)).warnings})
+    rules = match_rules(mirror.rules.of(source), topics)
+    promoted = [name for name in rules if rules[name].promoted]
+    taken_back = [name for name in topics if f"{source}/{name}" in mirror.rules.taken_back]
+    in_service = [n for n in sorted({*promoted, *taken_back}) if not mirror.rules.source_of(n)]
+    return (await mirror.restorer.restore(in_service)).warnings
 
 
 async def _reconcile(mirror: Mirror, request: web.Request) -> web.Response:

@@ -27,6 +27,7 @@ DRY_RUN_ROUTES: Final = (
     "/mirror/reverse",
     "/mirror/cutover",
     "/mirror/fence",
+    "/mirror/handover",
     "/mirror/reconcile",
     "/deadletters/{number}/replay",
 )

@@ -10,13 +10,13 @@ from structlog.testing import capture_logs
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from dwcp.client.cutover import Cutover
-from schemas.errors import DwcpError, NodeError
+from schemas.errors import NodeError
 from streams.mirror.groups.homes import Home
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.rules.rule import Rule
 from tests.harness.oracles.round_trip import RoundTrip
 from tests.harness.simulated.mirror_regions import Regions, direct_source
-from tests.harness.simulated.planned_move import readiness
+from tests.harness.simulated.planned_move import post_to, readiness
 from tests.harness.stock import Content
 from tests.harness.virtual_time import run
 from tests.harness.waiting import pause_s
@@ -113,10 +113,9 @@ class Flows:
 
     async def post(self, region, path, body=None):
         node = self.regions.source if region == "east" else self.regions.target
-        try:
-            return await self.regions.ask(node, path, body)
-        except DwcpError as error:
-            raise NodeError(str(error)) from error
+        if node is None:
+            raise NodeError(f"cannot connect to {region}")
+        return await post_to(self.regions, node, path, body)
 
     async def readiness(self):
         return await readiness(*filter(None, (self.regions.source, self.regions.target)))
@@ -159,8 +158,8 @@ class Loss(Flows):
             await self.fail_over()
             self.write("west", away)
             for region, groups in (("east", read_in_east), ("west", read_in_west)):
-                end = self.regions.kafka[region].offsets("t")[0][1]
-                self.write(region, "", **dict.fromkeys(groups, end))
+                for group in groups:
+                    self.catch_up(region, group)
             if meanwhile:
                 meanwhile()
 
@@ -169,6 +168,9 @@ class Loss(Flows):
         self.kafka[region].write("t", [(p[0], p[-1] or None) for p in pairs], partition)
         for group, offset in commits.items():
             self.kafka[region].commit(group, "t", offset)
+
+    def catch_up(self, region, group, topic="t"):
+        self.kafka[region].commit(group, topic, self.regions.kafka[region].offsets(topic)[0][1])
 
     def read(self, region, group=None):
         records = self.kafka[region].unread(group, "t")[0].values()
@@ -185,14 +187,18 @@ class Loss(Flows):
         log = self.regions.kafka[region]._partition("t", 0)
         log.records = [record for record in log.records if record.value is not None]
 
+    def command(self, path=None, to="east", **fields):
+        source = "west" if to == "east" else "east"
+        posts = partial(self.post, to), partial(self.post, source)
+        return Cutover(*posts, {"from": source, "to": to, "topic": "*"} | fields, path)
+
     async def planned(self, path=None, **fields):
-        posts = partial(self.post, "east"), partial(self.post, "west")
-        await (command := Cutover(*posts, {"from": "west", "topic": "*"} | fields, path)).prepare()
+        await (command := self.command(path, **fields)).prepare()
         return command
 
     async def come_back(self, wait_s=60, **fields):
         command = await self.planned(**fields)
-        assert command.report.problems == []
+        assert not command.report.problems, command.report.problems
         await command.run(wait_s)
         return command.report
 

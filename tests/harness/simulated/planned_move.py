@@ -9,7 +9,7 @@ import pytest
 
 from connectors.log import TopicSpec
 from dwcp.client.cutover import Cutover
-from schemas.errors import DwcpError, NodeError
+from schemas.errors import DwcpError, InvalidChangeError, NodeError
 from streams.mirror.rules.rule import Rule
 from streams.mirror.status import readiness as model
 from streams.web.console.mirror_routes import _surveyed_view
@@ -23,12 +23,17 @@ class KilledError(Exception):
     pass
 
 
+async def post_to(regions, node, path, body):
+    try:
+        return await regions.ask(node, path, body)
+    except DwcpError as error:
+        status = 400 if isinstance(error, InvalidChangeError) else 503
+        raise NodeError(str(error), status=status) from error
+
+
 def command(regions, *, is_direct=False, back=False, dies=lambda _path: False, **fields):
     async def post(node, path, body):
-        try:
-            answer = await regions.ask(node, path, body)
-        except DwcpError as error:
-            raise NodeError(str(error)) from error
+        answer = await post_to(regions, node, path, body)
         if dies(path.partition("?cutover")[0]):
             raise KilledError
         return answer
