@@ -163,6 +163,7 @@ class TransactionalProducer(NamedTuple):
 
     producer_id: int
     transactional_id: str | None = None
+    timeout_ms: int | None = None
 
 
 class Append(NamedTuple):

@@ -12,8 +12,10 @@ from urllib.parse import urlencode
 
 from dwcp.client.failover import POLL_S, ManyGroups
 from dwcp.client.handover import SourceRecord, is_unavailable
-from dwcp.client.stranded import Json, Post, reconcile, save_stranded
+from dwcp.client.stranded import Json, Post, reconcile, reconcile_by_topic, save_stranded
 from schemas.errors import ConfigError, NodeError
+from streams.mirror.cutover.answers import StepAnswer, TableProof
+from streams.mirror.cutover.commit_markers import marker_notes
 from streams.mirror.cutover.plan import (
     AFTER_PROMOTION,
     UNDOING,
@@ -26,11 +28,12 @@ from streams.mirror.cutover.plan import (
     next_step,
 )
 from streams.mirror.cutover.promotion import acl_warning
-from streams.mirror.cutover.report import Report, Stranded, unequal_tables
+from streams.mirror.cutover.report import Checked, Proof, Report, Stranded, unequal_tables
 from streams.mirror.model.problems import Cause
+from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.offset_sync.selection import BATCH_GROUPS
-from streams.mirror.stranded.model import Choice, Finding, Reconciliation
+from streams.mirror.stranded.model import Choice, Finding, Place, Reconciliation
 
 NOTE_S: Final = 15.0  # between notes of what a step waits for; each is audited
 REVERSED_AT_ONCE: Final = 25  # topics; each takes several round trips, and a request has 60 s
@@ -65,6 +68,9 @@ class Cutover:
         self._fields: Json = fields | {"begin": True}
         self._stranded_file = stranded_file
         self._saved: list[object] = []
+        self._proof = Proof()
+        self._forecast: dict[Place, Finding] = {}  # made behind the fence, before the appends
+        self._appended: dict[Place, Finding] = {}
         self._noted_s = -math.inf
         # Each returns what it has to wait for.
         self._actions: dict[Step, Callable[[], Awaitable[list[str]]]] = {
@@ -96,15 +102,28 @@ class Cutover:
         if plan.divergences:
             if plan.choice is not Choice.KEEP:
                 await self._save_stranded()
-            await self._compare()
+            await self._compare(report, counts_keys=True)
         if plan.reverse and self._source is None:
             report.notes.append(self._not_reversed())
         await self._preview_settings()
         report.ok = not report.problems
 
+    async def await_transactions(self, wait_s: float) -> None:
+        """Wait for those that were open when the target was lost, and prepare again."""
+        if not self._plan.open_in_target:
+            return
+        self.on_step(Step.STANDBY, self._plan.open_in_target)
+        clock = asyncio.get_running_loop().time
+        deadline_s = clock() + wait_s
+        while self._plan.open_in_target and clock() < deadline_s:
+            await asyncio.sleep(POLL_S)
+            self._plan = await self._fetch()
+        await self.prepare()
+
     async def run(self, wait_s: float) -> None:
         """Go as far as possible; `report` says whether that was the end."""
         self.report.ok = False
+        self.report.proof = self._proof if self._plan.failback else None
         try:
             await self._run(asyncio.get_running_loop().time() + wait_s)
         except NodeError as error:
@@ -177,7 +196,8 @@ class Cutover:
                 # A refused promotion is not in flight, so it must not hold up an abort.
                 return Next(Step.DRAIN if step is Step.PROMOTE else step, waiting)
             finished.add(step)
-            if step in VISIBLE:
+            # Stray writes are looked for once the mirror back is idle.
+            if step in VISIBLE or (step is Step.DRAIN and self._plan.failback):
                 await self._refresh()
 
     async def _mirror_back(self) -> list[str]:
@@ -206,10 +226,13 @@ class Cutover:
         return [*answer["problems"]]
 
     async def _reconcile(self) -> list[str]:
-        plan, stranded = self._plan, self.report.stranded
+        await self._record.confirm(self._plan)
+        await self._enter(Step.RECONCILE)  # which stores the stray writes so far
+        await self._refresh()
+        plan = self._plan
+        if problems := plan.problems or await self._plan_again():
+            return problems
         assert plan.choice is not None, "without one, the plan has a problem"
-        await self._record.confirm(plan)
-        await self._reach(Step.RECONCILE)
         await self._save_stranded()
         differing = [divergence for divergence in plan.divergences if divergence.may_differ]
         request = Reconciliation(home=plan.target, choices=[plan.choice], partitions=differing)
@@ -217,16 +240,27 @@ class Cutover:
             findings = await self._ask_survivor("appending", self._unless_aborted(), request)
         finally:
             await self._restore_settings(sorted({divergence.topic for divergence in differing}))
-        appended = sum(finding.appended for finding in findings)
-        if stranded is not None:
-            stranded.appended = appended
-            self._check_appended(stranded, plan.choice, findings)
-        if appended and (waiting := await self._drain()):
+        self._appended |= {finding.place: finding for finding in findings}
+        if self.report.stranded is not None:
+            self._check_appended(self.report.stranded)
+        if any(finding.appended for finding in findings) and (waiting := await self._drain()):
             return waiting
         unequal = unequal_tables(plan.choice, findings)
         self._warn([*unequal.values()])
         await self._enter(Step.RECONCILE, reconciled=True, unequal=[*unequal])
         return []
+
+    async def _plan_again(self) -> list[str]:
+        """Compare now that the clients have stopped, and report what was stranded meanwhile."""
+        latest = Report.of(self._plan)
+        if latest.stranded is None:
+            return []
+        findings = await self._compare(latest, counts_keys=False)
+        self._forecast = {finding.place: finding for finding in findings} | self._forecast
+        first = self.report.stranded or Stranded(choice=latest.stranded.choice, records=0)
+        self.report.stranded = first
+        self._warn(first.extend(latest.stranded))
+        return latest.problems
 
     async def _move_groups(self) -> list[str]:
         async def ask(fields: Json, _is_dry_run: object) -> Json:
@@ -241,8 +275,8 @@ class Cutover:
         many = ManyGroups(ask, {"batches": batches, "here": [], "rules": []}, is_dry_run=False)
         await many.run(deadline_s=-math.inf)
         for name, report in many.reports.items():
-            if report["moved"] and (count := report["may_repeat"]) != 0:
-                self._warn([f"group {name} may read {count or 'some'} records again"])
+            if report["moved"]:
+                self._check_duplicates(name, report["may_repeat"])
             self._warn(report["warnings"] if report["moved"] else ())
         return [text for r in many.reports.values() if not r["moved"] for text in r["problems"]]
 
@@ -326,20 +360,47 @@ class Cutover:
                     [f"timestamp settings may be overridden in {self._plan.source}: {error}"]
                 )
 
-    def _check_appended(self, planned: Stranded, choice: Choice, done: list[Finding]) -> None:
-        """Stop if stranded records are gone. A table needs fewer once its keys are rewritten."""
-        stranded = {(p.topic, p.partition): p.from_offset for p in planned.partitions}
-        tables = {
-            divergence.tp
-            for divergence in self._plan.divergences
-            if divergence.is_compacted and divergence.from_offset == stranded.get(divergence.tp)
-        }
+    def _check_appended(self, planned: Stranded) -> None:
+        """Stop if stranded records are gone. Fewer are needed once their keys are rewritten."""
+        plan = self._plan
+        done = [*self._appended.values()]
+        planned.appended = sum(finding.appended for finding in done)
+        outcomes = (outcome for p in planned.partitions for outcome in p.outcomes.values())
+        promised = sum(outcome.appends for outcome in outcomes)
+        self._proof.appends = Checked(planned=promised, actual=planned.appended)
+        starts = {partition.place: partition.from_offset for partition in planned.partitions}
+        shortfalls = planned.shortfalls(done)
         saved = f"they are saved in {planned.file}" if planned.file else "they were not saved"
-        for tp, text in planned.shortfalls(choice, done).items():
-            if tp in tables or choice is Choice.SKIP:
+        pending = {divergence.place: divergence for divergence in plan.divergences}
+        for place, text in shortfalls.items():
+            divergence = pending.get(place)
+            if divergence is None and place in self._appended:  # checked in an earlier round
+                continue
+            choice = planned.topics.get(place[0], Choice.SKIP)
+            is_by_key = divergence and (divergence.is_compacted or choice is Choice.MERGE)
+            is_whole = divergence and divergence.from_offset == starts[place]
+            if choice is Choice.SKIP or (is_by_key and is_whole):
                 self._warn([f"{text}: its keys were written or compacted since"])
             else:
                 raise NodeError(f"{text}: the others have expired since, and {saved}")
+
+    def _check_duplicates(self, group: str, count: int | None) -> None:
+        text = f"group {group} may read {count or 'some'} records again"
+        if self._forecast:
+            outcomes = (o for finding in self._forecast.values() for o in finding.outcomes.values())
+            planned = sum(o.groups[group].would_repeat for o in outcomes if group in o.groups)
+            self._proof.duplicates[group] = Checked(planned=planned, actual=count)
+            text += f", and the plan had {planned:,}"
+        if count != 0:
+            self._warn([text])
+
+    def _check_tables(self, tables: TableProof) -> None:
+        self._proof.tables = tables
+        accept = f"{self._plan.source} is not ready until `dwcp mirror resume` accepts that"
+        self._warn([f"{name}: the tables differ, so {accept}" for name in tables.different])
+        self._warn(
+            [f"{name}: the tables were not compared: {why}" for name, why in tables.unknown.items()]
+        )
 
     async def _save_stranded(self) -> None:
         """A producer in the old region may have stranded more since the first plan."""
@@ -355,22 +416,30 @@ class Cutover:
             path = await save_stranded(self._target, plan, self._stranded_file, on_progress)
             stranded.file, self._saved = str(path), ranges
 
-    async def _compare(self) -> None:
-        plan, report = self._plan, self.report
+    async def _compare(self, report: Report, *, counts_keys: bool) -> list[Finding]:
+        plan = self._plan
         request = Reconciliation(
             home=plan.target,
             choices=[plan.choice] if plan.choice else [Choice.REPLAY, Choice.SKIP],
-            partitions=plan.divergences,
+            partitions=[
+                d.model_copy(update={"counts_keys": counts_keys}) for d in plan.divergences
+            ],
             moving=plan.groups,
         )
         try:
-            report.add_findings(plan, await self._ask_survivor("comparing", _DRY, request))
+            findings = await self._ask_survivor("comparing", _DRY, request)
+            if plan.choice is None and _is_merge_worth_showing(plan, findings):
+                request.choices = [Choice.REPLAY, Choice.MERGE, Choice.SKIP]
+                findings = await self._ask_survivor("comparing", _DRY, request)
         except NodeError as error:
             is_needed = plan.choice is not Choice.KEEP and any(
                 d.may_differ for d in plan.divergences
             )
             text = f"{plan.source} could not compare the topics and groups: {error}"
             (report.problems if is_needed else report.notes).append(text)
+            return []
+        report.add_findings(plan, findings)
+        return findings
 
     async def _ask_survivor(self, job: str, query: str, request: Reconciliation) -> list[Finding]:
         if not request.partitions:
@@ -378,7 +447,8 @@ class Cutover:
         if self._source is None:
             way = f"from {self._plan.target} to {self._plan.source}"
             raise NodeError(f"start the flow {way}, or name its node with --source-url")
-        return await reconcile(self._source, query, request, partial(self.on_progress, job))
+        ask = partial(reconcile, self._source, query, on_progress=partial(self.on_progress, job))
+        return await reconcile_by_topic(ask, self._plan, request)
 
     async def _end_with(self, error: NodeError) -> None:
         """Note an error for the console. After an abort, undo what an older node allowed."""
@@ -403,7 +473,7 @@ class Cutover:
                 raise
             self._warn([f"if there is a fence, it stays: {error}"])
 
-    async def _change_fence(self, query: str, *, lift: bool = False) -> list[Json]:
+    async def _change_fence(self, query: str, *, lift: bool = False) -> list[AclRow]:
         plan = self._plan
         post = self._target if plan.is_direct or self._source is None else self._source
         fields = plan.model_dump(include={"producers", "ignore", "open", "closed"})
@@ -446,6 +516,8 @@ class Cutover:
 
     def _warn(self, texts: Sequence[str]) -> None:
         settled = {*self.report.warnings, acl_warning(self._plan.target)}  # the grant sees to it
+        if self._plan.failback:  # the forced promotion has said it, and it names no topic
+            settled.update(marker_notes([""]))
         self.report.warnings += (text for text in texts if text not in settled)
 
     async def _reach(self, step: Step) -> None:
@@ -459,10 +531,20 @@ class Cutover:
         if waiting or self._fields["begin"] or step is not self.report.step:
             self.on_step(step, waiting)
         self.report.step, self.report.waiting = step, [*waiting]
-        answer = await self._target("/mirror/cutover", self._fields | note | fields)
-        self._warn(answer["warnings"])
+        body = self._fields | note | fields
+        answer = StepAnswer.model_validate(await self._target("/mirror/cutover", body))
+        self._warn(answer.warnings)
+        if answer.tables is not None:
+            self._check_tables(answer.tables)
         self._fields["begin"] = False
         self._noted_s = asyncio.get_running_loop().time()
+
+
+def _is_merge_worth_showing(plan: Plan, findings: Sequence[Finding]) -> bool:
+    """Only if it differs from a replay, and the survivor has read all that it depends on."""
+    pairs = zip(plan.divergences, findings, strict=True)
+    differs = any(f.rewritten_keys.count and not d.is_compacted for d, f in pairs)
+    return differs and all(finding.are_keys_counted for finding in findings)
 
 
 def _portions(names: list[str], size: int) -> Iterator[list[str]]:

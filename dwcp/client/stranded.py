@@ -9,9 +9,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import Any, Final
 
-from schemas.errors import ConfigError
+from schemas.errors import ConfigError, NodeError
 from streams.mirror.cutover.plan import Plan
-from streams.mirror.stranded.model import Finding, Reconciliation
+from streams.mirror.stranded.model import APPENDING, Finding, Place, Reconciliation
 
 PARTITIONS_AT_ONCE: Final = 50
 
@@ -33,6 +33,23 @@ async def reconcile(
         findings += map(Finding.model_validate, answer["findings"])
     on_progress(len(findings), len(findings))
     return findings
+
+
+async def reconcile_by_topic(
+    ask: Callable[[Reconciliation], Awaitable[list[Finding]]], plan: Plan, request: Reconciliation
+) -> list[Finding]:
+    """Ask once for each topic's own choice, whose outcome then stands for all of the request's."""
+    findings: dict[Place, Finding] = {}
+    for own in (None, *APPENDING):
+        partitions = [d for d in request.partitions if plan.own_choice(d.topic) is own]
+        part = {"partitions": partitions, "choices": [own] if own else request.choices}
+        for finding in await ask(request.model_copy(update=part)):
+            if own:
+                finding.outcomes = dict.fromkeys(request.choices, finding.outcomes[own])
+            findings[finding.place] = finding
+    if any(d.place not in findings for d in request.partitions):
+        raise NodeError(f"stray writes in {plan.target} need release 0.5.0 in {plan.source}")
+    return [findings[divergence.place] for divergence in request.partitions]
 
 
 async def save_stranded(home: Post, plan: Plan, path: Path, on_progress: OnProgress) -> Path:

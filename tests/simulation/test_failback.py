@@ -209,9 +209,9 @@ async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatc
 
 @either_route
 @pytest.mark.parametrize(
-    ("choice", "unknown", "appended"), [("replay", "uvy", "x=lost"), ("skip", "uv", "y= x=old")]
+    ("choice", "unknown", "appended"), [("replay", "uy", "x=lost v="), ("skip", "u", "y= x=old v=")]
 )
-async def test_after_expired_tombstones_it_lists_keys_and_writes_nothing_for_them(
+async def test_after_expired_tombstones_it_writes_nothing_for_keys_in_doubt(
     loss, choice, unknown, appended
 ):
     await loss.begin("u=old v=old x=old y=old", SHORT_LIVED)

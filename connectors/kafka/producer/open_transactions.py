@@ -1,5 +1,6 @@
 """Asks leaders which transactions are open, and coordinators what they know of them."""
 
+import contextlib
 from collections.abc import Collection
 from typing import Any
 
@@ -111,6 +112,19 @@ async def producer_at(
     if producer_id < 0:
         return None
     try:
-        return TransactionalProducer(producer_id, await transactional_id_of(cluster, producer_id))
+        name = await transactional_id_of(cluster, producer_id)
+        return TransactionalProducer(
+            producer_id, name, await _timeout_ms(cluster, name) if name else None
+        )
     except FAILURES:  # a broker is down, or refuses the question
         return TransactionalProducer(producer_id)
+
+
+async def _timeout_ms(cluster: Cluster, transactional_id: str) -> int | None:
+    for address in [*cluster.brokers.values()]:  # all but its coordinator answer with an error
+        with contextlib.suppress(*FAILURES):
+            response = await cluster.ask(address, DescribeTransactions([transactional_id], {}))
+            ((code, _, _, timeout_ms, *_),) = response.transactions
+            if not code:
+                return int(timeout_ms)
+    return None

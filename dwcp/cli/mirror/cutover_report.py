@@ -1,7 +1,7 @@
 """Prints the plan and the outcome of `dwcp mirror cutover`."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from rich.table import Table
@@ -9,7 +9,14 @@ from rich.table import Table
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import console, progress_console
 from streams.mirror.cutover.plan import Step
-from streams.mirror.cutover.report import Report, Stranded, key_list, unequal_tables
+from streams.mirror.cutover.report import (
+    Proof,
+    Report,
+    Stranded,
+    StrandedPartition,
+    key_list,
+    unequal_tables,
+)
 from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.rights.comparison import acl_text
 from streams.mirror.stranded.model import Choice
@@ -18,6 +25,7 @@ SHOWN: Final = 20  # lines of one kind
 _RECONCILING: Final = {
     None: "replay the stranded records, or skip them",
     Choice.REPLAY: "replay the stranded records",
+    Choice.MERGE: "replay the stranded records whose keys were not written again",
     Choice.SKIP: "skip the stranded records",
     Choice.KEEP: "left out: the difference was accepted",
 }
@@ -30,9 +38,6 @@ def show_plan(plan: Report, *, is_reversing: bool) -> None:
     console.print(f"{kind} from {source} to {target}", style="bold")
     if plan.step:
         console.print(f"An earlier command has reached the step `{plan.step}`.")
-    reconciling = (
-        _RECONCILING[stranded.choice] if stranded and stranded.records else "nothing to append"
-    )
     steps: dict[Step, tuple[str, Iterable[str]]] = {
         Step.STANDBY: (
             f"mirror from {source} to {target}, while the clients keep running",
@@ -42,7 +47,7 @@ def show_plan(plan: Report, *, is_reversing: bool) -> None:
         Step.TRANSACTIONS: ("wait until none is open", ()),
         Step.CONSUMERS: ("wait until you have stopped them", ()),
         Step.DRAIN: ("wait until the lag is 0 and the source does not grow", ()),
-        Step.RECONCILE: (reconciling, ()),
+        Step.RECONCILE: _reconciling(stranded),
         Step.GROUPS: (f"to move: {len(plan.groups):,}", plan.groups),
         Step.PROMOTE: ("from here on, --abort is refused", plan.topics),
         Step.GRANT: (f"ACLs to add in {target}: {len(plan.grants):,}", map(acl_text, plan.grants)),
@@ -75,6 +80,31 @@ def show_list(label: str, texts: Iterable[str], style: str = "") -> None:
         console.print(styled(label, style), visible(line))
 
 
+def show_proof(proof: Proof | None) -> None:
+    """Print what a failback has checked. The warnings name what differs."""
+    if proof is None:
+        return
+    lines = []
+    if proof.appends:
+        lines.append(
+            f"records appended: {proof.appends.actual:,}, of {proof.appends.planned:,} planned"
+        )
+    if groups := proof.duplicates.values():
+        count = sum(group.actual is not None and group.actual <= group.planned for group in groups)
+        lines.append(f"groups that continue as planned: {count:,} of {len(groups):,}")
+    if tables := proof.tables:
+        total = len(tables.equal) + len(tables.different) + len(tables.unknown)
+        lines.append(f"compacted partitions with equal tables: {len(tables.equal):,} of {total:,}")
+    show_list("checked:", lines)
+
+
+def unchanged(report: Report) -> str:
+    """Say that a command has only planned."""
+    if report.stranded and any(p.has_registered_schemas for p in report.stranded.partitions):
+        return f"No topic was changed. The records' schemas are now registered in {report.source}."
+    return "Nothing was changed."
+
+
 def outcome(report: Report) -> str:
     """Say where a command that has begun has ended, and what to do now."""
     if report.step is Step.DONE:
@@ -85,6 +115,31 @@ def outcome(report: Report) -> str:
     if report.step is Step.REVERSE:
         return f"{text}. The clients can start in {report.target}."
     return f"{text}." if report.promoted else f"{text}, or add --abort. Any fence stays till then."
+
+
+def _reconciling(stranded: Stranded | None) -> tuple[str, list[str]]:
+    if stranded is None or not stranded.records:
+        has_deletes = stranded and any(p.deleted_keys.count for p in stranded.partitions)
+        return "append the tombstones that have expired" if has_deletes else "nothing to append", []
+    if {*stranded.topics.values()} == {stranded.choice}:
+        return _RECONCILING[stranded.choice], []
+    return "by topic", [f"{name}: {how or 'not chosen'}" for name, how in stranded.topics.items()]
+
+
+def _partition_lines(partition: StrandedPartition, source: str) -> Iterator[str]:
+    name = f"{partition.topic}/{partition.partition}"
+    if partition.records:
+        offsets = f"{partition.from_offset} to {partition.to_offset - 1}"
+        parts = [f"{name}: {partition.records:,} at offsets {offsets}"]
+        if partition.differing_keys.count:
+            parts.append(f"the tables differ in {key_list(partition.differing_keys)}")
+        if partition.rewritten_keys.count:
+            parts.append(f"{source} has newer records of {key_list(partition.rewritten_keys)}")
+        if not partition.are_keys_counted:
+            parts.append(f"not all of {source}'s records were searched for their keys")
+        yield "; ".join(parts)
+    if partition.deleted_keys.count:
+        yield f"{name}: new tombstones for {key_list(partition.deleted_keys)} that {source} deleted"
 
 
 def _show_settings(changes: Iterable[SettingChange]) -> None:
@@ -102,20 +157,12 @@ def _show_stranded(plan: Report, stranded: Stranded) -> None:
     console.print(
         visible(f"Stranded records in {plan.target}: {stranded.records:,}{saved}"), style="bold"
     )
-    show_list(
-        " ",
-        (
-            f"{p.topic}/{p.partition}: {p.records:,} "
-            f"at offsets {p.from_offset} to {p.to_offset - 1}"
-            + f"; the tables differ in {key_list(p.differing_keys)}"
-            * bool(p.differing_keys.count)
-            for p in stranded.partitions
-            if p.records
-        ),
-    )
+    show_list(" ", (line for p in stranded.partitions for line in _partition_lines(p, plan.source)))
+    is_by_topic = stranded.choice is not None and {*stranded.topics.values()} != {stranded.choice}
     for choice, totals in stranded.choices.items():
         if stranded.records and choice is not Choice.KEEP:
-            text = f"--stranded {choice}: records to append in {plan.source}: {totals.appends:,}"
+            label = "As chosen" if is_by_topic else f"--stranded {choice}"
+            text = f"{label}: records to append in {plan.source}: {totals.appends:,}"
             console.print(text, style="bold")
         table = Table(" group", box=None)
         for heading in ("duplicates", "would skip"):

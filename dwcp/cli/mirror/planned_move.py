@@ -12,7 +12,14 @@ import click
 from rich.progress import Progress
 
 from dwcp.cli.client import access_options, named_url, region_url, region_url_option
-from dwcp.cli.mirror.cutover_report import outcome, show_list, show_plan, show_step
+from dwcp.cli.mirror.cutover_report import (
+    outcome,
+    show_list,
+    show_plan,
+    show_proof,
+    show_step,
+    unchanged,
+)
 from dwcp.cli.mirror.drill import direction_fields, hint_options
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.cutover import Cutover
@@ -21,9 +28,17 @@ from dwcp.client.stranded import Json, Post
 from schemas.errors import ConfigError, NodeError
 from streams.mirror.cutover.plan import CHOOSE
 from streams.mirror.rights.comparison import acl_text
-from streams.mirror.stranded.model import Choice
+from streams.mirror.stranded.model import APPENDING, Choice
 
-_CHOICES: Final = click.Choice([Choice.REPLAY.value, Choice.SKIP.value])
+_CHOICES: Final = click.Choice([choice.value for choice in APPENDING])
+
+
+def _check_choices(
+    context: click.Context, option: click.Parameter, values: tuple[str, ...]
+) -> tuple[str, ...]:
+    for value in values:
+        _CHOICES.convert(value.rpartition("=")[2], option, context)
+    return values
 
 
 @click.command(
@@ -33,6 +48,7 @@ Examples:
   dwcp mirror cutover 'orders*' --from eu-west --to us-east --yes
   dwcp mirror cutover 'orders*' --from eu-west --to us-east --abort
   dwcp mirror cutover '*' --from us-east --to eu-west --stranded replay
+  dwcp mirror cutover '*' --from us-east --to eu-west --stranded replay --stranded 'clicks*=skip'
 
 Exit code 1: it cannot begin, still waits, or found records that passed the fence. Repeat the
 command to continue."""
@@ -68,8 +84,11 @@ command to continue."""
 )
 @click.option(
     "--stranded",
-    type=_CHOICES,
-    help="In a failback: append the stranded records in the --from region, or pass over them.",
+    multiple=True,
+    metavar="[TOPIC=]replay|merge|skip",
+    callback=_check_choices,
+    help="In a failback: append the stranded records in the --from region, only those whose keys "
+    "were not written again, or none. May be repeated; * and ? are wildcards.",
 )
 @click.option(
     "--stranded-file",
@@ -108,9 +127,10 @@ def cutover(**options: Any) -> None:
                 progress_console.print(outcome(command.report))
                 raise
     report = command.report
+    show_proof(report.proof)
     show_list("warning:", report.warnings, "yellow")
     show_list("problem:", report.problems, "red")
-    console.print("Nothing was changed." if is_dry_run or report.step is None else outcome(report))
+    console.print(unchanged(report) if is_dry_run or report.step is None else outcome(report))
     if options["as_json"]:
         emit_json(command.result | {"dry_run": is_dry_run})
     if not report.ok:
@@ -134,6 +154,8 @@ def _command(options: Mapping[str, Any]) -> Cutover:
     }
     if options["accept_warnings"]:  # nodes of 0.3.0 refuse the field
         fields["accept_warnings"] = True
+    if by_topic := [value for value in options["stranded"] if "=" in value]:
+        fields["stranded_topics"] = by_topic
     return Cutover(
         _target(options, source_url),
         partial(post_json, source_url, access=access) if source_url else None,
@@ -161,10 +183,15 @@ def _target(options: Mapping[str, Any], source_url: str | None) -> Post:
 
 def _prepare(command: Cutover, options: Mapping[str, Any], *, may_ask: bool) -> None:
     """Show the plan. If only the choice about stranded records is missing, ask for it."""
-    asyncio.run(command.prepare(options["stranded"] and Choice(options["stranded"])))
+    defaults = [Choice(value) for value in options["stranded"] if "=" not in value]
+    asyncio.run(command.prepare(defaults[-1] if defaults else None))
+    if not options["dry_run"]:
+        asyncio.run(command.await_transactions(options["wait_s"]))
     show_plan(command.report, is_reversing=not options["no_reverse"])
     if may_ask and command.report.problems == [CHOOSE]:
-        answer = click.prompt("Replay or skip the stranded records?", type=_CHOICES, err=True)
+        answer = click.prompt(
+            "Replay, merge or skip the stranded records?", type=_CHOICES, err=True
+        )
         asyncio.run(command.prepare(Choice(answer)))
     elif options["dry_run"] and command.report.problems == [CHOOSE]:  # it is there to show both
         show_list("note:", [command.report.problems.pop()], "yellow")

@@ -2,7 +2,7 @@
 
 from pydantic import BaseModel
 
-from streams.mirror.cutover.plan import AclRow
+from streams.mirror.model.readiness_rows import AclRow
 
 
 class HandoverAnswer(BaseModel):
@@ -18,3 +18,18 @@ class HandoverAnswer(BaseModel):
     groups: list[str]
     lifted: list[AclRow] = []
     warnings: list[str] = []
+
+
+class TableProof(BaseModel):
+    """The compacted partitions of a failback, as `topic/number`; `unknown` has the reasons."""
+
+    equal: list[str] = []
+    different: list[str] = []
+    unknown: dict[str, str] = {}
+
+
+class StepAnswer(BaseModel):
+    """Of `POST /mirror/cutover`; only a failback's step `promote` has `tables`."""
+
+    warnings: list[str]
+    tables: TableProof | None = None

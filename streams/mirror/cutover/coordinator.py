@@ -4,12 +4,14 @@ from collections.abc import Collection
 from typing import Final
 
 from schemas.errors import InvalidChangeError, LogUnavailableError
+from streams.mirror.cutover.answers import StepAnswer
 from streams.mirror.cutover.commands import promotable
 from streams.mirror.cutover.context import GroupRows, Node, Rows
 from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.cutover.plan import (
     AFTER_PROMOTION,
+    KEYS_MAY_RETURN,
     STRANDED_EXPIRED,
     UNDOING,
     Plan,
@@ -22,6 +24,7 @@ from streams.mirror.cutover.plan import (
 )
 from streams.mirror.cutover.planner import Planner
 from streams.mirror.cutover.standby_rights import standby_topics
+from streams.mirror.cutover.table_proof import prove_tables
 from streams.mirror.groups.homes import matches, own_line, plain_name
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.timing import wall_ms
@@ -32,9 +35,9 @@ from streams.mirror.status.topic_readiness import risks
 from streams.mirror.stranded.model import Choice
 
 WAITING_MAX: Final = 1_000  # characters
-_REMEMBERED: Final = ("ignore", "open", "closed", "producers", "stranded")
+_REMEMBERED: Final = ("ignore", "open", "closed", "producers", "stranded", "stranded_topics")
 # The plan of a failback knows of these before status does.
-_FORESEEN: Final = (Cause.RECORDS_SKIPPED, Cause.RETENTION_OVERRUN)
+_FORESEEN: Final = (Cause.RECORDS_SKIPPED, Cause.RETENTION_OVERRUN, KEYS_MAY_RETURN)
 
 
 async def return_groups(node: Node, source: str, names: Collection[str]) -> list[str]:
@@ -88,8 +91,8 @@ class Coordinator:
             plan.notes.append(f"topics that {self._source} has promoted are not included: {error}")
         return plan
 
-    async def enter(self, step: Step) -> list[str]:
-        """Store a step, and carry it out if it is this region's; returns warnings."""
+    async def enter(self, step: Step) -> StepAnswer:
+        """Store a step, and carry it out if it is this region's."""
         record, node, request = await self._load(), self._node, self._request
         if step in UNDOING:
             self._check_abort(record)
@@ -101,11 +104,18 @@ class Coordinator:
         record.step, record.waiting = step, request.waiting[:WAITING_MAX]
         if step is Step.ABORTED:  # another abort must not undo a later failover
             record.moved = []
+        answer = StepAnswer(warnings=[])
+        is_reconciled = record.failback and record.stranded is not Choice.KEEP
+        if step is Step.PROMOTE and is_reconciled and not (record.waiting or self._promoted):
+            reversals = await node.failback.reversals(self._source, record.failback)
+            answer.tables = await prove_tables(
+                node.log, node.inspector, node.rule_store, self._source, reversals
+            )
         await node.journal.save_cutover(record)
-        warnings = []
         if request.begin and record.failback and step not in UNDOING and not self._promoted:
-            warnings += await self._fence_target(record)
-        return warnings + await self._carry_out(record)
+            answer.warnings += await self._fence_target(record)
+        answer.warnings += await self._carry_out(record)
+        return answer
 
     async def _carry_out(self, record: Record) -> list[str]:
         node = self._node
@@ -116,6 +126,8 @@ class Coordinator:
             return await return_groups(node, self._source, record.moved)
         if step is Step.RECONCILE and self._request.reconciled:
             await node.failback.finish(self._source, record.failback, self._request.unequal)
+        elif step is Step.RECONCILE and not record.waiting:
+            await node.failback.store_strays(self._source, record.failback)
         if step is Step.GRANT and not record.waiting:
             await self._grant(record)
             return await self._fail_back_rules(record)
@@ -162,7 +174,9 @@ class Coordinator:
         standbys = {*record.topics} - {*self._promoted, *record.unreversed}
         reversals = await self._node.failback.reversals(self._source, standbys)
         differing = {n for n in reversals if any(p.may_differ for p in reversals[n].partitions)}
-        is_by_hand = not (record.failback or record.unreversed)
+        is_by_hand = not (record.failback or record.unreversed or record.stranded_topics)
+        if record.stranded_topics and record.stranded is Choice.KEEP:
+            record.stranded = None
         if differing or record.stranded or not is_by_hand:
             record.failback = sorted({*record.failback, *record.unreversed, *reversals})
         rows = [row for row in self._rows if row["topic"] in record.topics]
@@ -172,7 +186,7 @@ class Coordinator:
             foreseen = {
                 accepted_key(name, cause) for name in record.failback for cause in _FORESEEN
             }
-            for name, _ in await self._node.failback.expired(reversals):
+            for name, *_ in await self._node.failback.expired(reversals):
                 warnings.add(accepted_key(name, STRANDED_EXPIRED))
             record.accepted = sorted({*record.accepted, *warnings, *stranded, *foreseen})
         has_stranded = any(p.unreplicated for n in differing for p in reversals[n].partitions)
@@ -198,6 +212,11 @@ class Coordinator:
             record.topics = [name for name in record.fenced if name in present]
             record.began_ms += record.step is Step.ABORTING  # the abort was not finished
             return record
+        # After an abort, what was reconciled is still a failback: it may get stray writes.
+        is_aborted = record is not None and record.step is Step.ABORTED
+        failback = (
+            record.failback if record and is_aborted and record.stranded is not Choice.KEEP else []
+        )
         if not pending:
             remedy = f"it was promoted in {self._region} already: use `dwcp mirror reverse`"
             raise InvalidChangeError("topic", text, remedy)
@@ -207,6 +226,7 @@ class Coordinator:
             topic=text,
             topics=sorted(pending),
             fenced=sorted(pending),
+            failback=failback,
             began_ms=max(wall_ms(), record.began_ms + 1 if record else 0),
         )
 

@@ -8,16 +8,17 @@ import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from connectors.log import Log, TopicPartition
+from connectors.log import Log
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.commands import QUIET_S, Status, stored_reversals
-from streams.mirror.cutover.plan import STRANDED_EXPIRED, Plan
-from streams.mirror.cutover.reversal import ReversalPlan, Reverser
+from streams.mirror.cutover.plan import STRANDED_EXPIRED, Plan, Step
+from streams.mirror.cutover.reversal import OpenTransactionError, ReversalPlan, Reverser
 from streams.mirror.groups.commits import committed_offsets
 from streams.mirror.inspection.inspector import LogRange, Page, bounds_of, or_raise
-from streams.mirror.model.problems import Cause
+from streams.mirror.model.origin import Origin
+from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import policies, replay_overrides
-from streams.mirror.model.seams import Reversal
+from streams.mirror.model.seams import Reversal, ReversedPartition, StrayWrites
 from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import begun_reversal, due_reversal
@@ -25,7 +26,9 @@ from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.rules.store import RuleStore
-from streams.mirror.stranded.model import Choice, Divergence
+from streams.mirror.stranded.model import REPLAYING, Divergence, Place
+from streams.mirror.stranded.stray_writes import find_stray_writes
+from streams.mirror.translation.translator import described
 
 PAGED_S: Final = 10.0  # for which the pages of a topic share one plan
 TOPICS_AT_ONCE: Final = 8
@@ -109,9 +112,12 @@ class Failback:
         }
 
     async def extend(
-        self, plan: Plan, returning: Returning, *, is_first: bool
+        self, plan: Plan, returning: Returning, searched: Collection[str], *, is_first: bool
     ) -> dict[str, Reversal]:
-        """Add what differs between the clusters to a plan; returns each topic's reversal."""
+        """Add what differs between the clusters to a plan; returns each topic's reversal.
+
+        The `searched` topics are read for new stray writes.
+        """
         source = plan.source
         reversals = await self.reversals(source, {*plan.failback} - {*plan.unreversed})
         positions = await self._reverser.positions(source) if plan.unreversed else {}
@@ -123,34 +129,36 @@ class Failback:
                     if name in plan.unreversed:
                         planned = await self._reverser.plan(source, name, positions)
                         reversals.update(self._with_reversal(plan, planned))
+                    elif name in reversals and name in searched:
+                        reversals[name] = await self._with_strays(source, name, reversals[name])
+                except OpenTransactionError as error:
+                    plan.problems.append(str(error))
+                    plan.open_in_target.append(str(error))
                 except InvalidChangeError as error:
                     plan.problems.append(str(error))
                 if name in reversals:
                     await self._compare_topic(plan, name, reversals[name], is_first=is_first)
 
         await asyncio.gather(*map(add_topic, plan.failback))
-        plan.divergences.sort(key=lambda divergence: divergence.tp)
+        plan.divergences.sort(key=lambda divergence: divergence.place)
         _add_unreplayable(plan, await self.expired(reversals))
         self._paged = None
         if is_first:
             plan.problems += await self._still_written(plan)
-            await self._add_commits(plan)
             plan.notes += _other_topics(plan, returning, {*await self._log.list_topics()})
+        if is_first or plan.step is Step.RECONCILE:
+            await self._add_commits(plan)
         return reversals
 
-    async def expired(self, reversals: Mapping[str, Reversal]) -> dict[TopicPartition, int]:
+    async def expired(self, reversals: Mapping[str, Reversal]) -> dict[Place, int]:
         """Return how many stranded offsets have expired since they were found, where any have."""
-        stranded = {
-            (name, number): partition
-            for name, reversal in reversals.items()
-            for number, partition in enumerate(reversal.partitions)
-            if partition.unreplicated and not partition.is_reconciled
-        }
+        stranded = [d for entry in reversals.items() for d in _divergences(*entry) if d.records]
+        bounds = await bounds_of(self._log, sorted({divergence.tp for divergence in stranded}))
         counts = {
-            tp: min(or_raise(bounds).start_offset, stranded[tp].target_end) - stranded[tp].target
-            for tp, bounds in (await bounds_of(self._log, [*stranded])).items()
+            d.place: min(or_raise(bounds[d.tp]).start_offset, d.to_offset) - d.from_offset
+            for d in stranded
         }
-        return {tp: count for tp, count in counts.items() if count > 0}
+        return {place: count for place, count in counts.items() if count > 0}
 
     async def page(self, source: str, range_: LogRange, rows: Status) -> Page:
         """Return the stranded records from an offset on; raises InvalidChangeError without any."""
@@ -159,20 +167,39 @@ class Failback:
         if not 0 <= number < len(reversal.partitions):
             raise InvalidChangeError("partition", number, "name one that the plan lists")
         partition = reversal.partitions[number]
-        stranded = LogRange(topic, number, max(start, partition.target), partition.target_end)
+        runs = [partition[1:3], *(stray[1:3] for stray in partition.strays)]
+        first, end = next((run for run in runs if start < run[1]), runs[-1])
+        stranded = LogRange(topic, number, max(start, first), end)
         return await self._inspector.page(self._inspector.region, stranded)
+
+    async def store_strays(self, source: str, topics: Collection[str]) -> None:
+        """Store the stray writes so far: the survivor confirms them before it appends."""
+        changed = {}
+        for name, reversal in (await self.reversals(source, topics)).items():
+            if (extended := await self._with_strays(source, name, reversal)) != reversal:
+                changed[f"{source}/{name}"] = extended
+        await self._store.save_reversals(changed)
 
     async def finish(self, source: str, topics: Collection[str], unequal: Collection[str]) -> None:
         """Store that the appends have arrived, so that groups pass over the stranded records."""
         changed = {}
         for name, reversal in (await self.reversals(source, topics)).items():
             partitions = [
-                partition._replace(is_reconciled=True, tables_in_doubt=f"{name}/{n}" in unequal)
-                for n, partition in enumerate(reversal.partitions)
+                _reconciled(partition, is_unequal=f"{name}/{number}" in unequal)
+                for number, partition in enumerate(reversal.partitions)
             ]
-            if not all(partition.is_reconciled for partition in reversal.partitions):
+            if partitions != reversal.partitions:
                 changed[f"{source}/{name}"] = reversal._replace(partitions=partitions)
         await self._store.save_reversals(changed)
+
+    async def _with_strays(self, source: str, name: str, reversal: Reversal) -> Reversal:
+        topic = described(await self._log.inspect_topics([name]), name)
+        partitions = []
+        for number, partition in enumerate(reversal.partitions):
+            origin = Origin(source, name, number)
+            strays = await find_stray_writes(self._reverser.translator, origin, topic)
+            partitions.append(partition._replace(strays=(*partition.strays, *strays)))
+        return reversal._replace(partitions=partitions)
 
     async def _paged_reversal(self, source: str, topic: str, rows: Status) -> Reversal:
         """Find the stranded offsets ourselves: a request must not be able to read any others."""
@@ -181,6 +208,8 @@ class Failback:
             if topic in (await self.returning(source, topic, await rows())).unreversed:
                 positions = await self._reverser.positions(source)
                 reversal = (await self._reverser.plan(source, topic, positions)).reversal
+            elif reversal is not None:
+                reversal = await self._with_strays(source, topic, reversal)
             if reversal is None:
                 raise InvalidChangeError("topic", topic, f"name one that {source} has promoted")
             self._paged = (source, topic), now_s() + PAGED_S, reversal
@@ -194,7 +223,7 @@ class Failback:
         if planned.settings.blocker:
             plan.problems.append(planned.settings.blocker)
         for text in planned.problems:
-            plan.add_risk(name, Cause.RECORDS_SKIPPED, text)
+            plan.add_risk(name, Problem(Cause.RECORDS_SKIPPED, text))
         if planned.reversal is None or not planned.reversal.partitions:
             plan.notes.append(f"{name} is empty or missing in {plan.target}, and is copied whole")
             return {}
@@ -203,20 +232,7 @@ class Failback:
     async def _compare_topic(
         self, plan: Plan, name: str, reversal: Reversal, *, is_first: bool
     ) -> None:
-        divergences = [
-            Divergence(
-                topic=name,
-                partition=number,
-                survivor_id=reversal.topic_id,
-                promoted_at=partition.source,
-                from_offset=partition.target,
-                to_offset=partition.target_end,
-                records=partition.unreplicated,
-                tables_in_doubt=partition.tables_in_doubt,
-            )
-            for number, partition in enumerate(reversal.partitions)
-            if not partition.is_reconciled
-        ]
+        divergences = [*_divergences(name, reversal)]
         if not (is_first or any(divergence.may_differ for divergence in divergences)):
             plan.divergences += divergences
             return
@@ -224,14 +240,14 @@ class Failback:
         survivor = await self._inspector.describe(plan.source, name)
         count = survivor["partition_count"]
         promoted_at = dict.fromkeys(range(count), 0) | {
-            d.partition: d.promoted_at for d in divergences
+            number: partition.source for number, partition in enumerate(reversal.partitions)
         }
         has_grown = count > len(reversal.partitions) or any(p.is_added for p in reversal.partitions)
-        for divergence in divergences[:count]:
+        for divergence in (each for each in divergences if each.partition < count):
             divergence.is_compacted = any(
                 "compact" in policies(t["settings"]) for t in (home, survivor)
             )
-            if has_grown and divergence.is_compacted and divergence.may_differ:
+            if has_grown and divergence.may_differ:
                 others = promoted_at.keys() - {divergence.partition}
                 divergence.other_partitions = {n: promoted_at[n] for n in others if n < count}
             plan.divergences.append(divergence)
@@ -269,10 +285,37 @@ class Failback:
         ]
 
     async def _add_commits(self, plan: Plan) -> None:
-        divergences = {divergence.tp: divergence for divergence in plan.divergences}
         for group, offsets in (await committed_offsets(self._log)).items():
-            for tp in offsets.keys() & divergences.keys():
-                divergences[tp].commits[group] = offsets[tp]
+            for divergence in plan.divergences:
+                if divergence.tp in offsets:
+                    divergence.commits[group] = offsets[divergence.tp]
+
+
+def _divergences(topic: str, reversal: Reversal) -> Iterator[Divergence]:
+    """Yield those that are not reconciled."""
+    for number, partition in enumerate(reversal.partitions):
+        first = StrayWrites(*partition[:4], partition.is_reconciled)
+        for stray, run in enumerate((first, *partition.strays)):
+            if not run.is_reconciled:
+                yield Divergence(
+                    topic=topic,
+                    partition=number,
+                    stray=stray,
+                    survivor_id=reversal.topic_id,
+                    promoted_at=run.source,
+                    from_offset=run.target,
+                    to_offset=run.target_end,
+                    records=run.records,
+                    tables_in_doubt=partition.tables_in_doubt and not stray,
+                )
+
+
+def _reconciled(partition: ReversedPartition, *, is_unequal: bool) -> ReversedPartition:
+    return partition._replace(
+        is_reconciled=True,
+        tables_in_doubt=is_unequal or (partition.is_reconciled and partition.tables_in_doubt),
+        strays=tuple(stray._replace(is_reconciled=True) for stray in partition.strays),
+    )
 
 
 def _other_topics(plan: Plan, returning: Returning, local: Collection[str]) -> Iterator[str]:
@@ -305,17 +348,17 @@ def _topic_differences(plan: Plan, name: str, home: Json, survivor: Json) -> Ite
             yield f"{name} has {setting}={values}"
 
 
-def _add_unreplayable(plan: Plan, expired: Mapping[TopicPartition, int]) -> None:
+def _add_unreplayable(plan: Plan, expired: Mapping[Place, int]) -> None:
     for divergence in plan.divergences:
-        divergence.expired = expired.get(divergence.tp, 0)
-        if divergence.expired and plan.choice is Choice.REPLAY:
+        divergence.expired = expired.get(divergence.place, 0)
+        if divergence.expired and (plan.own_choice(divergence.topic) or plan.stranded) in REPLAYING:
             first = divergence.from_offset
             text = (
                 f"{divergence.topic}/{divergence.partition}: the stranded offsets {first} to "
                 f"{first + divergence.expired - 1} have expired in {plan.target}, and can no "
                 "longer be replayed: keep any file that they were saved in"
             )
-            plan.add_risk(divergence.topic, STRANDED_EXPIRED, text)
+            plan.add_risk(divergence.topic, Problem(STRANDED_EXPIRED, text))
 
 
 def _add_expired(plan: Plan, reversal: Reversal, home: Json, survivor: Json) -> None:
@@ -327,7 +370,7 @@ def _add_expired(plan: Plan, reversal: Reversal, home: Json, survivor: Json) -> 
                 f"{row['topic']}/{row['partition']}: offsets {planned.source} to "
                 f"{row['start_offset'] - 1} have expired in {plan.source}, and cannot come back"
             )
-            plan.add_risk(row["topic"], Cause.RETENTION_OVERRUN, text)
+            plan.add_risk(row["topic"], Problem(Cause.RETENTION_OVERRUN, text))
     for row in home["partitions"]:
         planned = reversal.partition(reversal[:2], row["partition"])
         if planned and planned.handover and row["start_offset"] > planned.handover[0]:

@@ -1,11 +1,13 @@
 """What a region that has promoted a topic tells the old source, so that it can mirror back."""
 
 from collections.abc import Collection
+from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
 from schemas.errors import ResidencyError
+from streams.mirror.inspection import tables
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Before
@@ -66,12 +68,13 @@ class Handovers:
     def __init__(self, log_: Log, rules: Rules, translator: Translator) -> None:
         self._log = log_
         self._rules = rules
-        self._translator = translator
+        self.translator = translator
         self.inspector = translator.inspector
         self.inspector.queries.handlers |= {
             "promoted": self._answer_promoted,
             "handover": self._answer_handover,
             "reversal": self._answer_reversal,
+            tables.QUERY: partial(tables.answer_table, self.inspector),
         }
 
     async def same_named(self, source: str, text: str) -> list[str]:
@@ -164,7 +167,7 @@ class Handovers:
 
     async def _copy(self, origin: Origin, topic: TopicDescription) -> Copy | None:
         try:
-            return await self._translator.copy(origin, topic)
+            return await self.translator.copy(origin, topic)
         except NothingMirroredError:
             return None
 
@@ -178,7 +181,9 @@ class Handovers:
         bounds = await self.inspector.bounds(self.inspector.region, *copy.origin[1:])
         begin = copy.position.seam.target if copy.position.seam else 0
         has_marker = copy.end is not None and not copy.position.is_at_least_once
-        return bounds.high_watermark > max(copy.end or 0, begin, copy.reconciled_end) + has_marker
+        passed = copy.reversal.past_strays(copy.position.offset) if copy.reversal else 0
+        end = max(copy.end or 0, begin, copy.reconciled_end, passed)
+        return bounds.high_watermark > end + has_marker
 
     def _unbegun(
         self, origin: Origin, topic: TopicDescription, position: Position | None
@@ -209,6 +214,9 @@ class Handovers:
         if position.target_end is None and (reversal := copy.reversal):
             has_skipped = reversal.is_reconciled and reversal.unreplicated > 0
             end, ends_differ = max(end, copy.reconciled_end), reversal.ends_differ or has_skipped
+        if copy.reversal and (passed := copy.reversal.past_strays(position.offset)) > end:
+            end = passed
+            ends_differ = True
         home_end = EpochOffset(position.offset, position.leader_epoch)
         if position.target_end is not None:
             diverged_at = await self._diverged_at(origin[1:], position.target_end)
@@ -217,7 +225,7 @@ class Handovers:
                 home_end = EpochOffset(copy.map.to_source(end), NO_EPOCH)
         # `ForeignRecords` usually means the records after the promotion, which do come home.
         unwarned = copy._replace(position=position._replace(warnings=()))
-        foreign = await self._translator.first_foreign(unwarned, start, end)
+        foreign = await self.translator.first_foreign(unwarned, start, end)
         has_marker = position.next_target != end
         if has_marker and position.target_end and position.target_end.offset == end == start - 1:
             end = start  # retention has removed our commit marker, which is no loss

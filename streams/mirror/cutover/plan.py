@@ -6,19 +6,21 @@ producer, topic or group that appears late is not missed.
 
 from collections.abc import Collection, Iterable, Iterator
 from enum import StrEnum
+from fnmatch import fnmatchcase
 from typing import Any, Final, NamedTuple
 
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, Field, field_validator
 
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.rights.policy import Hints
-from streams.mirror.stranded.model import Choice, Divergence
+from streams.mirror.stranded.model import APPENDING, Choice, Divergence
 
 PROMOTING_MS: Final = 60_000  # for which the promotion of a killed command may still succeed
 ANYWAY: Final = "to cut over anyway, add --accept-warnings"
 CHOOSE: Final = "records are stranded: add --stranded replay, or --stranded skip"
+KEYS_MAY_RETURN: Final = "DeletedKeysMayReturn"
 STRANDED_EXPIRED: Final = "StrandedExpired"  # a risk that only plans know, and status does not
 
 """See `acl_rows`."""
@@ -53,16 +55,30 @@ VISIBLE: Final = (Step.STANDBY, Step.FENCE, Step.RECONCILE)  # a new plan confir
 
 
 class Options(BaseModel, validate_by_name=True, serialize_by_alias=True):
-    """What the operator has asked for. A repeated command need give only the first two."""
+    """What the operator has asked for. A repeated command need give only the first two.
+
+    Attributes:
+        stranded_topics: Exceptions from `stranded`, as `GLOB=CHOICE`. The last match counts.
+    """
 
     source: str = Field(alias="from")
     topic: str
     reverse: bool = True
     stranded: Choice | None = None
+    stranded_topics: list[str] = []
     producers: list[str] = []
     ignore: list[str] = []
     open: list[str] = []
     closed: list[str] = []
+
+    @field_validator("stranded_topics")
+    @classmethod
+    def _check_choices(cls, lines: list[str]) -> list[str]:
+        for line in lines:
+            glob, _, choice = line.partition("=")
+            if not glob or choice not in APPENDING:
+                raise ValueError("write TOPIC=replay, TOPIC=merge or TOPIC=skip")
+        return lines
 
     @property
     def hints(self) -> Hints:
@@ -158,6 +174,8 @@ class Plan(Record):
         lagging: What `standby` waits for; likewise `transactions` and `consumers`.
         target_fence: What a failback first adds in the region that has come back.
         divergences: The partitions of a failback that are not reconciled yet.
+        changelogs: Those of Kafka Streams, which has processed its input again in the source.
+        open_in_target: The `problems` that end when a transaction times out.
         held_back: Groups whose synced offsets have yet to pass the stranded records.
         is_direct: The target's node can change the source cluster itself.
         settings: What `standby` does to the topics here; None from a release before 0.5.0.
@@ -173,6 +191,8 @@ class Plan(Record):
     transactions: list[str] = []
     consumers: list[str] = []
     divergences: list[Divergence] = []
+    changelogs: list[str] = []
+    open_in_target: list[str] = []
     held_back: list[str] = []
     unmoved: list[str] = []
     promoted: bool = False
@@ -181,18 +201,34 @@ class Plan(Record):
     settings: list[SettingChange] | None = None
     keep_retention: list[str] = []
 
-    def add_risk(self, topic: str, cause: str, text: str) -> None:
+    def add_risk(self, topic: str, risk: Problem) -> None:
         """Add a problem that the operator may accept."""
-        if self.accepts(topic, cause):
-            self.notes.append(f"accepted: {Problem.parse(text).without_refill()}")
+        if self.accepts(topic, risk.cause):
+            self.notes.append(f"accepted: {risk.without_refill()}")
         else:
-            self.problems.append(f"{text}; {ANYWAY}")
+            self.problems.append(f"{risk}; {ANYWAY}")
 
     @property
     def choice(self) -> Choice | None:
-        """What becomes of the stranded records; None if the operator has yet to say."""
-        has_stranded = any(divergence.records for divergence in self.divergences)
+        """That of the topics without their own; None if the operator has yet to say."""
+        has_stranded = any(d.records and not self.own_choice(d.topic) for d in self.divergences)
         return self.stranded or (None if has_stranded else Choice.SKIP)
+
+    def own_choice(self, topic: str) -> Choice | None:
+        """Return what becomes of a topic's stranded records, whatever `choice` is."""
+        for line in reversed(self.stranded_topics):
+            glob, _, choice = line.partition("=")
+            if fnmatchcase(topic, glob):
+                return Choice(choice)
+        return Choice.SKIP if topic in self.changelogs else None
+
+    def unused_choices(self) -> list[str]:
+        """Return the `stranded_topics` that select none of the topics."""
+        return [
+            line
+            for line in self.stranded_topics
+            if not any(fnmatchcase(topic, line.partition("=")[0]) for topic in self.topics)
+        ]
 
 
 class Next(NamedTuple):

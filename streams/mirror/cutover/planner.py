@@ -9,6 +9,7 @@ from streams.mirror.cutover.context import Node
 from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.plan import CHOOSE, Plan, Record, Step
 from streams.mirror.cutover.standby_rights import standby_groups
+from streams.mirror.groups.internal_topics import is_changelog
 from streams.mirror.groups.verdict import group_obstacles
 from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, UP
 from streams.mirror.model.group_rows import GroupRow
@@ -23,6 +24,7 @@ from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.status.topic_readiness import risks
 from streams.mirror.stranded.model import Choice
+from streams.mirror.stranded.stray_writes import RUNS_MAX
 
 
 class Planner:
@@ -52,14 +54,19 @@ class Planner:
         plan = self.plan
         mirrored = self._topics - {*plan.unreversed}
         topics = [row for row in topics if row["topic"] in mirrored]
+        reversals: Mapping[str, Reversal] = {}
         if plan.failback:
             if is_first:
                 plan.target_fence = acl_rows(await self.target_fence())
-            reversals = await self._node.failback.extend(plan, returning, is_first=is_first)
+            searched = self._searched(topics, is_first=is_first)
+            reversals = await self._node.failback.extend(
+                plan, returning, searched, is_first=is_first
+            )
+            plan.changelogs = self._changelogs(groups)
             groups = [self._after_failback(row, reversals) for row in groups]
             self._plan_failback(topics, groups, is_first=is_first)
         for row in topics:
-            self._plan_topic(row)
+            self._plan_topic(row, reversals.get(row["topic"]))
         consumers = await self._clusters.consumers(self._source, self._topics)
         await self._plan_strays(groups)
         self._plan_groups(consumers, groups)
@@ -124,12 +131,39 @@ class Planner:
             return Policy(region, None, self._hints)
         return await self._clusters.policy(region, self._hints)
 
+    def _searched(self, topics: Sequence[TopicRow], *, is_first: bool) -> list[str]:
+        """Return where to look for stray writes, which is too slow for each round of a wait."""
+        plan = self.plan
+        if plan.stranded is Choice.KEEP:
+            return []
+        if is_first or (plan.step and plan.step.follows(Step.CONSUMERS)):
+            return plan.failback
+        return [
+            row["topic"]
+            for row in topics
+            if any(warning.cause == Cause.FOREIGN_RECORDS for warning in risks(row))
+        ]
+
+    def _changelogs(self, groups: Sequence[GroupRow]) -> list[str]:
+        """Return none if the command has no other topics: its choice is then meant for them."""
+        plan = self.plan
+        if plan.stranded is Choice.KEEP or all(map(is_changelog, plan.topics)):
+            return []
+        internal = {topic["topic"] for row in groups for topic in row.get("internal_topics") or ()}
+        tables = {divergence.topic for divergence in plan.divergences if divergence.is_compacted}
+        return sorted(filter(is_changelog, internal & tables))
+
     def _plan_failback(
         self, topics: Sequence[TopicRow], groups: Sequence[GroupRow], *, is_first: bool
     ) -> None:
         plan = self.plan
         if plan.choice is None:
             plan.problems.append(CHOOSE)
+        if is_first:
+            plan.problems += (
+                f"--stranded {line} selects none of the topics: correct its name"
+                for line in plan.unused_choices()
+            )
         # The clients need not wait for the backlog, which a second outage may have left too.
         if is_first or plan.step in (None, Step.STANDBY):
             states = {
@@ -144,10 +178,20 @@ class Planner:
         stranded = {divergence.topic for divergence in plan.divergences if divergence.records}
         if plan.choice is Choice.KEEP and plan.reverse:
             plan.notes += map(_needs_force, sorted(stranded))
+        default = plan.choice
+        unwritten = (Choice.SKIP, Choice.KEEP)
+        replayed = {
+            name for name in stranded if (plan.own_choice(name) or default) not in unwritten
+        }
+        plan.notes += (
+            f"{name} is a changelog of Kafka Streams, so it is skipped; `--stranded {name}=replay` "
+            "replays it"
+            for name in sorted(stranded.intersection(plan.changelogs) - replayed)
+        )
         plan.notes += (
             f"group {row['group']} is a Kafka Streams application, which has processed its input "
             "again: replaying its stranded state and output may count records twice"
-            for row in (groups if plan.choice in (None, Choice.REPLAY) else ())
+            for row in (groups if replayed else ())
             if any(topic["topic"] in stranded for topic in row.get("internal_topics") or ())
         )
 
@@ -160,16 +204,17 @@ class Planner:
             reversal, wanted = reversals.get(entry["topic"]), entry["target_offset"]
             planned = reversal and reversal.partition(reversal[:2], entry["partition"])
             is_resolved = entry["topic"] in plan.unreversed
-            if planned and wanted is not None and plan.choice is not Choice.KEEP:
+            if planned and wanted is not None and plan.stranded is not Choice.KEEP:
                 is_old = (entry["committed"] or 0) <= planned.target_end
                 is_resolved |= is_old and not (entry["error"] or planned.is_reconciled)
                 is_past_shared = (
                     entry["home_offset"] is not None and (entry["offset"] or 0) >= planned.source
                 )
-                if planned.is_reconciled and is_past_shared and wanted < planned.target_end:
+                end = max(planned.target_end, planned.past_strays(entry["offset"] or 0))
+                if planned.is_reconciled and is_past_shared and wanted < end:
                     plan.held_back.append(
                         f"group {row['group']} has not passed the stranded records of "
-                        f"{entry['topic']}: all nodes of {self._region} need release 0.4.0"
+                        f"{entry['topic']}: all nodes of {self._region} need release 0.5.0"
                     )
             if not is_resolved:
                 entries.append(entry)
@@ -179,21 +224,20 @@ class Planner:
         row = row | {"partitions": entries, "internal_topics": internal}
         return {**row, **sync_state(row, self._region)}
 
-    def _plan_topic(self, row: TopicRow) -> None:
+    def _plan_topic(self, row: TopicRow, reversal: Reversal | None) -> None:
         plan, name = self.plan, row["topic"]
         if row["cause"] == Cause.RETENTION_OVERRUN and plan.accepts(name, row["cause"]):
             plan.overrun.append(name)
         elif row["state"] in (STOPPED, PAUSED, DOWN) and row["cause"] != Cause.PROMOTED:
             plan.problems.append(f"topic {name} is {row['state']}: {row['reason']}")
         warnings = risks(row)
-        if name in plan.failback and plan.choice is not Choice.KEEP:
-            warnings = [
-                warning
-                for warning in warnings
-                if warning.cause != Cause.UNREPLICATED_RECORDS and not warning.is_table_doubt
-            ]
+        if name in plan.failback and plan.stranded is not Choice.KEEP:
+            resolved = {Cause.UNREPLICATED_RECORDS}
+            if reversal and _lists_stray_writes(reversal, len(row["partitions"])):
+                resolved.add(Cause.FOREIGN_RECORDS)
+            warnings = [w for w in warnings if w.cause not in resolved and not w.is_table_doubt]
         for cause, warning in {warning.cause: warning for warning in reversed(warnings)}.items():
-            plan.add_risk(name, cause, str(warning))
+            plan.add_risk(name, warning)
             if plan.reverse and cause == Cause.FOREIGN_RECORDS:
                 plan.notes.append(_needs_force(name))
 
@@ -254,6 +298,11 @@ class Planner:
             elif rule := self._node.rules.rule_of(self._source, name):
                 topics.add((name, target_name(rule, name), Use.READ))
         return compare_rights(source, target, Scope(frozenset(topics), groups), self._hints)
+
+
+def _lists_stray_writes(reversal: Reversal, partition_count: int) -> bool:
+    counts = [len(partition.strays) for partition in reversal.partitions]
+    return len(counts) >= partition_count and 0 < max(counts, default=0) < RUNS_MAX
 
 
 def _needs_force(topic: str) -> str:

@@ -6,12 +6,20 @@ from typing import Any, Final
 
 from pydantic import BaseModel, Field
 
-from connectors.log import TopicPartition
-from streams.mirror.cutover.plan import ANYWAY, Plan, Step
+from streams.mirror.cutover.answers import TableProof
+from streams.mirror.cutover.plan import ANYWAY, KEYS_MAY_RETURN, Plan, Step
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
-from streams.mirror.stranded.model import Choice, Divergence, Finding, GroupEffect, Keys, Outcome
+from streams.mirror.stranded.model import (
+    Choice,
+    Divergence,
+    Finding,
+    GroupEffect,
+    Keys,
+    Outcome,
+    Place,
+)
 
 KEYS_NAMED: Final = 20  # in one line
 
@@ -37,30 +45,68 @@ class Stranded(BaseModel):
     """The part of a report that only a failback has.
 
     Attributes:
+        choice: That of the topics without their own. `choices` says what each would do.
+        topics: The choice for each topic that has stranded records.
         file: Where the stranded records were saved.
         partitions: Those that may differ.
     """
 
     choice: Choice | None
     records: int
+    topics: dict[str, Choice | None] = {}
     file: str | None = None
     appended: int = 0
     partitions: list[StrandedPartition] = []
     choices: dict[Choice, Totals] = {}
 
-    def shortfalls(self, choice: Choice, done: Iterable[Finding]) -> dict[TopicPartition, str]:
-        """Say in which partitions fewer records were appended than this plan has announced."""
-        appended = {(finding.topic, finding.partition): finding.appended for finding in done}
+    def extend(self, latest: "Stranded") -> list[str]:
+        """Add what a later plan has found besides, and say what that is."""
+        partitions = {partition.place: partition for partition in self.partitions}
+        texts = []
+        for partition in latest.partitions:
+            known = partitions.get(partition.place)
+            more = partition.records - (known.records if known else 0)
+            if more > 0 or known is None:
+                partitions[partition.place] = partition
+                self.records += more
+            if more > 0:
+                texts.append(f"{_name(partition)}: {more:,} records were stranded after the plan")
+        self.partitions = [*partitions.values()]
+        self.topics = latest.topics | self.topics
+        return texts
+
+    def shortfalls(self, done: Sequence[Finding]) -> dict[Place, str]:
+        """Say where fewer records were appended than this plan has announced."""
+        appended = {finding.place: finding.appended for finding in done}
         texts = {}
         for planned in self.partitions:
-            tp = (planned.topic, planned.partition)
-            promised = planned.outcomes.get(choice, Outcome()).appends
-            if (count := appended.get(tp, 0)) < promised:
-                texts[tp] = (
+            promised = planned.outcomes.get(self.choice or Choice.SKIP, Outcome()).appends
+            if (count := appended.get(planned.place, 0)) < promised:
+                texts[planned.place] = (
                     f"{_name(planned)}: the plan had {promised:,} records to append, and "
                     f"{count:,} were appended"
                 )
         return texts
+
+
+class Checked(BaseModel):
+    """A number of the plan, and what it turned out to be; None if that is unknown."""
+
+    planned: int
+    actual: int | None
+
+
+class Proof(BaseModel):
+    """What a failback has checked before the promotion. None: an earlier command did that step.
+
+    Attributes:
+        duplicates: By group, at most so many because of its new offsets. The plan's number also
+            counts the replayed records that the group had read.
+    """
+
+    appends: Checked | None = None
+    duplicates: dict[str, Checked] = {}
+    tables: TableProof | None = None
 
 
 class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
@@ -86,6 +132,7 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     notes: list[str]
     target_fence: list[AclRow] = []
     stranded: Stranded | None = None
+    proof: Proof | None = None
     settings: list[SettingChange] = []
     reversed: bool = False
     waiting: list[str] = []
@@ -101,7 +148,10 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
         report.settings = sorted(plan.settings or (), key=lambda change: change.topic)
         if plan.divergences:
             records = sum(divergence.records for divergence in plan.divergences)
-            report.stranded = Stranded(choice=plan.choice, records=records)
+            default = plan.choice
+            names = (divergence.topic for divergence in plan.divergences if divergence.records)
+            topics = {name: plan.own_choice(name) or default for name in names}
+            report.stranded = Stranded(choice=default, records=records, topics=topics)
         return report
 
     def add_findings(self, plan: Plan, findings: Sequence[Finding]) -> None:
@@ -161,6 +211,16 @@ def _problems(plan: Plan, choice: Choice, findings: Sequence[Finding]) -> Iterat
     for finding in findings:
         texts = finding.outcomes[choice].problems
         yield from (f"{_name(finding)} in {plan.source}: {text}" for text in texts)
+        keys = finding.home_only_keys
+        if (
+            keys.count
+            and choice is not Choice.KEEP
+            and not plan.accepts(finding.topic, KEYS_MAY_RETURN)
+        ):
+            yield (
+                f"{_name(finding)}: {plan.source} lacks {key_list(keys)}, and may have deleted "
+                f"them: write each one or its tombstone there; {ANYWAY}"
+            )
     choose = "add --stranded replay or skip"
     unaccepted = [f for f in findings if not plan.accepts(f.topic, Cause.UNREPLICATED_RECORDS)]
     for finding in unaccepted if choice is Choice.KEEP else ():

@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import read_header
-from connectors.log import EpochOffset, TopicDescription, TopicPartition
+from connectors.log import EpochOffset, TopicDescription, TopicPartition, TransactionalProducer
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
@@ -42,6 +42,25 @@ _DIRECTED_OPTIONS: Final = (
     "defaults_from",
     "exclude_settings",
 )
+
+
+class OpenTransactionError(InvalidChangeError):
+    """It is not known yet whether a transaction's records are stranded."""
+
+    def __init__(self, tp: TopicPartition, producer: TransactionalProducer | None) -> None:
+        owner = ""
+        if producer and producer.transactional_id:
+            owner = f" for the transactional id {producer.transactional_id}"
+        elif producer:
+            owner = f" for the producer id {producer.producer_id}"
+        timeout = "its transaction.timeout.ms"
+        if producer and producer.timeout_ms:
+            timeout += f" of {producer.timeout_ms}"
+        remedy = (
+            f"a transaction is open in partition {tp[1]}{owner}: stop its producer if that still "
+            f"runs, and Kafka aborts it after {timeout}"
+        )
+        super().__init__("topic", tp[0], remedy)
 
 
 class ReversalPlan(NamedTuple):
@@ -268,8 +287,8 @@ class Reverser(Handovers):
         bounds = await inspector.bounds(inspector.region, *tp)
         end = bounds.high_watermark
         if bounds.last_stable_offset < end:
-            remedy = f"a transaction is open in partition {number}: stop its producers here"
-            raise InvalidChangeError("topic", tp[0], remedy)
+            producer = await self._log.transactional_producer(tp, bounds.last_stable_offset)
+            raise OpenTransactionError(tp, producer)
         theirs, ours = handover[:2]
         if handover.home_id:
             theirs, ours = await self._shared_end(source, home, number, handover, end)

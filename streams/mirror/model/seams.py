@@ -49,6 +49,20 @@ class Standing(NamedTuple):
         return cls(offset, end and (*end,), seam and Seam(*seam))
 
 
+class StrayWrites(NamedTuple):
+    """Records that producers wrote at [target, target_end) while the topic was mirrored back.
+
+    Attributes:
+        source: The source offset after the last record that was mirrored before them.
+    """
+
+    source: int
+    target: int
+    target_end: int
+    records: int
+    is_reconciled: bool = False
+
+
 class ReversedPartition(NamedTuple):
     """A seam, followed here by `unreplicated` records up to `target_end` that the source lacks.
 
@@ -74,6 +88,7 @@ class ReversedPartition(NamedTuple):
     tables_in_doubt: bool = False
     is_added: bool = False
     is_reconciled: bool = False
+    strays: tuple[StrayWrites, ...] = ()
 
     @property
     def seam(self) -> Seam:
@@ -84,6 +99,16 @@ class ReversedPartition(NamedTuple):
     def may_differ(self) -> bool:
         """Whether a failback has yet to compare the two logs."""
         return not self.is_reconciled and (self.unreplicated > 0 or self.tables_in_doubt)
+
+    @property
+    def reconciled_strays(self) -> list[StrayWrites]:
+        """Those that groups pass over."""
+        return [stray for stray in self.strays if stray.is_reconciled]
+
+    def past_strays(self, source_offset: int) -> int:
+        """Return the end of the last of those before a source offset; 0 if there is none."""
+        ends = (s.target_end for s in self.reconciled_strays if s.source <= source_offset)
+        return max(ends, default=0)
 
     def supersedes(self, position: Standing) -> bool:
         """Tell whether a position of the same two topics is from before this reversal."""
@@ -134,5 +159,7 @@ class Reversal(NamedTuple):
         ):
             identity = (handover and (*handover,), superseded and Standing.from_json(superseded))
             row = (*partitions[number][:_RELEASED_FIELDS], *identity, *flags)
-            partitions[number] = ReversedPartition(*row[: len(ReversedPartition._fields)])
+            partition = ReversedPartition(*row[: len(ReversedPartition._fields)])
+            strays = tuple(StrayWrites(*stray) for stray in partition.strays)
+            partitions[number] = partition._replace(strays=strays)
         return reversal._replace(partitions=partitions)

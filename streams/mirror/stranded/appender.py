@@ -30,22 +30,22 @@ from streams.mirror.inspection.inspector import Inspector, LogRange, Page, or_ra
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.reader import SlotReader, past_hanging
 from streams.mirror.stranded.comparison import Comparison
-from streams.mirror.stranded.model import Choice, Progress
+from streams.mirror.stranded.model import Choice, Divergence, Place, Progress
 from streams.security.kafka_access import group_of
 
 MARKER_POLL_S: Final = 0.05
 MARKER_POLLS: Final = 200
+TOMBSTONES_AT_ONCE: Final = 1_000
+_DELETED: Final = "/deleted"  # in `Progress.next_offsets`; no region has this name
 _SLOT: Final = (topics.MIRROR, 0)
 
 
-async def read_progress(
-    log_: Log, home: str, end: int | None = None
-) -> dict[TopicPartition, Progress]:
+async def read_progress(log_: Log, home: str, end: int | None = None) -> dict[Place, Progress]:
     """Return the progress of each partition's last failback to a region; raises LogError."""
     prefix = _key(home).removesuffix(b"]")
     records = await SlotReader(log_, lambda key: key.startswith(prefix)).read(_SLOT[1], end)
     return {
-        (*json.loads(record.key or b"")[1:],): Progress.model_validate_json(record.value or b"")
+        _place(record.key or b""): Progress.model_validate_json(record.value or b"")
         for record in records
     }
 
@@ -55,23 +55,25 @@ async def check_transactions(log_: Log, region: str) -> None:
     await (await log_.open_writer(f"{group_of(region)}-failback")).close()
 
 
-async def end_hanging(
-    log_: Log, region: str, home: str, partitions: Sequence[TopicPartition]
-) -> None:
+async def end_hanging(log_: Log, region: str, home: str, divergences: Sequence[Divergence]) -> None:
     """Restore the lost markers of earlier appends, as their progress says; raises LogError."""
-    bounds = await log_.partition_offsets([_SLOT, *partitions])
+    topic_ids = {divergence.tp: divergence.survivor_id for divergence in divergences}
+    bounds = await log_.partition_offsets([_SLOT, *topic_ids])
     if not any(map(is_held_back, bounds.values())):
         return
     read = read_progress(log_, home, or_raise(bounds[_SLOT]).high_watermark)
     stored = await past_hanging(log_, region, _SLOT[1], read)
-    ends = {tp: stored[tp].records_end if tp in stored else 0 for tp in partitions}
+    ends = dict.fromkeys(topic_ids, 0)
+    for place, progress in stored.items():
+        if progress.identity[0] == topic_ids.get(tp := place[:2]):
+            ends[tp] = max(ends[tp], progress.records_end)
     await log_.end_hanging_transactions(ends, _transactional_id(region, home))
 
 
 @contextlib.asynccontextmanager
 async def failback_writer(
     log_: Log, region: str, home: str
-) -> AsyncIterator[tuple[AtomicWriter, dict[TopicPartition, Progress]]]:
+) -> AsyncIterator[tuple[AtomicWriter, dict[Place, Progress]]]:
     """Yield the only writer, and the progress of its predecessors; raises LogError."""
     name = _transactional_id(region, home)
     writer = await log_.open_writer(name)
@@ -133,6 +135,13 @@ class Appender:
             self._require(survivor, page, range(rest.start, offset), needed)
             if batches := _selected(page, lambda r: r if difference.is_restored(r) else None):
                 yield survivor, batches, offset
+        offset = self.progress.next_offsets.get(_DELETED, 0)
+        tombstones = [each for each in difference.tombstones(wall_ms()) if each.offset >= offset]
+        for first in range(0, len(tombstones), TOMBSTONES_AT_ONCE):
+            # One batch for each: their offsets may lie further apart than a batch can span.
+            portion = tombstones[first : first + TOMBSTONES_AT_ONCE]
+            batches = [rebuilt([record], record.offset + 1) for record in portion]
+            yield _DELETED, batches, portion[-1].offset + 1
 
     def _require(self, region: str, page: Page, passed: range, needed: Sequence[range]) -> None:
         """A page holds only the records that still exist: raise LogError if one is gone."""
@@ -155,6 +164,8 @@ class Appender:
         divergence, reached = self._divergence, self.progress
         own_end = max((end for _, end in self.progress.spans), default=0)
         compared_to = max(self._comparison.end, own_end)
+        is_merging = self.progress.choice is Choice.MERGE and self._comparison.difference.has_keys
+        is_by_key = divergence.is_compacted or is_merging
 
         def checkpoint(results: list[Written]) -> list[list[NewRecord]]:
             nonlocal reached
@@ -163,11 +174,12 @@ class Appender:
                 span = range(written.offsets[0], written.end.offset)
                 count = sum(read_header(batch).record_count for batch in written.batches)
                 # Super users pass the fence. Aborting keeps an older value from following theirs.
-                if divergence.is_compacted and span.stop != compared_to + count:
+                if is_by_key and span.stop != compared_to + count:
                     raise _still_written(divergence.tp)
                 resume_offset = written.resume_offset or next_offset
                 reached = self.progress.after(region, resume_offset, span, count)
-            key = _key(self._comparison.rule.source, *divergence.tp)
+            place = divergence.place if divergence.stray else divergence.tp
+            key = _key(self._comparison.rule.source, *place)
             return [[NewRecord(key, reached.model_dump_json().encode())]]
 
         append = Append(*divergence.tp, batches=batches, topic_id=divergence.survivor_id)
@@ -208,3 +220,8 @@ def _transactional_id(region: str, home: str) -> str:
 
 def _key(home: str, *partition: str | int) -> bytes:
     return json.dumps([f"failback/{home}", *partition]).encode()
+
+
+def _place(key: bytes) -> Place:
+    _, topic, partition, *stray = json.loads(key)
+    return topic, partition, stray[0] if stray else 0

@@ -7,20 +7,24 @@ also keeps the fence short: the plan has read the table, and only its newest rec
 import asyncio
 import math
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import pieces, read_header
 from connectors.log import LogRecord, TopicDescription
 from streams.mirror.inspection.inspector import Inspector, LogRange, Page
+from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import limit, limits_in_force, may_have_lost_tombstones
+from streams.mirror.model.seams import ReversedPartition
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
-from streams.mirror.rules.rule import BATCH_BYTES_MAX, Rule
+from streams.mirror.rules.rule import AT_EARLIEST, BATCH_BYTES_MAX, Rule
 from streams.mirror.stranded.difference import Difference
 from streams.mirror.stranded.model import Divergence, Progress
 from streams.topics import FOREIGN_TIMES
 
 KEPT_S: Final = 600.0
+COUNTED_OFFSETS: Final = 1_000_000  # of the outage, in which a plan looks for stranded keys
 
 
 Translate = Callable[[Rule, str, Sequence[bytes]], Awaitable[list[bytes]]]
@@ -33,6 +37,30 @@ class Promoted(NamedTuple):
     topic: TopicDescription
     rule: Rule
     position: Position | None
+    reversal: ReversedPartition | None
+
+    @property
+    def mirrored(self) -> range:
+        """The offsets at home of which that mirror has left out no key."""
+        position = self.position
+        if position is None or any(w.cause == Cause.RECORDS_SKIPPED for w in position.warnings):
+            return range(0)
+        if position.seam is None:
+            return range(position.offset)
+        was_equal = (
+            self.reversal is not None
+            and self.reversal.first_skipped is None
+            and not self.reversal.tables_in_doubt
+            and self.rule.at == AT_EARLIEST
+        )
+        return range(0 if was_equal else position.seam.source, position.offset)
+
+
+class Appends(NamedTuple):
+    """What a failback has appended for a divergence, and for the partition's earlier ones."""
+
+    own: Progress | None
+    earlier: Sequence[Progress]
 
 
 class Comparison:
@@ -43,6 +71,7 @@ class Comparison:
 
     Attributes:
         end: How far the survivor's log has been read.
+        are_keys_counted: All of the outage was searched for the stranded keys.
         too_large: The offset of a stranded record that the survivor's topic would refuse.
     """
 
@@ -53,14 +82,16 @@ class Comparison:
         promoted: Promoted,
         translate: Translate,
     ) -> None:
-        topic, rule, position = promoted
+        topic, rule, position, _ = promoted
         self._translate = translate
         self.divergence = divergence
         self.rule = rule
         self.end = 0
         self.too_large: int | None = None
         self._inspector = inspector
+        self.are_keys_counted = False
         self._position = position
+        self._mirrored = promoted.mirrored
         self._stranded = LogRange(*divergence.tp, divergence.from_offset, divergence.to_offset)
         self._settings = settings = topic.effective_settings
         expires = "retention.ms" in limits_in_force(settings)
@@ -72,7 +103,9 @@ class Comparison:
 
     def serves(self, divergence: Divergence, topic: TopicDescription) -> bool:
         """Tell whether what was read for an earlier request still holds."""
-        asked = divergence.model_copy(update={"commits": self.divergence.commits})
+        asked = divergence.model_copy(
+            update=self.divergence.model_dump(include={"commits", "counts_keys"})
+        )
         # The appends themselves change the timestamp settings.
         changed = {name for name, _ in topic.effective_settings.items() ^ self._settings.items()}
         is_unchanged = asked == self.divergence and changed <= FOREIGN_TIMES.keys()
@@ -89,16 +122,13 @@ class Comparison:
             return page
         return page._replace(batches=await self._translate(self.rule, range_.topic, page.batches))
 
-    async def advance(self, progress: Progress | None, deadline_s: float) -> bool:
-        """Read until the survivor's present end; False if time has run out. Raises LogError."""
+    async def advance(self, appends: Appends, reach: int | None, deadline_s: float) -> bool:
+        """Read until the survivor's present end; False if time has run out. Raises LogError.
+
+        Without compaction, it reads only `reach` offsets of the outage, unless that is None.
+        """
         divergence, difference = self.divergence, self.difference
         home, survivor, tp = self.rule.source, self._inspector.region, divergence.tp
-
-        def add_survivor(records: Sequence[LogRecord]) -> None:
-            self._outage_records += sum(r.offset >= divergence.promoted_at for r in records)
-            difference.add_survivor(
-                r for r in records if not (progress and progress.has_appended(r.offset))
-            )
 
         scans: list[tuple[str, LogRange, Callable[[Sequence[LogRecord]], None]]] = []
         if divergence.records:
@@ -111,18 +141,55 @@ class Comparison:
                 (survivor, LogRange(tp[0], *start), difference.add_other_partition)
                 for start in divergence.other_partitions.items()
             )
-            scans.append((survivor, LogRange(*tp, 0), add_survivor))
+            scans.append((survivor, LogRange(*tp, 0), partial(self._add_survivor, appends)))
         self._expires_s = now_s() + KEPT_S
         for region, range_, add in scans:
             if not await self._scan(region, range_, add, deadline_s):
                 return False
-        if is_table:
-            self.end = self._next_offsets[survivor, LogRange(*tp, 0)]
-            difference.may_lack_writes = await self._may_lack_writes(progress)
-            # After that, a key may have been deleted without a trace.
-            tombstone_s = limit(self._settings, "delete.retention.ms") / 1_000
-            self._expires_s = now_s() + min(KEPT_S, tombstone_s)
+        if not is_table:
+            return await self._search_outage(appends, reach, deadline_s)
+        self.end = self._next_offsets[survivor, LogRange(*tp, 0)]
+        self.are_keys_counted = True
+        start = (await self._inspector.bounds(survivor, *tp)).start_offset
+        difference.may_lack_writes = self._may_lack_writes(appends, start)
+        difference.mirrored = range(0) if start else self._mirrored
+        # After that, a key may have been deleted without a trace.
+        tombstone_s = limit(self._settings, "delete.retention.ms") / 1_000
+        self._expires_s = now_s() + min(KEPT_S, tombstone_s)
         return True
+
+    async def _search_outage(self, appends: Appends, reach: int | None, deadline_s: float) -> bool:
+        divergence = self.divergence
+        survivor = self._inspector.region
+        self.are_keys_counted = not self.difference.lacks_keys
+        if not self.difference.has_keys:
+            return True
+        starts = divergence.other_partitions | {divergence.partition: divergence.promoted_at}
+        for number, start in starts.items():
+            bounds = await self._inspector.bounds(survivor, divergence.topic, number)
+            end = bounds.last_stable_offset
+            if reach is not None and start + reach < end:
+                end = start + reach
+                self.are_keys_counted = False
+            add: Callable[[Sequence[LogRecord]], None] = self.difference.add_other_partition
+            if number == divergence.partition:
+                add = partial(self._add_survivor, appends)
+                self.end = end
+            outage = LogRange(divergence.topic, number, start, end)
+            if not await self._scan(survivor, outage, add, deadline_s):
+                return False
+        return True
+
+    def _add_survivor(self, appends: Appends, records: Sequence[LogRecord]) -> None:
+        written = []
+        for record in records:
+            is_new = record.offset >= self.divergence.promoted_at
+            self._outage_records += is_new
+            if is_new and any(each.has_appended(record.offset) for each in appends.earlier):
+                self.difference.add_appended([record])
+            elif not (appends.own and appends.own.has_appended(record.offset)):
+                written.append(record)
+        self.difference.add_survivor(written)
 
     async def _scan(
         self,
@@ -131,15 +198,17 @@ class Comparison:
         add: Callable[[Sequence[LogRecord]], None],
         deadline_s: float,
     ) -> bool:
-        offset = self._next_offsets.get((region, range_), range_.start)
+        is_home = region == self.rule.source
+        key = (region, range_ if is_home else range_._replace(end=None))  # the survivor's log grows
+        offset = self._next_offsets.get(key, range_.start)
         while range_.end is None or offset < range_.end:
             page = await self.page(region, range_._replace(start=offset))
-            if range_ == self._stranded:
+            if is_home and range_ == self._stranded:
                 self._check_sizes(page)
             for records in page.records():
                 add(records)
                 await asyncio.sleep(0)  # decoding must not hold up heartbeats
-            offset = self._next_offsets[region, range_] = page.next_offset
+            offset = self._next_offsets[key] = page.next_offset
             if page.is_last:
                 break
             if now_s() >= deadline_s:
@@ -154,14 +223,18 @@ class Comparison:
             if len(piece) > bytes_max and offset < page.next_offset:
                 self.too_large = offset
 
-    async def _may_lack_writes(self, progress: Progress | None) -> bool:
+    def _may_lack_writes(self, appends: Appends, start_offset: int) -> bool:
         """Offsets without a record may have held a tombstone, unless they are our own markers."""
         divergence, position = self.divergence, self._position
-        has_marker = bool(position and position.target_end and not position.is_at_least_once)
-        bounds = await self._inspector.bounds(self._inspector.region, *divergence.tp)
-        markers = has_marker + (progress.transactions if progress else 0)
+        mirrored_end = position and not position.is_at_least_once and position.target_end
+        has_marker = bool(mirrored_end and mirrored_end.offset == divergence.promoted_at)
+        markers = has_marker + sum(
+            progress.transactions
+            for progress in (appends.own, *appends.earlier)
+            if progress and progress.spans[0][0] >= divergence.promoted_at
+        )
         has_gaps = self.end - divergence.promoted_at > self._outage_records + markers
         age_ms = wall_ms() - (position.caught_up_ms if position else 0)
         is_old = may_have_lost_tombstones(self._settings, age_ms)
-        is_trimmed = bounds.start_offset > divergence.promoted_at + has_marker
+        is_trimmed = start_offset > divergence.promoted_at + has_marker
         return is_trimmed or (is_old and (has_gaps or bool(divergence.other_partitions)))

@@ -2,7 +2,7 @@
 
 import base64
 from enum import StrEnum
-from typing import Any
+from typing import Any, Final
 
 from pydantic import BaseModel, NonNegativeInt
 
@@ -13,8 +13,16 @@ class Choice(StrEnum):
     """What becomes of stranded records."""
 
     REPLAY = "replay"
+    MERGE = "merge"  # replay, except the keys that the survivor has written again
     SKIP = "skip"
     KEEP = "keep"  # the operator has accepted the difference: nothing is appended or passed over
+
+
+REPLAYING: Final = (Choice.REPLAY, Choice.MERGE)
+APPENDING: Final = (*REPLAYING, Choice.SKIP)
+
+Place = tuple[str, int, int]
+"""Names a divergence by its topic, its partition and its `stray`."""
 
 
 class Divergence(BaseModel):
@@ -27,6 +35,8 @@ class Divergence(BaseModel):
         tables_in_doubt: Keys that are not stranded may differ too.
         other_partitions: Their `promoted_at`, if the topic has grown, which moves keys.
         commits: Of each group, at home.
+        stray: Numbers the runs of stray writes from 1; 0 for the records from before the reversal.
+        counts_keys: The survivor is to look for stranded keys even if no choice depends on them.
     """
 
     topic: str
@@ -41,6 +51,13 @@ class Divergence(BaseModel):
     tables_in_doubt: bool = False
     other_partitions: dict[int, int] = {}
     commits: dict[str, int] = {}
+    stray: NonNegativeInt = 0
+    counts_keys: bool = False
+
+    @property
+    def place(self) -> Place:
+        """See `Place`."""
+        return self.topic, self.partition, self.stray
 
     @property
     def tp(self) -> TopicPartition:
@@ -99,23 +116,38 @@ class Finding(BaseModel):
 
     Attributes:
         differing_keys: Stranded keys that have not been written since the promotion.
+        rewritten_keys: Those that have; at least these, unless `are_keys_counted`.
+        deleted_keys: The survivor has deleted them, and their tombstones have expired.
+        home_only_keys: It has deleted them in the same way, or else never had them.
+        has_registered_schemas: Reading the home's records may have added their schemas here.
         is_partial: The table has too many keys, so only the stranded ones were compared.
         appended: Records that this failback has appended so far.
     """
 
     topic: str
     partition: int
+    stray: int = 0
     differing_keys: Keys = Keys()
+    rewritten_keys: Keys = Keys()
+    are_keys_counted: bool = False
+    deleted_keys: Keys = Keys()
+    home_only_keys: Keys = Keys()
+    has_registered_schemas: bool = False
     is_partial: bool = False
     appended: int = 0
     outcomes: dict[Choice, Outcome] = {}
+
+    @property
+    def place(self) -> Place:
+        """See `Place`."""
+        return self.topic, self.partition, self.stray
 
 
 class Progress(BaseModel):
     """How far a partition's appends have come. It is committed with them.
 
     Attributes:
-        next_offsets: Where to go on reading, by region.
+        next_offsets: Where to go on reading, by region or other origin of records.
         spans: The offsets that the appended records have taken, with their commit markers.
     """
 

@@ -12,7 +12,12 @@ from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.model.seams import Reversal
 from streams.mirror.model.timing import now_s
 from streams.mirror.positions.reader import SlotReader
-from streams.mirror.positions.records import Position, is_position_key, read_positions
+from streams.mirror.positions.records import (
+    Position,
+    begun_reversal,
+    is_position_key,
+    read_positions,
+)
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.stranded.appender import (
@@ -22,16 +27,27 @@ from streams.mirror.stranded.appender import (
     failback_writer,
     read_progress,
 )
-from streams.mirror.stranded.comparison import KEPT_S, Comparison, Promoted, Translate
+from streams.mirror.stranded.comparison import (
+    COUNTED_OFFSETS,
+    KEPT_S,
+    Appends,
+    Comparison,
+    Promoted,
+    Translate,
+)
 from streams.mirror.stranded.difference import MEMORY_BYTES_MAX, Reader
 from streams.mirror.stranded.model import (
+    APPENDING,
+    REPLAYING,
     Choice,
     Divergence,
     Finding,
     Outcome,
+    Place,
     Progress,
     Reconciliation,
 )
+from streams.mirror.stranded.stray_writes import RUNS_MAX
 from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.plan import Change
 from streams.mirror.topics.restorer import Restorer
@@ -63,22 +79,22 @@ class Reconciler:
         self._change_log = change_log
         self._restorer = restorer
         self._turn = asyncio.Lock()
-        self._comparisons: dict[TopicPartition, Comparison] = {}  # the least recent first
+        self._comparisons: dict[Place, Comparison] = {}  # the least recent first
         self._eviction: asyncio.TimerHandle | None = None
 
     async def compare(self, request: Reconciliation) -> list[Finding]:
         """Say what each choice would do. It writes only the lost markers of an earlier command."""
         async with self._turn:
-            tps = [divergence.tp for divergence in request.partitions]
-            await end_hanging(self._log, self._inspector.region, request.home, tps)
+            await end_hanging(self._log, self._inspector.region, request.home, request.partitions)
             stored = await read_progress(self._log, request.home)
             positions = await self._positions(request.home)
             commits = await committed_offsets(self._log)
             deadline_s, findings = now_s() + REQUEST_S, list[Finding]()
             for divergence in request.partitions:
-                progress = _progress_of(divergence, stored)
+                appends = _appends_of(divergence, stored)
+                progress = appends.own
                 comparison = await self._comparison(request.home, divergence, positions)
-                if not await comparison.advance(progress, deadline_s):
+                if not await comparison.advance(appends, _reach(request, divergence), deadline_s):
                     break
                 readers = await self._readers(request, divergence, commits)
                 findings.append(_finding(comparison, request.choices, progress, readers))
@@ -97,19 +113,22 @@ class Reconciler:
 
         The topics then take any timestamp, until the command has their settings restored.
         """
-        if request.choices not in ([Choice.REPLAY], [Choice.SKIP]):
-            raise InvalidChangeError("choices", request.choices, "give either replay or skip")
+        if len(request.choices) != 1 or request.choices[0] not in APPENDING:
+            raise InvalidChangeError(
+                "choices", request.choices, "give one of replay, merge and skip"
+            )
         (choice,), home, region = request.choices, request.home, self._inspector.region
         async with self._turn, failback_writer(self._log, region, home) as (writer, stored):
             positions = await self._positions(home)
             deadline_s, findings = now_s() + REQUEST_S, list[Finding]()
             for divergence in request.partitions:
                 await self._confirm(home, divergence)
-                progress = _progress_of(divergence, stored)
+                appends = _appends_of(divergence, stored)
+                progress = appends.own
                 if conflict := _conflict(progress, choice):
                     raise InvalidChangeError("stranded", choice.value, conflict)
                 comparison = await self._comparison(home, divergence, positions)
-                if not await comparison.advance(progress, deadline_s):
+                if not await comparison.advance(appends, _reach(request, divergence), deadline_s):
                     break
                 if count := comparison.difference.append_count(choice):
                     progress = progress or await self._begin(home, divergence, choice, count)
@@ -119,7 +138,7 @@ class Reconciler:
                     appender = Appender(self._inspector, writer, comparison, progress)
                     if not await appender.run(deadline_s):
                         break
-                    progress = appender.progress
+                    progress = stored[divergence.place] = appender.progress
                 findings.append(_finding(comparison, [choice], progress, {}))
                 if now_s() >= deadline_s:
                     break
@@ -130,7 +149,9 @@ class Reconciler:
         reply = await self._inspector.queries.ask(home, "reversal", {"topic": divergence.topic})
         reversal = Reversal.from_json(reply["reversal"]) if reply["reversal"] else None
         stored = reversal and reversal.partition(reversal[:2], divergence.partition)
-        if not (reversal and stored) or (reversal.topic_id, *stored[:3]) != divergence.identity:
+        runs = [stored[:3], *(stray[:3] for stray in stored.strays)] if stored else []
+        asked = runs[divergence.stray] if divergence.stray < len(runs) else ()
+        if not reversal or (reversal.topic_id, *asked) != divergence.identity:
             remedy = f"{home} has not found these records stranded: repeat the command"
             raise InvalidChangeError("partitions", "{}/{}".format(*divergence.tp), remedy)
 
@@ -158,15 +179,19 @@ class Reconciler:
         topic = described(await self._log.inspect_topics([name]), name)
         if not may_be_same(divergence.survivor_id, topic.info.topic_id):
             raise InvalidChangeError("topic", name, "it was recreated: see `dwcp mirror status`")
-        comparison = kept.pop(divergence.tp, None)
+        comparison = kept.pop(divergence.place, None)
         if comparison is None or not comparison.serves(divergence, topic):
             rule = self._rules.rule_of(home, name) or Rule(home, name)
-            promoted = Promoted(topic, rule, positions.get(divergence.tp))
+            position = positions.get(divergence.tp)
+            reversal = begun_reversal(
+                self._rules.reversals.get(key), divergence.partition, position
+            )
+            promoted = Promoted(topic, rule, position, reversal)
             comparison = Comparison(self._inspector, divergence, promoted, self._translate)
         while sum(other.difference.size_bytes for other in kept.values()) > MEMORY_BYTES_MAX // 2:
             del kept[next(iter(kept))]
         if divergence.may_differ:
-            kept[divergence.tp] = comparison
+            kept[divergence.place] = comparison
         if self._eviction is not None:
             self._eviction.cancel()
         self._eviction = asyncio.get_running_loop().call_later(KEPT_S, kept.clear)
@@ -192,6 +217,8 @@ class Reconciler:
             elif offset is not None and may_stay and home_offset <= divergence.to_offset:
                 read = LogRange(*tp, divergence.promoted_at, offset)
                 reader = reader._replace(outage_read=await self._count(region, read))
+            if divergence.stray:  # the partition's first divergence has counted these
+                reader = reader._replace(rewound=0, outage_read=0)
             readers[group] = reader
         return readers
 
@@ -202,12 +229,23 @@ class Reconciler:
         return len(window.records) + window.unread_offsets
 
 
-def _progress_of(
-    divergence: Divergence, stored: Mapping[TopicPartition, Progress]
-) -> Progress | None:
-    progress = stored.get(divergence.tp)
-    is_ours = progress is not None and progress.identity == divergence.identity
-    return progress if progress and is_ours and progress.records else None
+def _appends_of(divergence: Divergence, stored: Mapping[Place, Progress]) -> Appends:
+    own = stored.get(divergence.place)
+    if own and not (own.records and own.identity == divergence.identity):
+        own = None
+    earlier = (
+        stored.get((*divergence.tp, stray)) for stray in range(min(divergence.stray, RUNS_MAX))
+    )
+    return Appends(
+        own, [p for p in earlier if p and p.records and p.identity[0] == divergence.survivor_id]
+    )
+
+
+def _reach(request: Reconciliation, divergence: Divergence) -> int | None:
+    """See `Comparison.advance`. Behind the fence, only `merge` is worth reading the outage for."""
+    if Choice.MERGE in request.choices:
+        return None
+    return COUNTED_OFFSETS if divergence.counts_keys else 0
 
 
 def _conflict(progress: Progress | None, choice: Choice) -> str:
@@ -227,6 +265,12 @@ def _finding(
         topic=topic,
         partition=partition,
         differing_keys=difference.differing_keys(),
+        stray=comparison.divergence.stray,
+        rewritten_keys=difference.rewritten_keys(),
+        are_keys_counted=comparison.are_keys_counted,
+        deleted_keys=difference.deleted_keys(),
+        home_only_keys=difference.home_only_keys(),
+        has_registered_schemas=comparison.rule.schema_ids and comparison.divergence.may_differ,
         is_partial=difference.is_partial,
         appended=progress.records if progress else 0,
     )
@@ -238,7 +282,9 @@ def _finding(
             groups={group: effects[reader] for group, reader in readers.items()},
             problems=[*filter(None, [_conflict(progress, choice)])],
         )
-        if choice is Choice.REPLAY and comparison.too_large is not None:
+        if choice is Choice.MERGE and difference.lacks_keys:
+            outcome.problems.append("too many keys are stranded to merge them: replay or skip")
+        if choice in REPLAYING and comparison.too_large is not None:
             text = f"the stranded record at offset {comparison.too_large} is too large"
             outcome.problems.append(f"{text}: raise the topic's max.message.bytes")
     return finding

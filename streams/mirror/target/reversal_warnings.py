@@ -5,12 +5,15 @@ from collections.abc import Iterable, Mapping
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import TABLES_IN_DOUBT, Reversal, ReversedPartition
 from streams.mirror.positions.records import begun_reversal
+from streams.mirror.target.evidence import foreign_records
 from streams.mirror.target.partition import Partition
 
 
 def warn_of_reversal(partition: Partition, planned: ReversedPartition) -> None:
     """Add the warnings with which a reversed partition begins."""
     name, source = "{}/{}".format(*partition.target), partition.topic.rule.source
+    # The reversal has accounted for all that the partition holds.
+    partition.clear_warnings(lambda warning: warning.cause == Cause.FOREIGN_RECORDS)
     if planned.unreplicated:
         tables = "" if partition.topic.tombstone_ms is None else ", so the two tables differ"
         text = (
@@ -42,9 +45,20 @@ def clear_reconciled(partitions: Iterable[Partition], reversals: Mapping[str, Re
         if partition.warnings:
             reversal = reversals.get(f"{partition.topic.rule.source}/{partition.topic.name}")
             begun = begun_reversal(reversal, partition.number, partition.valid_position)
+            if begun is not None and begun.reconciled_strays:
+                _clear_strays(partition, begun)
             if begun is not None and begun.is_reconciled and not begun.tables_in_doubt:
                 partition.clear_warnings(_is_unreplicated)
                 partition.clear_warnings(lambda warning: warning.is_table_doubt)
+
+
+def _clear_strays(partition: Partition, begun: ReversedPartition) -> None:
+    """A warning about any later write stays."""
+    resolved = {
+        foreign_records(partition.target, stray.target, may_be_repeats=partition.is_at_least_once)
+        for stray in begun.reconciled_strays
+    }
+    partition.clear_warnings(resolved.__contains__)
 
 
 def _is_unreplicated(warning: Problem) -> bool:

@@ -1,7 +1,7 @@
 """Translates offsets of other regions' topics to those of their mirror topics here, and back."""
 
 import contextlib
-from collections.abc import Awaitable, Callable, Hashable, Mapping
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -104,6 +104,18 @@ def is_compacted(topic: TopicDescription) -> bool:
     return "compact" in topic.effective_settings.get("cleanup.policy", "")
 
 
+def rest_of(holes: Iterable[Hole], source: int, target: int) -> list[Hole]:
+    """Return what is left of some holes after a pair of offsets that correspond."""
+    rest = []
+    for hole in holes:
+        if hole.target >= target:
+            rest.append(hole)
+        elif hole.target_end is None or hole.target_end > target:
+            start = min(max(hole.source, source), hole.source_end)
+            rest.append(hole._replace(source=start, target=target))
+    return rest
+
+
 class Translator:
     """Translates so that no record is skipped. All coroutines raise `LogError`.
 
@@ -174,6 +186,14 @@ class Translator:
 
         If `is_final`, the reader stays at `offset`, so it pays to read records for an exact result.
         """
+        located = await self._locate(copy, offset, in_copy=in_copy, is_final=is_final)
+        if in_copy or copy.reversal is None or located.offset < copy.reconciled_end:
+            return located
+        is_at_seam = offset < copy.reversal.source and located.offset == copy.reconciled_end > 0
+        passed = copy.reversal.past_strays(copy.reversal.source if is_at_seam else offset)
+        return located._replace(offset=max(located.offset, passed))
+
+    async def _locate(self, copy: Copy, offset: int, *, in_copy: bool, is_final: bool) -> Located:
         coarse = _translated(copy.map, offset, in_copy=in_copy)
         hole = copy.map.hole_at(offset, copy.position.offset, in_copy=in_copy)
         if (seam := copy.position.seam) is not None:
@@ -277,6 +297,8 @@ class Translator:
         holes = copy.map.unexplained(copy.position.offset)
         if copy.name == copy.origin.topic and (head := await self._own_head(copy, start)):
             holes.insert(0, head)
+        if copy.reversal and (strays := copy.reversal.reconciled_strays):
+            holes = rest_of(holes, strays[-1].source, strays[-1].target_end)
         for hole in holes:
             if max(start, hole.target) < min(end, hole.target_end or end):
                 offset = await self._first_foreign_in(copy, hole, max(start, hole.target))

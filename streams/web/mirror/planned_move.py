@@ -54,7 +54,13 @@ def add_planned_move_routes(
     async def on_cutover(request: web.Request) -> web.Response:
         texts = dict.fromkeys(("from", "topic", "step", "waiting", "stranded"), "")
         flags = {"reverse": True, "begin": False, "accept_warnings": False, "reconciled": False}
-        lists: Json = {"producers": [], "groups": [], "moved": [], "unequal": []}
+        lists: Json = {
+            "producers": [],
+            "groups": [],
+            "moved": [],
+            "unequal": [],
+            "stranded_topics": [],
+        }
         fields = await read_options(request, mirror, texts | flags | lists)
         asked = parsed(
             Request, fields | {name: fields[name] or None for name in ("step", "stranded")}
@@ -66,7 +72,7 @@ def add_planned_move_routes(
         if asked.step is None:
             raise InvalidChangeError("step", "", f"choose one of {', '.join(Step)}")
         async with turn:
-            return web.json_response({"warnings": await coordinator.enter(asked.step)})
+            return web.json_response((await coordinator.enter(asked.step)).model_dump(mode="json"))
 
     app.router.add_post("/mirror/cutover", on_cutover)
     app.router.add_post("/mirror/fence", partial(_fence, mirror))

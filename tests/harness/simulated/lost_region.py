@@ -149,6 +149,7 @@ class Loss(Flows):
     async def begin(self, shared, settings=None, **commits):
         self.kafka["east"].create("t", 1, {"retention.ms": "-1"} | (settings or {}))
         self.write("east", shared, **commits)
+        await pause_s(1)  # so that `at: latest` leaves them out
         await self.protect()
         await pause_s(8)
 

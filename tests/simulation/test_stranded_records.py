@@ -1,0 +1,175 @@
+"""Stray writes, the choice for each topic, and the proof that ends a failback, in virtual time."""
+
+from functools import partial
+
+import pytest
+
+from tests.harness.oracles.round_trip import saved_records
+from tests.harness.simulated.lost_region import Loss
+from tests.harness.waiting import pause_s
+
+COMPACTED = {"cleanup.policy": "compact"}
+SHORT_LIVED = COMPACTED | {"delete.retention.ms": "30000"}
+
+
+@pytest.fixture(params=["linked", "direct"])
+def loss(mirrors, request):
+    return Loss(mirrors, is_direct=request.param == "direct")
+
+
+async def wait_for_consumers(loss, *writes, **fields):
+    """Let a command stop at `consumers`, and write to either region meanwhile."""
+    loss.regions.west.groups_with_members.add("billing")
+    assert (await loss.come_back(10, **fields)).step == "consumers"
+    for region, words in writes:
+        loss.write(region, words)
+        await pause_s(8)
+    loss.catch_up("west", "billing")
+    loss.regions.west.groups_with_members.clear()
+
+
+@pytest.mark.parametrize("transactions", [True, False])
+@pytest.mark.parametrize(("choice", "appended"), [("replay", " S X Y"), ("skip", "")])
+async def test_a_stray_write_is_a_stranded_record(loss, choice, appended, transactions, tmp_path):
+    loss.options |= {"transactions": transactions}
+    await loss.begin("a", billing=1)
+    await loss.lose("S", "b")
+    await wait_for_consumers(loss, ("east", "X"), ("west", "c d"), ("east", "Y"), stranded=choice)
+    await loss.restart()
+
+    report = await loss.come_back(path=(path := tmp_path / "saved.jsonl"))
+
+    assert report.ok, report.waiting
+    effect = report.stranded.choices[choice].groups["billing"]
+    assert (effect.would_repeat, effect.would_skip) == (0, 0 if appended else 3)
+    assert [record["value"] for record in saved_records(path)] == ["S", "X", "Y"]
+    assert loss.read("west") == "a b c d" + appended
+    assert loss.read("east", "billing") == appended.strip()
+    assert await loss.verdict() == "ready"
+
+
+@pytest.mark.parametrize(
+    ("choice", "table"), [("replay", "w=stray x=stray y=late"), ("skip", "x=old y=late")]
+)
+async def test_stray_writes_leave_equal_tables(loss, choice, table):
+    await loss.begin("x=old", COMPACTED, billing=1)
+    await loss.lose("x=lost", "y=away")
+    writes = ("east", "x=stray y=stray"), ("west", "y=late"), ("east", "w=stray")
+    await wait_for_consumers(loss, *writes, stranded=choice)
+
+    assert (await loss.come_back()).ok
+
+    assert loss.table("east") == loss.table("west") == table
+    assert await loss.verdict() == "ready"
+
+
+async def test_a_stray_write_needs_a_choice_like_any_stranded_record(loss):
+    await loss.begin("a", billing=1)
+    await loss.lose("", "b")
+    await wait_for_consumers(loss, ("east", "X"))
+    (problem,) = (await loss.planned()).report.problems
+    assert "--stranded replay" in problem
+
+
+async def test_one_command_replays_one_topic_of_a_group_and_skips_another(loss):
+    def resend():
+        loss.regions.east.write("resent", "R")
+        loss.regions.west.write("resent", "R2")
+        loss.catch_up("west", "billing", "resent")
+
+    loss.kafka["east"].create("resent", 1, {})
+    await loss.begin("a", billing=1)
+    await loss.lose("S", "b", read_in_west=["billing"], meanwhile=resend)
+    assert not (await loss.planned(stranded_topics=["res*=skip"])).report.ok
+    mistyped = await loss.planned(stranded="replay", stranded_topics=["rsent=skip"])
+    assert "rsent=skip" in mistyped.report.problems[0]
+
+    report = await loss.come_back(stranded="replay", stranded_topics=["res*=skip"])
+
+    assert report.ok
+    assert report.stranded.topics == {"resent": "skip", "t": "replay"}
+    assert (loss.read("west"), loss.regions.west.values("resent")) == ("a b S", "R2")
+    assert loss.read("east", "billing") == "S"
+    assert loss.kafka["east"].unread("billing", "resent") == {0: {}}
+
+
+@pytest.mark.parametrize(("named", "last"), [([], "1"), (["*-changelog=replay"], "2")])
+async def test_a_changelog_is_skipped_unless_it_is_named(loss, named, last):
+    changelog = "billing-counts-changelog"
+    loss.kafka["east"].create(changelog, 1, COMPACTED)
+    loss.regions.east.write(changelog, "1")
+    await loss.begin("a", billing=1)
+    await loss.lose("S", meanwhile=partial(loss.regions.east.write, changelog, "2"))
+
+    assert (await loss.come_back(stranded="replay", stranded_topics=named)).ok
+
+    assert loss.read("west") == "a S"
+    assert loss.regions.east.values(changelog).endswith(last)
+
+
+@pytest.mark.parametrize(
+    ("choice", "appended"), [("replay", "17=placed 18=placed"), ("merge", "18=placed")]
+)
+async def test_the_plan_counts_keys_that_were_written_again(loss, choice, appended):
+    await loss.begin("18=new", billing=1)
+    await loss.lose("17=placed 18=placed", "17=cancelled", read_in_west=["billing"])
+    plan = (await loss.planned()).report.stranded
+    assert plan.partitions[0].rewritten_keys.first == ["17"]
+    assert plan.choices[choice].groups["billing"].would_skip == (choice == "merge")
+
+    assert (await loss.come_back(stranded=choice)).ok
+
+    assert loss.read("east", "billing") == appended
+
+
+async def lose_for_long(loss, away):
+    await loss.lose("", away, meanwhile=partial(loss.clean, "west"))
+    await pause_s(40)
+
+
+async def test_new_keys_of_a_long_outage_are_no_difference(loss):
+    await loss.begin("x=old", SHORT_LIVED)
+    await lose_for_long(loss, "y=new z=new")
+
+    report = await loss.come_back()
+
+    assert (report.ok, report.warnings) == (True, [])
+    assert report.proof.tables.equal == ["t/0"]
+    assert await loss.verdict() == "ready"
+
+
+async def test_a_key_stays_deleted_after_its_tombstone_has_expired(loss):
+    await loss.begin("x=old y=old z=old", SHORT_LIVED)
+    for deleted, table in (("x= w=1", "w=1 y=old z=old"), ("y= w=2", "w=2 z=old")):
+        await lose_for_long(loss, deleted)
+
+        assert (await loss.come_back()).ok
+
+        assert loss.table("east") == loss.table("west") == table
+        assert await loss.verdict() == "ready"
+
+
+async def test_a_key_that_was_never_mirrored_is_not_deleted(loss):
+    loss.options |= {"at": "latest"}
+    await loss.begin("x=old", SHORT_LIVED)
+    loss.write("east", "y=old")
+    await pause_s(8)
+    await lose_for_long(loss, "y= z=new")
+    assert "1 key (x)" in (await loss.planned()).report.problems[0]
+
+    assert (await loss.come_back(accept_warnings=True)).ok
+
+    assert loss.table("east") == "x=old z=new"
+    assert await loss.verdict() == "at risk"
+
+
+async def test_tables_that_differ_unforeseen_are_not_ready_until_that_is_accepted(loss):
+    await loss.begin("x=old y=old", COMPACTED)
+    await loss.lose("", "z=away", meanwhile=partial(loss.regions.east.truncate, "t", 0, 1))
+
+    report = await loss.come_back(accept_warnings=True)
+
+    assert report.proof.tables.different == ["t/0"]
+    assert await loss.verdict() == "at risk"
+    await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
+    assert await loss.verdict() == "ready"
