@@ -17,6 +17,7 @@ from typing_extensions import is_typeddict
 from streams.mirror.model import readiness_rows
 from streams.web.answers import (
     common,
+    cutover,
     failover,
     federation,
     keys,
@@ -34,6 +35,7 @@ _SCHEMAS: Final = "#/components/schemas/"
 _MEDIA_TYPES: Final = {"json": "application/json", "lines": "application/x-ndjson"}
 _MODULES: Final = (
     common,
+    cutover,
     failover,
     federation,
     keys,

@@ -479,13 +479,13 @@ paths:
       summary: Make a same-named mirror topic a normal topic, unless it may lack records
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: eu-west, topic: orders, force: false}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [TopicPromotion]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/reverse:
     post:
       summary: Mirror a topic that another region has promoted back to here, and list what never left
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}, {name: show, in: query, description: "In a dry run for `from` and `topics`, list only the changes to their settings", schema: {type: string, enum: [settings]}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topic: orders, force: false}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [TopicReversal, PlannedSettings]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/forget-acls:
     post:
       summary: Stop reporting the grants and fences that have disappeared or cannot be checked
@@ -501,40 +501,40 @@ paths:
       summary: Store the step that a cutover has reached; grant and aborting are also carried out
       parameters: [{name: dry_run, in: query, description: Return the plan, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: eu-west, topic: orders, step: fence, begin: true}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [StepAnswer, Plan]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/fence:
     post:
       summary: Deny producers their writes to topics, or lift that
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: eu-west, topics: [orders], lift: false}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [FenceAcls]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/handover:
     post:
       summary: At the source of a cutover, record its beginning, handover or end, or abort it without the target
       parameters: [{name: dry_run, in: query, description: Only check, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {target: eu-west, topic: orders, action: abort}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [HandoverAnswer]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/stranded:
     post:
       summary: A page of the records that never reached the region which has promoted a topic
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topic: orders, partition: 0, offset: 0}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [StrandedPage]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/reconcile:
     post:
       summary: In the surviving region, replay or skip the stranded records of a cutover plan's divergences
       parameters: [{name: dry_run, in: query, description: Say what each choice would do, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {home: eu-west, choices: [skip], partitions: []}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [Findings]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/settings/undo:
     post:
       summary: Give promoted topics their timestamp settings back
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: us-east, topics: [orders]}}}}
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [SettingsWarnings]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/settled:
     get:
       summary: Answers once this node can commit nothing that the rules forbid; nodes ask each other
       parameters: [{name: from, in: query, required: true, description: The source region, schema: {type: string}}]
-      responses: {"200": {$ref: "#/components/responses/Object"}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
+      responses: {"200": {json: [Direction]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/translate:
     get:
       summary: Offsets of a source topic as offsets of its mirror topic here, or back

@@ -15,6 +15,7 @@ from streams.mirror.protocol.mirrormaker_records import (
     GroupCheckpoint,
     checkpoint_record,
 )
+from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror import SLOTS
 from tests.harness.simulated.mirror_files import IDENTITY, file_config
 from tests.harness.simulated.mirror_regions import COPY, SOURCE
@@ -398,3 +399,15 @@ async def test_a_copy_without_any_position_is_given_its_offset(sites):
     sites.produce(sites.west, "a b", COPY, time_ms=1)
     (problem,) = (await examine(sites)).problems
     assert problem.text.endswith("`dwcp mirror resume --at next` continues at offset 3")
+
+
+@pytest.mark.parametrize("settings", [{}, COMPACT])
+@pytest.mark.parametrize("choice", ["replay", "skip"])
+async def test_the_stranded_records_of_a_failback_are_not_missing(mirrors, choice, settings):
+    loss = Loss(mirrors, is_direct=True)
+    await loss.begin("x=1", settings, billing=1)
+    await loss.lose("x=2 y=2", "z=3", read_in_west=["billing"])
+    await loss.come_back(stranded=choice)
+    assert await loss.verdict() == "ready"
+
+    assert (await examine(mirrors, SYNCED + IDENTITY)).problems == []

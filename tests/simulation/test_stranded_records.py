@@ -6,6 +6,7 @@ import pytest
 
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.simulated.lost_region import Loss
+from tests.harness.simulated.mirror_commands import verify
 from tests.harness.waiting import pause_s
 
 COMPACTED = {"cleanup.policy": "compact"}
@@ -173,3 +174,34 @@ async def test_tables_that_differ_unforeseen_are_not_ready_until_that_is_accepte
     assert await loss.verdict() == "at risk"
     await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
     assert await loss.verdict() == "ready"
+
+
+@pytest.mark.parametrize(("settings", "compared"), [({}, (4, 0)), (COMPACTED, (0, 5))])
+async def test_verify_compares_the_outage_and_the_replay(loss, settings, compared):
+    await loss.begin("a", settings, billing=1)
+    await loss.lose("S", "b")
+    await wait_for_consumers(loss, ("east", "X"), ("west", "c"), stranded="replay")
+    proof = (await loss.come_back()).proof
+    await pause_s(15)
+
+    result = await verify(loss.regions)
+
+    assert result["ok"]
+    assert (result["records"], result["table_keys"]) == compared
+    assert dict(proof.appends) == {"planned": 2, "actual": 2}
+    assert dict(proof.duplicates["billing"]) == {"planned": 0, "actual": 0}
+    log = loss.regions.west._partition("t", 0)
+    log.records = [record for record in log.records if record.key != b"b"]
+    assert not (await verify(loss.regions))["ok"]
+
+
+async def test_it_waits_for_the_transaction_of_a_dead_producer(loss):
+    await loss.begin("a")
+    await loss.lose("S")
+    loss.regions.east.open_transactions["t", 0] = 1
+    command = await loss.planned(stranded="replay")
+    waiting = loss.regions.run(command.await_transactions(60))
+    await pause_s(20)
+    loss.regions.east.open_transactions.clear()
+    await waiting
+    assert (command.report.ok, command.report.stranded.records) == (True, 1)

@@ -132,8 +132,20 @@ async def _verify(
     result |= await _without_repeats(result, plan, source, url, access)
     result |= {"not_copied": [*_not_copied(plan, ends)], "silent": plan.get("silent", [])}
     result |= _before_the_ranges(plan.get("partitions", ()))
+    return result | _verdict(result, plan, ends)
+
+
+def _verdict(result: Json, plan: Json, ends: dict[tuple[str, int], Json]) -> Json:
     has_faults = any(result[name] for name in _FAULTS)
-    return result | {"ok": (bool(result["records"]) or _is_purged(plan, ends)) and not has_faults}
+    is_compared = bool(result["records"]) or _is_purged(plan, ends)
+    partitions = plan.get("partitions", ())
+    failed_back = [row for row in partitions if row.get("has_failed_back")]
+    if not failed_back:
+        return {"ok": is_compared and not has_faults}
+    # An outage may have had no records.
+    is_compared |= len(failed_back) == len(partitions) and not result["gone"]
+    keys = sum(row.get("table_keys") or 0 for row in failed_back)
+    return {"ok": is_compared and not has_faults, "table_keys": keys}
 
 
 async def _without_repeats(
@@ -268,8 +280,12 @@ def _lines(result: Json) -> Iterator[str]:
 
 def _summary(result: Json) -> str:
     text = f"{result['records']:,} records are the same"
+    if result.get("table_keys"):
+        text = f"{result['table_keys']:,} keys of compacted topics and {text}"
     if result["different"] or result["known_differences"]:
         text += ", but others differ"
+    elif result["ok"] and "table_keys" in result:
+        text += ", after the failback"
     elif result["ok"] and not result["records"] and is_service_log(result["topic"]):
         text = "no records to compare: the log was trimmed"
     elif result["ok"] and not result["records"]:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
 from schemas.errors import ResidencyError
-from streams.mirror.inspection import tables
+from streams.mirror.inspection import failback_ranges, tables
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Before
@@ -74,6 +74,9 @@ class Handovers:
             "promoted": self._answer_promoted,
             "handover": self._answer_handover,
             "reversal": self._answer_reversal,
+            failback_ranges.QUERY: partial(
+                failback_ranges.answer_failback_ranges, log_, translator
+            ),
             tables.QUERY: partial(tables.answer_table, self.inspector),
         }
 

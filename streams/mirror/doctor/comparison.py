@@ -72,17 +72,21 @@ class CopyComparison:
 
     Args:
         owed: The source offsets that the copy must hold, besides those between its own records.
+        reversed_at: The source offset before which a failback may have left stranded records.
 
     Attributes:
         source_offsets: What was compared; `copy_offsets` likewise.
         missing: Source records that the copy lacks, unless compaction explains that.
+        stranded: Source records that it lacks because of a failback.
         repeats: The copy's records that it holds more often than the source.
         foreign: Its records that are not committed in the source.
         lag: The source's later records; offsets, where they were not read.
         doubt: Why one of `counts` is unknown.
     """
 
-    def __init__(self, source: Excerpt, copy: Excerpt, owed: range, *, has_times: bool) -> None:
+    def __init__(
+        self, source: Excerpt, copy: Excerpt, owed: range, *, has_times: bool, reversed_at: int = 0
+    ) -> None:
         self._source, self._copy, self._has_times = source, copy, has_times
         originals = [record.digest(has_times=has_times) for record in source.records]
         copies = [record.digest(has_times=has_times) for record in copy.records]
@@ -98,6 +102,11 @@ class CopyComparison:
         self.copy_offsets = range(copy_start, copy.offsets.stop)
         self._copies = copies
         self._cleaned = self._cleaned_away(unpaired)
+        # A log loses records only at its ends, so a gap after its first record was always there.
+        intact_from = paired[0].offset if paired else end
+        earlier = range(intact_from if copy.bounds.start_offset else 0, reversed_at)
+        self.stranded = {r for r in unpaired if r.offset in earlier} - self._cleaned
+        self._cleaned |= self.stranded
         self._originals = [record for record in originals if record.offset < end]
         self.compared = len(self._originals)
         self.lag = len(originals) - self.compared
@@ -155,7 +164,8 @@ class CopyComparison:
         """Count what a consumer skips and repeats here, if it moves between `covers` offsets."""
         unread = [record for record in self._originals if record.offset >= source_offset]
         ahead = [record for record in self._copies if record.offset >= copy_offset]
-        skipped = {*_unpaired(unread, ahead)} - self._cleaned
+        stranded = {record.content for record in self.stranded}
+        skipped = {r for r in _unpaired(unread, ahead) if r.content not in stranded} - self._cleaned
         surplus = _unpaired(ahead, unread)
         repeated: int | None = sum(record.content in self._occurrences for record in surplus)
         if self._source.may_be_cleaned:

@@ -33,7 +33,7 @@ from streams.mirror.mirrormaker.takeover import Takeover
 from streams.mirror.model.copy_status import total
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import policies
-from streams.mirror.model.seams import Seam
+from streams.mirror.model.seams import Before, Seam
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json, Queries
@@ -157,7 +157,7 @@ class Examination:
         is_writing = bounds.last_stable_offset < bounds.high_watermark
         owed_to = 0 if is_writing or passed > source_bounds.high_watermark else passed
         owed = range(await _owed_from(topic, source, bounds), owed_to)
-        pair = PartitionPair(source, copy, owed, self.report.window)
+        pair = PartitionPair(source, copy, owed, self.report.window, _reversed_at(position))
         try:
             comparison = await pair.compare_end()
         except IncomparableError:
@@ -196,7 +196,8 @@ class Examination:
         """Report whether DWCP could go on; return the source offset that it has passed."""
         tp, offset = partition.tp, position.offset
         name = "{}/{}".format(*tp)
-        self.report.notes += map(str, position.warnings)
+        self.report.notes += (str(each) for each in position.warnings if not each.is_table_doubt)
+        self.report.problems += (each for each in position.warnings if each.is_table_doubt)
         if not may_be_same(position.topic_id, partition.topic.source.info.topic_id):
             self.report.add(Cause.TOPIC_RECREATED, f"{tp[0]} is not the topic that was copied")
             return 0
@@ -288,6 +289,9 @@ class Examination:
         row.target_offsets = comparison.copy_offsets.start, comparison.copy_offsets.stop
         if comparison.doubt:
             self.report.add(Finding.UNKNOWN, f"{name}: {comparison.doubt}")
+        if comparison.stranded:
+            text = f"{records(len(comparison.stranded))} from before its last reversal"
+            self.report.notes.append(f"{name} lacks {text}, as after a failback's replay or skip")
         if row.missing:
             first = f"from source offset {comparison.missing[0].offset} on"
             self.report.add(
@@ -303,6 +307,14 @@ class Examination:
                 f"from offset {comparison.foreign[0].offset} on"
             )
             self.report.add(Cause.FOREIGN_RECORDS, text)
+
+
+def _reversed_at(position: Position | None) -> int:
+    """A reversal that has left out any other than reconciled records has a warning."""
+    if position is None or position.seam is None or position.seam.before != Before.REVERSED:
+        return 0
+    has_skipped = any(warning.cause == Cause.RECORDS_SKIPPED for warning in position.warnings)
+    return 0 if has_skipped else position.seam.source
 
 
 async def _owed_from(topic: MirroredTopic, source: Side, copy: PartitionOffsets) -> int:

@@ -72,11 +72,14 @@ class Side(NamedTuple):
 class PartitionPair:
     """Compares windows of `window` offsets; see `CopyComparison`. Coroutines raise LogError."""
 
-    def __init__(self, source: Side, copy: Side, owed: range, window: int) -> None:
+    def __init__(
+        self, source: Side, copy: Side, owed: range, window: int, reversed_at: int = 0
+    ) -> None:
         self._source = source
         self._copy = copy
         self._owed = owed
         self._window = window
+        self._reversed_at = reversed_at
         self._backlog: CopyComparison | None = None  # the last one, which may serve the next group
 
     async def compare_end(self) -> CopyComparison:
@@ -148,7 +151,7 @@ class PartitionPair:
         # Copies have other timestamps under LogAppendTime, and if their originals have none.
         near = near or self._source.bounds.last_stable_offset
         source = await self._source.read(near - size - REACH, near + size + REACH)
-        return CopyComparison(source, copy, owed, has_times=False)
+        return CopyComparison(source, copy, owed, has_times=False, reversed_at=self._reversed_at)
 
     async def _with_times(self, copy: Excerpt, start: int, owed: range) -> CopyComparison | None:
         copied = {(record.content, record.time_ms) for record in copy.records}
@@ -164,5 +167,5 @@ class PartitionPair:
         # Transaction markers and compaction spread the same records over more offsets.
         source = await self._source.read(start, start + 2 * (len(copy.offsets) + REACH), is_enough)
         with contextlib.suppress(IncomparableError):
-            return CopyComparison(source, copy, owed, has_times=True)
+            return CopyComparison(source, copy, owed, has_times=True, reversed_at=self._reversed_at)
         return None

@@ -126,7 +126,11 @@ def _coverage(position: Position, status: CopyStatus, ranges: Sequence[Sequence[
     is_target_covered = bool(ranges) and ranges[0][2] <= (seam.target if seam else 0)
     if source_from > (begins_at or 0) and not is_target_covered:
         before, begins_at = _NO_MAP, source_from
-    differences = [warning for warning in status.warnings if warning.cause in _DIFFERENCES]
+    differences = [
+        warning
+        for warning in status.warnings
+        if warning.cause in _DIFFERENCES or warning.is_table_doubt
+    ]
     return {
         "copied_to": position.offset,
         "topic_id": position.topic_id,

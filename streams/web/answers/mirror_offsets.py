@@ -40,7 +40,10 @@ class CopyProgress(_Partition):
     before: NotRequired[str | None]
     """Why earlier records are not compared."""
     known_differences: NotRequired[list[str]]
+    has_failed_back: NotRequired[bool]
+    """What the last failback has mirrored is compared too."""
     table_keys: NotRequired[int | None]
+    """The keys of a compacted partition after a failback; null if the two tables differ."""
 
 
 class TopicState(TypedDict):

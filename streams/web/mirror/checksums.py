@@ -26,6 +26,7 @@ from streams.mirror.inspection.pairing import count_repeats
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import QueryError
 from streams.web.answers.mirror_offsets import RangeChecksum, RangeDuplicates
+from streams.web.mirror.failback_checks import add_failback_checks
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
 
@@ -53,6 +54,7 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
             plan["ranges"] += answer["ranges"]
             plan["partitions"] += answer.get("partitions", ())
             plan["topics"] += answer.get("topics", ())
+        plan["ranges"] += await add_failback_checks(mirror, source, plan["partitions"])
         topics = sorted({partition["topic"] for partition in plan["partitions"]})
         try:
             plan["source"] = await mirror.inspector.partitions(source, topics)

@@ -10,10 +10,12 @@ import json
 import random
 import tempfile
 from collections import Counter
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from dwcp.client.cutover import Cutover
+from schemas.errors import NodeError
 from tests.harness.acls import acls
 from tests.harness.oracles.mirror import require
 from tests.harness.simulated.planned_move import KilledError
@@ -23,6 +25,21 @@ PARTITIONS = range(2)
 PATIENCE_S = 150
 KEPT = {"retention.ms": "-1"}
 COMPACTED = {"cleanup.policy": "compact", "segment.ms": "5000", "min.cleanable.dirty.ratio": "0.01"}
+
+
+STEPS = ("standby", "fence", "drain", "reconcile", "groups", "promote", "grant", "reverse")
+TOMBSTONE_S = 20
+TROUBLES = ("none", "stray_writes", "expired_tombstones", "second_loss", "second_loss")
+
+
+@dataclass
+class Stranded:
+    """A record that was written in east while west was in service."""
+
+    topic: str
+    key: bytes
+    value: bytes | None
+    is_rewritten: bool = False
 
 
 class RoundTrip:
@@ -38,6 +55,10 @@ class RoundTrip:
         self.permissions = acls(
             f"{name} WRITE topic {self.events}", f"{name} WRITE topic {self.table}"
         )
+        self.written = (self.events, self.table)  # the topics that it writes to now
+        self.stranded = []
+        self.away = []  # topic, key and value of what it has written in west
+        self._has_new_keys = False
         self._numbers = itertools.count()
         self._requests_left = None  # until the running command is killed
 
@@ -65,19 +86,34 @@ class RoundTrip:
             self.random.choice((self._write, self._write, self._consume, self._compact))()
             await pause_s(self.random.choice((0, 0, 0.5)))
 
-    def _write(self):
+    def _write(self, region=None):
         """Equal values are equal records, so each one is unique."""
-        kafka, partition = self.world.kafka[self.region], self.random.choice(PARTITIONS)
-        topic, records = self.random.choice((self.events, self.table)), []
+        region = region or self.region
+        kafka, partition = self.world.kafka[region], self.random.choice(PARTITIONS)
+        topic, records = self.random.choice(self.written), []
         for _ in range(self.random.randint(1, 4)):
             is_delete = topic == self.table and self.random.random() < 0.25
             key = b"%d-%d" % (partition, self.random.randrange(5))
+            if self._has_new_keys and (region, topic) != ("west", self.table):
+                key += b"-%d" % next(self._numbers)
             records.append((key, None if is_delete else b"%d" % next(self._numbers)))
+        is_committed = True
         if self.random.random() < 0.7:
             kafka.write(topic, records, partition)
         else:
-            with kafka.transaction(topic, records, partition, commit=self.random.random() < 0.7):
+            is_committed = self.random.random() < 0.7
+            with kafka.transaction(topic, records, partition, commit=is_committed):
                 pass
+        self._note(region, topic, records if is_committed else ())
+
+    def _note(self, region, topic, records):
+        for key, value in records:
+            if region == "east":
+                self.stranded.append(Stranded(topic, key, value))
+                continue
+            self.away.append((topic, key, value))
+            for record in self.stranded:
+                record.is_rewritten |= (record.topic, record.key) == (topic, key)
 
     def _consume(self, group=None):
         kafka, group = self.world.kafka[self.region], group or self.random.choice([*self.seen])
@@ -148,12 +184,19 @@ class RoundTrip:
         return ""
 
     async def _round_trip(self):
-        world, kafka = self.world, self.world.kafka
-        topics = (self.events, self.table)
-        shared = {(r, t): kafka[r].read(t) for r in ("east", "west") for t in topics}
+        world = self.world
+        trouble = self.random.choice(TROUBLES)
+        self.outcomes[f"trouble_{trouble}"] += 1
+        choices = {topic: self.random.choice(("replay", "merge", "skip")) for topic in self.written}
+        settings = self._kept_in_east()
         promised = self._in("west")
+        self.stranded.clear()
+        self.away.clear()
         async with world.outage():
+            if trouble == "expired_tombstones":  # then no log says which stranded value is newer
+                self.written = (self.events,)
             await self._work(12)  # none of this leaves east
+            self.written = (self.events, self.table)
             await world.fail_over(self.pattern, self.pattern)
             self.region = "west"
             require(self._in("west") == promised, "the failover has changed what was ready")
@@ -161,50 +204,136 @@ class RoundTrip:
             await self._work(12)
             if self.random.random() < 0.3:
                 await self._new_group()
-            stranded, away = (
-                {
-                    topic: _since(shared[region, topic], kafka[region].read(topic))
-                    for topic in topics
-                }
-                for region in ("east", "west")
-            )
-        values, table, unread = self._in("west")
-        choice = self.random.choice(("replay", "skip"))
-        stranded_events = [record.value for record in stranded[self.events]]
-        if choice == "replay":
-            rewritten = {record.key for record in away[self.table]}
-            table |= {r.key: r.value for r in stranded[self.table] if r.key not in rewritten}
-            values += stranded_events
-        else:
-            self.skipped.update(stranded_events)
-
-        effects, saved = await self._fail_back(choice)
-
+            if self.random.random() < 0.3:
+                world.set_settings("west", self.events, {"retention.ms": "86400000"})
+                self.outcomes["settings_changed"] += 1
+            if trouble == "expired_tombstones":
+                await self._expire_tombstones()
+        with tempfile.TemporaryDirectory() as folder:
+            path = Path(folder, "stranded.jsonl")
+            if trouble == "stray_writes":
+                await self._write_strays(choices, path)
+            if trouble == "second_loss":
+                await self._lose_again(choices, path)
+            unread = self._in("west")[2]
+            effects = await self._fail_back(choices, path)
+            saved = [record for file in path.parent.iterdir() for record in saved_records(file)]
         self.region = "east"
-        self.outcomes[f"round_trips_{choice}"] += 1
-        self.outcomes["stranded_records"] += sum(map(len, stranded.values()))
-        require(saved == stranded_events, f"saved {saved}, not {stranded_events}")
-        require(sorted(self._values("west")) == sorted(values), f"west has {self._values('west')}")
+        require(self._kept_in_east() == settings, f"east now keeps {self._kept_in_east()}")
+        self._check_records(choices, promised, saved)
+        stranded = [record.value for record in self.stranded if record.topic == self.events]
+        outage = {value for topic, _, value in self.away if topic == self.events}
+        for group in self.seen:
+            # After a second loss, the last plan covers only what the first command has left.
+            planned = None if trouble == "second_loss" else effects.get(group, (0, 0))
+            self._check_group(group, planned, unread[group], outage, stranded)
+        await self._check_permissions()
+        fence = acls(f"deny {self.name} WRITE topic {self.events}")
+        require(fence <= await world.acls("west"), "its producer can still write in west")
+        world.set_settings("west", self.events, KEPT)
+        world.set_settings("west", self.table, {"delete.retention.ms": "86400000"})
+
+    def _kept_in_east(self):
+        names = {self.events: "retention.ms", self.table: "delete.retention.ms"}
+        return [self.world.setting("east", topic, name) for topic, name in names.items()]
+
+    async def _expire_tombstones(self):
+        def write(key, value):
+            self.world.kafka["west"].write(self.table, [(key, value)], 0)
+            self._note("west", self.table, [(key, value)])
+
+        self.world.set_settings("west", self.table, {"delete.retention.ms": f"{TOMBSTONE_S}000"})
+        for key in (b"0-0", b"0-1", b"0-2"):
+            write(key, None)
+        await pause_s(TOMBSTONE_S)
+        for _ in range(PATIENCE_S // 3):
+            write(b"0-new", b"%d" % next(self._numbers))  # the cleaner spares the last segment
+            self.world.clean("west", self.table)
+            if all(r.value for r in self.world.kafka["west"].read(self.table)[0].values()):
+                return
+            await pause_s(3)
+        raise AssertionError("the tombstones do not expire")
+
+    async def _write_strays(self, choices, path):
+        """As a super user, whom no fence stops."""
+        await self._run_until("drain", choices, path, requests=1)
+        order = {"from": "west", "topic": self.pattern}
+        for _ in range(self.random.randint(1, 3)):
+            for _ in range(PATIENCE_S // 2):  # so that it is clear which write is the later one
+                promotion = await self.world.post("east", "/mirror/promote?dry_run=true", order)
+                if not promotion["problems"]:
+                    break
+            self._write("east")
+            await self._work(4)
+
+    async def _lose_again(self, choices, path):
+        requests = self.random.randint(1, 3)
+        step = await self._run_until(self.random.choice(STEPS), choices, path, requests)
+        self.outcomes[f"second_loss_at_{step}"] += 1
+        self._has_new_keys = True  # it is open which records were mirrored or appended by now
+        async with self.world.outage():
+            for _ in range(self.random.randint(0, 2)):
+                self._write("east")
+            try:
+                await self._command(choices, path).abort(is_dry_run=False)
+                require(step not in ("grant", "reverse"), "it aborts after the promotion")
+                self.outcomes["aborted_alone"] += 1
+            except NodeError as error:
+                require(step not in STEPS[:5] and "--force" in str(error), f"at {step}: {error}")
+                await self.world.fail_over(self.pattern, self.pattern)
+            await self._check_permissions()
+            await self._work()
+        self._has_new_keys = False
+
+    async def _run_until(self, step, choices, path, requests):
+        """Kill a command some requests after it has reached a step, and return where it was."""
+
+        def on_step(reached, _waiting):
+            if self._requests_left is None and reached in STEPS[STEPS.index(step) :]:
+                self._requests_left = requests
+
+        command = await self._prepared(choices, path)
+        command.on_step = on_step
+        try:
+            await command.run(PATIENCE_S)
+        except KilledError:
+            return command.report.step
+        raise AssertionError(f"it does not reach {step}: {command.report.waiting}")
+
+    def _check_records(self, choices, shared, saved):
+        values, table, _ = shared
+        kept = [*self.away]
+        for record in self.stranded:
+            choice = choices[record.topic]
+            is_by_key = choice == "merge" or record.topic == self.table
+            if choice != "skip" and not (is_by_key and record.is_rewritten):
+                kept.append((record.topic, record.key, record.value))
+            elif record.topic == self.events:
+                self.skipped.add(record.value)
+        values = values + [value for topic, _, value in kept if topic == self.events]
+        table = table | {key: value for topic, key, value in kept if topic == self.table}
+        self.outcomes[f"round_trips_{choices[self.events]}"] += 1
+        self.outcomes["stranded_records"] += len(self.stranded)
+        stranded = {record.value for record in self.stranded if record.topic == self.events}
+        in_files = {record["value"].encode() for record in saved if record["topic"] == self.events}
+        require(in_files == stranded, f"saved {in_files}, not {stranded}")
+        in_west = self._values("west")
+        require(sorted(in_west) == sorted(values), f"west has {in_west}, not {values}")
         require({*values} <= {*self._values("east")}, f"east has {self._values('east')}")
         table = {key: value for key, value in table.items() if value is not None}
         for region in ("east", "west"):
             require(self._table(region) == table, f"{region} has {self._table(region)}: {table}")
-        outage = {record.value for record in away[self.events]}
-        for group in self.seen:
-            self._check_group(group, effects.get(group), unread[group], outage, stranded_events)
-        await self._check_permissions()
-        fence = acls(f"deny {self.name} WRITE topic {self.events}")
-        require(fence <= await world.acls("west"), "its producer can still write in west")
 
-    def _check_group(self, group, effect, unread_in_west, outage, stranded):
+    def _check_group(self, group, planned, unread_in_west, outage, stranded):
         ahead, seen = self._values("east", group), self.seen[group]
         missed = {*self._values("east")} - seen - {*ahead}
         require(missed <= self.skipped, f"{group} skips {missed - self.skipped}")
         again = outage.intersection(ahead).difference(unread_in_west)
         require(not again, f"{group} reads {again} of the outage again")
+        if planned is None:
+            return
         skips = len(missed.intersection(stranded))
         repeats = sum(max(0, ahead.count(value) - (value not in seen)) for value in stranded)
-        planned = (effect.would_skip, effect.would_repeat) if effect else (0, 0)
         require(skips == planned[0], f"{group} skips {skips}, not {planned[0]}")
         require(repeats <= planned[1], f"{group} repeats {repeats}, not {planned[1]}")
 
@@ -214,46 +343,49 @@ class RoundTrip:
         missing = self.permissions - (stored - denied)
         require(not missing, f"{self.region} does not allow {missing}")
 
-    async def _fail_back(self, choice):
-        """Return the first plan's effect on each group, and the events in the file."""
+    async def _fail_back(self, choices, path):
+        """Return what the first plan lets each group skip and repeat."""
         if self.random.random() < 0.2:
             await self.world.post(
                 "east", "/mirror/reverse", {"from": "west", "topic": self.pattern}
             )
             self.outcomes["reversed_by_hand"] += 1
-        with tempfile.TemporaryDirectory() as folder:
-            path = Path(folder, "stranded.jsonl")
-            plan = (await self._prepared(choice, path)).report.stranded
-            for requests in (*self.random.sample(range(1, 22), self.random.randint(0, 2)), None):
-                command = await self._prepared(choice, path)
-                self._requests_left = requests
-                try:
-                    await command.run(PATIENCE_S)
-                    assert command.report.ok, (command.report.waiting, command.report.problems)
-                except KilledError:
-                    await self._after_kill(command, choice, path)
-            saved = [r["value"].encode() for r in saved_records(path) if r["topic"] == self.events]
-        return plan.choices[choice].groups if plan else {}, saved
+        plan = (await self._prepared(choices, path)).report.stranded
+        for requests in (*self.random.sample(range(1, 30), self.random.randint(0, 2)), None):
+            command = await self._prepared(choices, path)
+            self._requests_left = requests
+            try:
+                await command.run(PATIENCE_S)
+                assert command.report.ok, (command.report.waiting, command.report.problems)
+            except KilledError:
+                await self._after_kill(command, choices, path)
+            if (proof := command.report.proof) and proof.tables:
+                require(not (proof.tables.different or proof.tables.unknown), str(proof))
+                self.outcomes["tables_proved"] += len(proof.tables.equal)
+        effects = plan.choices[plan.choice].groups if plan else {}
+        return {name: (each.would_skip, each.would_repeat) for name, each in effects.items()}
 
-    async def _after_kill(self, command, choice, path):
+    async def _after_kill(self, command, choices, path):
         self.outcomes["commands_killed"] += 1
         if self.random.random() < 0.3:
             await self.world.restart()
-        may_abort = command.report.step not in ("promote", "grant", "reverse", "done")
+        may_abort = command.report.step not in (None, "promote", "grant", "reverse", "done")
         if may_abort and self.random.random() < 0.3:
-            await self._command(choice, path).abort(is_dry_run=False)
+            await self._command(choices, path).abort(is_dry_run=False)
             await self._check_permissions()
             self.outcomes["commands_aborted"] += 1
 
-    async def _prepared(self, choice, path):
-        command = self._command(choice, path)
+    async def _prepared(self, choices, path):
+        command = self._command(choices, path)
         await command.prepare()
         assert command.report.ok, command.report.problems
         return command
 
-    def _command(self, choice, path):
+    def _command(self, choices, path):
         self._requests_left = None
-        fields = {"from": "west", "topic": self.pattern, "stranded": choice}
+        fields = {"from": "west", "to": "east", "topic": self.pattern}
+        fields["stranded"] = choices[self.events]
+        fields["stranded_topics"] = [f"{self.table}={choices[self.table]}"]
         return Cutover(partial(self._post, "east"), partial(self._post, "west"), fields, path)
 
     async def _post(self, region, path, body):
@@ -275,10 +407,10 @@ class RoundTrip:
     def _values(self, region, group=None):
         kafka = self.world.kafka[region]
         partitions = kafka.unread(group, self.events) if group else kafka.read(self.events)
-        return [record.value for record in _since({}, partitions)]
+        return [record.value for record in _all_records(partitions)]
 
     def _table(self, region):
-        table = {r.key: r.value for r in _since({}, self.world.kafka[region].read(self.table))}
+        table = {r.key: r.value for r in _all_records(self.world.kafka[region].read(self.table))}
         return {key: value for key, value in table.items() if value is not None}
 
 
@@ -286,10 +418,5 @@ def saved_records(path):
     return [*map(json.loads, path.read_text().splitlines() if path.exists() else ())]
 
 
-def _since(earlier, partitions):
-    return [
-        record
-        for partition, records in partitions.items()
-        for offset, record in records.items()
-        if offset > max(earlier.get(partition, ()), default=-1)
-    ]
+def _all_records(partitions):
+    return [record for records in partitions.values() for record in records.values()]

@@ -12,6 +12,7 @@ from connectors.memory import MemoryLog, MemoryWriter
 from dwcp.client.cutover import Cutover
 from schemas.errors import NodeError
 from streams.mirror.groups.homes import Home
+from streams.mirror.model.retention import RETENTION_DEFAULTS
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.rules.rule import Rule
 from tests.harness.oracles.round_trip import RoundTrip
@@ -130,6 +131,20 @@ class Flows:
     def compact(self, region, topic, partition):
         self.regions.kafka[region].compact((topic, partition))
 
+    def clean(self, region, topic="t"):
+        """Compact the first partition, and let its tombstones expire."""
+        self.compact(region, topic, 0)
+        log = self.regions.kafka[region]._partition(topic, 0)
+        log.records = [record for record in log.records if record.value is not None]
+
+    def set_settings(self, region, topic, settings):
+        kafka = self.regions.kafka[region]
+        kafka.set_settings(topic, {**kafka.describe(topic).settings, **settings})
+
+    def setting(self, region, topic, name):
+        settings = self.regions.kafka[region].describe(topic).settings
+        return settings.get(name, RETENTION_DEFAULTS[name])
+
     def between_steps(self):
         """It shares its regions with nobody."""
 
@@ -181,12 +196,6 @@ class Loss(Flows):
     def table(self, region):
         last = dict(word.split("=") for word in self.read(region).split())
         return " ".join(f"{key}={value}" for key, value in sorted(last.items()) if value)
-
-    def clean(self, region):
-        """Compact, and let the tombstones expire."""
-        self.compact(region, "t", 0)
-        log = self.regions.kafka[region]._partition("t", 0)
-        log.records = [record for record in log.records if record.value is not None]
 
     def command(self, path=None, to="east", **fields):
         source = "west" if to == "east" else "east"

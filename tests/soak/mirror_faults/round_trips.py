@@ -74,12 +74,18 @@ class RealRegions:
 
     async def fail_over(self, topics, groups):
         await self.post("west", "/mirror/promote", {"from": "east", "topic": topics, "force": True})
-        await self.post("west", "/mirror/failover", {"group": groups, "force": True})
+        try:
+            await self.post("west", "/mirror/failover", {"group": groups, "force": True})
+        except NodeError as error:  # `--all` would say nothing, but move other sequences' groups
+            if "at home in west already" not in str(error):
+                raise
 
     async def post(self, region, path, body=None):
         try:
             return self._regions[region].ask(path, body)
         except RefusedError as error:
+            raise NodeError(f"{path}: {error}", status=error.status) from None
+        except OSError as error:
             raise NodeError(f"{path}: {error}") from None
 
     async def readiness(self):
@@ -111,6 +117,14 @@ class RealRegions:
 
     def compact(self, *_):
         """Kafka's cleaner runs by itself."""
+
+    clean = compact
+
+    def set_settings(self, region, topic, settings):
+        self.kafka[region].alter(topic, settings)
+
+    def setting(self, region, topic, name):
+        return self.kafka[region].settings(topic)[name]
 
     def _acls(self, region):
         anything = (ResourceType.ANY, None, ResourcePatternType.LITERAL, None, None)

@@ -1,0 +1,110 @@
+"""Promotions, reversals, and the steps of a cutover."""
+
+from typing import NotRequired
+
+from typing_extensions import TypedDict
+
+from streams.mirror.cutover.answers import HandoverAnswer, StepAnswer
+from streams.mirror.cutover.plan import Plan
+from streams.mirror.model.readiness_rows import AclRow
+from streams.mirror.model.setting_changes import SettingChange
+from streams.mirror.model.topic_rows import Direction
+from streams.mirror.stranded.model import Finding
+
+__all__ = ["Direction", "HandoverAnswer", "Plan", "StepAnswer"]
+
+
+class _Order(Direction):
+    topic: str
+    topics: list[str]
+    problems: list[str]
+    warnings: list[str]
+    notes: list[str]
+
+
+class NotCopied(TypedDict):
+    """The end of a source partition that its promoted topic lacks; null is unknown."""
+
+    topic: str
+    partition: int
+    from_offset: int | None
+    offsets: int | None
+
+
+class TopicPromotion(_Order):
+    """Whether mirror topics are normal topics now, and what they may lack."""
+
+    promoted: bool
+    not_copied: list[NotCopied]
+    restored: NotRequired[dict[str, dict[str, str]]]
+    """The settings that each topic has got back."""
+
+
+class UnreplicatedRange(TypedDict):
+    """Records that never reached the promoted topic; the end is exclusive."""
+
+    topic: str
+    partition: int
+    from_offset: int
+    to_offset: int
+    records: int
+
+
+class TopicReversal(_Order):
+    """Whether promoted topics are mirrored back now, and what stayed behind."""
+
+    reversed: bool
+    held_up: list[str]
+    """The `warnings` about topics whose mirror does not run yet."""
+    unreplicated: list[UnreplicatedRange]
+    settings: list[SettingChange]
+
+
+class SettingsWarnings(TypedDict):
+    """What could not be done to the topics' settings."""
+
+    warnings: list[str]
+
+
+class PlannedSettings(SettingsWarnings):
+    """What a reversal would do to the topics' settings."""
+
+    settings: list[SettingChange]
+
+
+class FenceAcls(TypedDict):
+    """The ACLs that were added or removed."""
+
+    acls: list[AclRow]
+
+
+class Base64Payload(TypedDict):
+    """Bytes that are not UTF-8."""
+
+    base64: str
+
+
+class StrandedRecord(TypedDict):
+    """A line of the file of stranded records."""
+
+    topic: str
+    partition: int
+    offset: int
+    timestamp: int
+    key: str | Base64Payload | None
+    value: str | Base64Payload | None
+    headers: list[list[str | Base64Payload | None]]
+    """Each is a name and a value."""
+
+
+class StrandedPage(TypedDict):
+    """Stranded records, and where they go on."""
+
+    records: list[StrandedRecord]
+    next_offset: int | None
+
+
+class Findings(TypedDict):
+    """The survivor's answer for the request's first partitions; ask again for the others."""
+
+    findings: list[Finding]

@@ -1,0 +1,79 @@
+"""Adds to `GET /mirror/ranges` what a failback has left before the present mirror's ranges."""
+
+import asyncio
+import contextlib
+
+from schemas.errors import LogError
+from streams.mirror.inspection.failback_ranges import ask_failback_ranges
+from streams.mirror.inspection.tables import COMPARE_S, equal_keys
+from streams.mirror.mirror import Mirror
+from streams.mirror.model.seams import Before
+from streams.web.answers.mirror_offsets import CopyProgress, EqualRange
+
+
+async def add_failback_checks(
+    mirror: Mirror, source: str, partitions: list[CopyProgress]
+) -> list[EqualRange]:
+    """Return more ranges. A partition that fails or comes too late stays listed as not compared."""
+    ranges: list[EqualRange] = []
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(COMPARE_S):
+            for row in partitions:
+                if row.get("before") == Before.REVERSED:
+                    with contextlib.suppress(LogError):
+                        ranges += await _check(mirror, source, row)
+    return ranges
+
+
+async def _check(mirror: Mirror, source: str, row: CopyProgress) -> list[EqualRange]:
+    topic = row["topic"]
+    number = row["partition"]
+    rule = mirror.rules.rule_of(source, topic)
+    reversal = mirror.rules.reversals.get(f"{source}/{topic}")
+    planned = reversal and reversal.partition(reversal[:2], number)
+    if not (rule and planned):
+        return []
+    failback = await ask_failback_ranges(mirror.inspector, source, (topic, number), planned)
+    if failback is None:
+        return []
+    if failback.is_compacted:
+        await _compare_tables(mirror, source, row)
+        return []
+    row["has_failed_back"] = True
+    row["begins_at"] = failback.ranges[0].home if failback.ranges else planned.source
+    return [
+        EqualRange(
+            topic=topic,
+            target=topic,
+            partition=number,
+            from_offset=offsets.home,
+            to_offset=offsets.home_end,
+            target_from=offsets.survivor,
+            target_to=offsets.survivor_end,
+            schema_ids=rule.schema_ids,
+        )
+        for offsets in failback.ranges
+    ]
+
+
+async def _compare_tables(mirror: Mirror, source: str, row: CopyProgress) -> None:
+    """The result holds only if nothing is written meanwhile."""
+    inspector = mirror.inspector
+    tp = (row["topic"], row["partition"])
+
+    async def is_idle() -> bool:
+        ours = await inspector.bounds(inspector.region, *tp)
+        theirs = await inspector.bounds(source, *tp)
+        is_stable = ours.last_stable_offset == ours.high_watermark
+        return is_stable and theirs.high_watermark == row["copied_to"]
+
+    if not await is_idle():
+        return
+    keys = await equal_keys(inspector, source, tp)
+    if not await is_idle():
+        return
+    row["has_failed_back"] = True
+    row["table_keys"] = keys
+    row["begins_at"] = None
+    if keys is None:
+        row["known_differences"].append("{}/{}: the two tables differ".format(*tp))
