@@ -1,11 +1,13 @@
 """What a region that has promoted a topic tells the old source, so that it can mirror back."""
 
 from collections.abc import Collection
+from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
 from schemas.errors import ResidencyError
+from streams.mirror.inspection import failback_ranges, tables
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Before
@@ -66,12 +68,16 @@ class Handovers:
     def __init__(self, log_: Log, rules: Rules, translator: Translator) -> None:
         self._log = log_
         self._rules = rules
-        self._translator = translator
+        self.translator = translator
         self.inspector = translator.inspector
         self.inspector.queries.handlers |= {
             "promoted": self._answer_promoted,
             "handover": self._answer_handover,
             "reversal": self._answer_reversal,
+            failback_ranges.QUERY: partial(
+                failback_ranges.answer_failback_ranges, log_, translator
+            ),
+            tables.QUERY: partial(tables.answer_table, self.inspector),
         }
 
     async def same_named(self, source: str, text: str) -> list[str]:
@@ -111,6 +117,7 @@ class Handovers:
         text, rules = str(query["pattern"]), self._rules.of(peer)
         topics = await self.same_named(peer, text)
         reply: Json = {"topics": topics, "mirrored": [*filter(self._rules.source_of, topics)]}
+        reply["taken_back"] = self._taken_back(peer, text)
         if query.get("for_failback"):
             selects, existing = selection(rules, text).matches, await self._log.list_topics()
             promoted = {rule.topic for rule in rules if rule.promoted and selects(rule.topic)}
@@ -123,6 +130,12 @@ class Handovers:
             ]
         return reply
 
+    def _taken_back(self, peer: str, text: str) -> list[str]:
+        selects = selection(self._rules.of(peer), text).matches
+        keys = (key.partition("/") for key in self._rules.taken_back)
+        names = (name for region, _, name in keys if region == peer and selects(name))
+        return sorted(name for name in names if not self._rules.source_of(name))
+
     async def _answer_reversal(self, peer: str, query: Json) -> Json:
         reversal = self._rules.reversals.get(f"{peer}/{query['topic']}")
         return {"reversal": reversal and reversal.to_json()}
@@ -131,6 +144,9 @@ class Handovers:
         name = str(query["topic"])
         if refusal := self.inspector.refusal(name, peer):
             raise ResidencyError(refusal)
+        return await self._describe_handover(peer, name)
+
+    async def _describe_handover(self, peer: str, name: str) -> Json:
         topic = described(await self._log.inspect_topics([name]), name)
         rule = rule_for(self._rules.of(peer), name) or Rule(peer, name)
         origins = [Origin(peer, name, number) for number in range(topic.info.partition_count)]
@@ -144,6 +160,7 @@ class Handovers:
                 copy.origin.partition for copy in mirrored if await self._is_in_doubt(copy, topic)
             ],
             "is_original": reversal is not None and not reversal.was_standby,
+            "is_taken_back": f"{peer}/{name}" in self._rules.taken_back,
             "topic_id": topic.info.topic_id,
             "options": {option: getattr(rule, option) for option in KEPT_OPTIONS},
             "partitions": [
@@ -153,7 +170,7 @@ class Handovers:
 
     async def _copy(self, origin: Origin, topic: TopicDescription) -> Copy | None:
         try:
-            return await self._translator.copy(origin, topic)
+            return await self.translator.copy(origin, topic)
         except NothingMirroredError:
             return None
 
@@ -167,7 +184,9 @@ class Handovers:
         bounds = await self.inspector.bounds(self.inspector.region, *copy.origin[1:])
         begin = copy.position.seam.target if copy.position.seam else 0
         has_marker = copy.end is not None and not copy.position.is_at_least_once
-        return bounds.high_watermark > max(copy.end or 0, begin, copy.reconciled_end) + has_marker
+        passed = copy.reversal.past_strays(copy.position.offset) if copy.reversal else 0
+        end = max(copy.end or 0, begin, copy.reconciled_end, passed)
+        return bounds.high_watermark > end + has_marker
 
     def _unbegun(
         self, origin: Origin, topic: TopicDescription, position: Position | None
@@ -198,6 +217,9 @@ class Handovers:
         if position.target_end is None and (reversal := copy.reversal):
             has_skipped = reversal.is_reconciled and reversal.unreplicated > 0
             end, ends_differ = max(end, copy.reconciled_end), reversal.ends_differ or has_skipped
+        if copy.reversal and (passed := copy.reversal.past_strays(position.offset)) > end:
+            end = passed
+            ends_differ = True
         home_end = EpochOffset(position.offset, position.leader_epoch)
         if position.target_end is not None:
             diverged_at = await self._diverged_at(origin[1:], position.target_end)
@@ -206,7 +228,7 @@ class Handovers:
                 home_end = EpochOffset(copy.map.to_source(end), NO_EPOCH)
         # `ForeignRecords` usually means the records after the promotion, which do come home.
         unwarned = copy._replace(position=position._replace(warnings=()))
-        foreign = await self._translator.first_foreign(unwarned, start, end)
+        foreign = await self.translator.first_foreign(unwarned, start, end)
         has_marker = position.next_target != end
         if has_marker and position.target_end and position.target_end.offset == end == start - 1:
             end = start  # retention has removed our commit marker, which is no loss
