@@ -55,7 +55,7 @@ from streams.mirror.status.mirror_status import MirrorStatus
 from streams.mirror.status.rows import Copies
 from streams.mirror.stranded.reconciler import Reconciler
 from streams.mirror.target.context import TaskContext
-from streams.mirror.target.reversal_warnings import clear_reconciled
+from streams.mirror.target.reversal_warnings import follow_reversals
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.target.trim_check import TrimCheck
 from streams.mirror.target.upstream import Upstream
@@ -345,4 +345,4 @@ class Mirror:
             self._task(rule.source)
         for task in self._tasks.values():
             task.on_rules()
-            clear_reconciled(task.partitions.values(), self.rules.reversals)
+            follow_reversals(task.partitions.values(), self.rules.reversals)

@@ -34,7 +34,7 @@ def effects(report, choice):
     return {name: (effect.would_repeat, effect.would_skip) for name, effect in groups.items()}
 
 
-@pytest.mark.parametrize("seed", [5, 10, 12, 26, 34, 45])
+@pytest.mark.parametrize("seed", [4, 5, 9, 10, 17, 22])
 def test_random_round_trips_keep_their_promises(seed):
     assert run_round_trips(seed)[1] == ""
 

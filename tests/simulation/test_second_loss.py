@@ -1,8 +1,12 @@
 """Each step of a cutover has a way out that needs only its source region, in virtual time."""
 
-import pytest
+from unittest.mock import AsyncMock
 
-from schemas.errors import NodeError
+import pytest
+from click.testing import CliRunner
+
+from dwcp.cli.mirror import planned_move
+from schemas.errors import ConfigError, NodeError
 from tests.harness.acls import acls
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.planned_move import KilledError
@@ -126,3 +130,18 @@ async def test_the_returning_region_is_fenced_first_and_until_its_promotion(loss
 
     assert (await loss.come_back()).ok
     assert await loss.acls("east") == WRITER
+
+
+def test_an_abort_needs_no_address_of_the_target(monkeypatch):
+    def unknown(region, _url):
+        raise ConfigError("region", region, "known are west")
+
+    answer = {"attempt": 1, "topics": ["t"], "groups": []}
+    monkeypatch.setattr(planned_move, "region_url", unknown)
+    monkeypatch.setattr(planned_move, "named_url", lambda region: region)
+    monkeypatch.setattr(planned_move, "post_json", AsyncMock(return_value=answer))
+
+    done = CliRunner().invoke(planned_move.cutover, ["*", "--from=west", "--to=east", "--abort"])
+
+    assert done.exit_code == 0
+    assert "restart the clients in west" in done.output

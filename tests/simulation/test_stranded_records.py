@@ -71,6 +71,10 @@ async def test_a_stray_write_needs_a_choice_like_any_stranded_record(loss):
     (problem,) = (await loss.planned()).report.problems
     assert "--stranded replay" in problem
 
+    await loss.restart()  # its replay must not be taken for a loop
+    assert (await loss.come_back(stranded="replay")).ok
+    assert loss.read("east", "billing") == "X"
+
 
 async def test_one_command_replays_one_topic_of_a_group_and_skips_another(loss):
     def resend():

@@ -10,7 +10,7 @@ import re
 import sys
 
 import pytest
-from confluent_kafka import KafkaError
+from confluent_kafka import KafkaError, KafkaException
 
 from connectors.kafka.admin.access import Access
 from tests.harness.acl_table import documented_access
@@ -147,6 +147,26 @@ def until_holds(kafka, values):
     assert [kafka.values(*at) for at in PARTITIONS] == [values] * len(PARTITIONS)
 
 
+def lose_a_again(clusters, a, in_a, in_b):
+    """While the failback waits for a consumer, behind both fences."""
+    failback = ("mirror", "cutover", "*", "--from=b", "--to=a")
+    with clusters.b.consumer(GROUP) as consumer:
+        consumer.subscribe([*TOPICS])
+        eventually(lambda: consumer.poll(1), "the consumer's partitions")
+        choices = ("--stranded=replay", "--stranded=pay*=merge")
+        assert clusters.dwcp(*failback, *choices, "--wait=40", exit_code=1)["step"] == "consumers"
+    for application in (in_a, in_b):
+        with pytest.raises((KafkaException, AssertionError), match="AUTHORIZATION"):
+            application.update(z=b"fenced")
+    a.broker.kill()
+    call(a.broker.stop())
+    assert clusters.dwcp(*failback, "--abort")["lifted"]
+    in_b.update(z=b"away")
+    call(a.broker.start())
+    plan = "dwcp mirror cutover '*' --from b --to a --dry-run"
+    eventually(lambda: clusters.shell(plan).returncode == 0, "the mirror back")
+
+
 @pytest.fixture
 def secured(tmp_path):
     with secured_kafka(tmp_path / "a") as a, secured_kafka(tmp_path / "b") as b:
@@ -197,7 +217,10 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         operator.starts("Come back")
         assert "the tables differ in 3 keys (w, x, y)" in operator.types("Come back")
         assert len(saved_records(tmp_path / "stranded.jsonl")) == len(PARTITIONS) + 4
-        assert "Cut over" in operator.types("Come back")
+        lose_a_again(clusters, a, in_a, in_b)
+        assert "equal tables: 1 of 1" in operator.types("Come back")
+        for topic in (*TOPICS, TABLE):
+            assert clusters.dwcp("mirror", "verify", topic, "--from=a", "--to=b")["ok"]
         in_a.produce(b"home")
         assert in_a.consume() == [b"stranded", b"home"]
         until_holds(

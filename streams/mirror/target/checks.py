@@ -246,7 +246,11 @@ class TargetChecks:
 
         Equal content and timestamps tell our own records from those of other producers.
         """
-        repeating = [partition for partition in partitions if _would_repeat(partition)]
+        repeating = [
+            partition
+            for partition in partitions
+            if _would_repeat(partition) and not self._finder.may_get_replays(partition)
+        ]
         for partition in repeating:
             name, number = partition.target
             text = (

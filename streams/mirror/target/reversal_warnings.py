@@ -39,17 +39,21 @@ def warn_of_reversal(partition: Partition, planned: ReversedPartition) -> None:
         partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
 
 
-def clear_reconciled(partitions: Iterable[Partition], reversals: Mapping[str, Reversal]) -> None:
-    """Drop the warnings about differences that a failback has removed."""
+def follow_reversals(partitions: Iterable[Partition], reversals: Mapping[str, Reversal]) -> None:
+    """Keep the warnings in step with what a failback has found, and has reconciled."""
     for partition in partitions if reversals else ():
-        if partition.warnings:
-            reversal = reversals.get(f"{partition.topic.rule.source}/{partition.topic.name}")
-            begun = begun_reversal(reversal, partition.number, partition.valid_position)
-            if begun is not None and begun.reconciled_strays:
-                _clear_strays(partition, begun)
-            if begun is not None and begun.is_reconciled and not begun.tables_in_doubt:
-                partition.clear_warnings(_is_unreplicated)
-                partition.clear_warnings(lambda warning: warning.is_table_doubt)
+        reversal = reversals.get(f"{partition.topic.rule.source}/{partition.topic.name}")
+        position = partition.valid_position
+        begun = begun_reversal(reversal, partition.number, position)
+        if begun is None or position is None:
+            continue
+        # After an idle round trip the position is at the new seam already, so no search warns.
+        if begun.may_differ and begun.tables_in_doubt and position.standing == begun.superseded:
+            warn_of_reversal(partition, begun)
+        _clear_strays(partition, begun)
+        if begun.is_reconciled and not begun.tables_in_doubt:
+            partition.clear_warnings(_is_unreplicated)
+            partition.clear_warnings(lambda warning: warning.is_table_doubt)
 
 
 def _clear_strays(partition: Partition, begun: ReversedPartition) -> None:

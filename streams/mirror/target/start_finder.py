@@ -31,7 +31,7 @@ from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST
 from streams.mirror.target.context import Match, Outcome, TaskContext
 from streams.mirror.target.evidence import foreign_records
 from streams.mirror.target.partition import Partition
-from streams.mirror.target.reversal_warnings import clear_reconciled, warn_of_reversal
+from streams.mirror.target.reversal_warnings import follow_reversals, warn_of_reversal
 
 log = structlog.get_logger(__name__)
 
@@ -69,7 +69,7 @@ class StartFinder:
 
     def defers(self, partition: Partition, bounds: PartitionOffsets) -> bool:
         """Begin a search if a due partition needs one, given the bounds of its mirror partition."""
-        clear_reconciled([partition], self._context.rules.reversals)
+        follow_reversals([partition], self._context.rules.reversals)
         if self._ordinary.get(partition) == partition.request_id:
             return False
         likely_offset = self._likely_offsets.pop(partition, None)
@@ -109,10 +109,18 @@ class StartFinder:
 
     def stranded_end(self, partition: Partition) -> int:
         """Return where a partition's log ended at its reversal; 0 if it was not reversed."""
+        begun = self._begun_reversal(partition)
+        return begun.target_end if begun else 0
+
+    def may_get_replays(self, partition: Partition) -> bool:
+        """Tell whether a failback may send it copies of records beyond its position."""
+        begun = self._begun_reversal(partition)
+        return begun is not None and any(not stray.is_reconciled for stray in begun.strays)
+
+    def _begun_reversal(self, partition: Partition) -> ReversedPartition | None:
         topic = partition.topic
         reversal = self._context.rules.reversals.get(f"{topic.rule.source}/{topic.name}")
-        begun = begun_reversal(reversal, partition.number, partition.valid_position)
-        return begun.target_end if begun else 0
+        return begun_reversal(reversal, partition.number, partition.valid_position)
 
     async def run(self) -> None:
         """Search until cancelled."""

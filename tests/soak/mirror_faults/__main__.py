@@ -17,7 +17,11 @@ from tests.harness.mirror_regions import RegionPair
 from tests.harness.oracles.mirror import SilentDifferenceError
 from tests.harness.regions import running_regions
 from tests.soak.mirror_faults.cases import CASES, make_broker
-from tests.soak.mirror_faults.round_trips import make_broker_with_acls, submit_round_trips
+from tests.soak.mirror_faults.round_trips import (
+    make_broker_with_acls,
+    running_flows,
+    submit_round_trips,
+)
 from tests.soak.mirror_faults.run import submit_all
 
 
@@ -29,6 +33,7 @@ from tests.soak.mirror_faults.run import submit_all
 @click.option("--release", help="Run the nodes from this commit instead of the working tree.")
 @click.option("--source-kafka", help="Run the source on this Kafka with ZooKeeper, such as 2.8.2.")
 @click.option("--round-trips", is_flag=True, help="Only lose a region and fail back, with ACLs.")
+@click.option("--flows", is_flag=True, help="Round trips under `mirror run`, without links.")
 @click.option("--json", "as_json", is_flag=True, help="Print the result as one JSON object.")
 def main(sequences, seed, cases, jobs, as_json, **options):
     """Check that each copy equals its source, or that status says why not. Exit code 1 if not."""
@@ -37,14 +42,16 @@ def main(sequences, seed, cases, jobs, as_json, **options):
     outcomes, failed = Counter(silent_differences=0), []
     click.echo(f"logs: {folder} (kept if anything fails)", err=True)
     brokers = partial(make_broker, source_version=options["source_kafka"])
+    options["round_trips"] |= options["flows"]
     if options["round_trips"]:
         brokers, case_names = make_broker_with_acls, []
     release, seeds = options["release"], range(seed, seed + sequences)
+    linked = running_regions(folder, node_count=2, make_broker=brokers, release=release)
     with (
-        running_regions(folder, node_count=2, make_broker=brokers, release=release) as cluster,
+        running_flows(folder) if options["flows"] else linked as cluster,
         ThreadPoolExecutor(jobs) as pool,
     ):
-        regions = RegionPair(cluster)
+        regions = cluster if options["flows"] else RegionPair(cluster)
         if options["round_trips"]:
             futures = submit_round_trips(pool, regions, seeds)
         else:

@@ -13,12 +13,14 @@ from confluent_kafka.admin import (
 )
 
 from connectors.acls import Acl, Resource
+from connectors.embedded.host import free_port
 from schemas.errors import NodeError
 from streams.mirror.status.readiness import readiness
-from tests.harness.mirror_regions import RefusedError
+from tests.harness.mirror_regions import RefusedError, Region
+from tests.harness.mirror_run import IDENTITY, TwoClusters
 from tests.harness.oracles.round_trip import RoundTrip
 from tests.harness.polling import eventually
-from tests.harness.regions import new_broker
+from tests.harness.regions import new_broker, running
 from tests.harness.stock import TIMEOUT_S
 from tests.soak.mirror_faults.cases import EAGER_CLEANER
 from tests.soak.mirror_faults.outages import Outages
@@ -31,6 +33,47 @@ AUTHORIZER = {
 
 def make_broker_with_acls(region):
     return new_broker(region.folder / "kafka", EAGER_CLEANER | AUTHORIZER)
+
+
+@contextlib.contextmanager
+def running_flows(folder):
+    brokers = [new_broker(folder / name, EAGER_CLEANER | AUTHORIZER) for name in ("east", "west")]
+    with running(*brokers), contextlib.ExitStack() as processes:
+        flows = FlowPair(folder, brokers, processes)
+        flows.start(flows.source, flows.target)
+        yield flows
+
+
+class FlowPair:
+    """As `RegionPair`, with one `dwcp mirror run` for each direction instead of linked nodes."""
+
+    def __init__(self, folder, brokers, processes):
+        self.source = Region("east", brokers[0], [])
+        self.target = Region("west", brokers[1], [])
+        self._clusters = TwoClusters(folder, *(broker.bootstrap for broker in brokers))
+        self._processes = processes
+
+    def start(self, source, target, bootstrap=None):
+        flow = f"{source.name}->{target.name}"
+        path = self._clusters.properties()
+        path.write_text(
+            f"clusters = east, west\n{flow}.enabled = true\n{IDENTITY}\n"
+            f"{source.name}.bootstrap.servers = {bootstrap or source.broker.bootstrap}\n"
+            f"{target.name}.bootstrap.servers = {target.broker.bootstrap}\n"
+            "topics = seed-.*\ngroups = seed-.*\nsync.group.offsets.enabled = true\n"
+            "replication.factor = 1\nemit.heartbeats.enabled = false\n"
+            "emit.checkpoints.enabled = true\ncheckpoints.topic.replication.factor = 1\n"
+        )
+        target.urls = [self._processes.enter_context(self._clusters.mirror_run(path)).url]
+
+    def lose_source_and_restart_target(self):
+        self._processes.close()
+        self.start(self.source, self.target, bootstrap=f"127.0.0.1:{free_port()}")
+
+    def bring_source_back(self):
+        self._processes.close()
+        self.start(self.source, self.target)
+        self.start(self.target, self.source)
 
 
 def submit_round_trips(pool, regions, seeds):
@@ -50,10 +93,13 @@ class RealRegions:
     def __init__(self, regions, outages):
         self._regions = {region.name: region for region in (regions.source, regions.target)}
         self._outages = outages
+        self._has_files = isinstance(regions, FlowPair)
         self.kafka = {name: region.kafka for name, region in self._regions.items()}
         self.between_steps = outages.between_steps
 
     async def protect(self, topics, groups):
+        if self._has_files:
+            return
         await self.post("west", "/mirror", {"from": "east", "topic": topics, "same_name": True})
         await self.post("east", "/mirror/groups", {"group": groups, "home": "east"})
 
@@ -74,6 +120,12 @@ class RealRegions:
 
     async def fail_over(self, topics, groups):
         await self.post("west", "/mirror/promote", {"from": "east", "topic": topics, "force": True})
+        if self._has_files:  # whose one pattern covers other sequences' groups too
+            order = {"select": groups, "from": "east", "force": True}
+            selection = await self.post("west", "/mirror/failover?dry_run=true", order)
+            for names in selection["batches"]:
+                await self.post("west", "/mirror/failover", order | {"only": names})
+            return
         try:
             await self.post("west", "/mirror/failover", {"group": groups, "force": True})
         except NodeError as error:  # `--all` would say nothing, but move other sequences' groups
@@ -90,7 +142,7 @@ class RealRegions:
 
     async def readiness(self):
         path = "/mirror/readiness?scope=region"
-        return readiness([region.ask(path) for region in self._regions.values()])
+        return readiness([region.ask(path) for region in self._regions.values() if region.urls])
 
     async def acls(self, region):
         return self._acls(region)
