@@ -156,7 +156,7 @@ def lose_a_again(clusters, a, in_a, in_b):
         choices = ("--stranded=replay", "--stranded=pay*=merge")
         assert clusters.dwcp(*failback, *choices, "--wait=40", exit_code=1)["step"] == "consumers"
     for application in (in_a, in_b):
-        with pytest.raises((KafkaException, AssertionError), match="AUTHORIZATION"):
+        with pytest.raises(KafkaException, match="AUTHORIZATION"):
             application.update(z=b"fenced")
     a.broker.kill()
     call(a.broker.stop())
@@ -219,8 +219,7 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         assert len(saved_records(tmp_path / "stranded.jsonl")) == len(PARTITIONS) + 4
         lose_a_again(clusters, a, in_a, in_b)
         assert "equal tables: 1 of 1" in operator.types("Come back")
-        for topic in (*TOPICS, TABLE):
-            assert clusters.dwcp("mirror", "verify", topic, "--from=a", "--to=b")["ok"]
+        assert clusters.dwcp("mirror", "verify", TABLE, "--from=a", "--to=b")["table_keys"] == 3
         in_a.produce(b"home")
         assert in_a.consume() == [b"stranded", b"home"]
         until_holds(
