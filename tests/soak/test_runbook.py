@@ -147,6 +147,12 @@ def until_holds(kafka, values):
     assert [kafka.values(*at) for at in PARTITIONS] == [values] * len(PARTITIONS)
 
 
+def check_proof(clusters, output):
+    assert "equal tables: 1 of 1" in output
+    for topic in ("orders", TABLE):
+        assert clusters.dwcp("mirror", "verify", topic, "--from=a", "--to=b")["ok"]
+
+
 def lose_a_again(clusters, a, in_a, in_b):
     """While the failback waits for a consumer, behind both fences."""
     failback = ("mirror", "cutover", "*", "--from=b", "--to=a")
@@ -218,8 +224,7 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         assert "the tables differ in 3 keys (w, x, y)" in operator.types("Come back")
         assert len(saved_records(tmp_path / "stranded.jsonl")) == len(PARTITIONS) + 4
         lose_a_again(clusters, a, in_a, in_b)
-        assert "equal tables: 1 of 1" in operator.types("Come back")
-        assert clusters.dwcp("mirror", "verify", TABLE, "--from=a", "--to=b")["table_keys"] == 3
+        check_proof(clusters, operator.types("Come back"))
         in_a.produce(b"home")
         assert in_a.consume() == [b"stranded", b"home"]
         until_holds(

@@ -101,7 +101,6 @@ async def promote(
             raise
         rules = {}
     topics = [name for name in rules if not order.only or name in order.only]
-    topics = [name for name in topics if name not in order.taken_back]
     if not (topics or order.taken_back):
         raise InvalidChangeError("only", order.only, f"name topics that {order.topic} selects")
     earlier = _ends(await _source_partitions(inspector, source, topics))

@@ -118,6 +118,8 @@ class Departures:
             if homes.is_rule(home.group) and (home.region, home.before) == (self._region, target)
         ]
         await self._keep_groups(target, [*groups, *patterns])
+        if all(map(self._rules.source_of, departure.topics)):  # this is an ordinary loss
+            await self._note(departure, HandoverAction.END)
 
     async def _keep_groups(self, target: str, lines: Iterable[str]) -> None:
         """Count one move more than we know of: the target may have stored one before its loss."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import copy
 
 from confluent_kafka.admin import (
     AclBinding,
@@ -110,12 +111,15 @@ class RealRegions:
         eventually(self._is_linked, "the link from west, without which a failback is refused")
 
     def _is_linked(self):
-        try:
-            self._regions["east"].ask(
-                "/mirror/cutover?dry_run=true", {"from": "west", "topic": "x"}
-            )
-        except RefusedError as error:
-            return "there is no link" not in str(error)
+        """Ask each node: they link one by one."""
+        for url in self._regions["east"].urls:
+            node = copy.copy(self._regions["east"])
+            node.urls = [url]
+            try:
+                node.ask("/mirror/cutover?dry_run=true", {"from": "west", "topic": "x"})
+            except RefusedError as error:
+                if "there is no link" in str(error):
+                    return False
         return True
 
     async def fail_over(self, topics, groups):
