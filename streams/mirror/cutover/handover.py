@@ -7,7 +7,8 @@ from typing import Final, NamedTuple
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
 from schemas.errors import ResidencyError
-from streams.mirror.inspection import failback_ranges, tables
+from streams.mirror.cutover import failback_ranges
+from streams.mirror.inspection import tables
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Before

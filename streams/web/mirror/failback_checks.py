@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 
 from schemas.errors import LogError
-from streams.mirror.inspection.failback_ranges import ask_failback_ranges
+from streams.mirror.cutover.failback_ranges import ask_failback_ranges
 from streams.mirror.inspection.tables import COMPARE_S, equal_keys
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.seams import Before
