@@ -209,3 +209,18 @@ async def test_it_waits_for_the_transaction_of_a_dead_producer(loss):
     loss.regions.east.open_transactions.clear()
     await waiting
     assert (command.report.ok, command.report.stranded.records) == (True, 1)
+
+
+@pytest.mark.parametrize(("shared", "partition"), [("", 0), ("a", 1)])
+async def test_a_stray_write_in_an_empty_or_new_partition_is_stranded(loss, shared, partition):
+    await loss.begin(shared, billing=0)
+    await loss.lose("", "b", meanwhile=partial(loss.regions.west.grow, "t", partition + 1))
+    await wait_for_consumers(loss, stranded="replay")
+    for region, word in (("east", "X"), ("west", "c")):
+        loss.write(region, word, partition)
+    await pause_s(8)
+
+    assert (await loss.come_back()).ok
+
+    assert loss.regions.west.values("t", partition).endswith("c X")
+    assert await loss.verdict() == "ready"

@@ -18,7 +18,7 @@ from streams.mirror.inspection.inspector import LogRange, Page, bounds_of, or_ra
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import policies, replay_overrides
-from streams.mirror.model.seams import Reversal, ReversedPartition, StrayWrites
+from streams.mirror.model.seams import COPIED_WHOLE, Reversal, ReversedPartition, StrayWrites
 from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import begun_reversal, due_reversal
@@ -108,6 +108,7 @@ class Failback:
             for name, topic_id, *_ in await self._log.describe_topics(sorted(reversals))
             if (reversal := reversals[name]).target_id == topic_id
             if begun_reversal(reversal, 0, position := positions.get((name, 0)))
+            or not reversal.partitions
             or due_reversal(reversal, reversal[:2], 0, position)
         }
 
@@ -194,12 +195,15 @@ class Failback:
 
     async def _with_strays(self, source: str, name: str, reversal: Reversal) -> Reversal:
         topic = described(await self._log.inspect_topics([name]), name)
+        unplanned = COPIED_WHOLE._replace(is_added=bool(reversal.partitions))
+        added = [unplanned] * (topic.info.partition_count - len(reversal.partitions))
         partitions = []
-        for number, partition in enumerate(reversal.partitions):
+        for number, partition in enumerate((*reversal.partitions, *added)):
             origin = Origin(source, name, number)
             strays = await find_stray_writes(self._reverser.translator, origin, topic)
             partitions.append(partition._replace(strays=(*partition.strays, *strays)))
-        return reversal._replace(partitions=partitions)
+        has_strays = any(partition.strays for partition in partitions)
+        return reversal._replace(partitions=partitions) if has_strays else reversal
 
     async def _paged_reversal(self, source: str, topic: str, rows: Status) -> Reversal:
         """Find the stranded offsets ourselves: a request must not be able to read any others."""

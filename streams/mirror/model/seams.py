@@ -117,6 +117,9 @@ class ReversedPartition(NamedTuple):
         return position == self.superseded != (self.source, None, self.seam)
 
 
+COPIED_WHOLE: Final = ReversedPartition(0, 0, 0, 0, handover=(0, -1), is_reconciled=True)
+"""Holds the stray writes of a partition that was empty or missing, and so has no seam."""
+
 _RELEASED_FIELDS: Final = 5  # release 0.2.0 refuses a partition that has more
 
 

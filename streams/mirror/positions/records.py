@@ -24,7 +24,7 @@ from typing import Final, NamedTuple
 from connectors.log import EpochOffset, Headers, LogRecord, NewRecord, TopicPartition
 from connectors.topic_ids import may_be_same
 from streams.mirror.model.problems import Problem
-from streams.mirror.model.seams import Reversal, ReversedPartition, Seam, Standing
+from streams.mirror.model.seams import COPIED_WHOLE, Reversal, ReversedPartition, Seam, Standing
 from streams.mirror.positions.offset_map import OffsetMap
 
 _OFFSETS: Final = "offsets"
@@ -88,7 +88,14 @@ def begun_reversal(
 ) -> ReversedPartition | None:
     """Return the reversal that a partition's position continues, if any."""
     planned = reversal and position and reversal.partition(position.ids, number)
-    return planned if planned and position and planned.seam == position.seam else None
+    if planned is None or position is None:
+        return None
+    is_copied_whole = position.seam is None and planned.seam == COPIED_WHOLE.seam
+    return (
+        planned
+        if planned.seam == position.seam or (is_copied_whole and planned.is_reconciled)
+        else None
+    )
 
 
 def claim_key(source: str) -> bytes:

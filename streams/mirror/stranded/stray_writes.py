@@ -13,7 +13,7 @@ from streams.mirror.inspection.alignment import Digest
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.inspection.pairing import REACH
 from streams.mirror.model.origin import Origin
-from streams.mirror.model.seams import StrayWrites
+from streams.mirror.model.seams import COPIED_WHOLE, StrayWrites
 from streams.mirror.positions.offset_map import Hole, Span
 from streams.mirror.translation.translator import (
     Copy,
@@ -37,9 +37,10 @@ async def find_stray_writes(
         copy = await translator.copy(origin, topic)
     except NotTranslatableError:  # status reports it
         return []
-    if copy.reversal is None:
+    if copy.reversal is None and copy.position.seam is not None:
         return []
-    known = copy.reversal.strays[-1] if copy.reversal.strays else copy.reversal
+    reversal = copy.reversal or COPIED_WHOLE
+    known = reversal.strays[-1] if reversal.strays else reversal
     source_ends = {span.target_end: span.source_end for span in copy.map.spans if span.record_count}
     runs: list[StrayWrites] = []
     for hole in rest_of(_holes(copy, end), known.source, known.target_end):
@@ -51,7 +52,7 @@ async def find_stray_writes(
         if hole.target > known.target_end:
             shared_end = source_ends.get(hole.target, hole.source)
         runs += _runs(*records, shared_end)
-    return runs[: RUNS_MAX - len(copy.reversal.strays)]
+    return runs[: RUNS_MAX - len(reversal.strays)]
 
 
 def _holes(copy: Copy, end: int) -> Iterator[Hole]:
