@@ -35,6 +35,17 @@ def test_every_route_is_described() -> None:
     )
 
 
+def test_every_answer_of_the_mirror_has_a_type() -> None:
+    untyped = [
+        (method, path)
+        for path, operations in yaml.safe_load(DESCRIPTION.read_text())["paths"].items()
+        for method, operation in operations.items()
+        if path.startswith("/mirror") and not {"json", "lines"} & {*operation["responses"]["200"]}
+    ]
+
+    assert untyped == []
+
+
 def test_every_reference_resolves_and_every_answer_type_is_used() -> None:
     components = json.loads(openapi.description())["components"]
     references = set(re.findall(r'"#/components/(\w+)/([\w-]+)"', openapi.description()))
