@@ -14,6 +14,7 @@ from benchmarks.wan.emulator import EmulatedWan, LinkShape, why_missing
 from connectors.kafka.consumer.batch_reader import KafkaBatchReader
 from connectors.kafka.consumer.rounds import DISTANT_S, SPREAD
 from connectors.kafka.transfers import tcp_round_trip_s, unacknowledged_bytes
+from tests.harness.waiting import pause_s
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="only Linux tells")
 
@@ -28,6 +29,8 @@ async def test_the_kernel_tells_the_round_trip_and_what_waits_in_the_socket():
         try:
             assert 0 < tcp_round_trip_s(transport) < DISTANT_S
             assert unacknowledged_bytes(transport) > transport.get_write_buffer_size()
+            transport.close()
+            assert unacknowledged_bytes(transport) == 0
         finally:
             transport.abort()
 
@@ -77,7 +80,7 @@ async def test_a_distant_brokers_connection_is_replaced_after_a_loss_but_not_a_s
 
             for _ in range(3):
                 await deliver(40_000)
-                await asyncio.sleep(IDLE_S)
+                await pause_s(IDLE_S)
             assert fetch_connections() == first
 
             wan.change("ab", loss=0.05)
