@@ -16,6 +16,7 @@ from dwcp.client import http
 from schemas.errors import NodeError
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CopyStatus, topic_row
+from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.settings import MirrorSettings
 from streams.web.mirror.routes import add_routes
 from streams.web.server.forwarding import FORWARDED
@@ -131,13 +132,14 @@ async def test_a_copy_that_lost_its_place_is_resumed_only_with_a_new_one(
     topic = ("orders", "--from", "eu-west", "--to", "us-east", "--url", url)
     assert (await run("mirror", "add", *topic))[0] == 0
     await until(lambda: len(mirror.to_json()) == 1, 60, "the rule")
-    copy = CopyStatus("eu-west.orders", "stopped", "RetentionOverrun: it begins at 15")
+    copy = CopyStatus("eu-west.orders")
+    copy.set_state("stopped", Problem(Cause.RETENTION_OVERRUN, "it begins at 15"))
     mirror.to_json = lambda: [topic_row("eu-west", "us-east", "orders", {0: copy})]
 
     code, text = await run("mirror", "resume", *topic)
     assert (code, "choose earliest or latest (--at): orders is stopped" in text) == (3, True)
     assert (await run("mirror", "resume", *topic, "--at", "latest"))[0] == 0
-    copy.reason = "RecordTooLarge: raise the setting"
+    copy.set_state("stopped", Problem(Cause.RECORD_TOO_LARGE, "raise the setting"))
     assert (await run("mirror", "resume", *topic))[0] == 0
 
 
