@@ -153,13 +153,13 @@ def check_proof(clusters, output):
         assert clusters.dwcp("mirror", "verify", topic, "--from=a", "--to=b")["ok"]
 
 
-def lose_a_again(clusters, a, in_a, in_b):
+def lose_a_again(clusters, a, in_a, in_b, file):
     """While the failback waits for a consumer, behind both fences."""
     failback = ("mirror", "cutover", "*", "--from=b", "--to=a")
     with clusters.b.consumer(GROUP) as consumer:
         consumer.subscribe([*TOPICS])
         eventually(lambda: consumer.poll(1), "the consumer's partitions")
-        choices = ("--stranded=replay", "--stranded=pay*=merge")
+        choices = ("--stranded=replay", "--stranded=pay*=merge", f"--stranded-file={file}")
         assert clusters.dwcp(*failback, *choices, "--wait=40", exit_code=1)["step"] == "consumers"
     for application in (in_a, in_b):
         with pytest.raises(KafkaException, match="AUTHORIZATION"):
@@ -223,7 +223,7 @@ def test_the_runbook_works_as_written(secured, tmp_path):
         operator.starts("Come back")
         assert "the tables differ in 3 keys (w, x, y)" in operator.types("Come back")
         assert len(saved_records(tmp_path / "stranded.jsonl")) == len(PARTITIONS) + 4
-        lose_a_again(clusters, a, in_a, in_b)
+        lose_a_again(clusters, a, in_a, in_b, tmp_path / "stranded.jsonl")
         check_proof(clusters, operator.types("Come back"))
         in_a.produce(b"home")
         assert in_a.consume() == [b"stranded", b"home"]
