@@ -219,7 +219,7 @@ async def test_after_expired_tombstones_it_writes_nothing_for_keys_in_doubt(
         "u= x=lost y=lost", "v= y= z=away", meanwhile=lambda: [*map(loss.clean, loss.kafka)]
     )
 
-    report = await loss.come_back(stranded=choice)
+    report = await loss.come_back(stranded=choice, delete_missing_keys=True)
 
     assert report.ok, report.waiting
     assert report.stranded.partitions[0].outcomes[choice].unknown_keys.first == [*unknown]

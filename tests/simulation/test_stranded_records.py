@@ -147,8 +147,9 @@ async def test_a_key_stays_deleted_after_its_tombstone_has_expired(loss):
     await loss.begin("x=old y=old z=old", SHORT_LIVED)
     for deleted, table in (("x= w=1", "w=1 y=old z=old"), ("y= w=2", "w=2 z=old")):
         await lose_for_long(loss, deleted)
+        assert "--delete-missing-keys" in (await loss.planned()).report.problems[0]
 
-        assert (await loss.come_back()).ok
+        assert (await loss.come_back(delete_missing_keys=True)).ok
 
         assert loss.table("east") == loss.table("west") == table
         assert await loss.verdict() == "ready"
@@ -160,9 +161,9 @@ async def test_a_key_that_was_never_mirrored_is_not_deleted(loss):
     loss.write("east", "y=old")
     await pause_s(8)
     await lose_for_long(loss, "y= z=new")
-    assert "1 key (x)" in (await loss.planned()).report.problems[0]
+    assert "1 key (x)" in (await loss.planned(delete_missing_keys=True)).report.problems[0]
 
-    assert (await loss.come_back(accept_warnings=True)).ok
+    assert (await loss.come_back(delete_missing_keys=True, accept_warnings=True)).ok
 
     assert loss.table("east") == "x=old z=new"
     assert await loss.verdict() == "at risk"
@@ -224,3 +225,24 @@ async def test_a_stray_write_in_an_empty_or_new_partition_is_stranded(loss, shar
 
     assert loss.regions.west.values("t", partition).endswith("c X")
     assert await loss.verdict() == "ready"
+
+
+async def test_a_key_that_resume_has_passed_over_is_not_deleted(loss):
+    await loss.begin("y=old", SHORT_LIVED)
+    loss.write("east", "x=old")
+    await pause_s(8)
+    loss.regions.west.cut_end("t", 0, 1)
+    await loss.restart(has_opposite=False)
+    for fields in ({"at": "latest"}, {}):  # the second one clears the warning
+        await pause_s(15)
+        await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"} | fields)
+        await pause_s(10)
+        loss.write("east", "v=old")
+    await pause_s(8)
+    await lose_for_long(loss, "z=1 z=2 z=3")
+    assert "1 key (x)" in str((await loss.planned()).report.problems)
+
+    assert (await loss.come_back(accept_warnings=True)).ok
+
+    assert "x=old" in loss.table("east")
+    assert await loss.verdict() == "at risk"

@@ -139,7 +139,7 @@ def _partition_lines(partition: StrandedPartition, source: str) -> Iterator[str]
             parts.append(f"not all of {source}'s records were searched for their keys")
         yield "; ".join(parts)
     if partition.deleted_keys.count:
-        yield f"{name}: new tombstones for {key_list(partition.deleted_keys)} that {source} deleted"
+        yield f"{name}: new tombstones for {key_list(partition.deleted_keys)} that {source} lacks"
 
 
 def _show_settings(changes: Iterable[SettingChange]) -> None:

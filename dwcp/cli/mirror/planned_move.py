@@ -95,6 +95,12 @@ command to continue."""
     type=click.Path(dir_okay=False, path_type=Path),
     help="Where to save them, as JSON lines. Default: stranded.jsonl, except in a dry run.",
 )
+@click.option(
+    "--delete-missing-keys",
+    is_flag=True,
+    help="In a failback: write tombstones for the keys that the --from region lacks, if its own "
+    "may have expired.",
+)
 @hint_options
 @region_url_option
 @click.option("--source-url", help="A node of the source region. Default: as for --url.")
@@ -154,6 +160,8 @@ def _command(options: Mapping[str, Any]) -> Cutover:
     }
     if options["accept_warnings"]:  # nodes of 0.3.0 refuse the field
         fields["accept_warnings"] = True
+    if options["delete_missing_keys"]:
+        fields["delete_missing_keys"] = True
     if by_topic := [value for value in options["stranded"] if "=" in value]:
         fields["stranded_topics"] = by_topic
     return Cutover(

@@ -35,7 +35,15 @@ from streams.mirror.status.topic_readiness import risks
 from streams.mirror.stranded.model import Choice
 
 WAITING_MAX: Final = 1_000  # characters
-_REMEMBERED: Final = ("ignore", "open", "closed", "producers", "stranded", "stranded_topics")
+_REMEMBERED: Final = (
+    "ignore",
+    "open",
+    "closed",
+    "producers",
+    "stranded",
+    "stranded_topics",
+    "delete_missing_keys",
+)
 # The plan of a failback knows of these before status does.
 _FORESEEN: Final = (Cause.RECORDS_SKIPPED, Cause.RETENTION_OVERRUN, KEYS_MAY_RETURN)
 

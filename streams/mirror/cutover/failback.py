@@ -251,6 +251,7 @@ class Failback:
             divergence.is_compacted = any(
                 "compact" in policies(t["settings"]) for t in (home, survivor)
             )
+            divergence.may_delete = plan.delete_missing_keys
             if has_grown and divergence.may_differ:
                 others = promoted_at.keys() - {divergence.partition}
                 divergence.other_partitions = {n: promoted_at[n] for n in others if n < count}

@@ -59,6 +59,7 @@ class Options(BaseModel, validate_by_name=True, serialize_by_alias=True):
 
     Attributes:
         stranded_topics: Exceptions from `stranded`, as `GLOB=CHOICE`. The last match counts.
+        delete_missing_keys: See `Divergence.may_delete`.
     """
 
     source: str = Field(alias="from")
@@ -66,6 +67,7 @@ class Options(BaseModel, validate_by_name=True, serialize_by_alias=True):
     reverse: bool = True
     stranded: Choice | None = None
     stranded_topics: list[str] = []
+    delete_missing_keys: bool = False
     producers: list[str] = []
     ignore: list[str] = []
     open: list[str] = []

@@ -217,9 +217,10 @@ def _problems(plan: Plan, choice: Choice, findings: Sequence[Finding]) -> Iterat
             and choice is not Choice.KEEP
             and not plan.accepts(finding.topic, KEYS_MAY_RETURN)
         ):
+            delete = "" if plan.delete_missing_keys else ", or add --delete-missing-keys"
             yield (
                 f"{_name(finding)}: {plan.source} lacks {key_list(keys)}, and may have deleted "
-                f"them: write each one or its tombstone there; {ANYWAY}"
+                f"them: write each one or its tombstone there{delete}; {ANYWAY}"
             )
     choose = "add --stranded replay or skip"
     unaccepted = [f for f in findings if not plan.accepts(f.topic, Cause.UNREPLICATED_RECORDS)]

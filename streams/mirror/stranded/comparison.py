@@ -41,7 +41,7 @@ class Promoted(NamedTuple):
 
     @property
     def mirrored(self) -> range:
-        """The offsets at home of which that mirror has left out no key."""
+        """The offsets at home of which that mirror is not known to have left out a key."""
         position = self.position
         if position is None or any(w.cause == Cause.RECORDS_SKIPPED for w in position.warnings):
             return range(0)
@@ -91,7 +91,8 @@ class Comparison:
         self._inspector = inspector
         self.are_keys_counted = False
         self._position = position
-        self._mirrored = promoted.mirrored
+        # A position forgets what was skipped once its warning is cleared, so it proves no delete.
+        self._deletable = promoted.mirrored if divergence.may_delete else range(0)
         self._stranded = LogRange(*divergence.tp, divergence.from_offset, divergence.to_offset)
         self._settings = settings = topic.effective_settings
         expires = "retention.ms" in limits_in_force(settings)
@@ -152,7 +153,7 @@ class Comparison:
         self.are_keys_counted = True
         start = (await self._inspector.bounds(survivor, *tp)).start_offset
         difference.may_lack_writes = self._may_lack_writes(appends, start)
-        difference.mirrored = range(0) if start else self._mirrored
+        difference.deletable = range(0) if start else self._deletable
         # After that, a key may have been deleted without a trace.
         tombstone_s = limit(self._settings, "delete.retention.ms") / 1_000
         self._expires_s = now_s() + min(KEPT_S, tombstone_s)

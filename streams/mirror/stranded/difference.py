@@ -15,8 +15,8 @@ written since, but to another partition     nothing: unknown   nothing: unknown
 A record from before the promotion proves that none came later, because Kafka removes a key's older
 records first. No timestamps are compared: producers may set any.
 
-A key that is not stranded, that the survivor once had and now lacks, was deleted there. Its
-tombstone has expired, so either choice appends a new one.
+A key that is not stranded, and that the survivor lacks, may have had a tombstone there that has
+expired. No log proves that, so it gets a new one only if the operator says so.
 
 In other topics, keys matter only to `merge`, which leaves out those written since the promotion.
 """
@@ -81,14 +81,14 @@ class Difference:
 
     Attributes:
         may_lack_writes: The survivor may have lost records that it got since the promotion.
-        mirrored: Offsets at home whose records the survivor has certainly had.
+        deletable: Offsets at home whose keys count as deleted if the survivor lacks them.
         is_partial: Keys that are not stranded did not fit into memory.
         lacks_keys: The stranded keys of a topic without compaction did not fit.
     """
 
     def __init__(self, divergence: Divergence, expired_ms: float) -> None:
         self.may_lack_writes = self.is_partial = False
-        self.mirrored = range(0)
+        self.deletable = range(0)
         self.lacks_keys = False
         self.size_bytes = 0
         self._divergence = divergence
@@ -265,7 +265,7 @@ class Difference:
         return is_shared and is_absent and key.has_home_value and self.may_lack_writes
 
     def _is_deleted(self, key: _Key) -> bool:
-        return self._may_be_deleted(key) and key.home_offset in self.mirrored
+        return self._may_be_deleted(key) and key.home_offset in self.deletable
 
     def _replayed(self, choice: Choice, before: int) -> int:
         return self._count(before, partial(self._is_replayed, choice)) if choice in REPLAYING else 0

@@ -37,6 +37,7 @@ class Divergence(BaseModel):
         commits: Of each group, at home.
         stray: Numbers the runs of stray writes from 1; 0 for the records from before the reversal.
         counts_keys: The survivor is to look for stranded keys even if no choice depends on them.
+        may_delete: The operator wants tombstones for mirrored keys that the survivor lacks.
     """
 
     topic: str
@@ -53,6 +54,7 @@ class Divergence(BaseModel):
     commits: dict[str, int] = {}
     stray: NonNegativeInt = 0
     counts_keys: bool = False
+    may_delete: bool = False
 
     @property
     def place(self) -> Place:
@@ -117,8 +119,8 @@ class Finding(BaseModel):
     Attributes:
         differing_keys: Stranded keys that have not been written since the promotion.
         rewritten_keys: Those that have; at least these, unless `are_keys_counted`.
-        deleted_keys: The survivor has deleted them, and their tombstones have expired.
-        home_only_keys: It has deleted them in the same way, or else never had them.
+        deleted_keys: The survivor lacks them, and they get tombstones because of `may_delete`.
+        home_only_keys: The others that it lacks. It has deleted them, or else never had them.
         has_registered_schemas: Reading the home's records may have added their schemas here.
         is_partial: The table has too many keys, so only the stranded ones were compared.
         appended: Records that this failback has appended so far.

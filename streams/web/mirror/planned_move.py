@@ -53,7 +53,13 @@ def add_planned_move_routes(
 
     async def on_cutover(request: web.Request) -> web.Response:
         texts = dict.fromkeys(("from", "topic", "step", "waiting", "stranded"), "")
-        flags = {"reverse": True, "begin": False, "accept_warnings": False, "reconciled": False}
+        flags = {
+            "reverse": True,
+            "begin": False,
+            "accept_warnings": False,
+            "reconciled": False,
+            "delete_missing_keys": False,
+        }
         lists: Json = {
             "producers": [],
             "groups": [],

@@ -59,6 +59,7 @@ class RoundTrip:
         self.stranded = []
         self.away = []  # topic, key and value of what it has written in west
         self._has_new_keys = False
+        self._has_expired_tombstones = False
         self._numbers = itertools.count()
         self._requests_left = None  # until the running command is killed
 
@@ -186,6 +187,7 @@ class RoundTrip:
     async def _round_trip(self):
         world = self.world
         trouble = self.random.choice(TROUBLES)
+        self._has_expired_tombstones = trouble == "expired_tombstones"
         self.outcomes[f"trouble_{trouble}"] += 1
         choices = {topic: self.random.choice(("replay", "merge", "skip")) for topic in self.written}
         settings = self._kept_in_east()
@@ -384,6 +386,7 @@ class RoundTrip:
     def _command(self, choices, path):
         self._requests_left = None
         fields = {"from": "west", "to": "east", "topic": self.pattern}
+        fields["delete_missing_keys"] = self._has_expired_tombstones
         fields["stranded"] = choices[self.events]
         fields["stranded_topics"] = [f"{self.table}={choices[self.table]}"]
         return Cutover(partial(self._post, "east"), partial(self._post, "west"), fields, path)
