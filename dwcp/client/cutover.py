@@ -145,8 +145,8 @@ class Cutover:
             await self._enter(Step.ABORTING)
             await self._restore_settings(self._plan.failback)
             await self._lift()
-            await self._enter(Step.ABORTED)
             await self._record.end(self._plan)
+            await self._enter(Step.ABORTED)
         self.report.ok = True
 
     async def _abort_alone(self, cause: NodeError, *, is_dry_run: bool) -> None:
@@ -168,8 +168,10 @@ class Cutover:
     async def _run(self, deadline_s: float) -> None:
         clock, report = asyncio.get_running_loop().time, self.report
         if self._plan.step not in AFTER_PROMOTION:
-            self._warn(await self._record.begin(self._plan))
+            self._warn(await self._record.probe(self._plan))
+            # The target must insist on the handover before the source relies on it.
             await self._enter(first_step(self._plan))
+            await self._record.begin(self._plan)
         while (stop := await self._round()).waiting:
             is_over = clock() >= deadline_s or stop.step is Step.REVERSE  # which has waited itself
             is_new = stop.step != report.step or not report.waiting
@@ -532,7 +534,8 @@ class Cutover:
             self.on_step(step, waiting)
         self.report.step, self.report.waiting = step, [*waiting]
         body = self._fields | note | fields
-        answer = StepAnswer.model_validate(await self._target("/mirror/cutover", body))
+        query = "?handover=true" if self._record.is_kept else ""  # older nodes refuse a new field
+        answer = StepAnswer.model_validate(await self._target("/mirror/cutover" + query, body))
         self._warn(answer.warnings)
         if answer.tables is not None:
             self._check_tables(answer.tables)

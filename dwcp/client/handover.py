@@ -19,25 +19,35 @@ class SourceRecord:
 
     Attributes:
         is_aborted: The source has refused to go on.
+        is_kept: This command tells the source what it does.
     """
 
     def __init__(self, source: Post | None) -> None:
         self.is_aborted = False
+        self.is_kept = False
         self._source = source
         self._attempt = 0
 
-    async def begin(self, plan: Plan) -> list[str]:
-        """Announce the cutover before anything changes; returns warnings."""
+    async def probe(self, plan: Plan) -> list[str]:
+        """Find out whether the source can keep a record; returns warnings."""
         if self._source is None or plan.promoted:
             return []
+        if "needs_handover" not in plan.model_fields_set:
+            return [f"{plan.target} runs a release before 0.5.0, so --abort needs it"]
         try:
-            self._attempt = (await self._tell(plan, HandoverAction.BEGIN)).attempt
+            await self._tell(plan, HandoverAction.BEGIN, "?dry_run=true")
         except NodeError as error:
             is_old = error.status in (HTTPStatus.NOT_FOUND, HTTPStatus.METHOD_NOT_ALLOWED)
             if not is_old and (plan.failback or not plan.is_direct):
                 raise
             return [f"{plan.source} keeps no record, so --abort needs {plan.target}: {error}"]
+        self.is_kept = True
         return []
+
+    async def begin(self, plan: Plan) -> None:
+        """Announce the cutover before anything changes in the source."""
+        if self.is_kept:
+            self._attempt = (await self._tell(plan, HandoverAction.BEGIN)).attempt
 
     async def confirm(self, plan: Plan, action: HandoverAction = HandoverAction.CONFIRM) -> None:
         """Raise if the source has aborted alone, which the target does not learn."""
@@ -51,16 +61,18 @@ class SourceRecord:
 
     async def end(self, plan: Plan) -> None:
         """Say that nothing is left to take back."""
+        self.is_kept = False
         if self._source is not None:
             with contextlib.suppress(NodeError):  # the next cutover replaces the record
                 await self._tell(plan, HandoverAction.END)
+                self.is_kept = True
 
     async def abort(self, target: str, topic: str, query: str) -> HandoverAnswer:
         """Have the source lift its fence and keep its groups, without the target."""
         request = HandoverRequest(target=target, topic=topic, action=HandoverAction.ABORT)
         return await self._post(request, query)
 
-    async def _tell(self, plan: Plan, action: HandoverAction) -> HandoverAnswer:
+    async def _tell(self, plan: Plan, action: HandoverAction, query: str = "") -> HandoverAnswer:
         request = HandoverRequest(
             target=plan.target,
             topic=plan.topic,
@@ -70,7 +82,7 @@ class SourceRecord:
             topics=plan.topics,
             groups=plan.groups,
         )
-        return await self._post(request)
+        return await self._post(request, query)
 
     async def _post(self, request: HandoverRequest, query: str = "") -> HandoverAnswer:
         if self._source is None:

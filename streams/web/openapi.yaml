@@ -499,7 +499,7 @@ paths:
   /mirror/cutover:
     post:
       summary: Store the step that a cutover has reached; grant and aborting are also carried out
-      parameters: [{name: dry_run, in: query, description: Return the plan, schema: {type: boolean}}]
+      parameters: [{name: dry_run, in: query, description: Return the plan, schema: {type: boolean}}, {name: handover, in: query, description: The caller records the handover at the source, schema: {type: boolean}}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {from: eu-west, topic: orders, step: fence, begin: true}}}}
       responses: {"200": {json: [StepAnswer, Plan]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/fence:

@@ -1,11 +1,13 @@
 """Each step of a cutover has a way out that needs only its source region, in virtual time."""
 
+from functools import partial
 from unittest.mock import AsyncMock
 
 import pytest
 from click.testing import CliRunner
 
 from dwcp.cli.mirror import planned_move
+from dwcp.client.cutover import Cutover
 from schemas.errors import ConfigError, NodeError
 from tests.harness.acls import acls
 from tests.harness.simulated.lost_region import Loss
@@ -145,3 +147,29 @@ def test_an_abort_needs_no_address_of_the_target(monkeypatch):
 
     assert done.exit_code == 0
     assert "restart the clients in west" in done.output
+
+
+@pytest.mark.parametrize("is_aborted", [False, True])
+async def test_no_command_promotes_behind_a_source_that_may_abort_alone(mirrors, is_aborted):
+    async def without_source():
+        fields = {"from": "east", "to": "west", "topic": "*"}
+        command = Cutover(partial(loss.post, "west"), None, fields)
+        await command.prepare()
+        return command
+
+    loss = Loss(mirrors, is_direct=True)
+    await loss.begin("a", billing=1)
+    await loss.restart()
+    await killed_after(loss, "east/mirror/handover", to="west")
+    if is_aborted:
+        await (await without_source()).abort(is_dry_run=False)
+
+    command = await without_source()
+    with pytest.raises(NodeError, match="--source-url"):
+        await command.run(60)
+    assert not command.report.promoted
+
+    await loss.command(to="west").abort(is_dry_run=False)
+    command = await without_source()
+    await command.run(60)
+    assert command.report.promoted

@@ -109,6 +109,7 @@ class Coordinator:
         elif step is not Step.STANDBY and (names := record.unreversed):
             remedy = f"{min(names)} is not mirrored back yet: use a newer `dwcp`, or reverse it"
             raise InvalidChangeError("step", step.value, remedy)
+        record.needs_handover = self._needs_handover(record, step)
         record.step, record.waiting = step, request.waiting[:WAITING_MAX]
         if step is Step.ABORTED:  # another abort must not undo a later failover
             record.moved = []
@@ -124,6 +125,20 @@ class Coordinator:
             answer.warnings += await self._fence_target(record)
         answer.warnings += await self._carry_out(record)
         return answer
+
+    def _needs_handover(self, record: Record, step: Step) -> bool:
+        """Refuse a command that would promote unknown to a source which may lift its fence."""
+        if self._promoted == record.topics:
+            return False
+        if self._request.tells_source:
+            return step is not Step.ABORTED
+        if record.needs_handover and step not in UNDOING:
+            remedy = (
+                f"{self._source} has recorded this cutover, and must learn of its promotion: "
+                "name a running node there with --source-url, and use `dwcp` 0.5.0 or later"
+            )
+            raise InvalidChangeError("topic", record.topic, remedy)
+        return record.needs_handover
 
     async def _carry_out(self, record: Record) -> list[str]:
         node = self._node
@@ -235,6 +250,7 @@ class Coordinator:
             topics=sorted(pending),
             fenced=sorted(pending),
             failback=failback,
+            needs_handover=record is not None and record.needs_handover,
             began_ms=max(wall_ms(), record.began_ms + 1 if record else 0),
         )
 

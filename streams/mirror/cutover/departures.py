@@ -3,6 +3,7 @@
 The command records the handover here before it promotes the target. Until then the target cannot
 be taking writes, so the source may abort without asking it. Afterwards nobody here knows, and only
 `promote --force` takes the topics back. What the target got meanwhile is then stranded.
+The target learns of this record before it is stored, and then refuses commands that do not keep it.
 
 Kafka has no conditional write. An abort and a handover therefore each store a key of their own,
 and then look for the other's: both may fail, but never both succeed.

@@ -98,6 +98,7 @@ class Request(Options):
     Attributes:
         begin: It is a command's first, so it may follow an abort or a finished cutover.
         reconciled: The appends of a failback have arrived. Keys still differ in `unequal`.
+        tells_source: The command keeps the source's record; see `Record.needs_handover`.
     """
 
     step: Step | None = None
@@ -108,6 +109,7 @@ class Request(Options):
     moved: list[str] = []
     reconciled: bool = False
     unequal: list[str] = []
+    tells_source: bool = False
 
 
 class HandoverAction(StrEnum):
@@ -146,6 +148,7 @@ class Record(Options):
         failback: The `topics` that come back after the loss of this region.
         unreversed: Those of them that are not mirrored back yet.
         accepted: Warnings, by topic and cause.
+        needs_handover: The source may abort alone, so only a command that tells it may go on.
         began_ms: Tells it from other cutovers with the same arguments.
     """
 
@@ -159,6 +162,7 @@ class Record(Options):
     failback: list[str] = []
     unreversed: list[str] = []
     accepted: list[str] = []
+    needs_handover: bool = False
     began_ms: int = 0
     at_ms: int = 0
 

@@ -71,6 +71,7 @@ def add_planned_move_routes(
         asked = parsed(
             Request, fields | {name: fields[name] or None for name in ("step", "stranded")}
         )
+        asked.tells_source = request.query.get("handover") == "true"
         rows = survey(request)
         coordinator = Coordinator(mirror, rows.topics, rows.groups, asked)
         if is_dry_run(request):

@@ -60,6 +60,7 @@ class RoundTrip:
         self.away = []  # topic, key and value of what it has written in west
         self._has_new_keys = False
         self._has_expired_tombstones = False
+        self._has_told_west = False  # that the last `_run_until` has begun
         self._numbers = itertools.count()
         self._requests_left = None  # until the running command is killed
 
@@ -281,7 +282,8 @@ class RoundTrip:
                 require(step not in ("grant", "reverse"), "it aborts after the promotion")
                 self.outcomes["aborted_alone"] += 1
             except NodeError as error:
-                require(step not in STEPS[:5] and "--force" in str(error), f"at {step}: {error}")
+                is_recorded = step in STEPS[:5] and self._has_told_west
+                require(not is_recorded and "--force" in str(error), f"at {step}: {error}")
                 await self.world.fail_over(self.pattern, self.pattern)
             await self._check_permissions()
             await self._work()
@@ -296,6 +298,7 @@ class RoundTrip:
 
         command = await self._prepared(choices, path)
         command.on_step = on_step
+        self._has_told_west = False
         try:
             await command.run(PATIENCE_S)
         except KilledError:
@@ -393,6 +396,7 @@ class RoundTrip:
 
     async def _post(self, region, path, body):
         answer = await self.world.post(region, path, body)
+        self._has_told_west |= path == "/mirror/handover"
         if self._requests_left is not None:
             self._requests_left -= 1
             if not self._requests_left:
