@@ -16,6 +16,7 @@ from tests.harness.waiting import pause_s
 
 WRITER = acls("shop WRITE topic t")
 FENCE = acls("deny shop WRITE topic t")
+FORCED = {"from": "west", "topic": "*", "force": True}
 
 
 @pytest.fixture(params=["linked", "direct"])
@@ -96,7 +97,7 @@ async def test_a_planned_cutover_is_taken_back_in_the_same_way(protected):
     await killed_after(loss, "west/mirror/promote", to="west")
     loss.write("west", "T")
 
-    await loss.post("east", "/mirror/promote", {"from": "west", "topic": "*", "force": True})
+    await loss.post("east", "/mirror/promote", FORCED)
 
     assert FENCE.isdisjoint(await loss.acls("east"))
     loss.write("east", "b")
@@ -173,3 +174,22 @@ async def test_no_command_promotes_behind_a_source_that_may_abort_alone(mirrors,
     command = await without_source()
     await command.run(60)
     assert command.report.promoted
+
+
+@pytest.mark.parametrize("is_aborted", [False, True])
+async def test_a_forced_promotion_lifts_the_fence_before_the_mirror_back_runs(loss, is_aborted):
+    await killed_after(loss, "east/mirror/cutover")
+    if is_aborted:
+        await loss.command().abort(is_dry_run=False)
+    await loss.regions.kill(loss.regions.target)
+    loss.regions.target = None
+    assert not (await loss.post("east", "/mirror/promote?dry_run=true", FORCED))["promoted"]
+    assert await loss.acls("east") >= FENCE
+
+    assert (await loss.post("east", "/mirror/promote", FORCED))["promoted"]
+
+    assert await loss.acls("east") == WRITER
+    loss.write("east", "T")
+    await loss.restart()
+    assert (await loss.come_back(stranded="replay")).ok
+    assert loss.read("west") == "a b S T"

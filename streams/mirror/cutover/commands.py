@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from connectors.log import TopicPartition
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.cutover.commit_markers import promotion_notes
-from streams.mirror.cutover.journal import AbortedError
+from streams.mirror.cutover.journal import AbortedError, Journal
 from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
 from streams.mirror.cutover.report import KEYS_NAMED
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
@@ -21,7 +21,7 @@ from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import Rule
-from streams.mirror.rules.rules import match_rules, selection
+from streams.mirror.rules.rules import Rules, match_rules, selection
 from streams.mirror.rules.store import RuleStore
 
 QUIET_S: Final = 2.0  # for which the source must not have grown
@@ -44,6 +44,7 @@ class Order(NamedTuple):
     confirm: Callable[[], Awaitable[None]] | None = None  # raises if its cutover was aborted
     ends_cutover: bool = False
     taken_back: Collection[str] = ()  # see `Departures.take_back`
+    unreversed: Collection[str] = ()  # see `unreversed_topics`
 
     def goes_ahead(self, problems: Sequence[str]) -> bool:
         """Tell whether anything is to be changed."""
@@ -79,6 +80,16 @@ async def promotable(
     return rules
 
 
+def unreversed_topics(journal: Journal, rules: Rules, order: Order) -> list[str]:
+    """Return an order's topics that a failback has fenced here, but does not mirror back yet."""
+    selects = selection(rules.of(order.source), order.topic).matches
+    records = journal.cutovers(order.source).values()
+    names = {name for record in records for name in record.unreversed if selects(name)}
+    if order.only:
+        names.intersection_update(order.only)
+    return sorted(name for name in names if not rules.source_of(name))
+
+
 async def promote(
     store: RuleStore,
     reverser: Reverser,
@@ -93,15 +104,16 @@ async def promote(
         LogError: This region's Kafka is unavailable, or a mirrored record may still be committed.
     """
     source, inspector = order.source, reverser.inspector
+    unmirrored = {*order.taken_back, *order.unreversed}  # these only need their fence lifted
     await store.catch_up()
     try:
         rules = await promotable(store, reverser, source, order.topic, await status())
     except InvalidChangeError:
-        if not order.taken_back:
+        if not unmirrored:
             raise
         rules = {}
     topics = [name for name in rules if not order.only or name in order.only]
-    if not (topics or order.taken_back):
+    if not (topics or unmirrored):
         raise InvalidChangeError("only", order.only, f"name topics that {order.topic} selects")
     earlier = _ends(await _source_partitions(inspector, source, topics))
 
@@ -135,8 +147,12 @@ async def promote(
     )
     if order.taken_back:
         notes.append(f"this ends the cutover to {source}: whatever was written there is stranded")
-    is_promoted = not pending and not (order.taken_back and order.dry_run)
-    topics = sorted({*topics, *order.taken_back})
+    result["warnings"] += (
+        f"{name} was not mirrored back yet, so it lacks all that was written in {source}"
+        for name in order.unreversed
+    )
+    is_promoted = not pending and not (unmirrored and order.dry_run)
+    topics = sorted({*topics, *unmirrored})
     return result | {"notes": notes, "topics": topics, "promoted": is_promoted}
 
 

@@ -25,7 +25,7 @@ from aiohttp import web
 
 from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import InvalidChangeError, LogError
-from streams.mirror.cutover.commands import Order, promote, reverse
+from streams.mirror.cutover.commands import Order, promote, reverse, unreversed_topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.protocol.queries import Json
@@ -57,7 +57,8 @@ def add_cutover_routes(
             taken_back = await mirror.departures.take_back(
                 order.source, order.topic, order.only, is_dry_run=order.dry_run
             )
-            order = order._replace(taken_back=taken_back)
+            unreversed = unreversed_topics(mirror.journal, mirror.rules, order)
+            order = order._replace(taken_back=taken_back, unreversed=unreversed)
         settle = partial(settle_region, mirror, forwarder, order.source)
         rows = partial(status, request)
         report = await promote(mirror.rule_store, mirror.reverser, order, rows, settle)
