@@ -193,3 +193,12 @@ async def test_a_forced_promotion_lifts_the_fence_before_the_mirror_back_runs(lo
     await loss.restart()
     assert (await loss.come_back(stranded="replay")).ok
     assert loss.read("west") == "a b S T"
+
+
+async def test_a_topic_that_both_regions_have_promoted_is_at_risk(loss):
+    await killed_after(loss, "east/mirror/promote")
+
+    await loss.lose("T", "c")
+
+    assert await loss.verdict() == "at risk"
+    assert "promoted in both" in (await loss.readiness())["topics"][0]["reason"]

@@ -19,12 +19,23 @@ def judge_topics(views: Sequence[RegionView]) -> list[TopicReadiness]:
         for row in view["topics"]:
             by_topic[row_key(row)][view["region"]] = row
     mirrored = {(source, topic) for source, _, topic in by_topic}
-    topics: list[TopicReadiness] = []
+    rows = []
     for (source, target, _), by_region in by_topic.items():
         row = by_region.get(target) or by_region[source]
         if source in by_region:
             row = _with_source_figures(row, by_region[source])
-        if is_promoted(row) and (target, row["target"]) not in mirrored:
+        rows.append(row)
+    promoted = {row_key(row) for row in rows if is_promoted(row)}
+    topics: list[TopicReadiness] = []
+    for row in rows:
+        source, target, name = row_key(row)
+        if is_promoted(row) and (target, source, name) in promoted:
+            reason = (
+                f"it was promoted in both {source} and {target}, so neither is a standby: run "
+                "`dwcp mirror reverse` or `cutover` from the region that is in service"
+            )
+            topics.append({**row, "verdict": Verdict.AT_RISK, "reason": reason})
+        elif is_promoted(row) and (target, row["target"]) not in mirrored:
             reason = f"it was promoted in {target} and has no standby: run `dwcp mirror reverse`"
             topics.append({**row, "verdict": Verdict.AT_RISK, "reason": reason})
         else:
