@@ -102,7 +102,7 @@ async def test_a_planned_cutover_is_taken_back_in_the_same_way(protected):
     assert FENCE.isdisjoint(await loss.acls("east"))
     loss.write("east", "b")
     await pause_s(15)
-    assert (await loss.come_back(to="west")).ok
+    assert (await loss.come_back(to="west", stranded="replay")).ok
     assert loss.read("east") == "a b T"
     assert loss.read("west", "billing") == "b T"
 
@@ -202,3 +202,16 @@ async def test_a_topic_that_both_regions_have_promoted_is_at_risk(loss):
 
     assert await loss.verdict() == "at risk"
     assert "promoted in both" in (await loss.readiness())["topics"][0]["reason"]
+
+
+async def test_a_new_loss_needs_new_choices(loss):
+    consent = {"accept_warnings": True, "delete_missing_keys": True}
+    await killed_after(loss, "east/mirror/promote", stranded_topics=["t=skip"], **consent)
+    await loss.lose("T", "c", read_in_west=["billing"])
+    fields = {"from": "west", "topic": "*", "begin": True}
+    plan = await loss.post("east", "/mirror/cutover?dry_run=true", fields)
+    assert (plan["stranded"], plan["accepted"], plan["delete_missing_keys"]) == (None, [], False)
+
+    assert (await loss.come_back(stranded="replay")).ok
+
+    assert loss.read("west") == "a b c T"

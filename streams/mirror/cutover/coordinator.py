@@ -231,6 +231,8 @@ class Coordinator:
                 self._late = sorted(pending)
                 return record
         elif record is not None and record.step is not Step.ABORTED:
+            if self._is_taken_back(record):
+                record.forget_choices()
             record.fenced = sorted({*record.fenced, *pending})
             record.topics = [name for name in record.fenced if name in present]
             record.began_ms += record.step is Step.ABORTING  # the abort was not finished
@@ -253,6 +255,13 @@ class Coordinator:
             needs_handover=record is not None and record.needs_handover,
             began_ms=max(wall_ms(), record.began_ms + 1 if record else 0),
         )
+
+    def _is_taken_back(self, record: Record) -> bool:
+        """Tell whether a topic that this cutover has promoted is in service at the source again."""
+        mirrored = {*record.topics} - {*record.unreversed}
+        returning = sorted(mirrored.intersection(self._returning.unreversed))
+        rules = match_rules(self._node.rules.of(self._source), returning)
+        return any(rule.promoted for rule in rules.values())
 
     async def _present_topics(self) -> tuple[set[str], set[str]]:
         """Return the argument's topics, and those of them that have yet to be promoted here."""

@@ -170,6 +170,13 @@ class Record(Options):
         """Tell whether the operator has accepted a warning."""
         return accepted_key(topic, cause) in self.accepted
 
+    def forget_choices(self) -> None:
+        """Drop what the operator has decided about the records of an earlier loss."""
+        self.stranded = None
+        self.stranded_topics = []
+        self.delete_missing_keys = False
+        self.accepted = []
+
 
 class Plan(Record):
     """What is left to do, as both clusters are now.
