@@ -246,3 +246,14 @@ async def test_a_key_that_resume_has_passed_over_is_not_deleted(loss):
 
     assert "x=old" in loss.table("east")
     assert await loss.verdict() == "at risk"
+
+
+async def test_a_choice_for_another_topic_keeps_the_earlier_ones(loss):
+    loss.kafka["east"].create("u", 1, {})
+    await loss.begin("a", billing=1)
+    await loss.lose("S", "b")
+    await wait_for_consumers(loss, stranded="skip", stranded_topics=["t=replay"])
+
+    assert (await loss.come_back(stranded_topics=["u=replay"])).ok
+
+    assert loss.read("west") == "a b S"

@@ -35,15 +35,7 @@ from streams.mirror.status.topic_readiness import risks
 from streams.mirror.stranded.model import Choice
 
 WAITING_MAX: Final = 1_000  # characters
-_REMEMBERED: Final = (
-    "ignore",
-    "open",
-    "closed",
-    "producers",
-    "stranded",
-    "stranded_topics",
-    "delete_missing_keys",
-)
+_REMEMBERED: Final = ("ignore", "open", "closed", "producers", "stranded", "delete_missing_keys")
 # The plan of a failback knows of these before status does.
 _FORESEEN: Final = (Cause.RECORDS_SKIPPED, Cause.RETENTION_OVERRUN, KEYS_MAY_RETURN)
 
@@ -185,6 +177,7 @@ class Coordinator:
         self._promoted = [n for n, rule in rules.items() if rule.promoted and n not in unreversed]
         given = {name: value for name in _REMEMBERED if (value := getattr(request, name))}
         record = record.model_copy(update=given | {"reverse": request.reverse})
+        record.add_choices(request.stranded_topics)
         record.groups = sorted({*record.groups, *request.groups})
         record.moved = sorted({*record.moved, *request.moved})
         if request.begin and request.step not in UNDOING:

@@ -170,6 +170,20 @@ class Record(Options):
         """Tell whether the operator has accepted a warning."""
         return accepted_key(topic, cause) in self.accepted
 
+    def unused_choices(self) -> list[str]:
+        """Return the `stranded_topics` that select none of the topics."""
+        return [
+            line
+            for line in self.stranded_topics
+            if not any(fnmatchcase(topic, line.partition("=")[0]) for topic in self.topics)
+        ]
+
+    def add_choices(self, lines: list[str]) -> None:
+        """Append to `stranded_topics`. An earlier line for a deleted topic would stop the plan."""
+        dropped = {*lines, *self.unused_choices()}
+        earlier = [line for line in self.stranded_topics if line not in dropped]
+        self.stranded_topics = earlier + lines
+
     def forget_choices(self) -> None:
         """Drop what the operator has decided about the records of an earlier loss."""
         self.stranded = None
@@ -234,14 +248,6 @@ class Plan(Record):
             if fnmatchcase(topic, glob):
                 return Choice(choice)
         return Choice.SKIP if topic in self.changelogs else None
-
-    def unused_choices(self) -> list[str]:
-        """Return the `stranded_topics` that select none of the topics."""
-        return [
-            line
-            for line in self.stranded_topics
-            if not any(fnmatchcase(topic, line.partition("=")[0]) for topic in self.topics)
-        ]
 
 
 class Next(NamedTuple):
