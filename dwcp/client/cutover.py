@@ -401,7 +401,10 @@ class Cutover:
         accept = f"{self._plan.source} is not ready until `dwcp mirror resume` accepts that"
         self._warn([f"{name}: the tables differ, so {accept}" for name in tables.different])
         self._warn(
-            [f"{name}: the tables were not compared: {why}" for name, why in tables.unknown.items()]
+            [
+                f"{name}: the tables were not compared ({why}), so {accept}"
+                for name, why in tables.unknown.items()
+            ]
         )
 
     async def _save_stranded(self) -> None:

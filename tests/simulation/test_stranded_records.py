@@ -257,3 +257,17 @@ async def test_a_choice_for_another_topic_keeps_the_earlier_ones(loss):
     assert (await loss.come_back(stranded_topics=["u=replay"])).ok
 
     assert loss.read("west") == "a b S"
+
+
+@pytest.mark.parametrize("limit", ["inspection.tables.KEYS_MAX", "cutover.table_proof.COMPARE_S"])
+async def test_tables_that_were_not_compared_are_not_ready_until_accepted(loss, monkeypatch, limit):
+    monkeypatch.setattr(f"streams.mirror.{limit}", 0)
+    await loss.begin("x=old", COMPACTED)
+    await loss.lose("", "z=away")
+
+    report = await loss.come_back()
+
+    assert [*report.proof.tables.unknown] == ["t/0"]
+    assert await loss.verdict() == "at risk"
+    await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
+    assert await loss.verdict() == "ready"

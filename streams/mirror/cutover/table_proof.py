@@ -31,6 +31,7 @@ async def prove_tables(
         partitions = [*reversal.partitions]
         for number, partition in enumerate(partitions):
             name = f"{topic}/{number}"
+            is_equal = False
             try:
                 async with asyncio.timeout_at(deadline_s):
                     is_equal = await equal_keys(inspector, source, (topic, number)) is not None
@@ -40,7 +41,7 @@ async def prove_tables(
                 proof.unknown[name] = str(error)
             else:
                 (proof.equal if is_equal else proof.different).append(name)
-                partitions[number] = partition._replace(tables_in_doubt=not is_equal)
+            partitions[number] = partition._replace(tables_in_doubt=not is_equal)
         if partitions != reversal.partitions:
             changed[f"{source}/{topic}"] = reversal._replace(partitions=partitions)
     await store.save_reversals(changed)
