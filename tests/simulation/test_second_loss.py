@@ -215,3 +215,13 @@ async def test_a_new_loss_needs_new_choices(loss):
     assert (await loss.come_back(stranded="replay")).ok
 
     assert loss.read("west") == "a b c T"
+
+
+async def test_the_proof_counts_a_stray_write_that_a_group_reads_twice(loss):
+    await killed_after(loss, "east/mirror/failover")
+    loss.write("east", "X")
+
+    report = await loss.come_back()
+
+    assert loss.read("east", "billing") == "S X X"  # one offset cannot pass X without S
+    assert dict(report.proof.duplicates["billing"]) == {"planned": 1, "actual": 1}

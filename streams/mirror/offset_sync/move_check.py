@@ -11,6 +11,7 @@ from schemas.errors import LogError
 from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.alignment import Comparison, Digest, Window, compare
 from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.model.seams import ReversedPartition
 from streams.mirror.offset_sync.carrier import Carried
 
 RECORDS_AHEAD: Final = 20_000  # compared per partition
@@ -56,6 +57,8 @@ async def _check(inspector: Inspector, region: str, carried: Carried) -> None:
         is_compacted=is_compacted,
     )
     carried.may_repeat = _repeats(carried, comparison, here, read)
+    if copy and copy.reversal and is_from_source:
+        carried.may_repeat += _replayed_ahead(copy.reversal, here, position_here)
     if end_here is not None and copy and copy.position.is_at_least_once and not is_cut:
         extra = _extra_copies(there, here, position_here, is_compacted=is_compacted)
         carried.may_repeat = max(carried.may_repeat, extra)
@@ -96,6 +99,19 @@ def _repeats(carried: Carried, comparison: Comparison, here: Window, read: list[
     last_read = max(_common(read, leading), default=-1)
     seen = sum(record.offset <= last_read for record in leading)
     return held_back + max(seen, min(by_map, len(leading)))
+
+
+def _replayed_ahead(reversal: ReversedPartition, here: Window, position: int) -> int:
+    """Count the stranded records from a position on that come again as a failback's replay."""
+    runs = [(stray.target, stray.target_end) for stray in reversal.reconciled_strays]
+    if reversal.is_reconciled and reversal.unreplicated:
+        runs.append((reversal.target, reversal.target_end))
+    ahead = [range(max(start, position), end) for start, end in runs if position < end]
+    if here.unread_offsets:  # a replay may lie beyond what was read
+        return sum(map(len, ahead))
+    last_offsets = {record.content: record.offset for record in here.records}
+    repeated = [r.offset for r in here.records if r.offset < last_offsets[r.content]]
+    return sum(offset in run for run in ahead for offset in repeated)
 
 
 def _extra_copies(there: Window, here: Window, position: int, *, is_compacted: bool) -> int:
