@@ -225,3 +225,15 @@ async def test_the_proof_counts_a_stray_write_that_a_group_reads_twice(loss):
 
     assert loss.read("east", "billing") == "S X X"  # one offset cannot pass X without S
     assert dict(report.proof.duplicates["billing"]) == {"planned": 1, "actual": 1}
+
+
+async def test_a_take_back_reports_that_what_it_lacks_is_unknown(protected):
+    loss = protected
+    await loss.restart()
+    assert (await loss.come_back(to="west", reverse=False)).ok
+    loss.write("west", "b c")
+
+    report = await loss.post("east", "/mirror/promote?dry_run=true", FORCED)
+
+    unknown = {"topic": "t", "partition": 0, "from_offset": None, "offsets": None}
+    assert report["not_copied"] == [unknown]

@@ -145,6 +145,12 @@ async def promote(
     notes = promotion_notes(
         {name: rules[name] for name in topics}, await reverser.positions(source)
     )
+    if unmeasured := sorted(unmirrored.difference(topics)):
+        unknown = {"from_offset": None, "offsets": None}
+        result["not_copied"] += [
+            {"topic": row["topic"], "partition": row["partition"]} | unknown
+            for row in await inspector.partitions(inspector.region, unmeasured)
+        ]
     if order.taken_back:
         notes.append(f"this ends the cutover to {source}: whatever was written there is stranded")
     result["warnings"] += (
