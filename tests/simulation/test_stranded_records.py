@@ -1,9 +1,11 @@
 """Stray writes, the choice for each topic, and the proof that ends a failback, in virtual time."""
 
+import json
 from functools import partial
 
 import pytest
 
+from streams import topics
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_commands import verify
@@ -271,3 +273,20 @@ async def test_tables_that_were_not_compared_are_not_ready_until_accepted(loss, 
     assert await loss.verdict() == "at risk"
     await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
     assert await loss.verdict() == "ready"
+
+
+async def test_merge_is_stored_so_that_release_0_4_0_reads_it(loss):
+    def stored(region, topic, prefix, field):
+        records = loss.regions.kafka[region].records(topic, 0)
+        values = (r.value for r in records if r.value and r.key.startswith(prefix))
+        return {json.loads(value)[field] for value in values}
+
+    await loss.begin("a", billing=1)
+    await loss.lose("x=lost y=lost", "x=away")
+    await wait_for_consumers(loss, stranded="merge")
+
+    assert (await loss.come_back()).ok
+
+    assert loss.read("west") == "a x=away y=lost"
+    assert stored("east", topics.SETTINGS, b"mirror-cutover/", "stranded") == {None}
+    assert stored("west", topics.MIRROR, b'["failback/east", "t"', "choice") == {"replay"}

@@ -79,7 +79,7 @@ class Journal:
 
     async def save_cutover(self, record: Record) -> None:
         """Store a cutover's progress; raises InvalidChangeError if it is too large, or aborted."""
-        key, fields = f"{record.source}/{record.topic}", record.to_json() | {"at_ms": wall_ms()}
+        key, fields = f"{record.source}/{record.topic}", record.to_stored() | {"at_ms": wall_ms()}
         if len(json.dumps(fields)) > RECORD_BYTES_MAX:
             remedy = "it selects too many topics and groups: cut over in parts"
             raise InvalidChangeError("topic", record.topic, remedy)
@@ -110,7 +110,7 @@ class Journal:
     def _records(self) -> Iterator[Record]:
         for key, fields in self._cutovers.items():
             if fields:
-                record = Record.model_validate(fields)
+                record = Record.from_stored(fields)
                 is_aborted = record.began_ms and self._aborts.get(key) == record.began_ms
                 if is_aborted and record.step not in UNDOING:
                     record.step = Step.ABORTING

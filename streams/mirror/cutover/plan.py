@@ -7,7 +7,7 @@ producer, topic or group that appears late is not missed.
 from collections.abc import Collection, Iterable, Iterator
 from enum import StrEnum
 from fnmatch import fnmatchcase
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Self
 
 from pydantic import BaseModel, Field, field_validator
 
@@ -165,6 +165,19 @@ class Record(Options):
     needs_handover: bool = False
     began_ms: int = 0
     at_ms: int = 0
+
+    @classmethod
+    def from_stored(cls, fields: dict[str, Any]) -> Self:
+        """Read what any release has stored."""
+        choice = fields.get("stranded_default", fields.get("stranded"))
+        return cls.model_validate(fields | {"stranded": choice})
+
+    def to_stored(self) -> dict[str, Any]:
+        """Release 0.4.0 cannot read `merge`, and ignores choices by topic: it has to ask again."""
+        fields = self.to_json()
+        if self.stranded is Choice.MERGE or self.stranded_topics:
+            fields |= {"stranded": None, "stranded_default": fields["stranded"]}
+        return fields
 
     def accepts(self, topic: str, cause: str) -> bool:
         """Tell whether the operator has accepted a warning."""

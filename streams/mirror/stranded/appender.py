@@ -44,10 +44,7 @@ async def read_progress(log_: Log, home: str, end: int | None = None) -> dict[Pl
     """Return the progress of each partition's last failback to a region; raises LogError."""
     prefix = _key(home).removesuffix(b"]")
     records = await SlotReader(log_, lambda key: key.startswith(prefix)).read(_SLOT[1], end)
-    return {
-        _place(record.key or b""): Progress.model_validate_json(record.value or b"")
-        for record in records
-    }
+    return {_place(record.key or b""): Progress.decode(record.value or b"") for record in records}
 
 
 async def check_transactions(log_: Log, region: str) -> None:
@@ -180,7 +177,7 @@ class Appender:
                 reached = self.progress.after(region, resume_offset, span, count)
             place = divergence.place if divergence.stray else divergence.tp
             key = _key(self._comparison.rule.source, *place)
-            return [[NewRecord(key, reached.model_dump_json().encode())]]
+            return [[NewRecord(key, reached.encode())]]
 
         append = Append(*divergence.tp, batches=batches, topic_id=divergence.survivor_id)
         (written,) = await self._writer.append_some([append], [_SLOT], checkpoint)

@@ -1,8 +1,9 @@
 """What the two regions of a failback tell each other about a partition. Pure."""
 
 import base64
+import json
 from enum import StrEnum
-from typing import Any, Final
+from typing import Any, Final, Self
 
 from pydantic import BaseModel, NonNegativeInt
 
@@ -159,6 +160,21 @@ class Progress(BaseModel):
     spans: list[tuple[int, int]] = []
     records: int = 0
     transactions: int = 0
+
+    @classmethod
+    def decode(cls, value: bytes) -> Self:
+        """Read what any release has stored."""
+        fields = json.loads(value)
+        if fields.get("is_merge"):
+            fields["choice"] = Choice.MERGE
+        return cls.model_validate(fields)
+
+    def encode(self) -> bytes:
+        """Release 0.4.0 cannot read `merge`, and takes its records for those of a replay."""
+        fields = self.model_dump(mode="json")
+        if self.choice is Choice.MERGE:
+            fields |= {"choice": Choice.REPLAY, "is_merge": True}
+        return json.dumps(fields, separators=(",", ":")).encode()
 
     def after(self, region: str, next_offset: int, span: range, records: int) -> "Progress":
         """Return it after one more transaction, whose records have taken the offsets in `span`."""
