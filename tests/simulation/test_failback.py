@@ -362,7 +362,9 @@ async def test_stranded_records_that_expire_meanwhile_need_the_operators_word(lo
     assert loss.read("west") == "a b T"
 
 
-async def test_it_stops_if_fewer_records_are_replayed_than_its_plan_said(loss):
+async def test_it_stops_if_fewer_records_are_replayed_than_its_plan_said(loss, monkeypatch):
+    # Otherwise TargetTrimmed may stop the command first.
+    monkeypatch.setattr("streams.mirror.target.trim_check.CHECK_S", 3_600)
     await loss.begin("a")
     await loss.lose("S T", "b")
     command = await loss.planned(stranded="replay")
