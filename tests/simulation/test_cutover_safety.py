@@ -80,7 +80,7 @@ async def test_an_abort_wins_before_any_request(locked, is_direct, requests):
     ask, count = locked.ask, itertools.count(1)
 
     async def ask_after_an_abort(node, path, body):
-        is_counted = "show=settings" not in path and path != "/mirror/handover"
+        is_counted = "show=settings" not in path and "/mirror/handover" not in path
         if is_counted and next(count) == requests:
             await abort(locked, is_direct=is_direct)
         return await ask(node, path, body)
