@@ -123,7 +123,7 @@ takeover: $(VENV)/.dev ## Take over from a stopped and a killed MirrorMaker 2 at
 
 ##@ Benchmarks
 
-targets: $(VENV)/.dev ## NovaCron's targets: definition, measured, met or missed; 12 minutes.
+targets: $(VENV)/.dev ## NovaCron's targets: definition, measured, met or missed; 20 minutes.
 	@$(BIN)/python -m benchmarks.targets $(ARGS)
 
 bench: $(VENV)/.dev ## Profile the cost of one state change.

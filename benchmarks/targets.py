@@ -26,7 +26,7 @@ from benchmarks.forecast import narrow_link
 from benchmarks.state_rates.fleet import BATCH_CHANGES
 from benchmarks.state_rates.steady import FLEET, steady_fleet
 from benchmarks.wan.emulator import EmulatedWan, LinkShape, why_missing
-from benchmarks.wan.regions import wan_regions
+from benchmarks.wan.regions import latency_counts, wan_regions
 from benchmarks.wan.transfers import Rates, fill_topic, mirror_topic, plain_tcp
 from connectors.kafka.log import KafkaLog
 from connectors.records import records_until
@@ -191,18 +191,13 @@ def streams(seconds: int) -> Iterator[Target]:
             with source.writing(CHANGES_PER_S):
                 time.sleep(WARM_UP_S)
                 latencies = Histogram()
-                latencies.add(-seen for seen in _latency_counts(target.get("/status")))
+                latencies.add(-seen for seen in latency_counts(target.get("/status")))
                 mirror_topic(wan, target, topic, count)
-                latencies.add(_latency_counts(target.get("/status")))
+                latencies.add(latency_counts(target.get("/status")))
             medians_ms.append(latencies.quantile_ms(0.5))
     ours, single = medians_ms
     text = f"{text}: {ours:g} ms, one stream {single:g} ms"
     yield gain._replace(definition=text, value=100 * (1 - ours / single))
-
-
-def _latency_counts(status: Json) -> list[int]:
-    buckets = status["visible_ms"]["buckets"]
-    return [buckets.get(str(number), 0) for number in range(len(Histogram().counts))]
 
 
 def cpu(seconds: int) -> Iterator[Target]:
@@ -347,15 +342,22 @@ def models(data: Path) -> Iterator[Target]:
     """Test forecasts and placement on recorded data."""
     traces = data / "cloud-interregion-iperf" / "traces.csv.gz"
     no_data: Json = {} if data.is_dir() else {"note": f"{data} is missing: name it with --data"}
-    found = no_data or _run("dwcp", "forecast", "backtest", "--input", str(traces))
-    accuracy = {
-        row["model"]: 100 * row["a"]
-        for row in found.get("summary", ())
-        if (row["horizon_s"], row["target"]) == (30, "window")
+    no_wan: Json = {"note": why_missing()} if why_missing() else {}
+    words = "--input", str(traces), "--load", "light"
+    found = no_data or no_wan or _run("benchmarks.forecast.live", *words)
+    scores = {
+        name: 100 * row[name]
+        for row in found.get("rows", ())
+        for name in ("forecast", "last_value", "coverage")
+        if row["link"] == "all"
     }
-    text = "1 - mean error ÷ mean throughput, 30 s ahead, recorded links between clouds"
-    target = Target("prediction", text, accuracy.get("river"), least=70).noting(found)
-    yield target.beside("last value", accuracy.get("last"))
+    text = "1 - mean error ÷ mean capacity, 30 s ahead: a node on lightly loaded recorded links"
+    target = Target("prediction", text, scores.get("forecast"), least=70).noting(found)
+    yield target.beside("last value", scores.get("last_value"))
+    text = "outcomes inside the 80 % interval of those forecasts"
+    yield Target("prediction interval", text, scores.get("coverage"), least=70, most=90).noting(
+        found
+    )
     found = no_data or _run("benchmarks.placement", "--only", "workflows", "--data", str(data))
     rows = {r["placed_by"]: r for r in found.get("summary", ()) if r["regions"] == len(REGIONS)}
 
@@ -397,7 +399,7 @@ async def _look(cluster: DemoCluster) -> Json:
             for link in cluster.links[REGIONS[0], peer]
         ),
         "memory_bytes": float(memory.split()[1]),
-        "visible": _latency_counts(status),
+        "visible": latency_counts(status),
     }
 
 

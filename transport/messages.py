@@ -20,6 +20,7 @@ RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules
 PREVIEWS: Final = "previews"  # takes copies of amendments ahead of their changes
 WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
 MOVE_TUNNELS: Final = "move-tunnels"  # takes guests in a tunnel, units in parts, and holes
+PROBES: Final = "probes"  # counts and drops what a probe's connections bring
 BEHAVIOURS: Final[tuple[str, ...]] = (
     COMPACT_FRAMES,
     DEFLATED_HEARTBEATS,
@@ -27,6 +28,7 @@ BEHAVIOURS: Final[tuple[str, ...]] = (
     MIRROR_WINDOW_RESTART,
     MOVE_TUNNELS,
     PREVIEWS,
+    PROBES,
     RULES_SWITCH,
     WIDE_WINDOWS,
 )

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import tempfile
 import threading
+import time
 from collections.abc import Coroutine, Iterator, Mapping
 from concurrent.futures import Future
 from pathlib import Path
@@ -13,9 +14,10 @@ from benchmarks.wan.emulator import A_ADDRESS, B_ADDRESS, EmulatedWan, Side
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from dwcp.certs.authority import Authority
-from dwcp.client.http import get_json
+from dwcp.client.http import get_json, post_json
 from dwcp.demo.node import NodeProcess
 from dwcp.demo.steady import steady_load
+from streams.monitoring.histogram import Histogram
 
 T = TypeVar("T")
 
@@ -41,6 +43,18 @@ class WanRegion:
     def get(self, path: str) -> dict[str, Any]:
         """Ask the node."""
         return self.submit(get_json(self.node.url, path)).result()
+
+    def post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
+        """Tell the node."""
+        return self.submit(post_json(self.node.url, path, body)).result()
+
+    def wait_for_link(self, samples: int = 5, timeout_s: float = 60) -> None:
+        """Wait until the outgoing link has run for some seconds."""
+        deadline_s = time.monotonic() + timeout_s
+        while not any(len(link["samples"]) >= samples for link in self.get("/links")["links"]):
+            if time.monotonic() > deadline_s:
+                raise TimeoutError(f"{self.name} has no link after {timeout_s} s")
+            time.sleep(0.2)
 
     async def restart_node(self, peer: "WanRegion", settings: Mapping[str, Any]) -> None:
         """Start the node with the defaults and `settings`, stopping it first if it runs."""
@@ -77,6 +91,12 @@ class WanRegion:
         self._loop.call_soon_threadsafe(self._loop.stop)
         self._thread.join()
         self._loop.close()
+
+
+def latency_counts(status: Mapping[str, Any]) -> list[int]:
+    """Return the counts of a node's `Histogram` of times from write to visible."""
+    buckets = status["visible_ms"]["buckets"]
+    return [buckets.get(str(number), 0) for number in range(len(Histogram().counts))]
 
 
 @contextlib.contextmanager

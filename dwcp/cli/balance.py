@@ -74,12 +74,14 @@ def _row(name: str, found: "Rebalance", placement: "Record", *, is_moved: bool) 
         "lif": [before.lif, after.lif],
         "cross_bytes": [before.cross_bytes, after.cross_bytes],
         "moves": placement["moves"],
+        "assumed_links": placement["assumed_links"],
         "is_moved": is_moved,
     }
 
 
 def _show(name: str, found: "Rebalance", placement: "Record") -> None:
     from dwcp.demo.view import human_bytes  # noqa: PLC0415
+    from streams.placement.rates import assumption_warning  # noqa: PLC0415
 
     before, after = found.before.measures, found.after.measures
     table = Table(title=name, title_justify="left", box=None)
@@ -90,6 +92,8 @@ def _show(name: str, found: "Rebalance", placement: "Record") -> None:
     ):
         table.add_row(region.name, f"{now_s:,.0f} s", f"{then_s:,.0f} s")
     console.print(table)
+    if placement["assumed_links"]:
+        console.print(f"Warning: {assumption_warning(placement['assumed_links'])}", style="yellow")
     if not found.moved:
         console.print("No move saves more than it costs.")
         return

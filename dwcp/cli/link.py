@@ -8,7 +8,7 @@ import click
 from rich.table import Table
 
 from dwcp.cli.client import access_options, asks_node, url_option
-from dwcp.cli.output import console, emit_json, json_option
+from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess, get_json, post_json
 from dwcp.deprecated.commands import GroupWithAliases
 from dwcp.plots.link import draw_link
@@ -30,17 +30,43 @@ def link() -> None:
     """Show links and limit their rate."""
 
 
-@link.command()
+@link.command(
+    epilog="""\b
+Examples:
+  dwcp link status
+  dwcp link status --probe us-east --json
+"""
+)
+@click.option(
+    "--probe",
+    "peers",
+    multiple=True,
+    metavar="REGION",
+    help="First measure the link to this peer, with at most 128 MiB; may be repeated.",
+)
 @asks_node
-def status(url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Show each link's throughput and data streams."""
-    links = asyncio.run(get_json(url, "/links", access))["links"]
+def status(url: str, access: NodeAccess, peers: tuple[str, ...], *, as_json: bool) -> None:
+    """Show each link's capacity, throughput and data streams.
+
+    The exit code is 1 if a link that --probe names could not be measured.
+    """
+    probes = []
+    for peer in peers:
+        with progress_console.status("probing"):
+            probes.append(asyncio.run(post_json(url, "/links/probe", {"peer": peer}, access)))
+    answer = asyncio.run(get_json(url, "/links", access))
+    links = answer["links"]
+    capacities = answer.get("capacities", [])  # nodes up to 0.4.0 have none
     if as_json:
-        emit_json({"links": links})
-        return
-    console.print(_status_table(links))
-    for one in links:
-        console.print(_decision_table(one))
+        emit_json({"links": links, "capacities": capacities, "probes": probes})
+    else:
+        for line in (*map(_probe_line, probes), *map(_capacity_line, capacities)):
+            console.print(line)
+        console.print(_status_table(links))
+        for one in links:
+            console.print(_decision_table(one))
+    if any(probe["obstacle"] for probe in probes):
+        raise SystemExit(1)
 
 
 @link.command()
@@ -121,6 +147,26 @@ def shape(
         emit_json({"shapes": shapes})
         return
     console.print(_shape_table(shapes))
+
+
+def _probe_line(probe: dict[str, Any]) -> str:
+    if probe["obstacle"]:
+        return f"The link to {probe['peer']} was not measured: {probe['obstacle']}"
+    if not probe["probe_bytes"]:
+        return f"The link to {probe['peer']} needs no probe: it has just been measured"
+    sent = f"{probe['probe_bytes'] / 2**20:,.1f} MiB in {probe['probe_s']:.1f} s"
+    left = f"{probe['budget_left_bytes'] >> 20:,} MiB of today's budget left"
+    return f"Probe to {probe['peer']}: {sent}, {left}"
+
+
+def _capacity_line(capacity: dict[str, Any]) -> str:
+    start = f"Capacity to {capacity['peer']}:"
+    if capacity["knowledge"] == "unknown":
+        return f"{start} unknown"
+    if capacity["knowledge"] == "lower_bound":
+        return f"{start} not measured, at least {capacity['mbit_s']:,.2f} Mbit/s"
+    evidence = f"{capacity['evidence']}, {capacity['age_s']:.0f} s ago"
+    return f"{start} {capacity['mbit_s']:,.2f} Mbit/s ({evidence})"
 
 
 def _share(text: str) -> tuple[str, int]:

@@ -97,7 +97,11 @@ def _result(move: dict[str, Any]) -> str:
     size = f"{move['size_bytes']:,} bytes"
     if move.get("dry_run"):
         size += "" if move["phase"] else ", holes included"
-        return f"{move['path']} can move to {move['to']}: about {size}. Nothing was changed."
+        verdict = f"{move['path']} can move to {move['to']}: about {size}. Nothing was changed."
+        if move.get("transfer_s") is None:
+            return verdict
+        duration = timedelta(seconds=round(move["transfer_s"]))
+        return f"{verdict}\nThe link needs about {duration} for that, before any savings."
     lines = [
         (
             f"{move['target_path'] or move['path']} is in {move['to']}: {size} in "

@@ -243,6 +243,12 @@ class LinkConfig(Section):
         description="rate limit from this node to each peer region; 0: none",
     )
     shares: SharesConfig = SharesConfig()
+    probe_mib_per_day: int = Field(
+        1_024,
+        ge=0,
+        le=1 << 30,
+        description="what this region's capacity probes may send to each peer; 0: no probes",
+    )
     connect_ms: int = Field(5_000, ge=100, description="connect and handshake timeout")
     drain_ms: int = Field(
         2_000, ge=0, description="how long a stopping node waits for data in flight"

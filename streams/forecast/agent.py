@@ -7,7 +7,6 @@ newest record of `dwcp.forecasts` (compacted): a node that starts goes on from t
 
 import asyncio
 import contextlib
-import time
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from typing import Any, Final
 
@@ -34,7 +33,7 @@ HISTORY_RECORDS_MAX: Final = 1_000_000
 def add_forecasts(
     app: Any,
     forecasts: LinkForecasts,
-    estimates: Callable[[], Mapping[str, Capacity]],
+    estimates: Callable[[], Mapping[str, Capacity | None]],
     log_: Log,
     fail: Callable[[BaseException], None],
 ) -> None:
@@ -43,7 +42,7 @@ def add_forecasts(
     Args:
         app: The app; not started.
         forecasts: What the agent teaches.
-        estimates: Returns the links' own capacity estimates, by peer.
+        estimates: Returns the capacities of the links that are up, by peer.
         log_: The region's log.
         fail: Told of errors that must end the node.
     """
@@ -59,7 +58,7 @@ def add_forecasts(
             await follow_samples(forecasts, log_, lambda sample: samples.send(value=sample))
 
     async def show(_: web.Request) -> web.Response:
-        return web.json_response(forecasts.to_json(estimates(), time.time_ns() // 1_000_000))
+        return web.json_response(forecasts.to_json(estimates()))
 
     app.agent(samples, name="predict_bandwidth")(predict_bandwidth)
     app.task(read_links)
@@ -67,8 +66,8 @@ def add_forecasts(
 
 
 async def learn(forecasts: LinkForecasts, sample: Record, log_: Log) -> None:
-    """Learn from a sample and write the forecast; the next one makes up for one lost."""
-    record = forecasts.learn(sample)
+    """Learn from a sample, and write its link's forecast if that has changed."""
+    record = forecasts.learn(sample) or forecasts.unwritten.pop(sample["peer"], None)
     if record is None:
         return
     try:

@@ -23,6 +23,7 @@ from streams.forecast.expert import Expert, Opinion
 from streams.forecast.features import Features, Observation
 from streams.forecast.level import MEMORIES, Level
 from streams.forecast.outcomes import Outcomes, Target
+from streams.forecast.spots import Spots, widened
 
 HORIZONS_S: Final = (5, 15, 30, 60)
 
@@ -57,6 +58,18 @@ class Forecast(NamedTuple):
     predicted_mbit_s: float
     lower_mbit_s: float
     upper_mbit_s: float
+
+    def aged(self, age_s: float) -> "Forecast":
+        """Return it with the wider interval of evidence that is so old."""
+        predicted = self.predicted_mbit_s
+        return self._replace(
+            lower_mbit_s=predicted / widened(predicted / self.lower_mbit_s, age_s),
+            upper_mbit_s=predicted * widened(self.upper_mbit_s / predicted, age_s),
+        )
+
+    def scaled(self, factor: float) -> "Forecast":
+        """Return it for a link that carries a multiple."""
+        return Forecast(self.horizon_s, *(factor * rate for rate in self[1:]))
 
 
 @dataclass(frozen=True, slots=True)
@@ -138,6 +151,7 @@ class LinkForecaster:
         self._averages_log: list[float] = []
         self._at_s = -math.inf
         self._features = Features()
+        self._spots = Spots()
         self._expert: Expert | None = None
         self._stored_experts: dict[str, Any] = {}  # by name; kept while their model is not loaded
 
@@ -177,10 +191,22 @@ class LinkForecaster:
         """
         self.learn(Observation(at_s, rate_mbit_s))
 
+    def measure(self, rate_mbit_s: float, *, is_only_evidence: bool = False) -> None:
+        """Learn from an isolated measurement above 0; the earlier level may be out of date."""
+        expected = None
+        if self._averages_log and not is_only_evidence:
+            expected = self.predict(FEATURE_HORIZON_S).predicted_mbit_s
+        self._level.begin_at(self._spots.blend(expected, rate_mbit_s))
+        self._averages_log = self._level.logarithms()
+        self._features = Features()
+        for horizon in self._horizons.values():
+            horizon.opinion = None
+
     def learn(self, sample: Observation) -> None:
         """Like `observe`, with the TCP details that a learnt model uses."""
         at_s, rate_mbit_s = sample.at_s, sample.rate_mbit_s
         was_set_back, self._at_s = at_s < self._at_s, at_s
+        self._spots.is_newest = False
         floor = self._level.floor
         for horizon in self._horizons.values():
             if was_set_back:
@@ -243,6 +269,9 @@ class LinkForecaster:
         horizon = self._horizons[horizon_s]
         mixed = self._pool_log(horizon_s)
         lower_log, upper_log = horizon.learnt.lower_log, horizon.learnt.upper_log
+        if self._spots.is_newest:
+            upper_log = self._spots.scatter
+            lower_log = -upper_log
         if horizon.opinion is not None:
             residual, interval = horizon.opinion
             mixed += horizon.expert_weight * residual
@@ -275,6 +304,7 @@ class LinkForecaster:
             experts[self._expert.name] = {"weights": weights, "model": self._expert.dump()}
         # Earlier releases refuse new fields in "level" and "horizons", but ignore other keys.
         state = {"level": asdict(self._level), "horizons": learnt, "experts": experts}
+        state["spots"] = asdict(self._spots)
         return json.dumps(_rounded(state), separators=(",", ":"))
 
     def load(self, text: str) -> None:
@@ -288,6 +318,7 @@ class LinkForecaster:
             level = Level(**state["level"])
             horizons = [_Learnt(**one) for one in state["horizons"]]
             experts = dict(state.get("experts", {}))
+            spots = Spots(**state.get("spots", {}))
         except (KeyError, TypeError) as error:
             raise ValueError(f"this is no state of a forecaster: {error!r}") from error
         averages = [level.averages, *(one.weights for one in horizons)]
@@ -298,6 +329,7 @@ class LinkForecaster:
         ):
             raise ValueError("the state has other averages or horizons")
         self._level, self._stored_experts = level, experts
+        self._spots = spots
         for horizon, learnt in zip(self._horizons.values(), horizons, strict=True):
             horizon.learnt = learnt
         self._averages_log = level.logarithms()

@@ -56,6 +56,14 @@ class Level:
             for average, gain in zip(self.averages, self.gains, strict=True)
         ]
 
+    def begin_at(self, rate: float) -> None:
+        """Take one sample for the level, so that the next ones soon outweigh it."""
+        self.averages = [rate] * len(self.gains)
+        self.sample_count += 1
+        self.age = 1
+        self.largest = max(self.largest, rate)
+        self.above = self.below = 0.0
+
     def logarithms(self) -> list[float]:
         """Return those of the averages."""
         floor = self.floor

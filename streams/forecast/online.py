@@ -14,7 +14,6 @@ from streams.forecast.forecaster import HORIZONS_S
 
 _LEARNING_RATE: Final = 0.1
 _HUBER_EPSILON: Final = 0.05  # mostly the absolute error, which accuracy is scored by
-_L2: Final = 0.01
 
 
 class RiverExpert:
@@ -59,8 +58,9 @@ class RiverExpert:
 
 
 def _regression() -> Any:
+    """No L2: river does not scale it by a sample's weight, so it would outweigh the gradient."""
     return linear_model.LinearRegression(
-        optim.SGD(_LEARNING_RATE), optim.losses.Huber(_HUBER_EPSILON), l2=_L2, intercept_lr=0.0
+        optim.SGD(_LEARNING_RATE), optim.losses.Huber(_HUBER_EPSILON), intercept_lr=0.0
     )
 
 

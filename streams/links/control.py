@@ -1,9 +1,12 @@
 """Joins a link's capacity estimate with the encoding controllers of its flows. Pure."""
 
-from collections.abc import Sequence
+import contextlib
+import math
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Any, Final
 
-from transport.amst.capacity import Capacity, CapacityEstimator
+from transport.amst.capacity import CURRENT_S, Capacity, CapacityEstimator, Evidence, Measurement
 from transport.amst.samples import SAMPLE_NS, LinkSample
 from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.hde.controller import THRESHOLD, EncodingController, Mode
@@ -14,6 +17,7 @@ _SHARE_MIN: Final = 0.25  # a flow below this share is not what fills the link
 _SPARE_S: Final = 1.0  # an optional transfer must fit into the spare capacity of this time
 # With queues, loss and a commit, an acknowledgement takes four; a partition gets a quarter.
 _WINDOW_ROUND_TRIPS: Final = 16
+_HEARTBEAT_DELAY_MS: Final = 5  # in the two nodes
 
 
 class LinkControl:
@@ -22,6 +26,7 @@ class LinkControl:
     Attributes:
         limit_bytes_s: The link's part of the configured rate; None for no limit.
         least_rtt_ms: By heartbeats, because TCP sees only as far as the next proxy.
+        learn: Teaches the forecast the bytes per second of a burst or probe, and returns it.
     """
 
     def __init__(self) -> None:
@@ -31,6 +36,11 @@ class LinkControl:
         self._estimator = CapacityEstimator()
         self.flows: dict[str, EncodingController] = {}
         self._waiting_bytes = 0
+        self.learn: Callable[[float], Capacity | None] = lambda _: None
+        self._forecast: Capacity | None = None
+        self._is_probing = False
+        self._was_probing = False
+        self._measured_s = -math.inf
 
     @property
     def capacity(self) -> Capacity | None:
@@ -38,7 +48,44 @@ class LinkControl:
         estimate, limit = self._estimator.capacity, self.limit_bytes_s
         if estimate is None or limit is None or estimate.bytes_s < limit:
             return estimate
-        return Capacity(limit, min(limit, estimate.safe_bytes_s))
+        safe_bytes_s = min(limit, estimate.safe_bytes_s)
+        evidence = Evidence.LIMIT if estimate.is_lower_bound else estimate.evidence
+        return Capacity(limit, safe_bytes_s, age_s=estimate.age_s, evidence=evidence)
+
+    @property
+    def expected_bytes_s(self) -> float | None:
+        """The last measurement, however old."""
+        return self._estimator.last_measured_bytes_s
+
+    @property
+    def is_measuring(self) -> bool:
+        """Whether the newest sample's goodput shows the capacity."""
+        return self._estimator.is_measuring
+
+    def is_known_since(self, oldest_s: float) -> bool:
+        """Tell whether the link is full, or was measured or probed after a time."""
+        return self.is_measuring or self._measured_s >= oldest_s
+
+    @contextlib.contextmanager
+    def probing(self) -> Iterator[None]:
+        """Measure no other traffic meanwhile: it gets only a part of the link."""
+        self._is_probing = self._was_probing = True
+        try:
+            yield
+        finally:
+            self._is_probing = False
+
+    def measure(self, measurement: Measurement, *, is_lower_bound: bool = False) -> None:
+        """Take the rate of a burst or a probe."""
+        if measurement.evidence is Evidence.BURST:
+            is_sampled = measurement.at_s - self._measured_s < CURRENT_S
+            if is_sampled or self._was_probing:
+                return
+        self._measured_s = measurement.at_s
+        if is_lower_bound:
+            self._estimator.measure_at_least(measurement, self._forecast)
+        else:
+            self._estimator.measure(measurement, self.learn(measurement.bytes_s))
 
     def controller(
         self, flow: str, modes: Sequence[Mode], threshold: float = THRESHOLD
@@ -50,7 +97,11 @@ class LinkControl:
 
     def observe(self, sample: LinkSample, forecast: Capacity | None = None) -> None:
         """Take a sample, and let each flow choose its mode for what the others leave."""
-        self._estimator.observe(sample, forecast)
+        self._forecast = forecast
+        self._estimator.observe(self._trusted(sample), forecast)
+        self._was_probing = self._is_probing
+        if self.is_measuring:
+            self._measured_s = sample.at_ns / SAMPLE_NS
         self._goodput_bytes_s = sample.goodput_bytes_per_s
         self._waiting_bytes = sample.queue_bytes + sample.unsent_bytes
         limit = _known_limit(self.capacity)
@@ -61,6 +112,14 @@ class LinkControl:
             elapsed_s = sample.duration_ns / SAMPLE_NS
             controller.decide(elapsed_s, room, is_behind=self._estimator.is_saturated)
 
+    def _trusted(self, sample: LinkSample) -> LinkSample:
+        """Leave out what describes only the way to a proxy, or the wait behind our own probe."""
+        if self.least_rtt_ms > 2 * sample.min_rtt_us / 1_000 + _HEARTBEAT_DELAY_MS:
+            sample = replace(sample, delivered_bytes_per_s=0)
+        if self._was_probing:
+            sample = replace(sample, is_backlogged=False, starved_share=1.0)
+        return sample
+
     def window_bytes(self) -> int:
         """Return how many uncommitted bytes of mirrored topics keep the link full."""
         path_bytes = self._goodput_bytes_s * self.least_rtt_ms / 1_000
@@ -69,6 +128,7 @@ class LinkControl:
     def forget_limit(self) -> None:
         """Measure anew, because an operator has changed the link's rate limit."""
         self._estimator.forget_limit()
+        self._measured_s = -math.inf
 
     def has_room(self, size_bytes: int) -> bool:
         """Tell whether an optional transfer, such as a baseline, fits beside the traffic."""
@@ -80,7 +140,11 @@ class LinkControl:
 
     def transfer_s(self, size_bytes: float) -> float | None:
         """Return how long the queue and so many more bytes take; None if the link is no limit."""
-        if self.capacity is None or not self._estimator.is_saturated:
+        if (
+            self.capacity is None
+            or self.capacity.is_lower_bound
+            or not self._estimator.is_saturated
+        ):
             return None
         return (self._waiting_bytes + size_bytes) / self.capacity.bytes_s
 
@@ -90,6 +154,7 @@ class LinkControl:
         return {
             "capacity_bytes_s": capacity and round(capacity.bytes_s),
             "capacity_is_lower_bound": capacity and capacity.is_lower_bound,
+            "capacity_age_s": capacity and round(capacity.age_s, 1),
             "utilisation": capacity and round(min(1.0, rate / capacity.bytes_s), 4),
             "control": {flow: controller.to_json() for flow, controller in self.flows.items()},
         }

@@ -34,6 +34,7 @@ class SenderStatus:
         limited_share: In how much of the last minute the link itself was the limit.
         flows: What the units of each topic's flow were.
         copied_bytes: Of topics' batches, as producers compressed them.
+        probes: Since the node started; their `probe_bytes` are not part of `wire_bytes`.
         cuts: Sessions that broke.
         repeated_share: Of the bytes of the last minute, how many TCP sent again.
         encoding: Of the newest unit.
@@ -61,6 +62,8 @@ class SenderStatus:
     troubles: dict[int, str] = field(default_factory=dict)
     flows: dict[str, FlowAccount] = field(default_factory=_flows)
     copied_bytes: int = 0
+    probes: int = 0
+    probe_bytes: int = 0
     cuts: int = 0
     repeated_share: float = 0.0
     encoding: str = ""

@@ -15,6 +15,7 @@ from weakref import WeakValueDictionary
 
 from schemas.errors import DwcpError, InvalidChangeError, MoveError
 from schemas.registry import Record
+from streams.links.questions import AskCapacity, Question, unknown_capacity
 from streams.move import status
 from streams.move.host import qmp
 from streams.move.host.notes import Note, read_notes
@@ -40,9 +41,13 @@ class Mover:
     Args:
         folder: Images are read and written below it; None: nothing is moved.
         peers: Other regions.
+
+    Attributes:
+        ask_capacity: Tells a dry run what its link can carry.
     """
 
     def __init__(self, folder: Path | None, peers: Collection[str]) -> None:
+        self.ask_capacity: AskCapacity = unknown_capacity
         self._folder = folder
         self._peers = peers
         self._halves = Halves(folder)
@@ -153,6 +158,8 @@ class Mover:
         self._began_s[move.id] = time.monotonic()
         try:
             await work
+            if move.options.dry_run:
+                await self._estimate(move)
             move.state, move.reason = status.DONE, ""
         except (DwcpError, OSError) as error:
             move.state, move.reason = status.FAILED, str(error)
@@ -164,6 +171,13 @@ class Mover:
             move.remaining_s = 0.0 if move.state == status.DONE else None
             self._sending.pop(move.id, None)
             del self._tasks[move.id]
+
+    async def _estimate(self, move: MoveStatus) -> None:
+        answer = await self.ask_capacity(move.order.to, Question(transfer_bytes=move.size_bytes))
+        if answer.capacity is not None and not answer.capacity.is_lower_bound:
+            move.transfer_s = round(move.size_bytes / answer.capacity.bytes_s, 1)
+        if answer.obstacle:
+            move.warnings.append(f"the link was not measured now: {answer.obstacle}")
 
     def _turn(self, needed: Hashable, places: int = 1) -> asyncio.Semaphore:
         return self._turns.setdefault(needed, asyncio.Semaphore(places))

@@ -67,6 +67,7 @@ class MoveStatus:
         warnings: What the user should check, although the move may succeed.
         phase: Of a guest.
         pause_s: How long a guest that has arrived ran nowhere; None if not known.
+        transfer_s: Of a dry run: how long the link needs for `size_bytes`; None if not measured.
     """
 
     id: str
@@ -85,6 +86,7 @@ class MoveStatus:
     options: MoveOptions = field(default_factory=MoveOptions)
     phase: Phase | None = None
     pause_s: float | None = None
+    transfer_s: float | None = None
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""

@@ -27,9 +27,17 @@ from schemas.errors import (
 )
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.placement.decide import FIGURE_TOLERANCES, REFUSED_EXIT_CODE, placement, regions_of
+from streams.links.questions import AskCapacity, Question, unknown_capacity
+from streams.placement.decide import (
+    FIGURE_TOLERANCES,
+    REFUSED_EXIT_CODE,
+    assumed_links,
+    placement,
+    regions_of,
+)
 from streams.placement.graph import Links, check_regions
 from streams.placement.placements import Placements
+from streams.placement.rates import LinkRates, link_rates
 from streams.placement.readers import from_record
 from streams.placement.rebalance import START_OVERHEAD, Rebalance, rebalance, resume
 from streams.placement.submitted import SPLIT_CYCLES_HEADER, submitted_graph
@@ -40,8 +48,10 @@ log = structlog.get_logger(__name__)
 
 TICK_S: Final = 5.0
 DECISION_S: Final = 300.0
-LINK_RECORDS: Final = 500  # the newest, of which links are judged
-_MBIT: Final = 125_000  # bytes
+_ROUTINE_PROBE_S: Final = 3_600.0  # between probes for graphs that have not changed
+_FORECASTS_READ: Final = 5_000
+_BUDGET_SHARE: Final = 0.5  # the rest is for operators and moves
+_ASSUMED_HEADER: Final = "dwcp-assumed-links"  # in the value, earlier releases could not read it
 
 
 class _OvertakenError(Exception):
@@ -60,6 +70,7 @@ class Placing(NamedTuple):
         interval_s: Time between looks at a graph that does not change.
         rebalance_above: Overhead above which tasks move.
         unreachable: Returns the regions that this node has no contact with now.
+        ask_capacity: Tells what the link to a peer can carry, after a probe if need be.
     """
 
     regions: Sequence[str]
@@ -70,11 +81,13 @@ class Placing(NamedTuple):
     interval_s: float = 600.0
     rebalance_above: float = START_OVERHEAD
     unreachable: Callable[[], Iterable[str]] = tuple
+    ask_capacity: AskCapacity = unknown_capacity
 
 
 def add_placement(app: Any, placing: Placing) -> Placements:
     """Add the agent to a Faust app that is not started; returns what it knows, for a page."""
     placements = Placements(placing.interval_s)
+    placements.is_caught_up = False
     updates = app.channel()
     looking = asyncio.Lock()
     has_graphs = asyncio.Event()
@@ -97,6 +110,8 @@ def add_placement(app: Any, placing: Placing) -> Placements:
             await look()
 
     async def hand_over(update: Update) -> None:
+        is_empty = update.is_first and update.is_caught_up and not update.records
+        placements.is_caught_up |= is_empty  # which reaches no agent
         for part in _record_by_record(update):
             await updates.send(value=part)
 
@@ -204,10 +219,14 @@ async def decide_on(placements: Placements, placing: Placing, name: str) -> Reco
     placed = _event(stored, "Placement") if stored else None
     if placed is not None:
         placements.newest[name] = placed
+    graph = placements.graphs[name]
+    rates = await _rates_for(placing, graph, is_submitted=placements.is_submitted(name))
     request = {
-        "graph": placements.graphs[name],
+        "graph": graph,
         "regions": placing.regions,
-        "rates": await link_rates(placing.log),
+        "rates": rates.rows,
+        "measured": rates.measured,
+        "assumed_links": placed["assumed_links"] if placed else None,
         "placed": placed["assignment"] if placed else {},
         "figures": {key: placed[key] for key in FIGURE_TOLERANCES} if placed else {},
         "down": sorted(placements.down),
@@ -263,21 +282,26 @@ async def propose(log_: Log, now_ms: int) -> dict[str, tuple[Rebalance, Record]]
         return {}
     graphs = await newest_events(log_, topics.TASKS, "TaskGraph")
     placements = await newest_events(log_, topics.PLACEMENTS, "Placement")
-    links = Links.measured(await link_rates(log_))
+    forecasts = await _recent_forecasts(log_)
+    rates = link_rates(forecasts, {}, now_ms)
+    links = Links.measured(rates.rows)
     found = {}
     for name in sorted(graphs.keys() & placements.keys()):
         graph, placed = from_record(graphs[name]), placements[name]["assignment"]
         pins = {task.region for task in graph.tasks} | {file.region for file in graph.files}
         regions = regions_of(graph, sorted({*placed.values(), *filter(None, pins)}))
         moves = rebalance(graph, resume(graph, regions, links, placed), links, above=0.0)
-        found[name] = moves, placement(graph, moves.after, "operator", placed, now_ms)
+        record = placement(graph, moves.after, "operator", placed, now_ms)
+        found[name] = moves, record | {"assumed_links": assumed_links(moves.after, rates.measured)}
     return found
 
 
 async def write_placement(log_: Log, record: Record) -> None:
     """Append a `Placement`: whoever runs the tasks follows it."""
-    value = encode_event("Placement", record)
-    await log_.append(topics.PLACEMENTS, 0, [NewRecord(record["graph"].encode(), value)])
+    fields = dict(record)
+    headers = ((_ASSUMED_HEADER, json.dumps(fields.pop("assumed_links", None)).encode()),)
+    value = encode_event("Placement", fields)
+    await log_.append(topics.PLACEMENTS, 0, [NewRecord(record["graph"].encode(), value, headers)])
 
 
 async def _decide(request: Record) -> Record | None:
@@ -322,23 +346,32 @@ async def newest_events(log_: Log, topic: str, name: str) -> dict[str, Record]:
     return newest
 
 
-async def link_rates(log_: Log) -> list[tuple[str, str, float]]:
-    """Return what links carry: rows of from, to, bytes per second.
+async def _rates_for(placing: Placing, graph: Record, *, is_submitted: bool) -> LinkRates:
+    """Ask for the links from our region to the others that a graph may run in."""
+    ours, *peers = placing.regions
+    usable = [region["name"] for region in graph["regions"]] or placing.regions
+    file_bytes = sum(file["size_bytes"] for file in graph["files"])
+    state_bytes = sum(task["state_bytes"] for task in graph["tasks"])
+    question = Question(transfer_bytes=file_bytes + state_bytes, budget_share=_BUDGET_SHARE)
+    if not is_submitted:
+        question = question._replace(max_age_s=_ROUTINE_PROBE_S)
+    capacities = {
+        (ours, peer): (await placing.ask_capacity(peer, question)).capacity
+        for peer in peers
+        if ours in usable and peer in usable
+    }
+    forecasts = await _recent_forecasts(placing.log)
+    return link_rates(forecasts, capacities, time.time_ns() // 1_000_000)
 
-    Forecasts count more than what was measured last. A link that nobody filled is left out.
-    """
-    rates: dict[tuple[str, str], float] = {}
-    for topic, name in ((topics.LINKS, "LinkSample"), (topics.FORECASTS, "Forecast")):
-        starts, ends = await log_.start_offsets(topic), await log_.end_offsets(topic)
-        recent = {part: max(at, ends[part] - LINK_RECORDS) for part, at in starts.items()}
-        async for _, record in records_until(log_, topic, recent, ends):
-            event = _event(record, name) or {}
-            link = event.get("region", ""), event.get("peer", "")
-            if event.get("horizons"):
-                rates[link] = event["horizons"][-1]["predicted_mbit_s"] * _MBIT
-            elif not event.get("is_app_limited", True):
-                rates[link] = event["goodput_bytes_per_s"]
-    return [(*link, rate) for link, rate in sorted(rates.items()) if rate > 0]
+
+async def _recent_forecasts(log_: Log) -> list[Record]:
+    """Read only the topic's end: a saturated link adds a record every second."""
+    starts = await log_.start_offsets(topics.FORECASTS)
+    ends = await log_.end_offsets(topics.FORECASTS)
+    recent = {0: max(starts[0], ends[0] - _FORECASTS_READ)}
+    records = records_until(log_, topics.FORECASTS, recent, ends)
+    newest = {record.key: record async for _, record in records}
+    return [event for record in newest.values() if (event := _event(record, "Forecast"))]
 
 
 def _event(record: LogRecord, name: str) -> Record | None:
@@ -349,7 +382,18 @@ def _event(record: LogRecord, name: str) -> Record | None:
         found, event = decode_event(record.value or b"")
     except (EventError, TaskGraphError):
         return None
+    if found == "Placement":
+        event["assumed_links"] = _assumed_links(record.headers)
     return event if found == name else None
+
+
+def _assumed_links(headers: Headers) -> list[list[str]] | None:
+    """Return None for a placement of an earlier release or another tool."""
+    try:
+        links = json.loads(dict(headers).get(_ASSUMED_HEADER) or b"")
+        return [[str(source), str(target)] for source, target in links]
+    except (TypeError, ValueError):
+        return None
 
 
 @contextlib.contextmanager

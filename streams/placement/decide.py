@@ -9,7 +9,7 @@ and a node would miss its heartbeats.
 import json
 import math
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from schemas.errors import TaskGraphError
@@ -32,7 +32,8 @@ def decide(request: Mapping[str, Any]) -> Record | None:
             `rates`, rows of from, to, bytes per second; `placed`, region of each task that runs;
             `is_moving`, a rebalance is under way; `rebalance_above`, the overhead that begins
             one; `now_ms`. Optionally `down`, regions that no task enters or leaves unless it is
-            pinned; and `figures`, those of the last `Placement`.
+            pinned; `measured`, the links whose rates are; and the last placement's `figures` and
+            `assumed_links`.
 
     Returns:
         A `Placement`; None when the tasks and the figures stay.
@@ -54,6 +55,9 @@ def decide(request: Mapping[str, Any]) -> Record | None:
         math.isclose(found[key], figure, rel_tol=FIGURE_TOLERANCES[key], abs_tol=1e-9)
         for key, figure in request.get("figures", {}).items()
     )
+    found["assumed_links"] = assumed_links(after, request.get("measured", ()))
+    if any(link not in found["assumed_links"] for link in request.get("assumed_links") or ()):
+        return found  # a measurement has confirmed what was assumed
     return None if is_current and found["assignment"] == placed else found
 
 
@@ -120,6 +124,14 @@ def placement(
         "transfer_s": measures.transfer_s,
         "lif": measures.lif,
     }
+
+
+def assumed_links(found: Plan, measured: Iterable[Sequence[str]]) -> list[list[str]]:
+    """Return from and to of the links that a plan uses although their rate was not measured."""
+    names = [region.name for region in found.regions]
+    known = [list(link) for link in measured]
+    used = ([names[source], names[target]] for source, target in found.measures.link_bytes)
+    return sorted(link for link in used if link not in known)
 
 
 def regions_of(graph: TaskGraph, others: Sequence[str]) -> Sequence[Region]:

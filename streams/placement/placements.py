@@ -87,6 +87,10 @@ class Placements:
             return []
         return [name for name, due_s in self._due_s.items() if due_s <= now_s]
 
+    def is_submitted(self, name: str) -> bool:
+        """Tell whether a graph is due for another reason than the interval."""
+        return not self._due_s.get(name)
+
     def is_moving(self, name: str) -> bool:
         """Tell whether the last look moved tasks; then the next moves need less overhead."""
         return name in self._moving

@@ -23,9 +23,13 @@ _LINK_COUNTERS = {
     "sessions": "Sessions opened",
     "rewinds": "Units that the peer could not decode and requested again",
     "cuts": "Sessions that broke",
+    "probes": "Probes of the capacity",
+    "probe_bytes": "Bytes that probes sent, before TLS",
 }
 _LINK_ESTIMATES = {
     "capacity_bytes_s": ("capacity_bytes_per_second", "Estimated capacity"),
+    "capacity_is_lower_bound": ("capacity_is_lower_bound", "1 if the link may carry far more"),
+    "capacity_age_s": ("capacity_age_seconds", "Age of the evidence for the estimated capacity"),
     "utilisation": ("utilisation_ratio", "Share of the estimated capacity in use"),
 }
 _FLOW_COUNTERS = {

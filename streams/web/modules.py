@@ -62,7 +62,7 @@ def add_stateless_routes(app: web.Application, region: str, status: Callable[[],
     router.add_get("/entities", empty(entities=[], next=None))
     router.add_get("/deadletters", empty(letters=[], next=None))
     router.add_post("/state/verify", empty(region=region, is_equal=False, peers=[]))
-    router.add_get("/links", empty(links=[]))
+    router.add_get("/links", empty(links=[], capacities=[]))
     router.add_get("/links/shape", empty(shapes=[]))
     router.add_post("/links/shape", empty(shapes=[]))
     router.add_get("/baselines", empty(made=0, held=[]))
@@ -76,6 +76,7 @@ def add_stateless_routes(app: web.Application, region: str, status: Callable[[],
     _refuse(app, (503, "PartitionNotHeld", f"state is {_ONLY_MIRRORS}"), *entities)
     _refuse(app, (503, "Unavailable", f"consensus is {_ONLY_MIRRORS}"), "/kv", "/sessions")
     _refuse(app, (404, "ModuleOff", _ONLY_MIRRORS), "/deadletters", "/federation", "/moves")
+    _refuse(app, (404, "ModuleOff", _ONLY_MIRRORS), "/links/probe")
 
 
 def _refuse(app: web.Application, error: tuple[int, str, str], *paths: str) -> None:

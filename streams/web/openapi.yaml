@@ -644,6 +644,13 @@ paths:
     post:
       summary: Compare all entities with all peers now, and repair what differs
       responses: {"200": {$ref: "#/components/responses/Object"}}
+  /links/probe:
+    post:
+      summary: Measure the link to a peer with a short probe, within the daily budget
+      requestBody: {content: {application/json: {schema: {type: object}, example: {peer: us-east}}}}
+      responses:
+        "200": {json: [LinkProbe]}
+        "400": {json: [Error], description: "`InvalidChange`"}
   /links/shape:
     get:
       summary: This node's rate limits and traffic weights, by peer

@@ -22,6 +22,7 @@ from schemas.registry import Record
 from streams.placement.agent import Placing, checked_graph, delete_graph, write_graph
 from streams.placement.graph import unknown_regions
 from streams.placement.placements import Placements
+from streams.placement.rates import assumption_warning
 from streams.web.answers.workloads import GraphAccepted, GraphDeleted
 from streams.web.server.access import json_error
 from streams.web.server.body import is_dry_run
@@ -48,13 +49,18 @@ async def _show_graph(placements: Placements, request: web.Request) -> web.Respo
     refuse_freshness(request, "a placement is not state: leave it out")
     name = request.match_info["graph"]
     if name not in placements.graphs:
+        if not placements.is_caught_up:
+            return json_error(503, "NotYet", "this node is still reading the graphs: try again")
         return _not_found(name)
     trouble = placements.troubles.get(name)
     placement = placements.newest.get(name)
     if placement is None:
         return json_error(503, "NotYet", f"{name!r} is not placed yet: {trouble or 'try again'}")
-    warnings = {"warnings": [trouble]} if trouble else {}
-    return web.json_response(placement | _row(placement) | warnings)
+    warnings = [trouble] if trouble else []
+    if assumed := placement.get("assumed_links"):
+        warnings.append(assumption_warning(assumed))
+    answer = placement | _row(placement)
+    return web.json_response(answer | {"warnings": warnings} if warnings else answer)
 
 
 async def _delete(placing: Placing, request: web.Request) -> web.Response:

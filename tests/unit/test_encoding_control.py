@@ -17,7 +17,7 @@ from streams.links.baselines import train
 from streams.links.control import STATE, LinkControl
 from streams.mirror.protocol.units import Range, UnitReader, UnitWriter, unit_modes
 from tests.harness.changes import ChangeDice
-from transport.amst.capacity import Capacity
+from transport.amst.capacity import Capacity, combined
 from transport.amst.samples import SAMPLE_NS, LinkSampler, StreamReading
 from transport.hde.controller import RAW, Cost
 from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
@@ -88,10 +88,11 @@ def feed(control, seconds, forecast=None, written=0, start=0, **fields):
 @pytest.mark.parametrize(("lower", "mode"), [(155_000, WINDOW), (130_000, STRONG), (90_000, DELTA)])
 def test_cheapest_mode_under_the_lower_bound_of_the_forecast_is_chosen(lower, mode):
     control = LinkControl()
-    feed(control, 3, Capacity(160_000, lower), goodput_bytes_per_s=160_000, is_backlogged=True)
-    feed(control, 20, start=3)
+    forecast = Capacity(160_000, lower)
+    feed(control, 3, forecast, goodput_bytes_per_s=160_000, is_backlogged=True)
+    feed(control, 20, forecast, start=3)
 
-    assert feed(control, 20, written=DEMAND, start=23) == mode
+    assert feed(control, 20, forecast, written=DEMAND, start=23) == mode
 
 
 def test_lighter_load_returns_only_after_the_hold_time():
@@ -119,18 +120,18 @@ def test_small_flow_ignores_a_link_that_others_fill():
     assert feed(LinkControl(), 30, written=DEMAND, **full) == WINDOW
 
 
-@pytest.mark.parametrize(("rtt_us", "is_lower_bound"), [(51_000, True), (90_000, False)])
-def test_never_full_link_is_estimated_from_the_delivery_rate(rtt_us, is_lower_bound):
+@pytest.mark.parametrize("rtt_us", [51_000, 90_000], ids=["empty path", "delayed ACKs"])
+def test_never_full_link_has_the_delivery_rate_as_a_lower_bound(rtt_us):
     control = LinkControl()
     assert control.to_json()["utilisation"] is None
 
     rates = {"goodput_bytes_per_s": 90_000, "delivered_bytes_per_s": 120_000}
     mode = feed(control, 15, written=DEMAND, rtt_us=rtt_us, min_rtt_us=50_000, **rates)
 
-    assert control.capacity == Capacity(120_000, 120_000, is_lower_bound)
+    assert control.capacity[:3] == (120_000, 120_000, True)
     assert control.to_json()["utilisation"] == 0.75
     assert control.to_json(is_up=False)["utilisation"] is None
-    assert (mode == WINDOW) == is_lower_bound
+    assert mode == WINDOW
 
 
 def test_delivery_rate_is_corrected_for_segments_that_were_not_full():
@@ -154,7 +155,29 @@ def test_burst_through_a_token_bucket_does_not_override_a_measured_limit():
     feed(control, 5, goodput_bytes_per_s=50_000, is_backlogged=True)
     feed(control, 300, start=5, goodput_bytes_per_s=10_000, delivered_bytes_per_s=10**9)
 
-    assert control.capacity == Capacity(50_000, 50_000)
+    assert control.capacity == Capacity(50_000, 50_000, age_s=300)
+
+
+def test_the_delivery_rate_to_a_proxy_is_no_lower_bound():
+    control = LinkControl()
+    control.least_rtt_ms = 80
+    feed(control, 5, goodput_bytes_per_s=9_000, delivered_bytes_per_s=10**9, min_rtt_us=50)
+
+    assert control.capacity.bytes_s == 9_000
+
+
+@pytest.mark.parametrize(("age_s", "evidence"), [(60, "stored"), (660, "traffic")])
+def test_a_measurement_from_before_a_restart_counts_until_it_expires(age_s, evidence):
+    control = LinkControl()
+    feed(control, 1, Capacity(5e6, 4e6, age_s=age_s), goodput_bytes_per_s=9_000)
+
+    assert control.capacity.evidence == evidence
+
+
+def test_sessions_that_fill_a_link_together_add_up():
+    sessions = [Capacity(3e6, 2e6), Capacity(2e6, 1e6, age_s=1), Capacity(9e6, 9e6, age_s=99)]
+
+    assert combined([*sessions, Capacity(1e9, 1e9, is_lower_bound=True)]) == Capacity(5e6, 3e6)
 
 
 @pytest.mark.parametrize(

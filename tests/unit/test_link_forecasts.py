@@ -13,8 +13,10 @@ from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.forecast.agent import follow_samples, learn, restore
 from streams.forecast.links import LinkForecasts
+from streams.placement.rates import link_rates
 from tests.harness.forecasts import link_sample
 from tests.harness.waiting import until
+from transport.amst.capacity import Capacity
 
 
 class Log(MemoryLog):
@@ -99,6 +101,28 @@ def test_the_last_minutes_are_shown_without_the_state() -> None:
     assert len(link["history"]) == 100
     assert link["history"][-1]["predicted_mbit_s"] == pytest.approx(80)
     assert shown(one)["syd"]["horizons"] == []
+
+
+def test_saturation_after_a_pause_does_not_go_on_from_the_old_level():
+    link, _ = taught(100, 80.0)
+
+    record = link.learn(link_sample(400, 45.0))
+
+    assert record["horizons"][2]["predicted_mbit_s"] == pytest.approx(45)
+
+
+@pytest.mark.parametrize(
+    ("age_s", "bound", "rate", "is_measured"),
+    [(60, None, 1e7, True), (660, None, 1e7, False), (660, 9e3, 1e7, False), (60, 3e7, 3e7, False)],
+)
+def test_placement_only_assumes_an_expired_forecast(age_s, bound, rate, is_measured):
+    _, record = taught(100, 80.0)
+    live = {("ams", "iad"): Capacity(bound, bound, is_lower_bound=True)} if bound else {}
+
+    rates = link_rates([record], live, record["at_ms"] + 1_000 * age_s)
+
+    assert rates.rows == [("ams", "iad", pytest.approx(rate)), ("iad", "ams", pytest.approx(rate))]
+    assert rates.measured == [("ams", "iad")] * is_measured
 
 
 async def test_a_node_goes_on_from_its_own_forecast_else_from_another_node_s() -> None:

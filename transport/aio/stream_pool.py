@@ -85,6 +85,16 @@ class StreamPool:
         """Who steers the streams, as this machine has it; empty where it does not say."""
         return expected_control(self._settings.options)
 
+    @property
+    def options(self) -> SocketOptions:
+        """What the streams ask of the kernel."""
+        return self._settings.options
+
+    @property
+    def serving_paths(self) -> list[str]:
+        """The addresses that have a stream."""
+        return [path for path, numbers in self._serving().items() if numbers]
+
     def set_data_streams(self, count: int) -> None:
         """Change how many there are; surplus ones end when all that they hold is reported."""
         assert 1 <= count <= STREAMS_MAX, f"{count} data streams, 1 to {STREAMS_MAX} may be"
@@ -166,8 +176,14 @@ class StreamPool:
     async def _attach(self, path: str) -> None:
         self._number += 1
         number = self._number
+        wire, _ = await self.connect(path, number)
+        self.streams.add(number, wire.detach(), path)
+
+    async def connect(self, path: str, number: int) -> tuple[Wire, float]:
+        """Attach a connection; return it and the round trip of its ATTACH, or raise `LinkError`."""
         timeout_s = self._settings.connect_ms / 1_000
         wire = await dial(path, timeout_s, self._target.tls, self._target.region)
+        sent_s = self._now_s()
         try:
             async with asyncio.timeout(timeout_s):
                 wire.write(self._target.attach(number))
@@ -178,7 +194,7 @@ class StreamPool:
         except BaseException:
             wire.close()
             raise
-        self.streams.add(number, wire.detach(), path)
+        return wire, self._now_s() - sent_s
 
     async def _wait(self) -> None:
         """Wait for a change, or until a path that is down may be tried again."""

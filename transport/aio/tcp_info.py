@@ -7,6 +7,7 @@ Older kernels give a shorter structure: what they do not know stays 0. Other sys
 at byte  `struct tcp_info`           here
 =======  ==========================  =====================================
 16       `tcpi_snd_mss` u32          to turn segments into bytes
+28       `tcpi_sacked` u32           `read_sacked_bytes`
 52       `tcpi_last_data_recv` u32   `quiet_ms`
 68       `tcpi_rtt` u32, us          `rtt_us`
 80       `tcpi_snd_cwnd` u32         `congestion_window_bytes`
@@ -48,6 +49,17 @@ def read_tcp_info(connection: socket.socket) -> StreamReading | None:
     except OSError:
         return None
     return parse_tcp_info(content, congestion_control(connection))
+
+
+def read_sacked_bytes(connection: socket.socket) -> int:
+    """Return about how much the peer has acknowledged selectively; 0 if that is unknown."""
+    if _TCP_INFO is None:
+        return 0
+    try:
+        content = connection.getsockopt(socket.IPPROTO_TCP, _TCP_INFO, 32)
+    except OSError:
+        return 0
+    return _u32(content, 28) * _u32(content, 16)
 
 
 def parse_tcp_info(content: bytes, congestion_control: str = "") -> StreamReading:

@@ -8,7 +8,8 @@ from typing import Final
 
 from schemas.access_errors import NotTlsError, UnexpectedTlsError
 from schemas.errors import LinkClosedError, LinkError, PeerNotReadingError
-from transport.aio.options import keep_trying
+from transport.aio.options import SocketOptions, keep_trying, tune
+from transport.aio.tcp_info import read_sacked_bytes
 from transport.aio.tls import tls_error
 from transport.session.events import CertifiedPeer
 
@@ -65,6 +66,14 @@ class Wire:
         """Let the kernel repeat lost bytes soon, also after a cut; call it now and then."""
         if self._error is None:
             keep_trying(self._socket)
+
+    def tune(self, options: SocketOptions) -> None:
+        """Ask for the socket options of a data stream."""
+        tune(self._socket, options)
+
+    def out_of_order_bytes(self) -> int:
+        """Return what the peer has received, but cannot read before a lost packet is repeated."""
+        return read_sacked_bytes(self._socket)
 
     async def shake_hands(self, context: ssl.SSLContext, *, is_server: bool) -> ssl.SSLSocket:
         """Speak TLS from now on; the caller bounds the time.

@@ -84,6 +84,11 @@ class SendScheduler:
         return not any(flow.unreported_count for flow in self._flows.values())
 
     @property
+    def backlog_bytes(self) -> int:
+        """What was submitted and is not reported."""
+        return sum(flow.untaken_bytes + flow.unreported_bytes for flow in self._flows.values())
+
+    @property
     def has_unsent(self) -> bool:
         """Whether a frame or a copy of one waits for a stream."""
         return bool(self._copies) or any(self.queue_bytes.values())

@@ -1,5 +1,7 @@
 """The module that forecasts what links will carry."""
 
+import time
+
 from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.links import LinksModule
 from streams import topics
@@ -17,10 +19,15 @@ class ForecastModule(Module):
         self._node = node
         self._links = links
         self._forecasts = LinkForecasts(
-            config.region, config.node_name, links.senders.links.keys(), config.forecast.model
+            config.region,
+            config.node_name,
+            links.senders.links.keys(),
+            config.forecast.model,
+            lambda: time.time_ns() // 1_000_000,
         )
         self._forecasts.make_expert = config.forecast.lstm()
         links.forecast = self._forecasts.capacity
+        links.learn = self._forecasts.measure
 
     def rename(self, name: str) -> None:
         """See `Module`."""
@@ -29,4 +36,6 @@ class ForecastModule(Module):
     def routes(self, server: Server) -> None:
         """See `Module`."""
         node = self._node
-        add_forecasts(server.app, self._forecasts, self._links.capacities, node.log, node.fail)
+        add_forecasts(
+            server.app, self._forecasts, self._links.capacities.of_live_links, node.log, node.fail
+        )

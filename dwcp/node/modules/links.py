@@ -25,6 +25,7 @@ from schemas.errors import ConfigError
 from schemas.registry import Record
 from streams import topics
 from streams.federation.io.senders import PeerSenders
+from streams.links.io.capacities import LinkCapacities, ProbeLimits
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
@@ -55,6 +56,8 @@ class LinksModule(Module):
     Attributes:
         regions: Those that are linked, ours first; changed in place.
         forecast: Returns the forecast for a peer, if there is one; set it before `load`.
+        learn: Teaches that forecast the rate of a burst or probe, and returns it; likewise.
+        capacities: What the links can carry.
     """
 
     topics = (topics.LINKS, topics.BASELINES)
@@ -63,6 +66,7 @@ class LinksModule(Module):
         config, view = node.config, state.view
         self.regions = [config.region]
         self.forecast: Callable[[str], Capacity | None] = lambda _: None
+        self.learn: Callable[[str, float], Capacity | None] = lambda _peer, _bytes_s: None
         self._node = node
         self._name = config.node_name
         self._state = state
@@ -76,6 +80,9 @@ class LinksModule(Module):
         self.senders = PeerSenders(
             node.peers, node.log, link_shape(config.link), self._make_sender, self._on_peers
         )
+        probes = ProbeLimits(config.link.probe_mib_per_day << 20, stream_limits(config.link).most)
+        self.capacities = LinkCapacities(self.senders.links, node.log, lambda: self._name, probes)
+        mover.ask_capacity = self.capacities.ask
         self._baselines = make_baselines(node, self.senders.senders)
         self.exchange = exchange = Exchange(
             exchange_settings(config),
@@ -129,7 +136,8 @@ class LinksModule(Module):
         if self._switch.is_beginning:
             server.web.middlewares.append(self._hold_first_writes)
         add_baselines(node, server, self._baselines)
-        shaping.add_samples_route(server.web, self._steerings)
+        shaping.add_samples_route(server.web, self._steerings, self.capacities)
+        shaping.add_probe_route(server.web, self.capacities)
         shaping.add_routes(server.web, self.senders.links)
         sync = SyncRoutes(
             view, node.log, self._gossip, node.peers, forwarder, server.console.status
@@ -182,11 +190,6 @@ class LinksModule(Module):
             "links_in": [link.to_json() for _, link in sorted(self._listener.status.items())],
         }
 
-    def capacities(self) -> dict[str, Capacity]:
-        """Return the links' own estimates, by peer."""
-        links = (sender.status for sender in self.senders.senders if sender.status.state == "up")
-        return {link.peer: link.control.capacity for link in links if link.control.capacity}
-
     def unreachable(self) -> set[str]:
         """Return the peers with no link in either direction, and no route through others."""
         links = (sender.status for sender in self.senders.senders)
@@ -223,6 +226,7 @@ class LinksModule(Module):
         steered = Steered(config.region, self._name, peer, node.log, limits, self.forecast)
         self._steerings.append(steering := LinkSteering(steered))
         status = SenderStatus(peer, address)
+        status.control.learn = partial(self.learn, peer)
         return OutboundSettings(
             partial(self._identity_towards, status),
             self._limits,

@@ -25,6 +25,7 @@ class PlacementModule(Module):
             settings.interval_s,
             settings.rebalance_above,
             links.unreachable,
+            links.capacities.ask,
         )
         self._placements: Placements | None = None
 

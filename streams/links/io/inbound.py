@@ -22,6 +22,7 @@ from streams.links.channel import Channel, Channels
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.status import ReceiverStatus
 from transport.aio.connection import flush_control, pump_control
+from transport.aio.probing import PROBE_STREAM, answer_probe
 from transport.aio.receiving import ReceiveStream, ReceiveStreams, is_breach
 from transport.aio.wire import Wire
 from transport.amst.reassembly import FlowReport, Reassembler, WholeUnit
@@ -189,7 +190,10 @@ class InboundLink:
             raise UnexpectedMessageError(f"more than {STREAMS_MAX} data streams")
         wire.write(attached(greeting.stream))
         await wire.drain()
-        self._streams.add(greeting.stream, wire.detach())
+        if greeting.stream == PROBE_STREAM:
+            await answer_probe(wire)
+        else:
+            self._streams.add(greeting.stream, wire.detach())
 
     def _guarded(self, action: Callable[[list[T]], None]) -> Callable[[list[T]], None]:
         """Let the session end by an error that comes up outside of its tasks."""

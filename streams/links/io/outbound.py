@@ -15,11 +15,13 @@ from transport.aio.connection import dial, flush_control, pump_control
 from transport.aio.sending import SendStream, SendStreams
 from transport.aio.stream_pool import StreamPool, Target
 from transport.aio.wire import Wire
+from transport.amst.bursts import Arrival, BurstMeter
+from transport.amst.capacity import Evidence, Measurement
 from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
 from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.frame import FrameType
-from transport.messages import WIDE_WINDOWS
+from transport.messages import PROBES, WIDE_WINDOWS
 from transport.session.control import (
     BASELINE_FLOW,
     BASELINE_WINDOW_BYTES,
@@ -87,6 +89,12 @@ class OutboundLink:
         self._stopping = asyncio.Event()
         self._is_stopping = ""
         self._wire_noted = 0
+        self._bursts = BurstMeter()
+
+    @property
+    def takes_probes(self) -> bool:
+        """See `LinkSession`."""
+        return PROBES in self.session.capabilities
 
     @property
     def drain_s(self) -> float:
@@ -199,6 +207,7 @@ class OutboundLink:
                 raise LinkClosedError(f"the peer closed the session: {text}")
             case Reported(reports=reports):
                 self._streams.on_reports(reports)
+                self._measure_burst()
                 self._reported.set()
                 self.flush()
                 if self._baseline and self._streams.is_flow_done(BASELINE_FLOW):
@@ -234,6 +243,13 @@ class OutboundLink:
         )
         # Under a long backlog, every recent heartbeat has waited in our own queue.
         self.status.control.least_rtt_ms = min(delays.least_rtt_ms, scheduler.window.rtt_ns / 1e6)
+
+    def _measure_burst(self) -> None:
+        scheduler = self._streams.scheduler
+        arrival = Arrival(time.monotonic(), sum(scheduler.counters.reported.values()))
+        rate = self._bursts.observe(arrival, scheduler.backlog_bytes, scheduler.window.rtt_ns / 1e9)
+        if rate is not None:
+            self.status.control.measure(Measurement(rate, arrival.at_s, Evidence.BURST))
 
     def _note_wire(self) -> None:
         sent = self._streams.sent_bytes

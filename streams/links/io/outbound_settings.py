@@ -28,6 +28,11 @@ class LinkSession(Protocol):
     status: SenderStatus
     ended: asyncio.Event
 
+    @property
+    def takes_probes(self) -> bool:
+        """Whether the peer's release does."""
+        ...
+
     def offer_baseline(self) -> None:
         """Ship `PeerLinks.baseline`, unless this session does so."""
         ...
@@ -41,6 +46,7 @@ class PeerLinks:
 
     Attributes:
         shape: As it is now.
+        sessions: Those that are open.
         opening: Held while a session is opened: two addresses may lead to the same node, and a
             second session with it would end the first.
         opened_count: Sessions opened so far.
@@ -54,37 +60,37 @@ class PeerLinks:
         self.opened_count = 0
         self.baseline: tuple[int, bytes] | None = None
         self.taken = 0
-        self._sessions: list[LinkSession] = []
+        self.sessions: list[LinkSession] = []
 
     def add(self, shipping: LinkSession) -> None:
         """Note a session that is open."""
-        self._sessions.append(shipping)
+        self.sessions.append(shipping)
         self.opened_count += 1
         self.keep_to(self.shape)
 
     def remove(self, shipping: LinkSession) -> None:
         """Forget a session."""
-        if shipping in self._sessions:
-            self._sessions.remove(shipping)
+        if shipping in self.sessions:
+            self.sessions.remove(shipping)
             self.keep_to(self.shape)
 
     def keep_to(self, shape: Shape) -> None:
         """Give each session an equal part of the rate, and its classes their shares."""
         if shape.bytes_per_s != self.shape.bytes_per_s:
-            for session in self._sessions:
+            for session in self.sessions:
                 session.status.control.forget_limit()
         self.shape = shape
         rate = shape.bytes_per_s
-        for shipping in self._sessions:
+        for shipping in self.sessions:
             streams = shipping.keeper.streams
-            streams.set_pacing(rate and rate / len(self._sessions))
+            streams.set_pacing(rate and rate / len(self.sessions))
             shipping.status.control.limit_bytes_s = streams.bytes_per_s
             streams.set_shares(shape.shares)
 
     def offer_baseline(self, name: int, record: bytes) -> None:
         """Let the peer have a baseline, now or when a session opens."""
         self.baseline = name, record
-        for shipping in self._sessions:
+        for shipping in self.sessions:
             shipping.offer_baseline()
 
     def note_taken(self, name: int) -> None:
@@ -99,7 +105,7 @@ class PeerLinks:
         Raises:
             LinkError: Nobody answers there.
         """
-        for shipping in list(self._sessions):
+        for shipping in list(self.sessions):
             if not shipping.ended.is_set() and await shipping.keeper.join(path):
                 return shipping
         return None

@@ -11,7 +11,7 @@ import structlog
 
 from connectors.log import Log, NewRecord
 from schemas.errors import LogError
-from schemas.registry import encode_event
+from schemas.registry import Record, encode_event
 from streams import topics
 from streams.links.status import SenderStatus
 from transport.aio.stream_pool import StreamPool
@@ -96,7 +96,10 @@ class LinkSteering:
             self.samples.append(sample)
             self._steer(session, sample)
             session.offer_baseline()
-            self._publish(sample, self._sent_by_class(session))
+            # The forecast learns from exactly the seconds that the estimate counts.
+            is_app_limited = not session.status.control.is_measuring
+            class_bytes = self._sent_by_class(session)
+            self._publish(sample, {"is_app_limited": is_app_limited, "class_bytes": class_bytes})
 
     def newest(self) -> dict[str, dict[str, Any]]:
         """Return the newest sample by peer, if there is one."""
@@ -157,12 +160,12 @@ class LinkSteering:
         self._class_bytes = now
         return grown
 
-    def _publish(self, sample: LinkSample, class_bytes: dict[str, int]) -> None:
+    def _publish(self, sample: LinkSample, fields: Record) -> None:
         """Write a sample into the topic, unless the one before is still under way."""
         if self._writing is None or self._writing.done():
-            self._writing = asyncio.ensure_future(self._write(sample, class_bytes))
+            self._writing = asyncio.ensure_future(self._write(sample, fields))
 
-    async def _write(self, sample: LinkSample, class_bytes: dict[str, int]) -> None:
+    async def _write(self, sample: LinkSample, fields: Record) -> None:
         steered = self._steered
         record = _sample_json(sample) | {
             "region": steered.region,
@@ -170,7 +173,7 @@ class LinkSteering:
             "peer": steered.peer,
             "at_ms": time.time_ns() // 1_000_000,
             "duration_us": sample.duration_ns // 1_000,
-            "class_bytes": class_bytes,
+            **fields,
         }
         try:
             value = encode_event("LinkSample", record)

@@ -75,6 +75,32 @@ class NewBaseline(MayBeOff):
     bytes: NotRequired[int]
 
 
+class _LinkKnowledge(TypedDict):
+    peer: str
+    knowledge: Literal["measured", "lower_bound", "unknown"]
+    evidence: str | None
+    """saturation, burst, probe, stored, traffic or limit"""
+    age_s: float | None
+    """Of the evidence"""
+
+
+class LinkCapacity(_LinkKnowledge):
+    """What the link to a peer can carry over the next 30 s."""
+
+    mbit_s: float | None
+
+
+class LinkProbe(LinkCapacity):
+    """A link's capacity after a probe. A saturated link needs none."""
+
+    obstacle: str
+    """Why the link could not be measured now; empty if it was"""
+    probe_bytes: int
+    probe_s: float
+    budget_left_bytes: int
+    """What this region's probes may still send to the peer today (UTC)"""
+
+
 class _Prediction(TypedDict):
     horizon_s: int
     predicted_mbit_s: float
@@ -97,12 +123,11 @@ class PastForecast(_Prediction):
     at_ms: int
 
 
-class LinkForecast(TypedDict):
+class LinkForecast(_LinkKnowledge):
     """What the link to a peer can carry."""
 
     region: str
     node: str
-    peer: str
     at_ms: int | None
     sample_count: int
     horizons: list[Horizon]

@@ -19,6 +19,8 @@ class Placement(TypedDict):
     transfer_s: float
     lif: float
     """Load imbalance factor; 0 is perfect balance"""
+    assumed_links: list[list[str]] | None
+    """From and to of links in `transfer_s` whose rate was not measured; null if not recorded"""
 
 
 class TaskMove(TypedDict):
@@ -85,6 +87,8 @@ class Move(TypedDict):
     """Of a guest: check, disks, memory, switchover, handover, arrived; or undo, stayed"""
     pause_s: NotRequired[float | None]
     """How long a guest that has arrived ran nowhere; null if not known"""
+    transfer_s: NotRequired[float | None]
+    """Of a dry run: how long the link needs for `size_bytes`; null if it was not measured"""
 
 
 class Moves(MayBeOff):

@@ -147,7 +147,7 @@ class Nemesis:
 
     def _data_streams(self, all_share=0.2):
         for sender in self._sender():
-            for session in sender.links._sessions:
+            for session in sender.links.sessions:
                 streams = session.keeper.streams.streams.values()
                 descriptors = [stream.connection.fileno() for stream in streams]
                 if self._dice.random() < 1 - all_share:
@@ -158,7 +158,7 @@ class Nemesis:
     def rescale(self) -> None:
         """Change how many data streams a session has."""
         for sender in self._sender():
-            for session in sender.links._sessions:
+            for session in sender.links.sessions:
                 session.keeper.set_data_streams(self._dice.randint(1, 4))
 
     def kill_node(self) -> None:

@@ -18,6 +18,7 @@ from schemas.registry import encode_event
 from streams import topics
 from streams.forecast.agent import RIVER_AFTER_SAMPLES, learn, read_history, restore
 from streams.forecast.backtest import backtest
+from streams.forecast.features import FEATURES
 from streams.forecast.links import LinkForecasts
 from streams.forecast.models import load_lstm, load_river
 from tests.harness.forecasts import link_sample
@@ -217,3 +218,14 @@ def test_config_check_opens_the_model(tmp_path):
         "not a valid ONNX"
         in CliRunner().invoke(main, ["config", "check", str(path), "--json"]).stdout
     )
+
+
+def test_river_learns_a_true_weight_in_full():
+    expert = load_river()()
+    others = [0.0] * (len(FEATURES) - 1)
+    for last in [0.3, -0.2, 0.1, -0.3] * 1_000:
+        expert.learn(30, [last, *others], 0.8 * last)
+
+    expert.observe([1.0, *others])
+
+    assert expert.predict(30).residual == pytest.approx(0.8, abs=0.01)

@@ -13,10 +13,10 @@ from connectors.memory import MemoryLog
 from connectors.records import records_until
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
+from streams.links.questions import CapacityAnswer
 from streams.placement import agent
 from streams.placement.agent import (
     Placing,
-    link_rates,
     look_at_due,
     newest_events,
     take_graph,
@@ -29,8 +29,8 @@ from tests.harness.memory_region import (
     in_background,
     new_cluster,
 )
-from tests.harness.repository import ROOT
 from tests.harness.waiting import until
+from transport.amst.capacity import Capacity
 
 
 def task_graph(*, slow: str = "", state_bytes: int = 0) -> Record:
@@ -178,14 +178,30 @@ async def test_a_graph_that_cannot_be_placed_is_a_dead_letter(node: Agent) -> No
     assert "task 'b1', region = 'mars'" in read_dead_letter(letter.value or b"")["detail"]
 
 
-async def test_links_are_judged_when_they_were_full(node: Agent) -> None:
-    golden = ROOT / "tests/unit/formats/golden/LinkSample.1.hex"
-    sample = decode_event(bytes.fromhex(golden.read_text()))[1] | {"goodput_bytes_per_s": 5e6}
-    idle = sample | {"goodput_bytes_per_s": 7.0, "is_app_limited": True}
-    values = [encode_event("LinkSample", one) for one in (sample, idle)]
-    await node.log.append(topics.LINKS, 0, [NewRecord(b"us-east", value) for value in values])
+def pinned_gigabyte():
+    tasks = [{"name": region, "region": region} for region in ("eu", "us")]
+    file = {"name": "dump", "size_bytes": 10**9, "writer": "eu", "readers": ["us"]}
+    return {"name": "shop", "tasks": tasks, "files": [file]}
 
-    assert await link_rates(node.log) == [("eu-west", "us-east", 5e6)]
+
+async def test_a_lower_bound_is_not_taken_for_the_capacity(node):
+    capacities = [Capacity(9_000, 9_000, is_lower_bound=True), Capacity(5e6, 4e6)]
+
+    async def ask(_peer, _question):
+        return CapacityAnswer(capacities.pop(0))
+
+    node.placing = node.placing._replace(ask_capacity=ask)
+    shown = []
+    async with node.client() as client:
+        while capacities:
+            await node.write(pinned_gigabyte())
+            await node.catch_up()
+            shown.append(await (await client.get("/placements/shop")).json())
+
+    assumed, measured = shown
+    assert (assumed["transfer_s"], assumed["assumed_links"]) == (8, [["eu", "us"]])
+    assert "eu to us" in assumed["warnings"][0]
+    assert (measured["transfer_s"], measured["assumed_links"]) == (pytest.approx(200), [])
 
 
 async def test_a_json_graph_in_the_topic_is_placed(node):

@@ -100,10 +100,21 @@ function aligned(times, part, name) {
 }
 
 function carries(forecast) {
+  if (forecast.knowledge === "unknown") return "unknown";
   const next = forecast.horizons.find((one) => one.horizon_s === 30) ?? forecast.horizons[0];
   if (forecast.is_lower_bound) return `at least ${mbit(bytesPerS(next.lower_mbit_s))} Mbit/s`;
   if (!forecast.sample_count) return `about ${mbit(bytesPerS(next.lower_mbit_s))} Mbit/s`;
   return `${mbit(bytesPerS(next.lower_mbit_s))} to ${mbit(bytesPerS(next.upper_mbit_s))} Mbit/s`;
+}
+
+const isMeasured = (forecast) => !forecast.is_lower_bound && forecast.knowledge !== "unknown";
+
+function capacityFacts(forecast) {
+  if (!forecast) return [["Capacity, next 30 s", "unknown"]];
+  const capacity = ["Capacity, next 30 s", carries(forecast)];
+  if (!isMeasured(forecast)) return [capacity, ["Measured", "not lately"]];
+  if (forecast.age_s == null) return [capacity]; // a node up to 0.4.0
+  return [capacity, ["Measured", forecast.age_s < 2 ? "now" : `${span(forecast.age_s)} ago`]];
 }
 
 const percent = (value) => `${value >= 10 || value === 0 ? Math.round(value) : value.toFixed(1)} %`;
@@ -132,7 +143,8 @@ function useForecast(from, to, overview) {
 /** Throughput under what the link can carry: x goes on into the future. */
 function withForecast(x, sent, forecast) {
   const line = { label: "sent", values: sent, fill: "blue-ground" };
-  if (!forecast?.sample_count || !x.length) return { x, lines: [line], bands: [] };
+  if (!forecast?.sample_count || !isMeasured(forecast) || !x.length)
+    return { x, lines: [line], bands: [] };
   const known = new Map(forecast.history.map((one) => [Math.round(one.at_ms / 1000), one]));
   const nowS = x.at(-1);
   const all = [...x.map((atS) => known.get(atS)), ...forecast.horizons];
@@ -289,7 +301,7 @@ function One({ overview, from, to, momentMs }) {
             ["Saved", savedShare(link.raw_bytes, link.sent_bytes)],
             ["Encoding of state", link.encoding || "–"],
             ["Round-trip time", link.rtt_ms == null ? "–" : milliseconds(link.rtt_ms)],
-            ...(forecast ? [["Capacity, next 30 s", carries(forecast)]] : []),
+            ...capacityFacts(forecast),
           ]} />
         </section>
       </aside>

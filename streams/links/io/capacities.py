@@ -1,0 +1,154 @@
+"""Tells forecasts, placement and moves what a link can carry, and probes it when they ask."""
+
+import asyncio
+import contextlib
+import math
+import time
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Final, NamedTuple
+
+import structlog
+
+from connectors.log import Log
+from schemas.errors import LinkError, LogError
+from streams.links.io.outbound_settings import LinkSession, PeerLinks
+from streams.links.io.probe_budget import ProbeBudget
+from streams.links.questions import CapacityAnswer, Question
+from transport.aio.probing import send_probe
+from transport.amst.capacity import Capacity, Evidence, Measurement, combined
+from transport.amst.probe import SEND_S, Probe
+
+log = structlog.get_logger(__name__)
+
+_SMALL_TRANSFER_BYTES: Final = 1 << 20
+_KAFKA_S: Final = 5.0
+_RETRY_S: Final = 30.0
+_SETTING: Final = "link.probe_mib_per_day"
+
+
+class ProbeLimits(NamedTuple):
+    """What probes may use towards each peer."""
+
+    daily_bytes: int
+    connections: int
+
+
+class LinkCapacities:
+    """The capacities of one node's outgoing links.
+
+    Args:
+        links: By peer; they may come and go.
+        log_: The region's log, for the budget.
+        node: Returns our name.
+        limits: Of probes.
+    """
+
+    def __init__(
+        self,
+        links: Mapping[str, PeerLinks],
+        log_: Log,
+        node: Callable[[], str],
+        limits: ProbeLimits,
+    ) -> None:
+        self.limits = limits
+        self._links = links
+        self._log = log_
+        self._node = node
+        self._turns: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._uplink = asyncio.Lock()  # two probes at once would each measure half of it
+        self._failures: dict[str, tuple[float, str]] = {}  # when, and why
+
+    @property
+    def peers(self) -> list[str]:
+        """The regions that this node sends to."""
+        return sorted(self._links)
+
+    def capacity(self, peer: str) -> Capacity | None:
+        """Return what is known now; None if nothing is, or the link is down."""
+        estimates = (session.status.control.capacity for session in self._sessions(peer))
+        return combined(filter(None, estimates))
+
+    def of_live_links(self) -> dict[str, Capacity | None]:
+        """Return the capacities of the links that are up, by peer."""
+        return {peer: self.capacity(peer) for peer in self.peers if self._sessions(peer)}
+
+    async def ask(self, peer: str, question: Question) -> CapacityAnswer:
+        """Return a link's capacity, after a probe if the evidence is not good enough."""
+        oldest_s = time.monotonic() - question.max_age_s
+        async with self._turns[peer]:
+            if not self._sessions(peer):
+                return CapacityAnswer(None, obstacle="the link is down")
+            if self._is_answered(peer, question, oldest_s):
+                return CapacityAnswer(self.capacity(peer))
+            failed_s, obstacle = self._failures.get(peer, (-math.inf, ""))
+            if failed_s >= max(oldest_s, time.monotonic() - _RETRY_S):
+                return CapacityAnswer(self.capacity(peer), obstacle=obstacle)
+            async with self._uplink:
+                answer = await self._probe_within_budget(peer, question.budget_share)
+            return answer._replace(capacity=self.capacity(peer))
+
+    async def budget_left_bytes(self, peer: str) -> int:
+        """Return what the region may still send today; raises `LogError`."""
+        spent_bytes = await ProbeBudget(self._log, peer, self._node).spent_bytes()
+        return max(0, self.limits.daily_bytes - spent_bytes)
+
+    def _sessions(self, peer: str) -> list[LinkSession]:
+        return self._links[peer].sessions if peer in self._links else []
+
+    def _is_answered(self, peer: str, question: Question, oldest_s: float) -> bool:
+        capacity = self.capacity(peer)
+        probe_bytes = SEND_S * capacity.bytes_s if capacity else 0
+        if question.transfer_bytes <= max(_SMALL_TRANSFER_BYTES, probe_bytes):
+            return True  # the probe would cost more than the transfer
+        return any(
+            session.status.control.is_known_since(oldest_s) for session in self._sessions(peer)
+        )
+
+    async def _probe_within_budget(self, peer: str, budget_share: float) -> CapacityAnswer:
+        if not self.limits.daily_bytes:
+            return CapacityAnswer(None, obstacle=f"probes are off: {_SETTING} is 0")
+        sessions = self._sessions(peer)
+        session = next((session for session in sessions if session.takes_probes), None)
+        if session is None:
+            too_old = f"{peer} is too old for probes: upgrade it"
+            return CapacityAnswer(None, obstacle=too_old if sessions else "the link is down")
+        budget = ProbeBudget(self._log, peer, self._node)
+        try:
+            async with asyncio.timeout(_KAFKA_S):
+                allowed_bytes = await budget.reserve(int(budget_share * self.limits.daily_bytes))
+        except (LogError, TimeoutError) as error:
+            return self._failed(
+                peer, f"Kafka did not record the probe: {str(error) or 'timed out'}"
+            )
+        if not allowed_bytes:
+            return CapacityAnswer(None, obstacle=f"today's budget is spent: raise {_SETTING}")
+        probe = Probe(allowed_bytes, session.status.control.expected_bytes_s)
+        try:
+            answer = await self._probe(session, probe)
+        finally:
+            session.status.probes += 1
+            session.status.probe_bytes += probe.sent_bytes
+            with contextlib.suppress(LogError, TimeoutError):  # the reservation then stands
+                async with asyncio.timeout(_KAFKA_S):
+                    await budget.settle(probe.sent_bytes)
+        return answer._replace(probe_bytes=probe.sent_bytes, probe_s=probe.duration_s)
+
+    async def _probe(self, session: LinkSession, probe: Probe) -> CapacityAnswer:
+        peer = session.status.peer
+        control = session.status.control
+        try:
+            with control.probing():
+                result = await send_probe(probe, session.keeper, self.limits.connections)
+        except LinkError as error:
+            return self._failed(peer, f"the probe failed: {error}")
+        log.info("link.probed", peer=peer, sent_bytes=probe.sent_bytes, **result._asdict())
+        measurement = Measurement(result.bytes_s, time.monotonic(), Evidence.PROBE)
+        control.measure(measurement, is_lower_bound=result.is_lower_bound)
+        obstacle = "the probe ended before the link was full" if result.is_lower_bound else ""
+        return CapacityAnswer(None, obstacle=obstacle)
+
+    def _failed(self, peer: str, obstacle: str) -> CapacityAnswer:
+        log.warning("link.not_probed", peer=peer, reason=obstacle)
+        self._failures[peer] = time.monotonic(), obstacle
+        return CapacityAnswer(None, obstacle=obstacle)

@@ -1,0 +1,56 @@
+"""The link rates that a graph is placed with: measured where that is possible, else assumed."""
+
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from schemas.registry import Record
+from transport.amst.capacity import LIMIT_MAX_AGE_S, Capacity
+
+Link = tuple[str, str]  # from, to
+_HORIZON_S: Final = 30
+_MBIT_BYTES: Final = 125_000
+
+
+class LinkRates(NamedTuple):
+    """Rows of from, to and bytes per second, and the links that were measured lately."""
+
+    rows: list[tuple[str, str, float]]
+    measured: list[Link]
+
+
+def link_rates(
+    forecasts: Iterable[Record], capacities: Mapping[Link, Capacity | None], now_ms: int
+) -> LinkRates:
+    """Choose each link's rate. A link that was never measured in either direction is left out.
+
+    Args:
+        forecasts: The stored ones. One that has expired is still the best assumption.
+        capacities: What a running node knows. A lower bound can only raise an assumption.
+        now_ms: Unix time.
+    """
+    rates: dict[Link, float] = {}
+    measured: set[Link] = set()
+    for forecast in sorted(forecasts, key=lambda forecast: forecast["at_ms"]):
+        link = forecast["region"], forecast["peer"]
+        for horizon in forecast["horizons"]:
+            if horizon["horizon_s"] == _HORIZON_S and horizon["predicted_mbit_s"] > 0:
+                rates[link] = horizon["predicted_mbit_s"] * _MBIT_BYTES
+                if link not in capacities and now_ms - forecast["at_ms"] < 1_000 * LIMIT_MAX_AGE_S:
+                    measured.add(link)
+    for link, capacity in capacities.items():
+        if capacity is None:
+            continue
+        if not capacity.is_lower_bound:
+            rates[link] = capacity.bytes_s
+            measured.add(link)
+        elif link in rates:
+            rates[link] = max(rates[link], capacity.bytes_s)
+    back = {(target, source): rate for (source, target), rate in rates.items()}
+    rows = [(*link, rate) for link, rate in sorted((back | rates).items())]
+    return LinkRates(rows, sorted(measured))
+
+
+def assumption_warning(links: Iterable[Sequence[str]]) -> str:
+    """Say which rates of a placement are guesses."""
+    names = ", ".join(f"{source} to {target}" for source, target in links)
+    return f"transfer times rest on assumed rates, which were not measured lately: {names}"

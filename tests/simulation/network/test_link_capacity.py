@@ -1,0 +1,251 @@
+"""What a lightly loaded link knows of its capacity: a real session behind a shaping proxy."""
+
+import asyncio
+import contextlib
+import time
+from dataclasses import replace
+from functools import partial
+from random import Random
+
+import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestClient, TestServer
+
+from connectors.log import NewRecord
+from streams import topics
+from streams.forecast import agent
+from streams.forecast.links import LinkForecasts
+from streams.links.io.capacities import LinkCapacities, ProbeLimits
+from streams.links.io.outbound_settings import PeerLinks
+from streams.links.io.probe_budget import ProbeBudget
+from streams.links.io.stream_count import LinkSteering, Steered
+from streams.links.questions import Question
+from streams.links.shaping import Shape
+from streams.move.mover import Mover
+from streams.move.status import MoveOptions, MoveOrder
+from streams.web.shaping import add_probe_route
+from tests.harness.faults.proxied import MIB, a_world
+from tests.harness.links import Region, has_all, shipping
+from tests.harness.memory_region import in_background
+from tests.harness.waiting import until
+from transport.aio.connection import split_address
+from transport.amst.stream_count import StreamLimits
+from transport.messages import PROBES
+from transport.session.events import LinkSettings
+
+MBIT = 125_000
+NOW = Question(max_age_s=0)
+
+
+class Sender:
+    """The parts of a node that know the link from ams to iad."""
+
+    def __init__(self, daily_bytes=1_024 * MIB):
+        self.ams = Region("ams")
+        self.iad = Region("iad")
+        self.ams.settings = self.iad.settings = LinkSettings()
+        self.links = PeerLinks()
+        limits = ProbeLimits(daily_bytes, connections=8)
+        self.capacities = LinkCapacities({"iad": self.links}, self.ams.log, lambda: "ams-1", limits)
+        self.forecasts = LinkForecasts(
+            "ams", "ams-1", ["iad"], clock_ms=lambda: time.time_ns() // 1_000_000
+        )
+        self._dice = Random(1)
+
+    @contextlib.asynccontextmanager
+    async def linked(self, mbit_s, rtt_ms=80, **more):
+        log = self.ams.log
+        steered = Steered("ams", "ams-1", "iad", log, StreamLimits(), self.forecasts.capacity)
+        learn = partial(agent.learn, self.forecasts, log_=log)
+        more |= {"links": self.links, "steer": LinkSteering(steered).run}
+        async with self.iad.listening(), a_world() as world:
+            _, their_port = split_address(self.iad.address)
+            self.wan, port = await world.link(their_port, rtt_ms / 2, mbit_s * MBIT)
+            async with (
+                in_background(agent.follow_samples(self.forecasts, log, learn)),
+                shipping(self.ams, "iad", f"127.0.0.1:{port}", **more) as link,
+            ):
+                self.status = link.status
+                link.status.control.learn = partial(self.forecasts.measure, "iad")
+                await link.up()
+                await self.write(500)
+                await asyncio.sleep(3)
+                yield self
+
+    async def write(self, size_bytes):
+        sizes = [min(50_000, size_bytes - start) for start in range(0, size_bytes, 50_000)]
+        records = [NewRecord(None, self._dice.randbytes(size)) for size in sizes]
+        for record in records:
+            await self.ams.log.append(topics.STATE, 0, [record])
+        await until(has_all(self.iad, self.ams), 60, "the records")
+
+    def ask(self, question=NOW):
+        return self.capacities.ask("iad", question)
+
+    def shown(self):
+        (row,) = self.forecasts.to_json(self.capacities.of_live_links())["forecasts"]
+        return row | (row["horizons"][2] if row["horizons"] else {})
+
+
+@pytest.mark.parametrize(("mbit_s", "rtt_ms"), [(0.5, 50), (10, 2), (40, 80), (20, 300)])
+async def test_a_probe_finds_the_capacity_with_at_most_two_seconds_of_it(mbit_s, rtt_ms):
+    async with Sender().linked(mbit_s, rtt_ms) as sender:
+        assert sender.shown()["knowledge"] == "lower_bound"
+        assert sender.status.probes == 0
+
+        answer = await sender.ask()
+
+        shown = sender.shown()
+    assert (shown["knowledge"], shown["evidence"]) == ("measured", "probe")
+    assert shown["predicted_mbit_s"] == pytest.approx(mbit_s, rel=0.1)
+    assert shown["predicted_mbit_s"] == pytest.approx(answer.capacity.bytes_s / MBIT)
+    assert 0 < answer.probe_bytes == sender.status.probe_bytes <= 2 * mbit_s * MBIT
+
+
+async def test_a_past_dip_ages_then_expires_and_a_probe_replaces_it():
+    async with Sender().linked(2) as sender:
+        await sender.write(2_000_000)
+        fresh = sender.shown()
+        sender.wan.reshape(delay_ms=40, rate_bytes_per_s=20 * MBIT)
+        await asyncio.sleep(300)
+        aged = sender.shown()
+        await asyncio.sleep(310)
+        idle = sender.shown()
+        await sender.write(500)
+        await asyncio.sleep(2)
+        light = sender.shown()
+        await sender.ask(Question())
+        probed = sender.shown()
+
+    assert fresh["predicted_mbit_s"] == pytest.approx(2, rel=0.15)
+    assert aged["age_s"] == pytest.approx(300, abs=5)
+    assert (
+        aged["lower_mbit_s"] < fresh["lower_mbit_s"] < fresh["upper_mbit_s"] < aged["upper_mbit_s"]
+    )
+    assert (idle["knowledge"], idle["horizons"]) == ("unknown", [])
+    assert (light["knowledge"], light["is_lower_bound"]) == ("lower_bound", True)
+    assert probed["predicted_mbit_s"] == pytest.approx(20, rel=0.1)
+    assert sender.status.probes == 1
+
+
+@pytest.mark.parametrize("mbit_s", [1, 5, 20])
+async def test_the_next_probe_follows_a_step(mbit_s):
+    async with Sender().linked(10) as sender:
+        await sender.ask()
+        sender.wan.reshape(delay_ms=40, rate_bytes_per_s=mbit_s * MBIT)
+        await asyncio.sleep(1)
+        await sender.ask()
+        await asyncio.sleep(3)
+
+        assert sender.shown()["predicted_mbit_s"] == pytest.approx(mbit_s, rel=0.1)
+
+
+async def test_an_ordinary_burst_makes_a_probe_unnecessary_and_is_stored():
+    async with Sender().linked(10) as sender:
+        await sender.write(10 * MBIT)
+        await asyncio.sleep(3)
+        answer = await sender.ask(Question())
+
+    assert (answer.capacity.evidence, answer.probe_bytes) == ("burst", 0)
+    assert answer.capacity.bytes_s == pytest.approx(10 * MBIT, rel=0.2)
+    assert sender.ams.count(topics.FORECASTS) == 1
+
+
+async def test_questions_at_once_share_a_probe_and_a_small_transfer_needs_none():
+    async with Sender().linked(4) as sender:
+        await sender.ask(Question(transfer_bytes=100_000))
+        assert sender.status.probes == 0
+
+        await asyncio.gather(*(sender.ask() for _ in range(20)))
+
+        assert sender.status.probes == 1
+
+
+async def test_a_probe_keeps_to_the_rate_limit():
+    async with Sender().linked(40) as sender:
+        sender.links.keep_to(Shape(4 * MBIT))
+        answer = await sender.ask()
+
+    assert answer.probe_bytes <= 4 * MBIT * answer.probe_s
+    assert answer.capacity.bytes_s == pytest.approx(4 * MBIT, rel=0.1)
+
+
+async def test_a_spent_budget_leaves_a_lower_bound():
+    async with Sender(daily_bytes=MIB // 2).linked(40) as sender:
+        short = await sender.ask()
+        await asyncio.sleep(1)
+        refused = await sender.ask()
+
+    assert short.capacity.is_lower_bound
+    assert MBIT < short.capacity.bytes_s < 40 * MBIT
+    assert "link.probe_mib_per_day" in refused.obstacle
+    assert sender.status.probe_bytes == MIB // 2
+
+
+@pytest.mark.parametrize(("daily_bytes", "obstacle"), [(0, "probes are off"), (MIB, "too old")])
+async def test_nothing_is_sent_without_a_budget_or_to_an_older_peer(daily_bytes, obstacle):
+    sender = Sender(daily_bytes)
+    theirs = sender.iad.identity
+    sender.iad.identity = replace(theirs, capabilities=theirs.capabilities - {PROBES})
+    async with sender.linked(40):
+        answer = await sender.ask()
+
+    assert obstacle in answer.obstacle
+    assert (sender.status.probes, sender.status.sessions) == (0, 1)
+
+
+async def test_a_cut_during_a_probe_is_no_measurement_and_its_bytes_count(loopback):
+    async with Sender().linked(10) as sender:
+        asyncio.get_running_loop().call_later(1.2, loopback.cut)
+        answer = await sender.ask()
+        await asyncio.sleep(30)
+        assert sender.shown()["knowledge"] == "unknown"
+        loopback.heal()
+
+    assert "the probe failed" in answer.obstacle
+    assert sender.shown()["sample_count"] == 0
+    assert 1_024 * MIB - await sender.capacities.budget_left_bytes("iad") == answer.probe_bytes > 0
+
+
+async def test_the_budget_holds_for_all_nodes_and_restarts_until_the_next_day():
+    log = Region("ams").log
+
+    def reserve(node):
+        return ProbeBudget(log, "iad", lambda: node).reserve(200 * MIB)
+
+    allowed = await asyncio.gather(*map(reserve, ["ams-1", "ams-2", "ams-3"]))
+    allowed += [await reserve("ams-1") for _ in range(3)]
+    assert sum(allowed) == 200 * MIB
+
+    await asyncio.sleep(2 * 86_400)
+    assert await reserve("ams-1") == 128 * MIB
+
+
+async def test_an_operator_probes_over_http():
+    async with Sender().linked(4) as sender:
+        app = web.Application()
+        add_probe_route(app, sender.capacities)
+        async with TestClient(TestServer(app)) as client:
+            answer = await (await client.post("/links/probe", json={"peer": "iad"})).json()
+
+    assert (answer["knowledge"], answer["obstacle"]) == ("measured", "")
+    assert answer["mbit_s"] == pytest.approx(4, rel=0.1)
+    assert answer["budget_left_bytes"] + answer["probe_bytes"] == 1_024 * MIB
+
+
+@pytest.mark.parametrize(("daily_bytes", "transfer_s"), [(8 * MIB, 20), (0, None)])
+async def test_a_dry_run_gives_a_time_only_from_a_measurement(tmp_path, daily_bytes, transfer_s):
+    sender = Sender(daily_bytes)
+    for region in ("ams", "iad"):
+        (tmp_path / region).mkdir()
+    with (tmp_path / "ams/disk").open("wb") as image:
+        image.truncate(80 * MBIT)
+    mover = Mover(tmp_path / "ams", ["iad"])
+    mover.ask_capacity = sender.capacities.ask
+    sender.iad.mover = Mover(tmp_path / "iad", ["ams"])
+    async with sender.linked(4, mover=mover):
+        move = mover.start(MoveOrder("disk", "iad"), MoveOptions(dry_run=True))
+        await until(lambda: move.state == "done", 30, "the dry run")
+
+    assert move.transfer_s == (transfer_s and pytest.approx(transfer_s, rel=0.1))
+    assert bool(move.warnings) == (transfer_s is None)

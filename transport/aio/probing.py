@@ -1,0 +1,139 @@
+"""Both ends of a probe's connections: random bytes one way, and their count back.
+
+A probe has connections of its own. On the session's data streams state would wait behind it, and
+their congestion control remembers a past dip for longer than a probe lasts.
+"""
+
+import asyncio
+import contextlib
+import math
+import os
+import statistics
+import struct
+import time
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+from schemas.errors import LinkClosedError, LinkError
+from transport.aio.stream_pool import StreamPool
+from transport.aio.wire import Wire
+from transport.amst.probe import Probe, ProbeResult
+
+PROBE_STREAM: Final = (1 << 31) - 1  # the number in a probe's ATTACH
+_COUNT: Final = struct.Struct(">Q")
+_CHUNK_BYTES: Final = 16_384
+_TURN_BYTES: Final = 256 << 10  # read in one turn of the loop
+_RTT_PER_CONNECTION_S: Final = 0.012  # Linux's default buffers then hold 1 Gbit/s
+_TICK_S: Final = 0.01
+_DRAIN_S: Final = 3.0
+_ANSWER_S: Final = 30.0
+
+
+class _Connection:
+    def __init__(self, wire: Wire, rtt_s: float) -> None:
+        self.wire = wire
+        self.rtt_s = rtt_s
+        self.sent_bytes = 0
+        self.counted_bytes = 0
+
+    def arrived_bytes(self) -> int:
+        """Include what waits behind a lost packet, or a lossy link would never be filled."""
+        return min(self.sent_bytes, self.counted_bytes + self.wire.out_of_order_bytes())
+
+    async def read_counts(self, counted: asyncio.Event) -> None:
+        data = b""
+        while True:
+            data += await self.wire.read()
+            while len(data) >= _COUNT.size:
+                (self.counted_bytes,) = _COUNT.unpack_from(data)
+                data = data[_COUNT.size :]
+            counted.set()
+
+
+async def send_probe(probe: Probe, pool: StreamPool, connections_max: int) -> ProbeResult:
+    """Run a probe beside a session's data streams.
+
+    Raises:
+        LinkError: A connection failed, or not all bytes arrived in time.
+    """
+    wanted = pool.streams.scheduler.window.rtt_ns / 1e9 / _RTT_PER_CONNECTION_S
+    count = max(math.ceil(min(connections_max, wanted)), len(pool.paths))
+    counted = asyncio.Event()
+    try:
+        async with _connections(pool, count) as connections, asyncio.TaskGroup() as tasks:
+            probe.rtt_s = statistics.median_low(connection.rtt_s for connection in connections)
+            readers = [tasks.create_task(each.read_counts(counted)) for each in connections]
+            async with asyncio.timeout(probe.sending_s_max + _DRAIN_S):
+                await _send(probe, pool, connections, counted)
+            for reader in readers:
+                reader.cancel()
+    except* LinkError as errors:
+        raise errors.exceptions[0] from None
+    except* TimeoutError:
+        raise LinkClosedError("its bytes did not arrive in time") from None
+    return probe.result()
+
+
+async def answer_probe(wire: Wire) -> None:
+    """Count and drop what one connection brings, until it ends."""
+    received_bytes = counted_bytes = 0
+
+    def send_count() -> None:
+        nonlocal counted_bytes
+        counted_bytes = received_bytes
+        with contextlib.suppress(LinkError):  # the next read ends it
+            wire.write(_COUNT.pack(counted_bytes))
+
+    with contextlib.suppress(LinkClosedError, TimeoutError):
+        async with asyncio.timeout(_ANSWER_S):
+            while True:
+                data = await wire.read()
+                if received_bytes == counted_bytes:
+                    asyncio.get_running_loop().call_soon(send_count)
+                received_bytes += len(data)
+                if received_bytes - counted_bytes >= _TURN_BYTES:
+                    await asyncio.sleep(0)
+
+
+@contextlib.asynccontextmanager
+async def _connections(pool: StreamPool, count: int) -> AsyncIterator[list[_Connection]]:
+    connections: list[_Connection] = []
+
+    async def connect(path: str) -> None:
+        wire, rtt_s = await pool.connect(path, PROBE_STREAM)
+        connections.append(_Connection(wire, rtt_s))
+        wire.tune(pool.options)
+
+    paths = pool.serving_paths or pool.paths
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            for number in range(count):
+                tasks.create_task(connect(paths[number % len(paths)]))
+        yield connections
+    finally:
+        for connection in connections:
+            connection.wire.close()
+
+
+async def _send(
+    probe: Probe, pool: StreamPool, connections: Sequence[_Connection], counted: asyncio.Event
+) -> None:
+    began_ns = time.monotonic_ns()
+    reported = pool.streams.scheduler.counters.reported
+    reported_before = sum(reported.values())
+    chunk = os.urandom(_CHUNK_BYTES)
+    while not probe.is_done:
+        elapsed_ns = time.monotonic_ns() - began_ns
+        probe.pacer.set_rate(pool.streams.bytes_per_s, elapsed_ns)
+        arrived_bytes = sum(connection.arrived_bytes() for connection in connections)
+        other_bytes = sum(reported.values()) - reported_before
+        size_bytes = probe.advance(elapsed_ns / 1e9, arrived_bytes, other_bytes)
+        for start in range(0, size_bytes, _CHUNK_BYTES):
+            emptiest = min(connections, key=lambda each: each.sent_bytes - each.counted_bytes)
+            data = chunk[: size_bytes - start]
+            emptiest.wire.write(data)
+            emptiest.sent_bytes += len(data)
+        counted.clear()
+        tick = asyncio.get_running_loop().call_later(_TICK_S, counted.set)
+        await counted.wait()
+        tick.cancel()
