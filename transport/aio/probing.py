@@ -22,8 +22,10 @@ from transport.amst.probe import Probe, ProbeResult
 PROBE_STREAM: Final = (1 << 31) - 1  # the number in a probe's ATTACH
 _COUNT: Final = struct.Struct(">Q")
 _CHUNK_BYTES: Final = 16_384
+_PACKET_BYTES: Final = 1_400
 _TURN_BYTES: Final = 256 << 10  # read in one turn of the loop
 _RTT_PER_CONNECTION_S: Final = 0.012  # Linux's default buffers then hold 1 Gbit/s
+_CONNECTION_BYTES_S: Final = 250_000  # more handshakes at once would delay state
 _TICK_S: Final = 0.01
 _DRAIN_S: Final = 3.0
 _ANSWER_S: Final = 30.0
@@ -57,7 +59,8 @@ async def send_probe(probe: Probe, pool: StreamPool, connections_max: int) -> Pr
         LinkError: A connection failed, or not all bytes arrived in time.
     """
     wanted = pool.streams.scheduler.window.rtt_ns / 1e9 / _RTT_PER_CONNECTION_S
-    count = max(math.ceil(min(connections_max, wanted)), len(pool.paths))
+    affordable = probe.expected_bytes_s / _CONNECTION_BYTES_S
+    count = max(math.ceil(min(connections_max, wanted, affordable)), len(pool.paths))
     counted = asyncio.Event()
     try:
         async with _connections(pool, count) as connections, asyncio.TaskGroup() as tasks:
@@ -128,9 +131,10 @@ async def _send(
         arrived_bytes = sum(connection.arrived_bytes() for connection in connections)
         other_bytes = sum(reported.values()) - reported_before
         size_bytes = probe.advance(elapsed_ns / 1e9, arrived_bytes, other_bytes)
-        for start in range(0, size_bytes, _CHUNK_BYTES):
+        part_bytes = min(_CHUNK_BYTES, max(_PACKET_BYTES, size_bytes // len(connections)))
+        for start in range(0, size_bytes, part_bytes):
             emptiest = min(connections, key=lambda each: each.sent_bytes - each.counted_bytes)
-            data = chunk[: size_bytes - start]
+            data = chunk[: min(part_bytes, size_bytes - start)]
             emptiest.wire.write(data)
             emptiest.sent_bytes += len(data)
         counted.clear()

@@ -40,7 +40,7 @@ def bytes_at(arrivals: Sequence[Arrival], at_s: float) -> float:
     return before.total_bytes + share * (after.total_bytes - before.total_bytes)
 
 
-def step_rates(arrivals: Sequence[Arrival], rtt_s: float) -> list[float]:
+def _step_rates(arrivals: Sequence[Arrival], rtt_s: float) -> list[float]:
     """Return the bytes per second of each whole round trip up to the last arrival."""
     step_s = max(rtt_s, _STEP_MIN_S)
     end_s = arrivals[-1].at_s
@@ -49,7 +49,7 @@ def step_rates(arrivals: Sequence[Arrival], rtt_s: float) -> list[float]:
     return [(after - before) / step_s for before, after in itertools.pairwise(totals)]
 
 
-def steady_rate(rates: Sequence[float]) -> float | None:
+def _steady_rate(rates: Sequence[float]) -> float | None:
     """Return the mean of the rates after they levelled off; None if they did not."""
     if len(rates) <= _STEADY_STEPS:
         return None
@@ -87,4 +87,4 @@ class BurstMeter:
             return None
         burst = list(self._arrivals)
         self._arrivals.clear()
-        return steady_rate(step_rates(burst, rtt_s)) if len(burst) >= _REPORTS_MIN else None
+        return _steady_rate(_step_rates(burst, rtt_s)) if len(burst) >= _REPORTS_MIN else None

@@ -17,6 +17,7 @@ CURRENT_S: Final = 2.0  # evidence of this age is from the newest samples
 _RECENT_SAMPLES: Final = 10
 _DELIVERY_SAMPLES: Final = 60
 _SATURATED_RUN: Final = 2  # a single second may be a burst, or TCP's slow start
+_NEW_LEVEL: Final = 1.4
 _RECOVERED: Final = 1.5  # carrying this multiple of the limit shows that it was only a dip
 
 
@@ -216,6 +217,6 @@ class CapacityEstimator:
 
 def _checked(forecast: Capacity | None, measured: float) -> Capacity:
     """Return the forecast, unless the link has moved to a level that it has not learnt yet."""
-    if forecast is not None and measured / 2 < forecast.bytes_s < 2 * measured:
+    if forecast is not None and 1 / _NEW_LEVEL < forecast.bytes_s / measured < _NEW_LEVEL:
         return forecast
     return Capacity(measured, measured)

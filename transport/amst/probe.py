@@ -1,18 +1,27 @@
 """How much a probe sends, and what it has found. Pure.
 
-A probe keeps less than twice as much in flight as arrived in the last round trip. So it speeds up
-until the link is full, and then adds less than one round trip to the queue that state shares.
+A probe keeps less than twice as much in flight as the link has lately delivered in a round trip.
+So it speeds up until the link is full, and then adds less than one round trip to its queue.
+
+Source: the rate samples are those of BBR (draft-cheng-iccrg-delivery-rate-estimation).
 """
 
+from collections import deque
 from typing import Final, NamedTuple
 
-from transport.amst.bursts import Arrival, bytes_at, steady_rate, step_rates
+from transport.amst.bursts import Arrival, bytes_at
 from transport.amst.pacer import Pacer
 
 SEND_S: Final = 1.5
-_ROUND_TRIPS_MAX: Final = 14  # a distant link is not full after `SEND_S`
-_GAIN: Final = 1.7
-_PROCESSING_S: Final = 0.008  # for both nodes to get round to their sockets
+_LAST_SEND_S: Final = 1.75  # if the link has not been seen full by then
+_ROUND_TRIPS_MAX: Final = 18  # a distant link takes longer to fill
+_GAIN: Final = 1.75
+_MEMORY_PERIODS: Final = 3
+_ALMOST_FULL: Final = 0.6  # of the best rate: one more round trip fills the link
+_FULL_PERIODS: Final = 2.5
+_QUEUED: Final = 1.15  # round trips: a write that took less has met no queue
+_FULL_S_MIN: Final = 0.2
+_PERIOD_S_MIN: Final = 0.01  # for both nodes to get round to their sockets
 _WINDOW_BYTES_MIN: Final = 3_000
 _UNKNOWN_BYTES_S: Final = 2e6
 _START_SHARE: Final = 1 / 8  # of the expected rate, which may be far too high by now
@@ -23,6 +32,16 @@ class ProbeResult(NamedTuple):
 
     bytes_s: float
     is_lower_bound: bool
+
+
+class _Write(NamedTuple):
+    sent_bytes: int  # in all, with this write
+    arrived: Arrival  # at its time
+
+
+class _RateSample(NamedTuple):
+    at_s: float
+    bytes_s: float
 
 
 class Probe:
@@ -42,15 +61,22 @@ class Probe:
         self.pacer = Pacer()
         self.rtt_s = 0.0
         self._bytes_max = bytes_max
-        self._start_bytes_s = _START_SHARE * (expected_bytes_s or _UNKNOWN_BYTES_S)
+        self.expected_bytes_s = expected_bytes_s or _UNKNOWN_BYTES_S
+        self._start_bytes_s = _START_SHARE * self.expected_bytes_s
         self._arrivals = [Arrival(0.0, 0)]
+        self._writes: deque[_Write] = deque()  # in flight
+        self._peaks: deque[_RateSample] = deque()  # recent ones, the highest first
+        self._records: list[_RateSample] = []  # each higher than all before
+        self._full_since_s: float | None = None
+        self._unqueued_s = 0.0
+        self._paced_s = -1.0
         self._other_bytes = 0
         self._stopped_s: float | None = None
 
     @property
     def period_s(self) -> float:
         """From sending a byte on the empty path to hearing that it has arrived."""
-        return self.rtt_s + _PROCESSING_S
+        return max(self.rtt_s, _PERIOD_S_MIN)
 
     @property
     def duration_s(self) -> float:
@@ -65,51 +91,81 @@ class Probe:
     @property
     def sending_s_max(self) -> float:
         """When it stops at the latest."""
-        return max(SEND_S, _ROUND_TRIPS_MAX * self.period_s)
+        return max(_LAST_SEND_S, _ROUND_TRIPS_MAX * self.period_s)
 
     def advance(self, now_s: float, arrived_bytes: int, other_bytes: int) -> int:
         """Take the totals of the probe and of the other traffic; return how much to send now."""
         now_ns = round(now_s * 1e9)
         arrived_bytes = max(arrived_bytes, self._arrivals[-1].total_bytes)
         self._arrivals.append(Arrival(now_s, arrived_bytes))
+        self._sample_rate(now_s, arrived_bytes)
         self.pacer.book(other_bytes - self._other_bytes, now_ns)
         self._other_bytes = other_bytes
         if self._stopped_s is None and self._has_sent_enough(now_s):
             self._stopped_s = now_s
+            self._full_since_s = self._full_since(now_s)
         if self._stopped_s is not None:
             return 0
         in_flight_bytes = self.sent_bytes - arrived_bytes
-        room_bytes = int(self._window_bytes(now_s)) - in_flight_bytes
+        room_bytes = int(self._window_bytes()) - in_flight_bytes
         room_bytes = min(room_bytes, self._bytes_max - self.sent_bytes)
         size_bytes = 0
         while size_bytes < room_bytes and not self.pacer.wait_s(now_ns):
             slice_bytes = min(room_bytes - size_bytes, self.pacer.slice_bytes)
             self.pacer.book(slice_bytes, now_ns)
             size_bytes += slice_bytes
+        if size_bytes < room_bytes:
+            self._paced_s = now_s
         self.sent_bytes += size_bytes
+        if size_bytes:
+            self._writes.append(_Write(self.sent_bytes, self._arrivals[-1]))
         return size_bytes
 
     def result(self) -> ProbeResult:
         """Return what was found, once it `is_done`."""
         assert self._stopped_s is not None, "it is still sending"
         other_bytes_s = self._other_bytes / self.duration_s
-        rates = self._rates(until_s=self._stopped_s + self.period_s)  # then the link runs empty
-        if (rate := steady_rate(rates)) is not None:
-            return ProbeResult(rate + other_bytes_s, is_lower_bound=False)
-        reached_bytes_s = max([self.sent_bytes / self.duration_s, *rates[-1:]])
-        return ProbeResult(reached_bytes_s + other_bytes_s, is_lower_bound=True)
+        end_s = min(self._stopped_s + self.period_s, self.duration_s)  # then the link runs empty
+        since_s = self._full_since_s or self._full_since(end_s)
+        start_s = since_s or max(0.0, end_s - max(self.period_s, _FULL_S_MIN))
+        arrived_bytes = bytes_at(self._arrivals, end_s) - bytes_at(self._arrivals, start_s)
+        rate = max(arrived_bytes / (end_s - start_s), _WINDOW_BYTES_MIN / self.duration_s)
+        return ProbeResult(rate + other_bytes_s, is_lower_bound=since_s is None)
 
-    def _window_bytes(self, now_s: float) -> float:
-        arrived_bytes = self._arrivals[-1].total_bytes
-        recent_bytes = arrived_bytes - bytes_at(self._arrivals, now_s - self.period_s)
-        start_bytes = self._start_bytes_s * self.period_s
-        return max(_GAIN * recent_bytes, start_bytes - arrived_bytes, _WINDOW_BYTES_MIN)
+    def _sample_rate(self, now_s: float, arrived_bytes: int) -> None:
+        """Time the newest write that has arrived, so that counts that come in a lump do no harm."""
+        before = None
+        while self._writes and self._writes[0].sent_bytes <= arrived_bytes:
+            before = self._writes.popleft().arrived
+        if before is None:
+            return
+        delay_s = max(now_s - before.at_s, self.rtt_s, 1e-3)
+        if delay_s < _QUEUED * self.rtt_s and self._paced_s < before.at_s:
+            self._unqueued_s = now_s
+        sample = _RateSample(now_s, (arrived_bytes - before.total_bytes) / delay_s)
+        if not self._records or sample.bytes_s > self._records[-1].bytes_s:
+            self._records.append(sample)
+        while self._peaks and self._peaks[-1].bytes_s <= sample.bytes_s:
+            self._peaks.pop()
+        self._peaks.append(sample)
+        while self._peaks[0].at_s < now_s - max(_MEMORY_PERIODS * self.period_s, _FULL_S_MIN):
+            self._peaks.popleft()
+
+    def _window_bytes(self) -> float:
+        bytes_s = _GAIN * self._peaks[0].bytes_s if self._peaks else self._start_bytes_s
+        return max(bytes_s * self.period_s, _WINDOW_BYTES_MIN)
 
     def _has_sent_enough(self, now_s: float) -> bool:
         if self.sent_bytes >= self._bytes_max or now_s >= self.sending_s_max:
             return True
-        return now_s >= SEND_S and steady_rate(self._rates(now_s)) is not None
+        return now_s >= SEND_S and self._full_since(now_s) is not None
 
-    def _rates(self, until_s: float) -> list[float]:
-        arrivals = [arrival for arrival in self._arrivals if arrival.at_s <= until_s]
-        return step_rates(arrivals, self.period_s)
+    def _full_since(self, now_s: float) -> float | None:
+        """Return when the rate stopped growing, if that is long enough ago to be sure."""
+        if not self._records or now_s - self._unqueued_s < self.period_s:
+            return None
+        almost_bytes_s = _ALMOST_FULL * self._records[-1].bytes_s
+        almost_s = next(at_s for at_s, bytes_s in self._records if bytes_s >= almost_bytes_s)
+        since_s = almost_s + self.period_s
+        is_sure = now_s - since_s >= max(_FULL_PERIODS * self.period_s, _FULL_S_MIN)
+        return since_s if is_sure else None
