@@ -15,6 +15,7 @@ from transport.amst.pacer import Pacer
 SEND_S: Final = 1.5
 _LAST_SEND_S: Final = 1.75  # if the link has not been seen full by then
 _ROUND_TRIPS_MAX: Final = 18  # a distant link takes longer to fill
+_LINK_S_MAX: Final = 1.9  # its bytes, in seconds of the link
 _GAIN: Final = 1.75
 _MEMORY_PERIODS: Final = 3
 _ALMOST_FULL: Final = 0.6  # of the best rate: one more round trip fills the link
@@ -126,7 +127,8 @@ class Probe:
         assert self._stopped_s is not None, "it is still sending"
         other_bytes_s = self._other_bytes / self.duration_s
         end_s = min(self._stopped_s + self.period_s, self.duration_s)  # then the link runs empty
-        since_s = self._full_since_s or self._full_since(end_s)
+        drained_s = min(self._stopped_s + _GAIN * self.period_s, self.duration_s)
+        since_s = self._full_since_s or self._full_since(drained_s)
         start_s = since_s or max(0.0, end_s - max(self.period_s, _FULL_S_MIN))
         arrived_bytes = bytes_at(self._arrivals, end_s) - bytes_at(self._arrivals, start_s)
         rate = max(arrived_bytes / (end_s - start_s), _WINDOW_BYTES_MIN / self.duration_s)
@@ -158,11 +160,17 @@ class Probe:
     def _has_sent_enough(self, now_s: float) -> bool:
         if self.sent_bytes >= self._bytes_max or now_s >= self.sending_s_max:
             return True
-        return now_s >= SEND_S and self._full_since(now_s) is not None
+        if now_s < SEND_S or not self._is_queueing(now_s):
+            return False
+        has_used_link = self.sent_bytes >= _LINK_S_MAX * self._records[-1].bytes_s
+        return has_used_link or self._full_since(now_s) is not None
+
+    def _is_queueing(self, now_s: float) -> bool:
+        return bool(self._records) and now_s - self._unqueued_s >= self.period_s
 
     def _full_since(self, now_s: float) -> float | None:
         """Return when the rate stopped growing, if that is long enough ago to be sure."""
-        if not self._records or now_s - self._unqueued_s < self.period_s:
+        if not self._is_queueing(now_s):
             return None
         almost_bytes_s = _ALMOST_FULL * self._records[-1].bytes_s
         almost_s = next(at_s for at_s, bytes_s in self._records if bytes_s >= almost_bytes_s)
