@@ -14,6 +14,7 @@ from transport.amst.pacer import Pacer
 
 SEND_S: Final = 1.5
 _LAST_SEND_S: Final = 1.75  # if the link has not been seen full by then
+_ROUND_TRIPS_MIN: Final = 6  # until then, the pacing of new connections looks like a queue
 _ROUND_TRIPS_MAX: Final = 18  # a distant link takes longer to fill
 _LINK_S_MAX: Final = 1.9  # its bytes, in seconds of the link
 _GAIN: Final = 1.75
@@ -160,7 +161,7 @@ class Probe:
     def _has_sent_enough(self, now_s: float) -> bool:
         if self.sent_bytes >= self._bytes_max or now_s >= self.sending_s_max:
             return True
-        if now_s < SEND_S or not self._is_queueing(now_s):
+        if now_s < max(SEND_S, _ROUND_TRIPS_MIN * self.period_s) or not self._is_queueing(now_s):
             return False
         has_used_link = self.sent_bytes >= _LINK_S_MAX * self._records[-1].bytes_s
         return has_used_link or self._full_since(now_s) is not None
