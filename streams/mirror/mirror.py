@@ -12,6 +12,7 @@ from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
 from streams.mirror.cutover.acl_watch import AclWatch
 from streams.mirror.cutover.clusters import Clusters
+from streams.mirror.cutover.departures import Departures
 from streams.mirror.cutover.failback import Failback
 from streams.mirror.cutover.journal import Journal
 from streams.mirror.cutover.reversal import Reverser
@@ -28,8 +29,8 @@ from streams.mirror.mirrormaker.checkpoints import CheckpointWriter
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.mirrormaker.heartbeats import write_heartbeats
 from streams.mirror.mirrormaker.takeover import Takeover
-from streams.mirror.model.copy_status import Row
 from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.offset_sync.offset_lookup import OffsetLookup
 from streams.mirror.positions.store import PositionStores
@@ -37,7 +38,8 @@ from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.protocol.units import unit_modes
-from streams.mirror.registry.schema_translator import KnownIds, SchemaTranslator
+from streams.mirror.registry.known_ids import KnownIds
+from streams.mirror.registry.schema_translator import SchemaTranslator
 from streams.mirror.rights.ledger import Ledger
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
@@ -53,7 +55,7 @@ from streams.mirror.status.mirror_status import MirrorStatus
 from streams.mirror.status.rows import Copies
 from streams.mirror.stranded.reconciler import Reconciler
 from streams.mirror.target.context import TaskContext
-from streams.mirror.target.reversal_warnings import clear_reconciled
+from streams.mirror.target.reversal_warnings import follow_reversals
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.target.trim_check import TrimCheck
 from streams.mirror.target.upstream import Upstream
@@ -134,6 +136,7 @@ class Mirror:
         self.acl_watch = AclWatch(self.clusters, self.inspector, settings.peers)
         self.stray_groups = StrayGroups(self.clusters, self.homes, translator)
         self.journal = Journal(view, self.inspector)
+        self.departures = Departures(region, view, self.rules, self.stored_homes)
         self.failback = Failback(log_, self.reverser, self.rule_store)
         change_log = ChangeLog(log_, region, settings.node)
         self.restorer = Restorer(log_, self.marks.saved_settings, change_log)
@@ -146,7 +149,7 @@ class Mirror:
         self._lags = PeerLags(log_, self._workload)
         self.status = MirrorStatus(region, log_, self._tasks, self._lags, self._targets)
         self._trim_check = TrimCheck(log_, self.inspector, self._tasks)
-        self._schema_ids: KnownIds = {}
+        self._schema_ids = KnownIds()
         self._mirrormaker_topics: dict[tuple[str, str], MirrorMakerTopic] = {}
 
     async def run(self) -> None:
@@ -260,7 +263,7 @@ class Mirror:
         """Partitions of `dwcp.state` whose copies this node knows."""
         return self._workload.held
 
-    def to_json(self) -> list[Row]:
+    def to_json(self) -> list[TopicRow]:
         """Return the status of the partitions that this node mirrors or serves, by topic."""
         for rule in self.rules.all():  # also before the stored rules can be read
             self._task(rule.source)
@@ -342,4 +345,4 @@ class Mirror:
             self._task(rule.source)
         for task in self._tasks.values():
             task.on_rules()
-            clear_reconciled(task.partitions.values(), self.rules.reversals)
+            follow_reversals(task.partitions.values(), self.rules.reversals)

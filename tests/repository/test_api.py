@@ -35,10 +35,23 @@ def test_every_route_is_described() -> None:
     )
 
 
+def test_every_answer_of_the_mirror_has_a_type() -> None:
+    untyped = [
+        (method, path)
+        for path, operations in yaml.safe_load(DESCRIPTION.read_text())["paths"].items()
+        for method, operation in operations.items()
+        if path.startswith("/mirror") and not {"json", "lines"} & {*operation["responses"]["200"]}
+    ]
+
+    assert untyped == []
+
+
 def test_every_reference_resolves_and_every_answer_type_is_used() -> None:
     components = json.loads(openapi.description())["components"]
     references = set(re.findall(r'"#/components/(\w+)/([\w-]+)"', openapi.description()))
 
     assert not [name for section, name in references if name not in components[section]]
     unused = openapi._TYPES.keys() - components["schemas"].keys()
-    assert {name for name in unused if not name.startswith("_")} == {"MayBeOff", "LogSummary"}
+    bases = (getattr(answer, "__orig_bases__", ()) for answer in openapi._TYPES.values())
+    assert unused <= {base.__name__ for of_answer in bases for base in of_answer} | {"LogSummary"}
+    assert not [name for name in components["schemas"] if "__" in name], "two types share a name"

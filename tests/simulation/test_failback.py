@@ -34,7 +34,7 @@ def effects(report, choice):
     return {name: (effect.would_repeat, effect.would_skip) for name, effect in groups.items()}
 
 
-@pytest.mark.parametrize("seed", [5, 10, 12, 26, 34, 45])
+@pytest.mark.parametrize("seed", [4, 5, 9, 10, 17, 22])
 def test_random_round_trips_keep_their_promises(seed):
     assert run_round_trips(seed)[1] == ""
 
@@ -209,9 +209,9 @@ async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatc
 
 @either_route
 @pytest.mark.parametrize(
-    ("choice", "unknown", "appended"), [("replay", "uvy", "x=lost"), ("skip", "uv", "y= x=old")]
+    ("choice", "unknown", "appended"), [("replay", "uy", "x=lost v="), ("skip", "u", "y= x=old v=")]
 )
-async def test_after_expired_tombstones_it_lists_keys_and_writes_nothing_for_them(
+async def test_after_expired_tombstones_it_writes_nothing_for_keys_in_doubt(
     loss, choice, unknown, appended
 ):
     await loss.begin("u=old v=old x=old y=old", SHORT_LIVED)

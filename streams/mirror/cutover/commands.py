@@ -8,14 +8,16 @@ from typing import Final, NamedTuple
 from connectors.log import TopicPartition
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.mirror.cutover.commit_markers import promotion_notes
+from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
 from streams.mirror.cutover.report import KEYS_NAMED
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.inspection.inspector import Inspector, LogRange
-from streams.mirror.model.copy_status import CATCHING_UP, UP, Row
+from streams.mirror.model.copy_status import CATCHING_UP, UP
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import policies
 from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import Rule
@@ -27,7 +29,7 @@ BEGIN_S: Final = 20.0  # for reversed partitions to store their first position
 POLL_S: Final = 0.5
 ANSWER_S: Final = 8.0  # a lost region must not hold up a forced promotion for long
 
-Status = Callable[[], Awaitable[list[Row]]]
+Status = Callable[[], Awaitable[list[TopicRow]]]
 """Returns the rows of all nodes."""
 
 
@@ -41,6 +43,7 @@ class Order(NamedTuple):
     only: Collection[str] = ()  # narrows `topic` to these names
     confirm: Callable[[], Awaitable[None]] | None = None  # raises if its cutover was aborted
     ends_cutover: bool = False
+    taken_back: Collection[str] = ()  # see `Departures.take_back`
 
     def goes_ahead(self, problems: Sequence[str]) -> bool:
         """Tell whether anything is to be changed."""
@@ -48,7 +51,7 @@ class Order(NamedTuple):
 
 
 async def promotable(
-    store: RuleStore, reverser: Reverser, source: str, text: str, rows: Sequence[Row]
+    store: RuleStore, reverser: Reverser, source: str, text: str, rows: Sequence[TopicRow]
 ) -> dict[str, Rule]:
     """Return the same-named mirror topics of a command's argument, promoted or not.
 
@@ -91,9 +94,14 @@ async def promote(
     """
     source, inspector = order.source, reverser.inspector
     await store.catch_up()
-    rules = await promotable(store, reverser, source, order.topic, await status())
+    try:
+        rules = await promotable(store, reverser, source, order.topic, await status())
+    except InvalidChangeError:
+        if not order.taken_back:
+            raise
+        rules = {}
     topics = [name for name in rules if not order.only or name in order.only]
-    if not topics:
+    if not (topics or order.taken_back):
         raise InvalidChangeError("only", order.only, f"name topics that {order.topic} selects")
     earlier = _ends(await _source_partitions(inspector, source, topics))
 
@@ -107,7 +115,7 @@ async def promote(
     result = await report()
     pending = [name for name in topics if not rules[name].promoted]
     # A repeated command settles again: the first may have failed at that.
-    if order.goes_ahead(result["problems"] if pending else ()):
+    if topics and order.goes_ahead(result["problems"] if pending else ()):
         if order.confirm is not None:
             await order.confirm()
         await store.save(
@@ -125,7 +133,11 @@ async def promote(
     notes = promotion_notes(
         {name: rules[name] for name in topics}, await reverser.positions(source)
     )
-    return result | {"notes": notes, "topics": topics, "promoted": not pending}
+    if order.taken_back:
+        notes.append(f"this ends the cutover to {source}: whatever was written there is stranded")
+    is_promoted = not pending and not (order.taken_back and order.dry_run)
+    topics = sorted({*topics, *order.taken_back})
+    return result | {"notes": notes, "topics": topics, "promoted": is_promoted}
 
 
 async def reverse(
@@ -147,6 +159,8 @@ async def reverse(
     store.require_current_nodes("topic", order.topic)
     await store.catch_up()
     topics = await reverser.promoted_topics(source, order.topic, order.only)
+    if order.ends_cutover and any(f"{source}/{n}" in store.rules.taken_back for n in topics):
+        raise AbortedError(order.topic)
     positions = await reverser.positions(source)
     done = await stored_reversals(reverser, source, topics, await status(), positions)
     pending = [await reverser.plan(source, name, positions) for name in topics if name not in done]
@@ -190,7 +204,7 @@ async def stored_reversals(
     reverser: Reverser,
     source: str,
     topics: Sequence[str],
-    rows: Sequence[Row],
+    rows: Sequence[TopicRow],
     positions: Mapping[TopicPartition, Position],
 ) -> dict[str, ReversalPlan]:
     """Return the plans of those promoted topics that are mirrored back already; raises LogError."""
@@ -256,9 +270,9 @@ async def _await_begin(source: str, topics: Collection[str], status: Status) -> 
         await asyncio.sleep(POLL_S)
         rows = {row["topic"]: row for row in await status() if row["from"] == source}
         held_up = {
-            name: rows.get(name, {}).get("reason") or "it is starting"
+            name: (name in rows and rows[name]["reason"]) or "it is starting"
             for name in sorted(topics)
-            if rows.get(name, {}).get("state") not in (UP, CATCHING_UP)
+            if name not in rows or rows[name]["state"] not in (UP, CATCHING_UP)
         }
         if not held_up or now_s() >= deadline_s:
             return [f"{name} is not being mirrored yet: {why}" for name, why in held_up.items()]

@@ -23,7 +23,8 @@ from typing import Final, NamedTuple
 
 from connectors.log import EpochOffset, Headers, LogRecord, NewRecord, TopicPartition
 from connectors.topic_ids import may_be_same
-from streams.mirror.model.seams import Reversal, ReversedPartition, Seam, Standing
+from streams.mirror.model.problems import Problem
+from streams.mirror.model.seams import COPIED_WHOLE, Reversal, ReversedPartition, Seam, Standing
 from streams.mirror.positions.offset_map import OffsetMap
 
 _OFFSETS: Final = "offsets"
@@ -52,7 +53,7 @@ class Position(NamedTuple):
     leader_epoch: int = -1
     target_end: EpochOffset | None = None
     caught_up_ms: int = 0
-    warnings: tuple[str, ...] = ()
+    warnings: tuple[Problem, ...] = ()
     seam: Seam | None = None
     next_target: int | None = None
 
@@ -87,7 +88,14 @@ def begun_reversal(
 ) -> ReversedPartition | None:
     """Return the reversal that a partition's position continues, if any."""
     planned = reversal and position and reversal.partition(position.ids, number)
-    return planned if planned and position and planned.seam == position.seam else None
+    if planned is None or position is None:
+        return None
+    is_copied_whole = position.seam is None and planned.seam == COPIED_WHOLE.seam
+    return (
+        planned
+        if planned.seam == position.seam or (is_copied_whole and planned.is_reconciled)
+        else None
+    )
 
 
 def claim_key(source: str) -> bytes:
@@ -113,7 +121,7 @@ def position_record(source: str, tp: TopicPartition, position: Position) -> NewR
         epoch,
         b"[%d, %d]" % end if end else b"null",
         caught_up_ms,
-        _constant(warnings),
+        _constant(tuple(map(str, warnings))) if warnings else b"[]",
     )
     if seam is not None:
         header = b'%b, "seam": %b}' % (header[:-1], _constant(seam))
@@ -172,7 +180,7 @@ def read_positions(
 
 def _decode_position(value: bytes, headers: Headers) -> Position:
     fields = json.loads(dict(headers).get(_HEADER, b"{}")) | json.loads(value)
-    fields["warnings"] = tuple(fields.get("warnings", ()))
+    fields["warnings"] = tuple(map(Problem.parse, fields.get("warnings", ())))
     if fields.get("seam"):
         fields["seam"] = Seam(*fields["seam"])
     if fields.get("target_end"):

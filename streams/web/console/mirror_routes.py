@@ -20,10 +20,14 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError, LogError, NodeError
-from streams.mirror.model.copy_status import Row
+from streams.mirror.model.older_rows import read_view
+from streams.mirror.model.readiness_rows import FailoverReadiness, RegionView, empty_view
 from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.rules import rule_for
-from streams.mirror.status.readiness import readiness, region_view
+from streams.mirror.status.readiness import readiness
+from streams.mirror.status.region_view import region_view
+from streams.web.answers.failover import ConsumerLag, ConsumerLags, RegionViews
 from streams.web.console.consumer_lag import commits, joined_lags, lags
 from streams.web.console.federation import Federation
 from streams.web.console.mirror_survey import MirrorSurvey, Shared
@@ -72,30 +76,35 @@ class ReadinessRoute:
             raise InvalidChangeError("scope", scope, "leave it out, or choose views or region")
         views, silent = await self._all.get()
         if scope == "views":  # for a client that joins the answers of several regions
-            return web.json_response({"views": views, "silent": silent})
-        result = readiness(views, silent)
-        lists = ("topics", "groups", "left_out", "left_out_groups", "vanished_acls")
-        result["omitted"] = {key: len(result[key][limit:]) for key in lists}
-        return web.json_response(result | {key: result[key][:limit] for key in lists})
+            return web.json_response(RegionViews(views=views, silent=silent))
+        return web.json_response(_limited(readiness(views, silent), limit))
 
-    async def _own_view(self) -> Json:
+    async def _own_view(self) -> RegionView:
         if self._survey is not None:
             return await _surveyed_view(self._region, self._survey)
         path = "/mirror/readiness?scope=region"
         views, silent = await self._forwarder.ask_mirrors(path, within_s=REGIONS_S)
         if silent and not views:
             raise NodeError(f"no node that runs the mirror answers: {', '.join(silent)}")
-        return views[0] if views else region_view(self._region, (), (), (), "")
+        return read_view(views[0]) if views else empty_view(self._region)
 
-    async def _all_views(self) -> tuple[list[Json], list[str]]:
+    async def _all_views(self) -> tuple[list[RegionView], list[str]]:
         own, others = await asyncio.gather(
             self._own.get(), self._others.others("/mirror/readiness")
         )
-        views = {view["region"]: view for view in (*others, own)}
+        views = {view["region"]: view for view in (*map(read_view, others), own)}
         return [*views.values()], sorted(self._others.regions.keys() - views.keys())
 
 
-async def _surveyed_view(region: str, survey: MirrorSurvey) -> Json:
+def _limited(result: FailoverReadiness, limit: int) -> FailoverReadiness:
+    result["omitted"] = {}
+    for key in ("topics", "groups", "left_out", "left_out_groups", "vanished_acls"):
+        result["omitted"][key] = len(result[key][limit:])
+        del result[key][limit:]
+    return result
+
+
+async def _surveyed_view(region: str, survey: MirrorSurvey) -> RegionView:
     mirror, deadline_s = survey.mirror, now_s() + KNOWN_S
     topics, groups = await asyncio.gather(survey.topics.get(), survey.groups.get())
     strays = await mirror.stray_groups.recent(topics, groups.rows, deadline_s - now_s())
@@ -107,7 +116,8 @@ async def _surveyed_view(region: str, survey: MirrorSurvey) -> Json:
         groups.doubt,
         left_out=mirror.status.left_out(),
     )
-    return view | {
+    return {
+        **view,
         "group_doubts": strays.doubts,
         "home_regions": sorted(mirror.homes.regions("*")),
         "rights": mirror.standby_rights.rows(topics, groups.rows),
@@ -144,7 +154,7 @@ class DetailRoutes:
         rules = self._survey.mirror.rules.of(row["from"]) if row["to"] == self._region else []
         own = next((rule for rule in rules if rule.topic == row["topic"]), None)
         rule = own or rule_for(rules, row["topic"])
-        return web.json_response(topic_detail(row, *ends) | {"rule": rule and rule.to_fields()})
+        return web.json_response(topic_detail(row, *ends, rule))
 
     async def _history(self, request: web.Request) -> web.Response:
         key, span_s = _key(request), whole_number(request, "span_s", _SPAN_S, SPAN_S_MAX)
@@ -166,14 +176,16 @@ class DetailRoutes:
     async def _consumer_lag(self, request: web.Request) -> web.Response:
         name = request.query.get("group")
         if "scope" in request.query:
-            return web.json_response({"lags": await self._own_lags(name)})
+            return web.json_response(ConsumerLags(lags=await self._own_lags(name)))
         query: Json = {} if name is None else {"group": name}
         own, others = await asyncio.gather(
             self._own_lags(name), self._others.others(request.path, **query)
         )
-        return web.json_response({"lags": joined_lags([own, *(one["lags"] for one in others)])})
+        return web.json_response(
+            ConsumerLags(lags=joined_lags([own, *(one["lags"] for one in others)]))
+        )
 
-    async def _own_lags(self, name: str | None) -> list[Json]:
+    async def _own_lags(self, name: str | None) -> list[ConsumerLag]:
         groups = await self._survey.groups.get()
         known = [*commits((g for g in groups.rows if name in (None, g["group"])), self._region)]
         topics: dict[str, set[str]] = defaultdict(set)
@@ -212,7 +224,7 @@ class DetailRoutes:
         answers = await self._others.others(request.path, (target,), **query)
         return web.json_response(answers[0]) if answers else None
 
-    async def _row(self, key: Key) -> Row:
+    async def _row(self, key: Key) -> TopicRow:
         for row in await self._survey.topics.get():
             if (row["from"], row["to"], row["topic"]) == key:
                 return row

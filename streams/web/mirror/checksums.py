@@ -25,6 +25,8 @@ from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.pairing import count_repeats
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import QueryError
+from streams.web.answers.mirror_offsets import RangeChecksum, RangeDuplicates
+from streams.web.mirror.failback_checks import add_failback_checks
 from streams.web.server.forwarding import FORWARDED, Forwarder
 
 
@@ -52,6 +54,7 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
             plan["ranges"] += answer["ranges"]
             plan["partitions"] += answer.get("partitions", ())
             plan["topics"] += answer.get("topics", ())
+        plan["ranges"] += await add_failback_checks(mirror, source, plan["partitions"])
         topics = sorted({partition["topic"] for partition in plan["partitions"]})
         try:
             plan["source"] = await mirror.inspector.partitions(source, topics)
@@ -69,7 +72,7 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
             )
         without_ids = request.query.get("schema_ids") == "without"
         result = await mirror.inspector.checksum(region, range_, without_ids=without_ids)
-        return web.json_response({"sum": result, "region": region})
+        return web.json_response(RangeChecksum(sum=result, region=region))
 
     async def repeats(request: web.Request) -> web.Response:
         def log_range(topic: str, *bounds: str) -> LogRange:
@@ -79,7 +82,7 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
         source = log_range("topic", "from_offset", "to_offset")
         copy = log_range("target", "target_from", "target_to")
         count = await count_repeats(mirror.inspector, _text(request, "from"), source, copy)
-        return web.json_response({"repeats": count})
+        return web.json_response(RangeDuplicates(repeats=count))
 
     app.router.add_get("/mirror/repeats", repeats)
     app.router.add_get("/mirror/ranges", ranges)

@@ -22,7 +22,7 @@ is paused or resumed. Answers add "warnings", "resumed" and "unchanged" where th
 
 from collections.abc import Callable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from aiohttp import web
 
@@ -30,12 +30,15 @@ from schemas.errors import InvalidChangeError, LogError
 from schemas.kernels import kernel_name
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows, legacy_row
+from streams.mirror.model.older_rows import read_topics
 from streams.mirror.model.timing import wall_ms
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import joined_not_synced
 from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.rules.rule import Rule
+from streams.web.answers.mirror import MirrorRules, MirrorStatus, RuleChanged, TopicRule
 from streams.web.mirror.checksums import add_checksum_routes
 from streams.web.mirror.cutover import KEEPS_ORIGINALS, add_cutover_routes, settle_region
 from streams.web.mirror.drill import Survey, add_drill_route
@@ -67,7 +70,7 @@ def add_routes(
         kept = mirror.settings.residency.to_json()
         others = await _other_nodes(request, forwarder, KNOWN_S)
         kernels = {name for other in others for name in other.get("batch_kernel", {}).values()}
-        found: dict[str, Any] = {
+        status: MirrorStatus = {
             "topics": _joined(request, mirror, others),
             "rules": _rules(mirror, region),
             "residency": {region: kept},
@@ -88,14 +91,14 @@ def add_routes(
             ),
         }
         if FORWARDED in request.headers:
-            found[KEEPS_ORIGINALS] = True
-        return web.json_response(found)
+            return web.json_response({**status, KEEPS_ORIGINALS: True})
+        return web.json_response(status)
 
     async def show_rules(_: web.Request) -> web.Response:
         homes = [home.described() for home in mirror.homes.all() if home.region]
         sources = sorted(mirror.regions - {region})
         return web.json_response(
-            {"rules": _rules(mirror, region), "homes": homes, "sources": sources}
+            MirrorRules(rules=_rules(mirror, region), homes=homes, sources=sources)
         )
 
     async def add(request: web.Request) -> web.Response:
@@ -136,8 +139,7 @@ def add_routes(
             *plan.warnings,
             *(await _stop(mirror, forwarder, named.source) if stops else ()),
         ]
-        notes = {"unchanged": not plan.rules, "warnings": warnings, "resumed": plan.resumed}
-        return _answer(named, region, notes)
+        return web.json_response(_carried_out(plan, _changed(named, region, warnings)))
 
     app.router.add_get("/mirror", show)
     app.router.add_get("/mirror/rules", show_rules)
@@ -157,7 +159,7 @@ def _add_move_routes(
     topics = partial(_copies, mirror=mirror, forwarder=forwarder)
 
     def survey(request: web.Request) -> Survey:
-        return Survey(partial(topics, request), partial(groups.current_rows, request))
+        return Survey(partial(topics, request), groups.current_rows)
 
     groups.add_to(app)
     add_cutover_routes(app, mirror, forwarder, topics)
@@ -178,7 +180,8 @@ async def _remove(
         rule = mirror.rules.get(source, topic)
         await mirror.rule_store.remove(source, topic)
         warnings = [*removal_warnings(rule, mirror.rules.of(source))]
-    return _answer(rule, region, {"warnings": warnings + await _stop(mirror, forwarder, source)})
+    warnings += await _stop(mirror, forwarder, source)
+    return web.json_response(_changed(rule, region, warnings))
 
 
 async def _stop(mirror: Mirror, forwarder: Forwarder, source: str) -> list[str]:
@@ -190,9 +193,7 @@ async def _stop(mirror: Mirror, forwarder: Forwarder, source: str) -> list[str]:
     return []
 
 
-async def _copies(
-    request: web.Request, mirror: Mirror, forwarder: Forwarder
-) -> list[dict[str, Any]]:
+async def _copies(request: web.Request, mirror: Mirror, forwarder: Forwarder) -> list[TopicRow]:
     """Return what all nodes of the region know of each topic."""
     return _joined(request, mirror, await _other_nodes(request, forwarder, SILENCE_S))
 
@@ -205,30 +206,38 @@ async def _other_nodes(
     return (await forwarder.ask_mirrors("/mirror?rows=2", within_s=within_s))[0]
 
 
-def _joined(
-    request: web.Request, mirror: Mirror, others: list[dict[str, Any]]
-) -> list[dict[str, Any]]:
+def _joined(request: web.Request, mirror: Mirror, others: list[dict[str, Any]]) -> list[TopicRow]:
     if FORWARDED in request.headers:
         rows = joined_rows([mirror.to_json()])
         return rows if "rows" in request.query else [*map(legacy_row, rows)]
-    return joined_rows(
-        [mirror.to_json(), *(answer["topics"] for answer in others)], mirror.status.expected_rows()
-    )
+    theirs = [read_topics(answer["topics"], mirror.settings.region) for answer in others]
+    return joined_rows([mirror.to_json(), *theirs], mirror.status.expected_rows())
 
 
-def _rules(mirror: Mirror, region: str) -> list[dict[str, Any]]:
+def _rules(mirror: Mirror, region: str) -> list[TopicRule]:
     rules = mirror.rules.all()
-    return [rule.to_fields() | {"to": region, "promoted": rule.promoted} for rule in rules]
+    rows = [rule.to_fields() | {"to": region, "promoted": rule.promoted} for rule in rules]
+    return cast("list[TopicRule]", rows)
 
 
-def _answer(rule: Rule, region: str, notes: dict[str, Any]) -> web.Response:
-    names = {
+def _changed(rule: Rule, region: str, warnings: list[str]) -> RuleChanged:
+    answer: RuleChanged = {
         "from": rule.source,
         "to": region,
         "topic": rule.topic,
         "target": target_name(rule, "*" if rule.regex else rule.topic),
     }
-    return web.json_response(names | {key: value for key, value in notes.items() if value})
+    if warnings:
+        answer["warnings"] = warnings
+    return answer
+
+
+def _carried_out(plan: Plan, answer: RuleChanged) -> RuleChanged:
+    if not plan.rules:
+        answer["unchanged"] = True
+    if plan.resumed:
+        answer["resumed"] = list(plan.resumed)
+    return answer
 
 
 def _check_source(rule: Rule, region: str, mirror: Mirror) -> None:
