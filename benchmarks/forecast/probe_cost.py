@@ -51,7 +51,7 @@ def _probe_path(path: str, seconds: float) -> Row:
                 time.sleep(0.2 + rtt_ms / 1_000)  # for the changes that it delayed
             with _counting(pausing, target):
                 time.sleep(time.monotonic() - began_s)
-    rates = [probe["mbit_s"] for probe in probes if not probe["obstacle"]]
+    rates = [probe["probe_mbit_s"] for probe in probes if not probe["obstacle"]]
     return {
         "path": path,
         "measured": f"{len(rates)} of {len(probes)}",

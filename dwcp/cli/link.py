@@ -155,8 +155,10 @@ def _probe_line(probe: dict[str, Any]) -> str:
     if not probe["probe_bytes"]:
         return f"The link to {probe['peer']} needs no probe: it has just been measured"
     sent = f"{probe['probe_bytes'] / 2**20:,.1f} MiB in {probe['probe_s']:.1f} s"
-    left = f"{probe['budget_left_bytes'] >> 20:,} MiB of today's budget left"
-    return f"Probe to {probe['peer']}: {sent}, {left}"
+    line = f"Probe to {probe['peer']}: {probe['probe_mbit_s']:,.2f} Mbit/s from {sent}"
+    if probe["budget_left_bytes"] is None:
+        return line
+    return f"{line}, {probe['budget_left_bytes'] >> 20:,} MiB of today's budget left"
 
 
 def _capacity_line(capacity: dict[str, Any]) -> str:

@@ -33,7 +33,7 @@ HISTORY_RECORDS_MAX: Final = 1_000_000
 def add_forecasts(
     app: Any,
     forecasts: LinkForecasts,
-    estimates: Callable[[], Mapping[str, Capacity | None]],
+    estimates: Callable[[], Mapping[str, Capacity]],
     log_: Log,
     fail: Callable[[BaseException], None],
 ) -> None:
@@ -42,7 +42,7 @@ def add_forecasts(
     Args:
         app: The app; not started.
         forecasts: What the agent teaches.
-        estimates: Returns the capacities of the links that are up, by peer.
+        estimates: Returns the capacities that are known, by peer.
         log_: The region's log.
         fail: Told of errors that must end the node.
     """

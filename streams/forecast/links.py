@@ -145,23 +145,22 @@ class LinkForecasts:
         bytes_s = forecast.predicted_mbit_s / _MBIT_PER_BYTE
         return Capacity(bytes_s, forecast.lower_mbit_s / _MBIT_PER_BYTE, age_s=age_s)
 
-    def to_json(self, capacities: Mapping[str, Capacity | None] | None = None) -> dict[str, Any]:
+    def to_json(self, capacities: Mapping[str, Capacity] | None = None) -> dict[str, Any]:
         """Return each link's forecast, and what was forecast in the last minutes.
 
         Args:
-            capacities: What the links that are up steer by. The forecasts agree with it.
+            capacities: What the links steer by, where it is known. The forecasts agree with it.
         """
-        rows = [self._row(peer, capacities or {}) for peer in sorted(self._peers)]
+        rows = [self._row(peer, (capacities or {}).get(peer)) for peer in sorted(self._peers)]
         return {"forecasts": rows}
 
-    def _row(self, peer: str, capacities: Mapping[str, Capacity | None]) -> dict[str, Any]:
-        capacity = capacities.get(peer)
+    def _row(self, peer: str, capacity: Capacity | None) -> dict[str, Any]:
         link = self._links[peer]
         now_ms = self._clock_ms()
         at_ms = link.newest["at_ms"] if link.newest else None
         if capacity is not None:
             at_ms = now_ms - round(1_000 * capacity.age_s)
-        shown = _current(link, capacity) if peer in capacities else _while_down(link, now_ms)
+        shown = _current(link, capacity) if capacity else _last_learnt(link, now_ms)
         horizons = [_scored(link.forecaster, forecast) for forecast in shown]
         return {
             "region": self._region,
@@ -199,9 +198,7 @@ class LinkForecasts:
         }
 
 
-def _current(link: _Link, capacity: Capacity | None) -> list[Forecast]:
-    if capacity is None:
-        return []
+def _current(link: _Link, capacity: Capacity) -> list[Forecast]:
     rate = capacity.bytes_s * _MBIT_PER_BYTE
     if capacity.is_lower_bound or capacity.evidence is Evidence.LIMIT or link.newest is None:
         return [Forecast(horizon_s, rate, rate, rate) for horizon_s in HORIZONS_S]
@@ -210,7 +207,7 @@ def _current(link: _Link, capacity: Capacity | None) -> list[Forecast]:
     return [predict(horizon_s).scaled(factor).aged(capacity.age_s) for horizon_s in HORIZONS_S]
 
 
-def _while_down(link: _Link, now_ms: int) -> list[Forecast]:
+def _last_learnt(link: _Link, now_ms: int) -> list[Forecast]:
     """Return what was learnt last, of which nothing can be counted on."""
     if link.newest is None:
         return []

@@ -17,6 +17,7 @@ _SHARE_MIN: Final = 0.25  # a flow below this share is not what fills the link
 _SPARE_S: Final = 1.0  # an optional transfer must fit into the spare capacity of this time
 # With queues, loss and a commit, an acknowledgement takes four; a partition gets a quarter.
 _WINDOW_ROUND_TRIPS: Final = 16
+_AT_LIMIT: Final = 0.9
 _HEARTBEAT_DELAY_MS: Final = 5  # in the two nodes
 
 
@@ -38,6 +39,7 @@ class LinkControl:
         self._waiting_bytes = 0
         self.learn: Callable[[float], Capacity | None] = lambda _: None
         self._forecast: Capacity | None = None
+        self._burst_s = 0.0
         self._is_probing = False
         self._was_probing = False
         self._measured_s = -math.inf
@@ -51,6 +53,13 @@ class LinkControl:
         safe_bytes_s = min(limit, estimate.safe_bytes_s)
         evidence = Evidence.LIMIT if estimate.is_lower_bound else estimate.evidence
         return Capacity(limit, safe_bytes_s, age_s=estimate.age_s, evidence=evidence)
+
+    def capacity_at(self, now_s: float) -> Capacity | None:
+        """Return `capacity` with the exact age of a burst, which tells if two sessions shared it."""
+        capacity = self.capacity
+        if capacity is None or capacity.evidence is not Evidence.BURST:
+            return capacity
+        return capacity._replace(age_s=now_s - self._burst_s)
 
     @property
     def expected_bytes_s(self) -> float | None:
@@ -81,8 +90,13 @@ class LinkControl:
             is_sampled = measurement.at_s - self._measured_s < CURRENT_S
             if is_sampled or self._was_probing:
                 return
+            self._burst_s = measurement.at_s
         self._measured_s = measurement.at_s
-        if is_lower_bound:
+        limit = self.limit_bytes_s
+        if limit is not None and measurement.bytes_s >= _AT_LIMIT * limit:  # the line may be wider
+            self._estimator.forget_limit()
+            self._estimator.measure_at_least(measurement._replace(bytes_s=limit), self._forecast)
+        elif is_lower_bound:
             self._estimator.measure_at_least(measurement, self._forecast)
         else:
             self._estimator.measure(measurement, self.learn(measurement.bytes_s))

@@ -28,12 +28,16 @@ class CapacityAnswer(NamedTuple):
         capacity: None if it is unknown.
         obstacle: Why it was not measured although that was needed.
         probe_bytes: What a probe sent for this answer, in `probe_s` seconds.
+        probe_bytes_s: What that probe found; `capacity` also weighs earlier measurements.
+        last_measured_bytes_s: However old.
     """
 
-    capacity: Capacity | None
+    capacity: Capacity | None = None
     obstacle: str = ""
     probe_bytes: int = 0
     probe_s: float = 0.0
+    probe_bytes_s: float | None = None
+    last_measured_bytes_s: float | None = None
 
 
 AskCapacity = Callable[[str, Question], Awaitable[CapacityAnswer]]
@@ -41,4 +45,4 @@ AskCapacity = Callable[[str, Question], Awaitable[CapacityAnswer]]
 
 async def unknown_capacity(_peer: str, _question: Question) -> CapacityAnswer:
     """Answer where there are no links to ask."""
-    return CapacityAnswer(None)
+    return CapacityAnswer()

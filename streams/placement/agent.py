@@ -355,13 +355,17 @@ async def _rates_for(placing: Placing, graph: Record, *, is_submitted: bool) -> 
     question = Question(transfer_bytes=file_bytes + state_bytes, budget_share=_BUDGET_SHARE)
     if not is_submitted:
         question = question._replace(max_age_s=_ROUTINE_PROBE_S)
-    capacities = {
-        (ours, peer): (await placing.ask_capacity(peer, question)).capacity
+    answers = {
+        (ours, peer): await placing.ask_capacity(peer, question)
         for peer in peers
         if ours in usable and peer in usable
     }
     forecasts = await _recent_forecasts(placing.log)
-    return link_rates(forecasts, capacities, time.time_ns() // 1_000_000)
+    capacities = {link: answer.capacity for link, answer in answers.items()}
+    earlier = {
+        link: rate for link, answer in answers.items() if (rate := answer.last_measured_bytes_s)
+    }
+    return link_rates(forecasts, capacities, time.time_ns() // 1_000_000, earlier)
 
 
 async def _recent_forecasts(log_: Log) -> list[Record]:

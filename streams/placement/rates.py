@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from schemas.registry import Record
+from streams.placement.graph import Links
 from transport.amst.capacity import LIMIT_MAX_AGE_S, Capacity
 
 Link = tuple[str, str]  # from, to
@@ -19,7 +20,10 @@ class LinkRates(NamedTuple):
 
 
 def link_rates(
-    forecasts: Iterable[Record], capacities: Mapping[Link, Capacity | None], now_ms: int
+    forecasts: Iterable[Record],
+    capacities: Mapping[Link, Capacity | None],
+    now_ms: int,
+    last_measured: Mapping[Link, float] | None = None,
 ) -> LinkRates:
     """Choose each link's rate. A link that was never measured in either direction is left out.
 
@@ -27,8 +31,9 @@ def link_rates(
         forecasts: The stored ones. One that has expired is still the best assumption.
         capacities: What a running node knows. A lower bound can only raise an assumption.
         now_ms: Unix time.
+        last_measured: What that node remembers, for links whose stored forecast was not read.
     """
-    rates: dict[Link, float] = {}
+    rates = dict(last_measured or {})
     measured: set[Link] = set()
     for forecast in sorted(forecasts, key=lambda forecast: forecast["at_ms"]):
         link = forecast["region"], forecast["peer"]
@@ -37,14 +42,15 @@ def link_rates(
                 rates[link] = horizon["predicted_mbit_s"] * _MBIT_BYTES
                 if link not in capacities and now_ms - forecast["at_ms"] < 1_000 * LIMIT_MAX_AGE_S:
                     measured.add(link)
-    for link, capacity in capacities.items():
-        if capacity is None:
-            continue
+    known = {link: capacity for link, capacity in capacities.items() if capacity is not None}
+    for link, capacity in known.items():
         if not capacity.is_lower_bound:
             rates[link] = capacity.bytes_s
             measured.add(link)
-        elif link in rates:
-            rates[link] = max(rates[link], capacity.bytes_s)
+    typical = Links.measured((*link, rate) for link, rate in rates.items()).default_bytes_per_s
+    for link, capacity in known.items():
+        if capacity.bytes_s > rates.get(link, typical):
+            rates[link] = capacity.bytes_s
     back = {(target, source): rate for (source, target), rate in rates.items()}
     rows = [(*link, rate) for link, rate in sorted((back | rates).items())]
     return LinkRates(rows, sorted(measured))

@@ -59,6 +59,7 @@ def add_probe_route(app: web.Application, capacities: LinkCapacities) -> None:
             **_capacity_row(peer, answer.capacity),
             "obstacle": answer.obstacle,
             "probe_bytes": answer.probe_bytes,
+            "probe_mbit_s": answer.probe_bytes_s and answer.probe_bytes_s * 8e-6,
             "probe_s": round(answer.probe_s, 2),
             "budget_left_bytes": await capacities.budget_left_bytes(peer),
         }

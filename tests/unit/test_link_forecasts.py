@@ -125,6 +125,12 @@ def test_placement_only_assumes_an_expired_forecast(age_s, bound, rate, is_measu
     assert rates.measured == [("ams", "iad")] * is_measured
 
 
+def test_no_link_is_assumed_to_carry_less_than_it_has():
+    live = {("a", "b"): Capacity(1e6, 1e6), ("a", "c"): Capacity(2e8, 2e8, is_lower_bound=True)}
+
+    assert ("a", "c", 2e8) in link_rates([], live, 0).rows
+
+
 async def test_a_node_goes_on_from_its_own_forecast_else_from_another_node_s() -> None:
     log = Log()
     _, own = taught(100, 80.0)

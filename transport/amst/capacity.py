@@ -17,6 +17,7 @@ CURRENT_S: Final = 2.0  # evidence of this age is from the newest samples
 _RECENT_SAMPLES: Final = 10
 _DELIVERY_SAMPLES: Final = 60
 _SATURATED_RUN: Final = 2  # a single second may be a burst, or TCP's slow start
+_BURST_S_MIN: Final = 0.4
 _NEW_LEVEL: Final = 1.4
 _RECOVERED: Final = 1.5  # carrying this multiple of the limit shows that it was only a dip
 
@@ -81,10 +82,11 @@ def combined(sessions: Iterable[Capacity]) -> Capacity | None:
     newest = min(measured, key=lambda estimate: estimate.age_s)
     if newest.evidence not in (Evidence.SATURATION, Evidence.BURST):
         return newest
+    together_s = _BURST_S_MIN if newest.evidence is Evidence.BURST else CURRENT_S
     sharing = [  # sessions that filled the link together each measured a part of it
         estimate
         for estimate in measured
-        if estimate.evidence is newest.evidence and estimate.age_s <= newest.age_s + CURRENT_S
+        if estimate.evidence is newest.evidence and estimate.age_s <= newest.age_s + together_s
     ]
     return newest._replace(
         bytes_s=sum(estimate.bytes_s for estimate in sharing),
@@ -141,7 +143,7 @@ class CapacityEstimator:
     def measure_at_least(self, measurement: Measurement, forecast: Capacity | None) -> None:
         """Take the rate of a probe that did not fill the link."""
         self._probed_bound = measurement
-        if self._limit is not None and measurement.bytes_s > self._limit.bytes_s:
+        if self._limit is not None and measurement.bytes_s > _NEW_LEVEL * self._limit.bytes_s:
             self._limit = None
         self._update(measurement.at_s, forecast)
 

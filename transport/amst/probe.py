@@ -6,6 +6,7 @@ So it speeds up until the link is full, and then adds less than one round trip t
 Source: the rate samples are those of BBR (draft-cheng-iccrg-delivery-rate-estimation).
 """
 
+import math
 from collections import deque
 from typing import Final, NamedTuple
 
@@ -21,6 +22,7 @@ _GAIN: Final = 1.75
 _MEMORY_PERIODS: Final = 3
 _ALMOST_FULL: Final = 0.6  # of the best rate: one more round trip fills the link
 _FULL_PERIODS: Final = 2.5
+_STALL_S: Final = 0.25
 _QUEUED: Final = 1.15  # round trips: a write that took less has met no queue
 _FULL_S_MIN: Final = 0.2
 _PERIOD_S_MIN: Final = 0.01  # for both nodes to get round to their sockets
@@ -30,7 +32,7 @@ _START_SHARE: Final = 1 / 8  # of the expected rate, which may be far too high b
 
 
 class ProbeResult(NamedTuple):
-    """What the link carried, other traffic included; a lower bound if it was still growing."""
+    """What the link carried, other traffic included; a lower bound unless it was steady."""
 
     bytes_s: float
     is_lower_bound: bool
@@ -72,7 +74,9 @@ class Probe:
         self._full_since_s: float | None = None
         self._unqueued_s = 0.0
         self._paced_s = -1.0
-        self._other_bytes = 0
+        self._other = [Arrival(0.0, 0)]
+        self._progress_s = 0.0
+        self._stalled_s = math.inf
         self._stopped_s: float | None = None
 
     @property
@@ -99,10 +103,13 @@ class Probe:
         """Take the totals of the probe and of the other traffic; return how much to send now."""
         now_ns = round(now_s * 1e9)
         arrived_bytes = max(arrived_bytes, self._arrivals[-1].total_bytes)
+        if arrived_bytes > self._arrivals[-1].total_bytes:
+            self._note_progress(now_s)
         self._arrivals.append(Arrival(now_s, arrived_bytes))
         self._sample_rate(now_s, arrived_bytes)
-        self.pacer.book(other_bytes - self._other_bytes, now_ns)
-        self._other_bytes = other_bytes
+        self.pacer.book(other_bytes - self._other[-1].total_bytes, now_ns)
+        if other_bytes > self._other[-1].total_bytes:
+            self._other.append(Arrival(now_s, other_bytes))
         if self._stopped_s is None and self._has_sent_enough(now_s):
             self._stopped_s = now_s
             self._full_since_s = self._full_since(now_s)
@@ -126,14 +133,23 @@ class Probe:
     def result(self) -> ProbeResult:
         """Return what was found, once it `is_done`."""
         assert self._stopped_s is not None, "it is still sending"
-        other_bytes_s = self._other_bytes / self.duration_s
         end_s = min(self._stopped_s + self.period_s, self.duration_s)  # then the link runs empty
         drained_s = min(self._stopped_s + _GAIN * self.period_s, self.duration_s)
         since_s = self._full_since_s or self._full_since(drained_s)
         start_s = since_s or max(0.0, end_s - max(self.period_s, _FULL_S_MIN))
         arrived_bytes = bytes_at(self._arrivals, end_s) - bytes_at(self._arrivals, start_s)
+        arrived_bytes += bytes_at(self._other, end_s) - bytes_at(self._other, start_s)
         rate = max(arrived_bytes / (end_s - start_s), _WINDOW_BYTES_MIN / self.duration_s)
-        return ProbeResult(rate + other_bytes_s, is_lower_bound=since_s is None)
+        return ProbeResult(
+            rate, is_lower_bound=since_s is None or self._stalled_s < self._stopped_s
+        )
+
+    def _note_progress(self, now_s: float) -> None:
+        """A cut link is not a narrow one. But on a thin link, a single packet takes long."""
+        packets_s = 2 * _WINDOW_BYTES_MIN / self._records[-1].bytes_s if self._records else _STALL_S
+        if now_s - self._progress_s > _GAIN * self.period_s + _STALL_S + packets_s:
+            self._stalled_s = min(self._stalled_s, self._progress_s)
+        self._progress_s = now_s
 
     def _sample_rate(self, now_s: float, arrived_bytes: int) -> None:
         """Time the newest write that has arrived, so that counts that come in a lump do no harm."""

@@ -37,5 +37,5 @@ class ForecastModule(Module):
         """See `Module`."""
         node = self._node
         add_forecasts(
-            server.app, self._forecasts, self._links.capacities.of_live_links, node.log, node.fail
+            server.app, self._forecasts, self._links.capacities.known, node.log, node.fail
         )

@@ -16,7 +16,14 @@ from streams.links.io.outbound_settings import LinkSession, PeerLinks
 from streams.links.io.probe_budget import ProbeBudget
 from streams.links.questions import CapacityAnswer, Question
 from transport.aio.probing import send_probe
-from transport.amst.capacity import Capacity, Evidence, Measurement, combined
+from transport.amst.capacity import (
+    Capacity,
+    Evidence,
+    Knowledge,
+    Measurement,
+    combined,
+    knowledge_of,
+)
 from transport.amst.probe import SEND_S, Probe
 
 log = structlog.get_logger(__name__)
@@ -24,6 +31,7 @@ log = structlog.get_logger(__name__)
 _SMALL_TRANSFER_BYTES: Final = 1 << 20
 _KAFKA_S: Final = 5.0
 _RETRY_S: Final = 30.0
+_NOT_FULL: Final = "the probe stalled, or ended before the link was full"
 _SETTING: Final = "link.probe_mib_per_day"
 
 
@@ -66,53 +74,62 @@ class LinkCapacities:
 
     def capacity(self, peer: str) -> Capacity | None:
         """Return what is known now; None if nothing is, or the link is down."""
-        estimates = (session.status.control.capacity for session in self._sessions(peer))
+        now_s = time.monotonic()
+        estimates = (session.status.control.capacity_at(now_s) for session in self._sessions(peer))
         return combined(filter(None, estimates))
 
-    def of_live_links(self) -> dict[str, Capacity | None]:
-        """Return the capacities of the links that are up, by peer."""
-        return {peer: self.capacity(peer) for peer in self.peers if self._sessions(peer)}
+    def known(self) -> dict[str, Capacity]:
+        """Return the capacities that are known, by peer."""
+        return {peer: capacity for peer in self.peers if (capacity := self.capacity(peer))}
 
     async def ask(self, peer: str, question: Question) -> CapacityAnswer:
         """Return a link's capacity, after a probe if the evidence is not good enough."""
         oldest_s = time.monotonic() - question.max_age_s
         async with self._turns[peer]:
-            if not self._sessions(peer):
-                return CapacityAnswer(None, obstacle="the link is down")
-            if self._is_answered(peer, question, oldest_s):
-                return CapacityAnswer(self.capacity(peer))
-            failed_s, obstacle = self._failures.get(peer, (-math.inf, ""))
-            if failed_s >= max(oldest_s, time.monotonic() - _RETRY_S):
-                return CapacityAnswer(self.capacity(peer), obstacle=obstacle)
-            async with self._uplink:
-                answer = await self._probe_within_budget(peer, question.budget_share)
-            return answer._replace(capacity=self.capacity(peer))
+            answer = await self._probe_if_needed(peer, question, oldest_s)
+        earlier = (session.status.control.expected_bytes_s for session in self._sessions(peer))
+        last_bytes_s = max(filter(None, earlier), default=None)
+        return answer._replace(capacity=self.capacity(peer), last_measured_bytes_s=last_bytes_s)
 
-    async def budget_left_bytes(self, peer: str) -> int:
-        """Return what the region may still send today; raises `LogError`."""
-        spent_bytes = await ProbeBudget(self._log, peer, self._node).spent_bytes()
+    async def budget_left_bytes(self, peer: str) -> int | None:
+        """Return what the region may still send today; None if Kafka does not tell."""
+        try:
+            async with asyncio.timeout(_KAFKA_S):
+                spent_bytes = await ProbeBudget(self._log, peer, self._node).spent_bytes()
+        except (LogError, TimeoutError):
+            return None
         return max(0, self.limits.daily_bytes - spent_bytes)
 
     def _sessions(self, peer: str) -> list[LinkSession]:
         return self._links[peer].sessions if peer in self._links else []
 
-    def _is_answered(self, peer: str, question: Question, oldest_s: float) -> bool:
+    async def _probe_if_needed(
+        self, peer: str, question: Question, oldest_s: float
+    ) -> CapacityAnswer:
+        sessions = self._sessions(peer)
+        if not sessions:
+            return CapacityAnswer(obstacle="the link is down")
         capacity = self.capacity(peer)
         probe_bytes = SEND_S * capacity.bytes_s if capacity else 0
         if question.transfer_bytes <= max(_SMALL_TRANSFER_BYTES, probe_bytes):
-            return True  # the probe would cost more than the transfer
-        return any(
-            session.status.control.is_known_since(oldest_s) for session in self._sessions(peer)
-        )
+            return CapacityAnswer()  # the probe would cost more than the transfer
+        if any(session.status.control.is_known_since(oldest_s) for session in sessions):
+            is_measured = knowledge_of(capacity) is Knowledge.MEASURED
+            return CapacityAnswer(obstacle="" if is_measured else _NOT_FULL)
+        failed_s, obstacle = self._failures.get(peer, (-math.inf, ""))
+        if failed_s >= max(oldest_s, time.monotonic() - _RETRY_S):
+            return CapacityAnswer(obstacle=obstacle)
+        async with self._uplink:
+            return await self._probe_within_budget(peer, question.budget_share)
 
     async def _probe_within_budget(self, peer: str, budget_share: float) -> CapacityAnswer:
         if not self.limits.daily_bytes:
-            return CapacityAnswer(None, obstacle=f"probes are off: {_SETTING} is 0")
+            return CapacityAnswer(obstacle=f"probes are off: {_SETTING} is 0")
         sessions = self._sessions(peer)
         session = next((session for session in sessions if session.takes_probes), None)
         if session is None:
             too_old = f"{peer} is too old for probes: upgrade it"
-            return CapacityAnswer(None, obstacle=too_old if sessions else "the link is down")
+            return CapacityAnswer(obstacle=too_old if sessions else "the link is down")
         budget = ProbeBudget(self._log, peer, self._node)
         try:
             async with asyncio.timeout(_KAFKA_S):
@@ -122,7 +139,7 @@ class LinkCapacities:
                 peer, f"Kafka did not record the probe: {str(error) or 'timed out'}"
             )
         if not allowed_bytes:
-            return CapacityAnswer(None, obstacle=f"today's budget is spent: raise {_SETTING}")
+            return CapacityAnswer(obstacle=f"today's budget is spent: raise {_SETTING}")
         probe = Probe(allowed_bytes, session.status.control.expected_bytes_s)
         try:
             answer = await self._probe(session, probe)
@@ -145,10 +162,10 @@ class LinkCapacities:
         log.info("link.probed", peer=peer, sent_bytes=probe.sent_bytes, **result._asdict())
         measurement = Measurement(result.bytes_s, time.monotonic(), Evidence.PROBE)
         control.measure(measurement, is_lower_bound=result.is_lower_bound)
-        obstacle = "the probe ended before the link was full" if result.is_lower_bound else ""
-        return CapacityAnswer(None, obstacle=obstacle)
+        obstacle = _NOT_FULL if result.is_lower_bound else ""
+        return CapacityAnswer(obstacle=obstacle, probe_bytes_s=result.bytes_s)
 
     def _failed(self, peer: str, obstacle: str) -> CapacityAnswer:
         log.warning("link.not_probed", peer=peer, reason=obstacle)
         self._failures[peer] = time.monotonic(), obstacle
-        return CapacityAnswer(None, obstacle=obstacle)
+        return CapacityAnswer(obstacle=obstacle)

@@ -97,7 +97,9 @@ class LinkProbe(LinkCapacity):
     """Why the link could not be measured now; empty if it was"""
     probe_bytes: int
     probe_s: float
-    budget_left_bytes: int
+    probe_mbit_s: float | None
+    """What this probe found; `mbit_s` also weighs earlier measurements"""
+    budget_left_bytes: int | None
     """What this region's probes may still send to the peer today (UTC)"""
 
 

@@ -83,7 +83,7 @@ class Sender:
         return self.capacities.ask("iad", question)
 
     def shown(self):
-        (row,) = self.forecasts.to_json(self.capacities.of_live_links())["forecasts"]
+        (row,) = self.forecasts.to_json(self.capacities.known())["forecasts"]
         return row | (row["horizons"][2] if row["horizons"] else {})
 
 
@@ -122,7 +122,7 @@ async def test_a_past_dip_ages_then_expires_and_a_probe_replaces_it():
     assert (
         aged["lower_mbit_s"] < fresh["lower_mbit_s"] < fresh["upper_mbit_s"] < aged["upper_mbit_s"]
     )
-    assert (idle["knowledge"], idle["horizons"]) == ("unknown", [])
+    assert (idle["knowledge"], idle["lower_mbit_s"]) == ("unknown", 0)
     assert (light["knowledge"], light["is_lower_bound"]) == ("lower_bound", True)
     assert probed["predicted_mbit_s"] == pytest.approx(20, rel=0.1)
     assert sender.status.probes == 1
@@ -168,6 +168,7 @@ async def test_a_probe_keeps_to_the_rate_limit():
 
     assert answer.probe_bytes <= 4 * MBIT * answer.probe_s
     assert answer.capacity.bytes_s == pytest.approx(4 * MBIT, rel=0.1)
+    assert sender.shown()["sample_count"] == 0, "a limit can be lifted, so it is not learnt"
 
 
 async def test_a_spent_budget_leaves_a_lower_bound():
@@ -249,3 +250,25 @@ async def test_a_dry_run_gives_a_time_only_from_a_measurement(tmp_path, daily_by
 
     assert move.transfer_s == (transfer_s and pytest.approx(transfer_s, rel=0.1))
     assert bool(move.warnings) == (transfer_s is None)
+
+
+@pytest.mark.parametrize(("at_s", "for_s"), [(0.7, 1.5), (0.5, 1), (1.2, 0.5)])
+async def test_a_stall_during_a_probe_is_no_measurement(loopback, at_s, for_s):
+    async with Sender().linked(10) as sender:
+        asyncio.get_running_loop().call_later(at_s, loopback.cut)
+        asyncio.get_running_loop().call_later(at_s + for_s, loopback.heal)
+        first = await sender.ask()
+        second = await sender.ask(Question())
+
+    assert first.capacity.is_lower_bound
+    assert first.obstacle == second.obstacle != ""
+
+
+@pytest.mark.parametrize("after_s", [0, 0.3, 1.2])
+async def test_other_traffic_does_not_inflate_a_probe(after_s):
+    async with Sender().linked(10) as sender:
+        asking = asyncio.ensure_future(sender.ask())
+        await asyncio.sleep(after_s)
+        await sender.write(1_200_000)
+
+        assert (await asking).capacity.bytes_s < 11.5 * MBIT
