@@ -55,7 +55,7 @@ class LinkControl:
         return Capacity(limit, safe_bytes_s, age_s=estimate.age_s, evidence=evidence)
 
     def capacity_at(self, now_s: float) -> Capacity | None:
-        """Return `capacity` with the exact age of a burst, which tells if two sessions shared it."""
+        """Return `capacity` with the exact age of a burst, to tell if two sessions shared it."""
         capacity = self.capacity
         if capacity is None or capacity.evidence is not Evidence.BURST:
             return capacity
