@@ -22,6 +22,7 @@ from transport.amst.probe import Probe, ProbeResult
 PROBE_STREAM: Final = (1 << 31) - 1  # the number in a probe's ATTACH
 _COUNT: Final = struct.Struct(">Q")
 _CHUNK_BYTES: Final = 16_384
+_PARTS: Final = 8  # of one write: TLS delivers only whole records
 _PACKET_BYTES: Final = 1_400
 _TURN_BYTES: Final = 256 << 10  # read in one turn of the loop
 _RTT_PER_CONNECTION_S: Final = 0.012  # Linux's default buffers then hold 1 Gbit/s
@@ -131,7 +132,7 @@ async def _send(
         arrived_bytes = sum(connection.arrived_bytes() for connection in connections)
         other_bytes = sum(reported.values()) - reported_before
         size_bytes = probe.advance(elapsed_ns / 1e9, arrived_bytes, other_bytes)
-        part_bytes = min(_CHUNK_BYTES, max(_PACKET_BYTES, size_bytes // len(connections)))
+        part_bytes = min(_CHUNK_BYTES, max(_PACKET_BYTES, size_bytes // _PARTS))
         for start in range(0, size_bytes, part_bytes):
             emptiest = min(connections, key=lambda each: each.sent_bytes - each.counted_bytes)
             data = chunk[: min(part_bytes, size_bytes - start)]

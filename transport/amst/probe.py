@@ -172,7 +172,8 @@ class Probe:
 
     def _window_bytes(self) -> float:
         bytes_s = _GAIN * self._peaks[0].bytes_s if self._peaks else self._start_bytes_s
-        return max(bytes_s * self.period_s, _WINDOW_BYTES_MIN)
+        # On a thin link, a packet's own time on the line is much of its round trip.
+        return bytes_s * self.period_s + _WINDOW_BYTES_MIN
 
     def _has_sent_enough(self, now_s: float) -> bool:
         if self.sent_bytes >= self._bytes_max or now_s >= self.sending_s_max:

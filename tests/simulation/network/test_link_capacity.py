@@ -128,6 +128,13 @@ async def test_a_past_dip_ages_then_expires_and_a_probe_replaces_it():
     assert sender.status.probes == 1
 
 
+async def test_repeated_probes_of_a_thin_link_agree():
+    async with Sender().linked(1, rtt_ms=50) as sender:
+        for _ in range(3):
+            await asyncio.sleep(1)
+            assert (await sender.ask()).probe_bytes_s == pytest.approx(MBIT, rel=0.1)
+
+
 @pytest.mark.parametrize("mbit_s", [1, 5, 20])
 async def test_the_next_probe_follows_a_step(mbit_s):
     async with Sender().linked(10) as sender:
