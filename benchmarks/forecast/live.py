@@ -67,6 +67,7 @@ class Answer(NamedTuple):
     last_value: float
     probe_s: float
     probe_bytes: int
+    obstacle: str
     forecast: float = 0.0
     lower: float = 0.0
     upper: float = 0.0
@@ -119,6 +120,7 @@ def _ask(source: WanRegion, load: Load, rates: list[float], began_s: float) -> A
         last_value,
         probe.get("probe_s", 0.0),
         probe.get("probe_bytes", 0),
+        probe.get("obstacle", ""),
     )
     if forecast["knowledge"] != "measured":
         return answer

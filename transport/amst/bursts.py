@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 _STEP_MIN_S: Final = 0.1
 _STEADY_STEPS: Final = 2
 _STEADY_SHARE: Final = 0.8  # of the final rate; slow start is at 0.5 to 0.6 one step earlier
+_SPREAD_MAX: Final = 3
 _REPORT_DELAY_S: Final = 0.06  # a receiver reports every 50 ms
 _OVERDUE_BYTES_MIN: Final = 32 << 10  # less may be light traffic behind one lost packet
 _STALL_S: Final = 0.5
@@ -58,7 +59,8 @@ def _steady_rate(rates: Sequence[float]) -> float | None:
     steady = rates[reached + 1 :]
     if len(steady) < _STEADY_STEPS or not final:
         return None
-    return statistics.fmean(steady)
+    # After a loss or a pause of either node, earlier bytes are reported in a lump.
+    return statistics.fmean(steady) if max(steady) <= _SPREAD_MAX * min(steady) else None
 
 
 class BurstMeter:
