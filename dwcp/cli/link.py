@@ -166,7 +166,8 @@ def _capacity_line(capacity: dict[str, Any]) -> str:
     if capacity["knowledge"] == "unknown":
         return f"{start} unknown"
     if capacity["knowledge"] == "lower_bound":
-        return f"{start} not measured, at least {capacity['mbit_s']:,.2f} Mbit/s"
+        bound = f"at least {capacity['mbit_s']:,.3f} Mbit/s"
+        return f"{start} {bound}; --probe {capacity['peer']} measures it"
     evidence = f"{capacity['evidence']}, {capacity['age_s']:.0f} s ago"
     return f"{start} {capacity['mbit_s']:,.2f} Mbit/s ({evidence})"
 

@@ -419,7 +419,10 @@ class Cutover:
         ):
             on_progress = partial(self.on_progress, "saving stranded records")
             path = await save_stranded(self._target, plan, self._stranded_file, on_progress)
-            stranded.file, self._saved = str(path), ranges
+            if stranded.file and stranded.file != str(path):
+                self._warn([f"what was stranded after the plan is saved in {path}"])
+            stranded.file = str(path)
+            self._saved = ranges
 
     async def _compare(self, report: Report, *, counts_keys: bool) -> list[Finding]:
         plan = self._plan

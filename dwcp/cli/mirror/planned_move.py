@@ -119,6 +119,7 @@ def cutover(**options: Any) -> None:
     command.on_step = show_step
     command.on_progress = click.get_current_context().with_resource(_progress_bar())
     if options["abort"]:
+        progress_console.print("Aborting. A target that hangs is given a minute to answer.")
         asyncio.run(command.abort(is_dry_run=is_dry_run))
         show_list("would remove" if is_dry_run else "removed", map(acl_text, command.report.lifted))
     else:
