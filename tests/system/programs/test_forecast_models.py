@@ -116,14 +116,14 @@ def test_stored_forecast_survives_a_rollback_and_an_upgrade(tmp_path):
     assert teach(upgraded, WAVE[100:101])["sample_count"] == 102
 
 
-def test_never_full_link_is_shown_as_a_lower_bound_until_it_has_a_forecast():
+def test_a_lower_bound_is_shown_as_one_whatever_was_learnt_before():
     forecasts, estimates = node(), {"iad": Capacity(125_000, 125_000, is_lower_bound=True)}
 
     (link,) = forecasts.to_json(estimates)["forecasts"]
     assert link["is_lower_bound"]
     assert [horizon["lower_mbit_s"] for horizon in link["horizons"]] == [1.0] * 4
     teach(forecasts, WAVE[:1])
-    assert not forecasts.to_json(estimates)["forecasts"][0]["is_lower_bound"]
+    assert forecasts.to_json(estimates)["forecasts"][0]["is_lower_bound"]
 
 
 async def test_history_holds_the_saturated_seconds(log):

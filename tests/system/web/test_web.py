@@ -334,6 +334,8 @@ LINK: Json = {
     "wire_bytes": 132,
     "copied_bytes": 500,
     "cuts": 3,
+    "probes": 2,
+    "probe_bytes": 9_000,
     "repeated_share": 0.25,
     "limited_share": 0.5,
     "flows": {"dwcp.state": FLOW},
@@ -445,7 +447,7 @@ async def test_the_metrics_are_what_prometheus_reads(node: WebNode) -> None:
             (f"dwcp_link_{name}_total", "h:1", peer): LINK[name]
             for name in (
                 *("units", "raw_bytes", "encoded_bytes", "wire_bytes", "copied_bytes"),
-                *("sessions", "rewinds", "cuts"),
+                *("sessions", "rewinds", "cuts", "probes", "probe_bytes"),
             )
             for peer in (LINK["peer"], "ap")
         },
