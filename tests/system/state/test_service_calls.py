@@ -224,7 +224,7 @@ def calls_of_services(silent_address):
         (409, "/logs/api", {"entries": [{"term": 1, "index": 5}]}),
         (200, "/logs/api"),
         (200, "/links/shape", {"pacing_mbit_s": 0}),
-        (200, "/links/probe", {"peer": "west"}),
+        (200, "/links/probe", {"peer": "east"}),
         (400, "/links/probe", {"peer": ["mars"]}),
         (200, "/baselines", {}),
         (200, "/baselines", {"id": "api", "data": "power on"}),
