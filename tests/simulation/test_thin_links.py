@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from connectors.kafka.connections import Lane
+from connectors.kafka.consumer.rounds import SPREAD
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from streams.mirror.model.timing import now_s
@@ -180,3 +181,31 @@ async def test_a_late_response_delays_few_partitions_and_only_a_loss_ends_their_
 
     assert delays[PARTITIONS // 2] < 0.15 < delays[-1]
     assert source.replaced == replaced
+
+
+def distant_mirror(regions):
+    mirror = ThinMirror(regions, "direct source")
+    mirror.line.least_response_s = mirror.line.tcp_round_trip_s = 0.1
+    return mirror
+
+
+async def test_a_backlog_takes_more_connections_where_loss_limits_each(mirrors):
+    mirror = distant_mirror(mirrors)
+    mirror.line.connection_bytes_per_s = 500_000
+
+    copy = await mirror.copy([16_000] * 3_000, FAST)
+
+    assert copy.share * FAST > 4 * 500_000
+    assert copy.quiet_s <= 3
+
+
+@pytest.mark.parametrize(("rate", "connection_rate"), [(2_000_000, math.inf), (250_000, FAST)])
+async def test_a_backlog_keeps_two_connections_without_loss_or_on_a_thin_link(
+    mirrors, rate, connection_rate
+):
+    mirror = distant_mirror(mirrors)
+    mirror.line.connection_bytes_per_s = connection_rate
+
+    await mirror.copy([16_000] * (rate // 1_000), rate)
+
+    assert len(mirror.line.lanes) == SPREAD + 2

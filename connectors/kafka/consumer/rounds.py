@@ -3,7 +3,8 @@
 Nearby and on a fast path, one connection to a broker carries everything. Two things change that:
 
 - On a slow path, partitions that are behind take turns on connections of their own, in rounds of
-  under a second. Those that are caught up then never wait behind a backlog.
+  under a second. Those that are caught up then never wait behind a backlog. If the path loses
+  packets, a backlog gets more connections, because loss limits each one's rate under CUBIC.
 - At a distant broker, partitions are spread over several connections. A lost packet then holds up
   only some of them; see also `losses`.
 """
@@ -27,6 +28,9 @@ SOME_WAIT_MS: Final = 100  # if some partitions are left out, which may be asked
 RESULTS_MAX: Final = 2  # of one partition that wait to be read: one more is asked for meanwhile
 DISTANT_S: Final = 0.02  # a round trip
 SPREAD: Final = 4  # connections to a distant broker; those for a backlog are numbered after them
+DISTANT_BACKLOG: Final = 2  # connections to a broker: one fills the line while the other asks
+LOSSY_BACKLOG_MAX: Final = 8
+LOSSY_ROUND_BYTES_MIN: Final = 96 << 10  # of each connection; a thin line gains nothing from more
 ROUND_TRIPS: Final = 8  # a round lasts at least so many, up to `ROUND_MAX_S`
 ROUND_MIN_S: Final = 0.6  # where connections share a queue, a new record may wait for three rounds
 ROUND_MAX_S: Final = 4.0
@@ -184,14 +188,23 @@ class Rounds:
         since_s, before_bytes = self._first_bytes.get(channel, (now_s, self._received_bytes))
         return self._received_bytes - before_bytes, now_s - since_s
 
+    def _backlog_connections(self, address: Address, broker_count: int) -> int:
+        if self._trip_s <= DISTANT_S:
+            return 1
+        lanes = range(SPREAD, SPREAD + DISTANT_BACKLOG)
+        if not any(self._connections.out_of_order_packets(address, lane) for lane in lanes):
+            return DISTANT_BACKLOG
+        round_bytes = self._throughput.bytes_in(self._round_s / broker_count)
+        return min(LOSSY_BACKLOG_MAX, max(DISTANT_BACKLOG, round_bytes // LOSSY_ROUND_BYTES_MIN))
+
     def _backlog_rounds(
         self, behind: dict[TopicPartition, Followed], busy: Container[Channel]
     ) -> dict[Channel, Round]:
         by_broker: dict[Address, list[TopicPartition]] = {}
         for tp, followed in behind.items():
             by_broker.setdefault(followed.address, []).append(tp)
-        count = 2 if self._trip_s > DISTANT_S else 1  # one fills the line while the other asks
         for address, tps in by_broker.items():
+            count = self._backlog_connections(address, len(by_broker))
             self.channels.update((address, SPREAD + n) for n in range(min(count, len(tps))))
         ready = {tp: _backlog(followed) for tp, followed in behind.items() if _is_ready(followed)}
         rounds, shares = {}, len(self.channels)

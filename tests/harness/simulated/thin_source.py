@@ -7,6 +7,7 @@ sessions. Connections share the line packet by packet.
 """
 
 import asyncio
+import math
 from collections import Counter
 from functools import cache
 
@@ -29,6 +30,8 @@ class ThinSource(FakeBroker):
         self.least_response_s = self.tcp_round_trip_s = round_trip_s
         self.stalled, self.replaced = set(), []
         self.out_of_order = Counter()  # packets, by connection
+        self.connection_bytes_per_s = math.inf  # as random loss limits CUBIC
+        self.lanes = set()  # those that have fetched
         self._line = asyncio.Lock()
         self._batch = cache(lambda tp, at: rebuilt(cluster.read(*tp, at, at + 1).records, at + 1))
 
@@ -56,6 +59,7 @@ class ThinSource(FakeBroker):
     async def send(self, address, request, lane, on_bytes=None):
         if not isinstance(request, Fetch):
             return await super().send(address, request, lane)
+        self.lanes.add(lane)
         await asyncio.sleep(self.least_response_s)
         for _ in range(request.wait_ms // 50):
             if any(self.cluster.bounds(f[:2])[1] > f.offset for f in request.partitions):
@@ -70,6 +74,9 @@ class ThinSource(FakeBroker):
         for sent in range(0, size, PACKET_BYTES):
             async with self._line:
                 await asyncio.sleep(min(PACKET_BYTES, size - sent) / self.bytes_per_s)
+            if self.connection_bytes_per_s < math.inf:
+                await asyncio.sleep(PACKET_BYTES / self.connection_bytes_per_s)
+                self.out_of_order[lane] += 1
             on_bytes(min(PACKET_BYTES, size - sent))
             if sent > self.bytes_per_s / 2:
                 PROGRESS.get()(self.bytes_per_s)
