@@ -30,6 +30,7 @@ class CapacityAnswer(NamedTuple):
         probe_bytes: What a probe sent for this answer, in `probe_s` seconds.
         probe_bytes_s: What that probe found; `capacity` also weighs earlier measurements.
         last_measured_bytes_s: However old.
+        limit_bytes_s: The configured rate, if there is one.
     """
 
     capacity: Capacity | None = None
@@ -38,6 +39,7 @@ class CapacityAnswer(NamedTuple):
     probe_s: float = 0.0
     probe_bytes_s: float | None = None
     last_measured_bytes_s: float | None = None
+    limit_bytes_s: float | None = None
 
 
 AskCapacity = Callable[[str, Question], Awaitable[CapacityAnswer]]

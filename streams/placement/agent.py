@@ -365,7 +365,8 @@ async def _rates_for(placing: Placing, graph: Record, *, is_submitted: bool) -> 
     earlier = {
         link: rate for link, answer in answers.items() if (rate := answer.last_measured_bytes_s)
     }
-    return link_rates(forecasts, capacities, time.time_ns() // 1_000_000, earlier)
+    limits = {link: rate for link, answer in answers.items() if (rate := answer.limit_bytes_s)}
+    return link_rates(forecasts, capacities, time.time_ns() // 1_000_000, earlier, limits)
 
 
 async def _recent_forecasts(log_: Log) -> list[Record]:

@@ -177,3 +177,13 @@ async def test_a_log_that_is_away_for_a_moment_costs_only_that_moment() -> None:
     finally:
         reading.cancel()
         await asyncio.gather(reading, return_exceptions=True)
+
+
+@pytest.mark.parametrize(
+    ("earlier", "rate"), [({}, 5e6), ({("a", "b"): 9e7}, 5e6), ({("a", "b"): 1e6}, 1e6)]
+)
+def test_placement_assumes_no_more_than_a_links_rate_limit(earlier, rate):
+    rates = link_rates([], {("a", "b"): None}, 0, earlier, limits={("a", "b"): 5e6})
+
+    assert ("a", "b", rate) in rates.rows
+    assert rates.measured == []

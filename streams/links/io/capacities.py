@@ -89,7 +89,11 @@ class LinkCapacities:
             answer = await self._probe_if_needed(peer, question, oldest_s)
         earlier = (session.status.control.expected_bytes_s for session in self._sessions(peer))
         last_bytes_s = max(filter(None, earlier), default=None)
-        return answer._replace(capacity=self.capacity(peer), last_measured_bytes_s=last_bytes_s)
+        return answer._replace(
+            capacity=self.capacity(peer),
+            last_measured_bytes_s=last_bytes_s,
+            limit_bytes_s=self._links[peer].shape.bytes_per_s if peer in self._links else None,
+        )
 
     async def budget_left_bytes(self, peer: str) -> int | None:
         """Return what the region may still send today; None if Kafka does not tell."""
