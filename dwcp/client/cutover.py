@@ -3,19 +3,18 @@
 import asyncio
 import contextlib
 import math
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
-from functools import partial
-from http import HTTPStatus
+from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import urlencode
 
+from dwcp.client.failback import StrandedRecords
 from dwcp.client.failover import POLL_S, ManyGroups
 from dwcp.client.handover import SourceRecord, is_unavailable
-from dwcp.client.stranded import Json, Post, reconcile, reconcile_by_topic, save_stranded
+from dwcp.client.stranded import DRY_RUN, Json, Post
+from dwcp.client.topic_settings import preview_settings, restore_settings, warn_of_unplanned
 from schemas.errors import ConfigError, NodeError
-from streams.mirror.cutover.answers import StepAnswer, TableProof
-from streams.mirror.cutover.commit_markers import marker_notes
+from streams.mirror.cutover.answers import StepAnswer, read_promotion, read_reversal
 from streams.mirror.cutover.plan import (
     AFTER_PROMOTION,
     UNDOING,
@@ -27,17 +26,14 @@ from streams.mirror.cutover.plan import (
     first_step,
     next_step,
 )
-from streams.mirror.cutover.promotion import acl_warning
-from streams.mirror.cutover.report import Checked, Proof, Report, Stranded, unequal_tables
+from streams.mirror.cutover.report import Report, unequal_tables
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import AclRow
-from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.offset_sync.selection import BATCH_GROUPS
-from streams.mirror.stranded.model import Choice, Finding, Place, Reconciliation
+from streams.mirror.stranded.model import Choice
 
 NOTE_S: Final = 15.0  # between notes of what a step waits for; each is audited
 REVERSED_AT_ONCE: Final = 25  # topics; each takes several round trips, and a request has 60 s
-_DRY: Final = "?dry_run=true"
 
 
 class Cutover:
@@ -66,11 +62,7 @@ class Cutover:
         self._source = source
         self._record = SourceRecord(source)
         self._fields: Json = fields | {"begin": True}
-        self._stranded_file = stranded_file
-        self._saved: list[object] = []
-        self._proof = Proof()
-        self._forecast: dict[Place, Finding] = {}  # made behind the fence, before the appends
-        self._appended: dict[Place, Finding] = {}
+        self._stranded = StrandedRecords(target, source, stranded_file, self._show_progress)
         self._noted_s = -math.inf
         # Each returns what it has to wait for.
         self._actions: dict[Step, Callable[[], Awaitable[list[str]]]] = {
@@ -96,16 +88,17 @@ class Cutover:
         plan, report = self._plan, self.report
         if plan.fence:
             try:
-                await self._change_fence(_DRY)
+                await self._change_fence(DRY_RUN)
             except NodeError as error:
                 report.problems.append(f"in {plan.source}: {error}")
         if plan.divergences:
             if plan.choice is not Choice.KEEP:
-                await self._save_stranded()
-            await self._compare(report, counts_keys=True)
+                await self._stranded.save(plan, report)
+            await self._stranded.compare(plan, report, counts_keys=True)
         if plan.reverse and self._source is None:
             report.notes.append(self._not_reversed())
-        await self._preview_settings()
+        originals = sorted({*plan.topics} - {*plan.failback})
+        await preview_settings(self._source, plan, report, _portions(originals, REVERSED_AT_ONCE))
         report.ok = not report.problems
 
     async def await_transactions(self, wait_s: float) -> None:
@@ -123,7 +116,7 @@ class Cutover:
     async def run(self, wait_s: float) -> None:
         """Go as far as possible; `report` says whether that was the end."""
         self.report.ok = False
-        self.report.proof = self._proof if self._plan.failback else None
+        self.report.proof = self._stranded.proof if self._plan.failback else None
         try:
             await self._run(asyncio.get_running_loop().time() + wait_s)
         except NodeError as error:
@@ -140,10 +133,10 @@ class Cutover:
                 raise
             await self._abort_alone(error, is_dry_run=is_dry_run)
             return
-        await self._lift(_DRY)
+        await self._lift(DRY_RUN)
         if not is_dry_run:
             await self._enter(Step.ABORTING)
-            await self._restore_settings(self._plan.failback)
+            await restore_settings(self._source, self.report, self._plan.failback)
             await self._lift()
             await self._record.end(self._plan)
             await self._enter(Step.ABORTED)
@@ -152,7 +145,7 @@ class Cutover:
     async def _abort_alone(self, cause: NodeError, *, is_dry_run: bool) -> None:
         target = self._fields["to"]
         try:
-            answer = await self._record.abort(target, self._fields["topic"], _DRY * is_dry_run)
+            answer = await self._record.abort(target, self._fields["topic"], DRY_RUN * is_dry_run)
         except NodeError as error:
             text = f"{target} does not answer, and the source cannot abort alone: {error}"
             raise NodeError(text, status=error.status) from cause
@@ -168,7 +161,7 @@ class Cutover:
     async def _run(self, deadline_s: float) -> None:
         clock, report = asyncio.get_running_loop().time, self.report
         if self._plan.step not in AFTER_PROMOTION:
-            self._warn(await self._record.probe(self._plan))
+            self.report.warn(await self._record.probe(self._plan))
             # The target must insist on the handover before the source relies on it.
             await self._enter(first_step(self._plan))
             await self._record.begin(self._plan)
@@ -206,9 +199,10 @@ class Cutover:
         plan, problems = self._plan, list[str]()
         for topics in _portions(plan.unreversed, REVERSED_AT_ONCE):
             force = all(plan.accepts(name, Cause.RECORDS_SKIPPED) for name in topics)
-            answer = await self._target("/mirror/reverse", self._order(topics) | {"force": force})
+            order = self._order(topics) | {"force": force}
+            answer = read_reversal(await self._target("/mirror/reverse", order))
             problems += [] if answer["reversed"] else answer["problems"]
-            self._warn_of_unplanned(answer, topics)
+            warn_of_unplanned(self.report, answer, topics)
         for name in plan.overrun:
             await self._target(
                 "/mirror/resume", {"from": plan.source, "topic": name, "at": "earliest"}
@@ -224,45 +218,24 @@ class Cutover:
 
     async def _drain(self) -> list[str]:
         await self._reach(Step.DRAIN)
-        answer = await self._target("/mirror/promote" + _DRY, self._order(self._plan.topics))
-        return [*answer["problems"]]
+        answer = await self._target("/mirror/promote" + DRY_RUN, self._order(self._plan.topics))
+        return read_promotion(answer)["problems"]
 
     async def _reconcile(self) -> list[str]:
         await self._record.confirm(self._plan)
         await self._enter(Step.RECONCILE)  # which stores the stray writes so far
         await self._refresh()
         plan = self._plan
-        if problems := plan.problems or await self._plan_again():
+        if problems := plan.problems or await self._stranded.compare_again(plan, self.report):
             return problems
         assert plan.choice is not None, "without one, the plan has a problem"
-        await self._save_stranded()
-        differing = [divergence for divergence in plan.divergences if divergence.may_differ]
-        request = Reconciliation(home=plan.target, choices=[plan.choice], partitions=differing)
-        try:
-            findings = await self._ask_survivor("appending", self._unless_aborted(), request)
-        finally:
-            await self._restore_settings(sorted({divergence.topic for divergence in differing}))
-        self._appended |= {finding.place: finding for finding in findings}
-        if self.report.stranded is not None:
-            self._check_appended(self.report.stranded)
+        findings = await self._stranded.append(plan, self.report, self._unless_aborted())
         if any(finding.appended for finding in findings) and (waiting := await self._drain()):
             return waiting
         unequal = unequal_tables(plan.choice, findings)
-        self._warn([*unequal.values()])
+        self.report.warn([*unequal.values()])
         await self._enter(Step.RECONCILE, reconciled=True, unequal=[*unequal])
         return []
-
-    async def _plan_again(self) -> list[str]:
-        """Compare now that the clients have stopped, and report what was stranded meanwhile."""
-        latest = Report.of(self._plan)
-        if latest.stranded is None:
-            return []
-        findings = await self._compare(latest, counts_keys=False)
-        self._forecast = {finding.place: finding for finding in findings} | self._forecast
-        first = self.report.stranded or Stranded(choice=latest.stranded.choice, records=0)
-        self.report.stranded = first
-        self._warn(first.extend(latest.stranded))
-        return latest.problems
 
     async def _move_groups(self) -> list[str]:
         async def ask(fields: Json, _is_dry_run: object) -> Json:
@@ -273,25 +246,25 @@ class Cutover:
         await self._record.confirm(self._plan)
         if not {*names} <= {*self._plan.moved}:
             await self._enter(Step.GROUPS)
-        batches = [*_portions(names, BATCH_GROUPS)]
+        batches = _portions(names, BATCH_GROUPS)
         many = ManyGroups(ask, {"batches": batches, "here": [], "rules": []}, is_dry_run=False)
         await many.run(deadline_s=-math.inf)
         for name, report in many.reports.items():
             if report["moved"]:
-                self._check_duplicates(name, report["may_repeat"])
-            self._warn(report["warnings"] if report["moved"] else ())
+                self._stranded.check_duplicates(self.report, name, report["may_repeat"])
+            self.report.warn(report["warnings"] if report["moved"] else ())
         return [text for r in many.reports.values() if not r["moved"] for text in r["problems"]]
 
     async def _promote(self) -> list[str]:
         await self._reach(Step.PROMOTE)
         await self._record.confirm(self._plan, HandoverAction.HAND_OVER)
         path = "/mirror/promote" + self._unless_aborted()
-        answer = await self._target(path, self._order(self._plan.topics))
+        answer = read_promotion(await self._target(path, self._order(self._plan.topics)))
         if not answer["promoted"]:
             return [*answer["problems"]]
         self.report.promoted = True
         self.report.problems += (f"after the promotion: {text}" for text in answer["problems"])
-        self._warn([*answer["warnings"], *answer["notes"]])
+        self.report.warn([*answer["warnings"], *answer["notes"]])
         return []
 
     async def _grant(self) -> list[str]:
@@ -301,18 +274,19 @@ class Cutover:
     async def _reverse(self) -> list[str]:
         plan, report = self._plan, self.report
         if self._source is None:
-            self._warn([self._not_reversed()])
+            self.report.warn([self._not_reversed()])
             return []
         refusals, held_up = [], []
         for topics in _portions(plan.topics, REVERSED_AT_ONCE):
             await self._enter(Step.REVERSE)
             order = self._order(topics) | {"from": plan.target, "to": plan.source}
-            answer = await self._source("/mirror/reverse" + self._unless_aborted(), order)
-            self._warn_of_unplanned(answer, {*topics} - {*plan.failback})
+            path = "/mirror/reverse" + self._unless_aborted()
+            answer = read_reversal(await self._source(path, order))
+            warn_of_unplanned(self.report, answer, {*topics} - {*plan.failback})
             report.unreplicated += answer["unreplicated"]
             refusals += answer["problems"]
-            held_up += answer.get("held_up", ())  # 0.3.0 only warns
-            self._warn([text for text in answer["warnings"] if text not in held_up])
+            held_up += answer["held_up"]
+            self.report.warn([text for text in answer["warnings"] if text not in held_up])
         report.problems += (
             f"{row['topic']}/{row['partition']}: {row['records']:,} records from offset "
             f"{row['from_offset']} on passed the fence, and are only in {plan.source}"
@@ -322,141 +296,6 @@ class Cutover:
             held_up += [*refusals, "see `dwcp mirror reverse --force`"]
         report.reversed = not held_up
         return held_up
-
-    async def _preview_settings(self) -> None:
-        """Add what the last step does to the originals. A failback's are in its plan already."""
-        plan = self._plan
-        report = self.report
-        if plan.unreversed and plan.settings is None:
-            report.notes.append(
-                f"{plan.target} runs a release before 0.5.0, which may copy a shorter retention "
-                "to its topics, and so delete records: upgrade it first"
-            )
-        if not plan.reverse or self._source is None:
-            return
-        try:
-            for topics in _portions(sorted({*plan.topics} - {*plan.failback}), REVERSED_AT_ONCE):
-                kept = sorted({*topics} & {*plan.keep_retention})
-                fields = {"from": plan.target, "topics": topics, "keep_retention": kept}
-                answer = await self._source(f"/mirror/reverse{_DRY}&show=settings", fields)
-                report.settings += map(SettingChange.model_validate, answer["settings"])
-                report.notes += answer["warnings"]
-        except NodeError as error:
-            report.notes.append(f"the changes to settings in {plan.source} are unknown: {error}")
-
-    def _warn_of_unplanned(self, reversal: Json, topics: Collection[str]) -> None:
-        changes = {*map(SettingChange.model_validate, reversal.get("settings", ()))}
-        unplanned = changes - {*self.report.settings}
-        self._warn(sorted(f"not in the plan: {c}" for c in unplanned if c.topic in topics))
-
-    async def _restore_settings(self, topics: list[str]) -> None:
-        """End the overrides that appending needs in the survivor, even a killed command's."""
-        if self._source is None or not topics:
-            return
-        try:
-            fields = {"from": self._plan.target, "topics": topics}
-            self._warn((await self._source("/mirror/settings/undo", fields))["warnings"])
-        except NodeError as error:
-            if error.status != HTTPStatus.NOT_FOUND:  # release 0.4.0 overrides nothing
-                self._warn(
-                    [f"timestamp settings may be overridden in {self._plan.source}: {error}"]
-                )
-
-    def _check_appended(self, planned: Stranded) -> None:
-        """Stop if stranded records are gone. Fewer are needed once their keys are rewritten."""
-        plan = self._plan
-        done = [*self._appended.values()]
-        planned.appended = sum(finding.appended for finding in done)
-        outcomes = (outcome for p in planned.partitions for outcome in p.outcomes.values())
-        promised = sum(outcome.appends for outcome in outcomes)
-        self._proof.appends = Checked(planned=promised, actual=planned.appended)
-        starts = {partition.place: partition.from_offset for partition in planned.partitions}
-        shortfalls = planned.shortfalls(done)
-        saved = f"they are saved in {planned.file}" if planned.file else "they were not saved"
-        pending = {divergence.place: divergence for divergence in plan.divergences}
-        for place, text in shortfalls.items():
-            divergence = pending.get(place)
-            if divergence is None and place in self._appended:  # checked in an earlier round
-                continue
-            choice = planned.topics.get(place[0], Choice.SKIP)
-            is_by_key = divergence and (divergence.is_compacted or choice is Choice.MERGE)
-            is_whole = divergence and divergence.from_offset == starts[place]
-            if choice is Choice.SKIP or (is_by_key and is_whole):
-                self._warn([f"{text}: its keys were written or compacted since"])
-            else:
-                raise NodeError(f"{text}: the others have expired since, and {saved}")
-
-    def _check_duplicates(self, group: str, count: int | None) -> None:
-        text = f"group {group} may read {count or 'some'} records again"
-        if self._forecast:
-            outcomes = (o for finding in self._forecast.values() for o in finding.outcomes.values())
-            planned = sum(o.groups[group].would_repeat for o in outcomes if group in o.groups)
-            self._proof.duplicates[group] = Checked(planned=planned, actual=count)
-            text += f", and the plan had {planned:,}"
-        if count != 0:
-            self._warn([text])
-
-    def _check_tables(self, tables: TableProof) -> None:
-        self._proof.tables = tables
-        accept = f"{self._plan.source} is not ready until `dwcp mirror resume` accepts that"
-        self._warn([f"{name}: the tables differ, so {accept}" for name in tables.different])
-        self._warn(
-            [
-                f"{name}: the tables were not compared ({why}), so {accept}"
-                for name, why in tables.unknown.items()
-            ]
-        )
-
-    async def _save_stranded(self) -> None:
-        """A producer in the old region may have stranded more since the first plan."""
-        plan, stranded = self._plan, self.report.stranded
-        ranges: list[object] = [(d.tp, d.identity) for d in plan.divergences if d.records]
-        if (
-            ranges
-            and stranded
-            and self._stranded_file
-            and (ranges != self._saved or not stranded.file)
-        ):
-            on_progress = partial(self.on_progress, "saving stranded records")
-            path = await save_stranded(self._target, plan, self._stranded_file, on_progress)
-            if stranded.file and stranded.file != str(path):
-                self._warn([f"what was stranded after the plan is saved in {path}"])
-            stranded.file = str(path)
-            self._saved = ranges
-
-    async def _compare(self, report: Report, *, counts_keys: bool) -> list[Finding]:
-        plan = self._plan
-        request = Reconciliation(
-            home=plan.target,
-            choices=[plan.choice] if plan.choice else [Choice.REPLAY, Choice.SKIP],
-            partitions=[
-                d.model_copy(update={"counts_keys": counts_keys}) for d in plan.divergences
-            ],
-            moving=plan.groups,
-        )
-        try:
-            findings = await self._ask_survivor("comparing", _DRY, request)
-            if plan.choice is None and _is_merge_worth_showing(plan, findings):
-                request.choices = [Choice.REPLAY, Choice.MERGE, Choice.SKIP]
-                findings = await self._ask_survivor("comparing", _DRY, request)
-        except NodeError as error:
-            is_needed = plan.choice is not Choice.KEEP and any(
-                d.may_differ for d in plan.divergences
-            )
-            text = f"{plan.source} could not compare the topics and groups: {error}"
-            (report.problems if is_needed else report.notes).append(text)
-            return []
-        report.add_findings(plan, findings)
-        return findings
-
-    async def _ask_survivor(self, job: str, query: str, request: Reconciliation) -> list[Finding]:
-        if not request.partitions:
-            return []
-        if self._source is None:
-            way = f"from {self._plan.target} to {self._plan.source}"
-            raise NodeError(f"start the flow {way}, or name its node with --source-url")
-        ask = partial(reconcile, self._source, query, on_progress=partial(self.on_progress, job))
-        return await reconcile_by_topic(ask, self._plan, request)
 
     async def _end_with(self, error: NodeError) -> None:
         """Note an error for the console. After an abort, undo what an older node allowed."""
@@ -479,7 +318,7 @@ class Cutover:
             self.report.lifted = []
             if "*" not in self._plan.ignore:
                 raise
-            self._warn([f"if there is a fence, it stays: {error}"])
+            self.report.warn([f"if there is a fence, it stays: {error}"])
 
     async def _change_fence(self, query: str, *, lift: bool = False) -> list[AclRow]:
         plan = self._plan
@@ -489,7 +328,7 @@ class Cutover:
         return [*(await post("/mirror/fence" + query, fields | {"lift": lift}))["acls"]]
 
     async def _fetch(self, **fields: Any) -> Plan:
-        answer = await self._target("/mirror/cutover" + _DRY, self._fields | fields)
+        answer = await self._target("/mirror/cutover" + DRY_RUN, self._fields | fields)
         return Plan.model_validate(answer)
 
     async def _load(self, **fields: Any) -> None:
@@ -522,11 +361,8 @@ class Cutover:
             "flow after the promotion, and repeat this command (--source-url names its node)"
         )
 
-    def _warn(self, texts: Sequence[str]) -> None:
-        settled = {*self.report.warnings, acl_warning(self._plan.target)}  # the grant sees to it
-        if self._plan.failback:  # the forced promotion has said it, and it names no topic
-            settled.update(marker_notes([""]))
-        self.report.warnings += (text for text in texts if text not in settled)
+    def _show_progress(self, job: str, done: int, total: int) -> None:
+        self.on_progress(job, done, total)
 
     async def _reach(self, step: Step) -> None:
         """Enter a step, unless an earlier round has got that far."""
@@ -542,19 +378,12 @@ class Cutover:
         body = self._fields | note | fields
         query = "?handover=true" if self._record.is_kept else ""  # older nodes refuse a new field
         answer = StepAnswer.model_validate(await self._target("/mirror/cutover" + query, body))
-        self._warn(answer.warnings)
+        self.report.warn(answer.warnings)
         if answer.tables is not None:
-            self._check_tables(answer.tables)
+            self._stranded.check_tables(self.report, answer.tables)
         self._fields["begin"] = False
         self._noted_s = asyncio.get_running_loop().time()
 
 
-def _is_merge_worth_showing(plan: Plan, findings: Sequence[Finding]) -> bool:
-    """Only if it differs from a replay, and the survivor has read all that it depends on."""
-    pairs = zip(plan.divergences, findings, strict=True)
-    differs = any(f.rewritten_keys.count and not d.is_compacted for d, f in pairs)
-    return differs and all(finding.are_keys_counted for finding in findings)
-
-
-def _portions(names: list[str], size: int) -> Iterator[list[str]]:
-    return (names[first : first + size] for first in range(0, len(names), size))
+def _portions(names: list[str], size: int) -> list[list[str]]:
+    return [names[first : first + size] for first in range(0, len(names), size)]

@@ -14,6 +14,7 @@ from streams.mirror.cutover.plan import Plan
 from streams.mirror.stranded.model import APPENDING, Finding, Place, Reconciliation
 
 PARTITIONS_AT_ONCE: Final = 50
+DRY_RUN: Final = "?dry_run=true"
 
 Json = dict[str, Any]
 Post = Callable[[str, Json], Awaitable[Json]]

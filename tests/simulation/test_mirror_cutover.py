@@ -512,7 +512,7 @@ def test_the_commands_exit_with_1_unless_forced(monkeypatch, command, flags, exi
     async def post_json(_url, _path, fields, _access):
         left = {"topic": "t", "partition": 0, "from_offset": 1200, "to_offset": 1205, "records": 5}
         outcome = dict.fromkeys(("promoted", "reversed"), fields["force"])
-        notes = {"problems": ["why"], "warnings": [], "unreplicated": [left]}
+        notes = {"problems": ["why"], "warnings": [], "unreplicated": [left], "not_copied": []}
         return fields | outcome | notes | {"topics": ["t"]}
 
     monkeypatch.setattr(mirror_cutover, "post_json", post_json)
@@ -526,7 +526,8 @@ def test_promote_asks_again_until_the_lag_is_gone(monkeypatch):
 
     async def post_json(_url, _path, fields, _access):
         now = problems.pop(0)
-        return fields | {"promoted": not now, "problems": now, "warnings": [], "topics": ["t"]}
+        outcome = {"promoted": not now, "problems": now, "warnings": [], "not_copied": []}
+        return fields | outcome | {"topics": ["t"]}
 
     monkeypatch.setattr(mirror_cutover, "post_json", post_json)
     monkeypatch.setattr(mirror_cutover, "POLL_S", 0)

@@ -6,6 +6,7 @@ from functools import partial
 import pytest
 
 from streams import topics
+from streams.mirror.inspection import tables
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_commands import verify
@@ -265,13 +266,45 @@ async def test_a_choice_for_another_topic_keeps_the_earlier_ones(loss):
 async def test_tables_that_were_not_compared_are_not_ready_until_accepted(loss, monkeypatch, limit):
     monkeypatch.setattr(f"streams.mirror.{limit}", 0)
     await loss.begin("x=old", COMPACTED)
+    await loss.lose("y=lost", "z=away")
+
+    report = await loss.come_back(stranded="replay")
+
+    assert [*report.proof.tables.unknown] == ["t/0"]
+    assert await loss.verdict() == "at risk"
+    await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
+    assert await loss.verdict() == "ready"
+
+
+async def test_a_large_table_without_stranded_records_stays_ready(loss, monkeypatch):
+    monkeypatch.setattr("streams.mirror.inspection.tables.KEYS_MAX", 0)
+    await loss.begin("x=old", COMPACTED)
     await loss.lose("", "z=away")
 
     report = await loss.come_back()
 
     assert [*report.proof.tables.unknown] == ["t/0"]
-    assert await loss.verdict() == "at risk"
-    await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
+    assert await loss.verdict() == "ready"
+
+
+async def test_tables_with_stranded_records_are_compared_first_and_several_at_once(
+    loss, monkeypatch
+):
+    loss.kafka["east"].create("a", 80, COMPACTED)
+    loss.kafka["east"].write("a", [(b"key", b"value")])
+    await loss.begin("x=old", COMPACTED)
+    await loss.lose("y=lost", "z=away")
+    table_sum = tables._sum
+
+    async def slow_sum(*arguments):
+        await pause_s(0.5)
+        return await table_sum(*arguments)
+
+    monkeypatch.setattr(tables, "_sum", slow_sum)
+    proof = (await loss.come_back(stranded="replay")).proof.tables
+
+    assert "t/0" in proof.equal
+    assert 50 < len(proof.equal) < 81 == len(proof.equal) + len(proof.unknown)
     assert await loss.verdict() == "ready"
 
 

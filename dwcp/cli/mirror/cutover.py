@@ -12,10 +12,14 @@ from dwcp.cli.client import access_options, region_url, region_url_option
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import post_json
+from streams.mirror.cutover.answers import (
+    TopicPromotion,
+    TopicReversal,
+    read_promotion,
+    read_reversal,
+)
 
 POLL_S: Final = 1.0
-
-Report = dict[str, Any]
 
 dry_run_option = click.option("--dry-run", is_flag=True, help="Only check; change nothing.")
 
@@ -51,7 +55,11 @@ def promote(**options: Any) -> None:
     """
     deadline_s = time.monotonic() + (0 if options["dry_run"] else options["wait_s"])
     shown = None
-    while not (report := _ask("promote", options))["promoted"] and time.monotonic() < deadline_s:
+    while True:
+        answer = _ask("promote", options)
+        report = read_promotion(answer)
+        if report["promoted"] or time.monotonic() >= deadline_s:
+            break
         if report["problems"][0] != shown:
             shown = report["problems"][0]
             progress_console.print(f"waiting: {shown}")
@@ -62,6 +70,13 @@ def promote(**options: Any) -> None:
             outcome += f"; when {report['from']} is back, fail back with `dwcp mirror cutover`"
     else:
         outcome = "not promoted; --force accepts this" if report["problems"] else "can be promoted"
+    if options["as_json"]:
+        emit_json(answer)
+    else:
+        _show_remarks(report)
+        for topic, settings in report.get("restored", {}).items():
+            values = ", ".join(f"{name}={value}" for name, value in settings.items())
+            console.print(visible(f"{topic}: restored {values}"))
     _finish(report, outcome, options)
 
 
@@ -85,9 +100,13 @@ def reverse(**options: Any) -> None:
 
     Lists the records there that were never mirrored. They stay where they are.
     """
-    report = _ask("reverse", options)
-    if not options["as_json"]:
+    answer = _ask("reverse", options)
+    report = read_reversal(answer)
+    if options["as_json"]:
+        emit_json(answer)
+    else:
         _show_unreplicated(report)
+        _show_remarks(report)
     if report["reversed"]:
         outcome = f"now mirrored from {report['from']} to {report['to']}"
     else:
@@ -95,7 +114,7 @@ def reverse(**options: Any) -> None:
     _finish(report, outcome, options)
 
 
-def _ask(action: str, options: Mapping[str, Any]) -> Report:
+def _ask(action: str, options: Mapping[str, Any]) -> dict[str, Any]:
     path = f"/mirror/{action}" + "?dry_run=true" * options["dry_run"]
     fields = {
         "topic": options["topic"],
@@ -107,7 +126,7 @@ def _ask(action: str, options: Mapping[str, Any]) -> Report:
     return asyncio.run(post_json(url, path, fields, options["access"]))
 
 
-def _show_unreplicated(report: Report) -> None:
+def _show_unreplicated(report: TopicReversal) -> None:
     if not report["unreplicated"]:
         console.print(f"no record stayed behind in {report['to']}")
         return
@@ -121,19 +140,19 @@ def _show_unreplicated(report: Report) -> None:
     console.print(table)
 
 
-def _finish(report: Report, outcome: str, options: Mapping[str, Any]) -> None:
-    if options["as_json"]:
-        emit_json(report)
-    else:
-        for problem in report["problems"]:
-            console.print(problem)
-        for warning in report["warnings"]:
-            console.print(styled("warning:", "yellow"), visible(warning))
-        for note in report.get("notes", ()):
-            console.print(styled("note:", "yellow"), visible(note))
-        for topic, settings in report.get("restored", {}).items():
-            values = ", ".join(f"{name}={value}" for name, value in settings.items())
-            console.print(visible(f"{topic}: restored {values}"))
+def _show_remarks(report: TopicPromotion | TopicReversal) -> None:
+    for problem in report["problems"]:
+        console.print(problem)
+    for warning in report["warnings"]:
+        console.print(styled("warning:", "yellow"), visible(warning))
+    for note in report["notes"]:
+        console.print(styled("note:", "yellow"), visible(note))
+
+
+def _finish(
+    report: TopicPromotion | TopicReversal, outcome: str, options: Mapping[str, Any]
+) -> None:
+    if not options["as_json"]:
         console.print(f"{', '.join(report['topics'])}: {outcome}")
     if report["problems"] and not options["force"]:
         raise SystemExit(FAILED)

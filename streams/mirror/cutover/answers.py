@@ -1,8 +1,73 @@
 """The answers of a cutover's routes, except its `Plan`. Pure."""
 
-from pydantic import BaseModel
+from typing import Any, Final, NotRequired
+
+from pydantic import BaseModel, TypeAdapter
+from typing_extensions import TypedDict
 
 from streams.mirror.model.readiness_rows import AclRow
+from streams.mirror.model.setting_changes import SettingChange
+from streams.mirror.model.topic_rows import Direction
+
+
+class _Order(Direction):
+    topic: str
+    topics: list[str]
+    problems: list[str]
+    warnings: list[str]
+    notes: list[str]
+
+
+class NotCopied(TypedDict):
+    """The end of a source partition that its promoted topic lacks; null is unknown."""
+
+    topic: str
+    partition: int
+    from_offset: int | None
+    offsets: int | None
+
+
+class TopicPromotion(_Order):
+    """Whether mirror topics are normal topics now, and what they may lack."""
+
+    promoted: bool
+    not_copied: list[NotCopied]
+    restored: NotRequired[dict[str, dict[str, str]]]
+    """The settings that each topic has got back."""
+
+
+class UnreplicatedRange(TypedDict):
+    """Records that never reached the promoted topic; the end is exclusive."""
+
+    topic: str
+    partition: int
+    from_offset: int
+    to_offset: int
+    records: int
+
+
+class TopicReversal(_Order):
+    """Whether promoted topics are mirrored back now, and what stayed behind."""
+
+    reversed: bool
+    held_up: list[str]
+    """The `warnings` about topics whose mirror does not run yet."""
+    unreplicated: list[UnreplicatedRange]
+    settings: list[SettingChange]
+
+
+PROMOTION: Final = TypeAdapter(TopicPromotion)
+REVERSAL: Final = TypeAdapter(TopicReversal)
+
+
+def read_promotion(answer: dict[str, Any]) -> TopicPromotion:
+    """Take the answer of any release."""
+    return PROMOTION.validate_python({"notes": []} | answer)
+
+
+def read_reversal(answer: dict[str, Any]) -> TopicReversal:
+    """Take the answer of any release."""
+    return REVERSAL.validate_python({"notes": [], "held_up": [], "settings": []} | answer)
 
 
 class HandoverAnswer(BaseModel):
@@ -21,11 +86,17 @@ class HandoverAnswer(BaseModel):
 
 
 class TableProof(BaseModel):
-    """The compacted partitions of a failback, as `topic/number`; `unknown` has the reasons."""
+    """The compacted partitions of a failback, as `topic/number`.
+
+    Attributes:
+        unknown: Why each of these was not compared.
+        undiverged: Those of them whose logs give no reason to differ.
+    """
 
     equal: list[str] = []
     different: list[str] = []
     unknown: dict[str, str] = {}
+    undiverged: list[str] = []
 
 
 class StepAnswer(BaseModel):

@@ -7,9 +7,20 @@ from typing import Final, NamedTuple
 
 from connectors.log import TopicPartition
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
+from streams.mirror.cutover.answers import (
+    NotCopied,
+    TopicPromotion,
+    TopicReversal,
+    UnreplicatedRange,
+)
 from streams.mirror.cutover.commit_markers import promotion_notes
 from streams.mirror.cutover.journal import AbortedError, Journal
-from streams.mirror.cutover.promotion import SourceEnds, acl_warnings, promotion_report
+from streams.mirror.cutover.promotion import (
+    PromotionReport,
+    SourceEnds,
+    acl_warnings,
+    promotion_report,
+)
 from streams.mirror.cutover.report import KEYS_NAMED
 from streams.mirror.cutover.reversal import ReversalPlan, Reverser
 from streams.mirror.inspection.inspector import Inspector, LogRange
@@ -45,6 +56,11 @@ class Order(NamedTuple):
     ends_cutover: bool = False
     taken_back: Collection[str] = ()  # see `Departures.take_back`
     unreversed: Collection[str] = ()  # see `unreversed_topics`
+
+    @property
+    def unmirrored(self) -> set[str]:
+        """The topics of a promotion that only need their fence lifted."""
+        return {*self.taken_back, *self.unreversed}
 
     def goes_ahead(self, problems: Sequence[str]) -> bool:
         """Tell whether anything is to be changed."""
@@ -96,70 +112,100 @@ async def promote(
     order: Order,
     status: Status,
     settle: Callable[[], Awaitable[None]],
-) -> Json:
+) -> TopicPromotion:
     """Stop mirroring same-named topics for good; `settle` is `Settler.settle_region`.
 
     Raises:
         InvalidChangeError: There is no such mirror topic.
         LogError: This region's Kafka is unavailable, or a mirrored record may still be committed.
     """
-    source, inspector = order.source, reverser.inspector
-    unmirrored = {*order.taken_back, *order.unreversed}  # these only need their fence lifted
+    source = order.source
+    inspector = reverser.inspector
     await store.catch_up()
-    try:
-        rules = await promotable(store, reverser, source, order.topic, await status())
-    except InvalidChangeError:
-        if not unmirrored:
-            raise
-        rules = {}
-    topics = [name for name in rules if not order.only or name in order.only]
-    if not (topics or unmirrored):
-        raise InvalidChangeError("only", order.only, f"name topics that {order.topic} selects")
+    rules = await _selected_rules(store, reverser, order, await status())
+    topics = [*rules]
     earlier = _ends(await _source_partitions(inspector, source, topics))
 
-    async def report() -> Json:
+    async def check() -> PromotionReport:
         rows = [row for row in await status() if row["from"] == source and row["topic"] in topics]
         at_source = await _source_partitions(inspector, source, topics) if earlier else []
         doubts = await reverser.doubts(source, at_source)
         return promotion_report(topics, rows, earlier, _ends(at_source), doubts)
 
     await asyncio.sleep(QUIET_S if earlier else 0)
-    result = await report()
+    report = await check()
     pending = [name for name in topics if not rules[name].promoted]
     # A repeated command settles again: the first may have failed at that.
-    if topics and order.goes_ahead(result["problems"] if pending else ()):
-        if order.confirm is not None:
-            await order.confirm()
-        await store.save(
-            replace(store.rules.covering(source, name), paused=True, promoted=True)
-            for name in pending
-        )
-        try:
-            await settle()
-        except LogError as error:
-            text = "the promotion is stored, but mirrored records may still arrive"
-            remedy = "repeat the command, and start no producer before it succeeds"
-            raise LogUnavailableError(f"{text} ({error}): {remedy}") from error
-        result, pending = await report(), []  # a late producer may have written meanwhile
-    result["warnings"] += acl_warnings((rules[name] for name in topics), inspector.region)
-    notes = promotion_notes(
-        {name: rules[name] for name in topics}, await reverser.positions(source)
+    if topics and order.goes_ahead(report.problems if pending else ()):
+        await _store_promotion(store, order, pending, settle)
+        pending = []
+        report = await check()  # a late producer may have written meanwhile
+    promotion: TopicPromotion = {
+        "topic": order.topic,
+        "from": source,
+        "to": inspector.region,
+        "topics": topics,
+        "promoted": not pending,
+        "problems": report.problems,
+        "warnings": report.warnings + acl_warnings(rules.values(), inspector.region),
+        "notes": promotion_notes(rules, await reverser.positions(source)),
+        "not_copied": report.not_copied,
+    }
+    await _add_unmirrored(promotion, inspector, order)
+    return promotion
+
+
+async def _selected_rules(
+    store: RuleStore, reverser: Reverser, order: Order, rows: Sequence[TopicRow]
+) -> dict[str, Rule]:
+    try:
+        rules = await promotable(store, reverser, order.source, order.topic, rows)
+    except InvalidChangeError:
+        if order.unmirrored:
+            return {}
+        raise
+    selected = {name: rule for name, rule in rules.items() if not order.only or name in order.only}
+    if not (selected or order.unmirrored):
+        raise InvalidChangeError("only", order.only, f"name topics that {order.topic} selects")
+    return selected
+
+
+async def _store_promotion(
+    store: RuleStore, order: Order, topics: Sequence[str], settle: Callable[[], Awaitable[None]]
+) -> None:
+    if order.confirm is not None:
+        await order.confirm()
+    await store.save(
+        replace(store.rules.covering(order.source, name), paused=True, promoted=True)
+        for name in topics
     )
-    if unmeasured := sorted(unmirrored.difference(topics)):
-        unknown = {"from_offset": None, "offsets": None}
-        result["not_copied"] += [
-            {"topic": row["topic"], "partition": row["partition"]} | unknown
+    try:
+        await settle()
+    except LogError as error:
+        text = "the promotion is stored, but mirrored records may still arrive"
+        remedy = "repeat the command, and start no producer before it succeeds"
+        raise LogUnavailableError(f"{text} ({error}): {remedy}") from error
+
+
+async def _add_unmirrored(promotion: TopicPromotion, inspector: Inspector, order: Order) -> None:
+    source = order.source
+    if unmeasured := sorted(order.unmirrored.difference(promotion["topics"])):
+        promotion["not_copied"] += [
+            NotCopied(
+                topic=row["topic"], partition=row["partition"], from_offset=None, offsets=None
+            )
             for row in await inspector.partitions(inspector.region, unmeasured)
         ]
     if order.taken_back:
-        notes.append(f"this ends the cutover to {source}: whatever was written there is stranded")
-    result["warnings"] += (
+        note = f"this ends the cutover to {source}: whatever was written there is stranded"
+        promotion["notes"].append(note)
+    promotion["warnings"] += (
         f"{name} was not mirrored back yet, so it lacks all that was written in {source}"
         for name in order.unreversed
     )
-    is_promoted = not pending and not (unmirrored and order.dry_run)
-    topics = sorted({*topics, *unmirrored})
-    return result | {"notes": notes, "topics": topics, "promoted": is_promoted}
+    promotion["topics"] = sorted({*promotion["topics"], *order.unmirrored})
+    if order.unmirrored and order.dry_run:
+        promotion["promoted"] = False
 
 
 async def reverse(
@@ -168,7 +214,7 @@ async def reverse(
     order: Order,
     status: Status,
     has_old_nodes: Callable[[], Awaitable[bool]] | None = None,
-) -> Json:
+) -> TopicReversal:
     """Mirror topics that were promoted in another region back into their originals here.
 
     `has_old_nodes` tells whether a node of this region runs a release before 0.5.0.
@@ -211,12 +257,15 @@ async def reverse(
         warnings += await _table_warnings(reverser.inspector, plan)
     changes = [change for plan in pending for change in plan.settings.changes]
     return {
+        "topic": order.topic,
+        "from": source,
+        "to": reverser.inspector.region,
         "topics": topics,
         "problems": problems,
         "warnings": warnings + held_up,
         "held_up": held_up,
         "unreplicated": _unreplicated([*done.values(), *pending]),
-        "settings": [change.model_dump() for change in changes],
+        "settings": changes,
         "notes": [*map(str, changes)],
         "reversed": not pending or order.goes_ahead(problems),
     }
@@ -247,7 +296,7 @@ async def stored_reversals(
     return {name: plan for name, plan in plans.items() if plan}
 
 
-def _unreplicated(plans: Sequence[ReversalPlan]) -> list[Json]:
+def _unreplicated(plans: Sequence[ReversalPlan]) -> list[UnreplicatedRange]:
     return [
         {
             "topic": plan.rule.topic,

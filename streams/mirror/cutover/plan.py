@@ -19,11 +19,10 @@ from streams.mirror.stranded.model import APPENDING, Choice, Divergence
 
 PROMOTING_MS: Final = 60_000  # for which the promotion of a killed command may still succeed
 ANYWAY: Final = "to cut over anyway, add --accept-warnings"
+# The command of release 0.4.0 recognises this text, so it cannot be reworded.
 CHOOSE: Final = "records are stranded: add --stranded replay, or --stranded skip"
 KEYS_MAY_RETURN: Final = "DeletedKeysMayReturn"
 STRANDED_EXPIRED: Final = "StrandedExpired"  # a risk that only plans know, and status does not
-
-"""See `acl_rows`."""
 
 
 class Step(StrEnum):

@@ -2,9 +2,10 @@
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import timedelta
-from typing import Any
+from typing import NamedTuple
 
 from connectors.log import TopicPartition
+from streams.mirror.cutover.answers import NotCopied
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
 from streams.mirror.model.topic_rows import PartitionRow, TopicRow
@@ -14,14 +15,22 @@ SourceEnds = Mapping[TopicPartition, int]
 """The high watermark of each source partition that answered."""
 
 
+class PromotionReport(NamedTuple):
+    """What speaks against a promotion; only `problems` stop it."""
+
+    problems: list[str]
+    warnings: list[str]
+    not_copied: list[NotCopied]
+
+
 def promotion_report(
     topics: Sequence[str],
     rows: Sequence[TopicRow],
     earlier: SourceEnds,
     ends: SourceEnds,
     doubts: Mapping[TopicPartition, str],
-) -> dict[str, Any]:
-    """Return the `problems`, `warnings` and offsets `not_copied`, as JSON values.
+) -> PromotionReport:
+    """Compare what was mirrored with the ends of the source.
 
     Args:
         topics: Those to promote.
@@ -36,7 +45,8 @@ def promotion_report(
         for number, entry in row["partitions"].items()
     }
     unreported = CopyStatus("", "no node reports it").to_json()
-    problems, not_copied = [], []
+    problems: list[str] = []
+    not_copied: list[NotCopied] = []
     for tp in sorted({*entries, *ends, *((topic, 0) for topic in topics)}):
         entry, end = entries.get(tp, unreported), ends.get(tp)
         offset = entry["offset"]
@@ -48,7 +58,7 @@ def promotion_report(
                 {"topic": tp[0], "partition": tp[1], "from_offset": offset, "offsets": count}
             )
     warnings = [text for row in rows for text in row["warnings"]]
-    return {"problems": problems, "warnings": warnings, "not_copied": not_copied}
+    return PromotionReport(problems, warnings, not_copied)
 
 
 def acl_warnings(rules: Iterable[Rule], region: str) -> list[str]:

@@ -2,12 +2,14 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 from pydantic import BaseModel, Field
 
-from streams.mirror.cutover.answers import TableProof
+from streams.mirror.cutover.answers import TableProof, UnreplicatedRange
+from streams.mirror.cutover.commit_markers import marker_notes
 from streams.mirror.cutover.plan import ANYWAY, KEYS_MAY_RETURN, Plan, Step
+from streams.mirror.cutover.promotion import acl_warning
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
@@ -70,7 +72,8 @@ class Stranded(BaseModel):
                 partitions[partition.place] = partition
                 self.records += more
             if more > 0:
-                texts.append(f"{_name(partition)}: {more:,} records were stranded after the plan")
+                records = "1 record was" if more == 1 else f"{more:,} records were"
+                texts.append(f"{_name(partition)}: {records} stranded after the plan")
         self.partitions = [*partitions.values()]
         self.topics = latest.topics | self.topics
         return texts
@@ -137,7 +140,7 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
     reversed: bool = False
     waiting: list[str] = []
     warnings: list[str] = []
-    unreplicated: list[dict[str, Any]] = []
+    unreplicated: list[UnreplicatedRange] = []
     lifted: list[AclRow] = []
     ok: bool = False
 
@@ -153,6 +156,13 @@ class Report(BaseModel, validate_by_name=True, serialize_by_alias=True):
             topics = {name: plan.own_choice(name) or default for name in names}
             report.stranded = Stranded(choice=default, records=records, topics=topics)
         return report
+
+    def warn(self, texts: Iterable[str]) -> None:
+        """Add the warnings that are new, and that the cutover does not see to itself."""
+        settled = {*self.warnings, acl_warning(self.target)}
+        if self.failback:  # the forced promotion has said it, and it names no topic
+            settled.update(marker_notes([""]))
+        self.warnings += (text for text in texts if text not in settled)
 
     def add_findings(self, plan: Plan, findings: Sequence[Finding]) -> None:
         """Take the survivor's comparison of each of the plan's divergences."""

@@ -29,13 +29,22 @@ class TableSum(NamedTuple):
     checksum: int
 
 
-async def equal_keys(inspector: Inspector, other: str, tp: TopicPartition) -> int | None:
-    """Return how many keys the two tables have; None if they differ. Raises LogError."""
-    since_ms = -1.0  # either log may have dropped an older record
+async def retained_since_ms(inspector: Inspector, other: str, topic: str) -> float:
+    """Return the timestamp before which either region may drop records during a comparison."""
+    since_ms = -1.0
     for region in (inspector.region, other):
-        settings = (await inspector.describe(region, tp[0]))["settings"]
+        settings = (await inspector.describe(region, topic))["settings"]
         if "retention.ms" in limits_in_force(settings):
-            since_ms = max(since_ms, wall_ms() - limit(settings, "retention.ms"))
+            since_ms = max(
+                since_ms, wall_ms() + 1_000 * COMPARE_S - limit(settings, "retention.ms")
+            )
+    return since_ms
+
+
+async def equal_keys(
+    inspector: Inspector, other: str, tp: TopicPartition, since_ms: float
+) -> int | None:
+    """Return how many keys the two tables have; None if they differ. Raises LogError."""
     query = {"topic": tp[0], "partition": tp[1], "since_ms": since_ms}
     theirs = TableSum(*(await inspector.queries.ask(other, QUERY, query))["sum"])
     ours = await _sum(inspector, tp, since_ms)

@@ -1,63 +1,15 @@
 """Promotions, reversals, and the steps of a cutover."""
 
-from typing import NotRequired
-
 from typing_extensions import TypedDict
 
-from streams.mirror.cutover.answers import HandoverAnswer, StepAnswer
+from streams.mirror.cutover.answers import HandoverAnswer, StepAnswer, TopicPromotion, TopicReversal
 from streams.mirror.cutover.plan import Plan
 from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.model.topic_rows import Direction
 from streams.mirror.stranded.model import Finding
 
-__all__ = ["Direction", "HandoverAnswer", "Plan", "StepAnswer"]
-
-
-class _Order(Direction):
-    topic: str
-    topics: list[str]
-    problems: list[str]
-    warnings: list[str]
-    notes: list[str]
-
-
-class NotCopied(TypedDict):
-    """The end of a source partition that its promoted topic lacks; null is unknown."""
-
-    topic: str
-    partition: int
-    from_offset: int | None
-    offsets: int | None
-
-
-class TopicPromotion(_Order):
-    """Whether mirror topics are normal topics now, and what they may lack."""
-
-    promoted: bool
-    not_copied: list[NotCopied]
-    restored: NotRequired[dict[str, dict[str, str]]]
-    """The settings that each topic has got back."""
-
-
-class UnreplicatedRange(TypedDict):
-    """Records that never reached the promoted topic; the end is exclusive."""
-
-    topic: str
-    partition: int
-    from_offset: int
-    to_offset: int
-    records: int
-
-
-class TopicReversal(_Order):
-    """Whether promoted topics are mirrored back now, and what stayed behind."""
-
-    reversed: bool
-    held_up: list[str]
-    """The `warnings` about topics whose mirror does not run yet."""
-    unreplicated: list[UnreplicatedRange]
-    settings: list[SettingChange]
+__all__ = ["Direction", "HandoverAnswer", "Plan", "StepAnswer", "TopicPromotion", "TopicReversal"]
 
 
 class SettingsWarnings(TypedDict):

@@ -25,6 +25,7 @@ from aiohttp import web
 
 from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import InvalidChangeError, LogError
+from streams.mirror.cutover.answers import REVERSAL
 from streams.mirror.cutover.commands import Order, promote, reverse, unreversed_topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.topic_rows import TopicRow
@@ -45,11 +46,6 @@ def add_cutover_routes(
     """Add the routes; `status` returns the mirror's rows on all nodes of the region."""
     region = mirror.inspector.region
 
-    def answer(order: Order, report: Json) -> web.Response:
-        return web.json_response(
-            {"topic": order.topic, "from": order.source, "to": region} | report
-        )
-
     async def on_promote(request: web.Request) -> web.Response:
         order = await _read_order(request, region)
         order = order._replace(confirm=partial(confirm_cutover, request, mirror))
@@ -68,7 +64,7 @@ def add_cutover_routes(
             report["notes"] += restoration.notes
             report["warnings"] += restoration.warnings
             report["warnings"] += await _lift_fence(mirror, report["topics"])
-        return answer(order, report)
+        return web.json_response(report)
 
     async def on_settled(request: web.Request) -> web.Response:
         source = request.query.get("from", "")
@@ -88,7 +84,7 @@ def add_cutover_routes(
         order = order._replace(ends_cutover="cutover" in request.query)
         has_old_nodes = partial(_has_old_nodes, forwarder)
         report = await reverse(mirror.rule_store, mirror.reverser, order, rows, has_old_nodes)
-        return answer(order, report)
+        return web.json_response(REVERSAL.dump_python(report, mode="json"))
 
     app.router.add_post("/mirror/promote", on_promote)
     app.router.add_post("/mirror/reverse", on_reverse)

@@ -5,7 +5,7 @@ import contextlib
 
 from schemas.errors import LogError
 from streams.mirror.cutover.failback_ranges import ask_failback_ranges
-from streams.mirror.inspection.tables import COMPARE_S, equal_keys
+from streams.mirror.inspection.tables import COMPARE_S, equal_keys, retained_since_ms
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.seams import Before
 from streams.web.answers.mirror_offsets import CopyProgress, EqualRange
@@ -69,7 +69,8 @@ async def _compare_tables(mirror: Mirror, source: str, row: CopyProgress) -> Non
 
     if not await is_idle():
         return
-    keys = await equal_keys(inspector, source, tp)
+    since_ms = await retained_since_ms(inspector, source, row["topic"])
+    keys = await equal_keys(inspector, source, tp, since_ms)
     if not await is_idle():
         return
     row["has_failed_back"] = True

@@ -54,7 +54,7 @@ MIRRORING: Final = (
     ),
     Mutant(  # found in the real code
         "mirror: a promotion waits two seconds, not for the transactions in flight",
-        "streams.mirror.cutover.commands:promote",
+        "streams.mirror.cutover.commands:_store_promotion",
         "await settle()",
         "await asyncio.sleep(2)",
     ),
