@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import copy
+import json
 
 from confluent_kafka.admin import (
     AclBinding,
@@ -17,6 +18,7 @@ from connectors.acls import Acl, Resource
 from connectors.embedded.host import free_port
 from schemas.errors import NodeError
 from streams.mirror.status.readiness import readiness
+from tests.harness.described import published
 from tests.harness.mirror_regions import RefusedError, Region
 from tests.harness.mirror_run import IDENTITY, TwoClusters
 from tests.harness.oracles.round_trip import RoundTrip
@@ -138,11 +140,13 @@ class RealRegions:
 
     async def post(self, region, path, body=None):
         try:
-            return self._regions[region].ask(path, body)
+            answer = self._regions[region].ask(path, body)
         except RefusedError as error:
             raise NodeError(f"{path}: {error}", status=error.status) from None
         except OSError as error:
             raise NodeError(f"{path}: {error}") from None
+        published().check_success("GET" if body is None else "POST", path, json.dumps(answer))
+        return answer
 
     async def readiness(self):
         path = "/mirror/readiness?scope=region"

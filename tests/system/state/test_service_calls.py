@@ -286,5 +286,5 @@ async def test_answers_match_the_openapi_description(regions):
     await check(200, graph_path)
     await check(200, graph_path, {}, None, "DELETE")
 
-    # The simulation checks the answers of the mirror.
+    # For the others, see tests/simulation/test_mirror_answers.py.
     assert not [path for _, path in description.unchecked if not path.startswith("/mirror")]

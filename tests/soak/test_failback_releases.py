@@ -1,0 +1,61 @@
+"""A failback during an upgrade: a region or the command still runs release 0.4.0."""
+
+from functools import partial
+
+import pytest
+
+from tests.harness.mirror_run import IDENTITY, running_clusters
+from tests.harness.releases import FIFTH, unpack_release
+
+FLOW = f"""{IDENTITY}
+topics = orders, accounts
+groups = billing
+emit.heartbeats.enabled = false
+emit.checkpoints.enabled = true
+sync.group.offsets.enabled = true
+"""
+BACK = FLOW + "A->B.enabled = false\nB->A.enabled = true"
+
+
+def write(kafka, value, *keys):
+    kafka.write("orders", [(None, value)])
+    kafka.write("accounts", [(key, value) for key in keys])
+
+
+def table(kafka):
+    return {record.key: record.value for record in kafka.records("accounts")[0]}
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("old_parts", ["home", "survivor", "command", "home survivor"])
+def test_stranded_records_are_replayed_once(tmp_path, old_parts):
+    prefixes = dict.fromkeys(("home", "survivor", "command"), ())
+    prefixes |= dict.fromkeys(old_parts.split(), unpack_release(FIFTH, tmp_path).prefix)
+    with running_clusters(tmp_path) as clusters:
+        mirror = partial(clusters.dwcp, "mirror", prefix=prefixes["command"])
+        clusters.a.create("orders", 1)
+        clusters.a.create("accounts", 1, {"cleanup.policy": "compact"})
+        write(clusters.a, b"old", b"x", b"y", b"z")
+        clusters.a.commit("billing", "orders", 1)
+        with clusters.mirror_run(clusters.properties(FLOW), prefix=prefixes["survivor"]) as run:
+            run.until(lambda: run.get("/mirror/readiness")["verdict"] == "ready", "the standby")
+            forced = ("--from=a", "--to=b", "--force", "--url", run.url)
+            mirror("promote", "*", *forced)
+            mirror("failover", "--all", *forced)
+            write(clusters.a, b"stranded", b"x", b"y")
+            write(clusters.b, b"away", b"x")
+            clusters.b.commit("billing", "orders", max(clusters.b.read("orders")[0]) + 1)
+
+            with clusters.mirror_run(clusters.properties(BACK), prefix=prefixes["home"]) as back:
+                back.until(lambda: len(back.get("/mirror")["topics"]) >= 2, "B's topics")
+                urls = ("--url", back.url, "--source-url", run.url)
+                replay = ("--stranded=replay", f"--stranded-file={tmp_path}/stranded.jsonl")
+                report = mirror("cutover", "*", "--from=b", "--to=a", "--wait=90", *replay, *urls)
+
+        assert (report["step"], report["reversed"]) == ("done", True)
+        assert ("proof" in report) == (old_parts != "command")
+        assert clusters.b.values("orders") == [b"old", b"away", b"stranded"]
+        unread = clusters.a.unread("billing", "orders")[0]
+        assert [record.value for record in unread.values()] == [b"stranded"]
+        assert table(clusters.a) == table(clusters.b)
+        assert table(clusters.a) == {b"x": b"away", b"y": b"stranded", b"z": b"old"}
