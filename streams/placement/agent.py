@@ -225,6 +225,7 @@ async def decide_on(placements: Placements, placing: Placing, name: str) -> Reco
         "graph": graph,
         "regions": placing.regions,
         "rates": rates.rows,
+        "limits": rates.limits,
         "measured": rates.measured,
         "assumed_links": placed["assumed_links"] if placed else None,
         "placed": placed["assignment"] if placed else {},
@@ -365,8 +366,9 @@ async def _rates_for(placing: Placing, graph: Record, *, is_submitted: bool) -> 
     earlier = {
         link: rate for link, answer in answers.items() if (rate := answer.last_measured_bytes_s)
     }
-    limits = {link: rate for link, answer in answers.items() if (rate := answer.limit_bytes_s)}
-    return link_rates(forecasts, capacities, time.time_ns() // 1_000_000, earlier, limits)
+    limits = [(*link, rate) for link, answer in answers.items() if (rate := answer.limit_bytes_s)]
+    rates = link_rates(forecasts, capacities, time.time_ns() // 1_000_000, earlier)
+    return rates._replace(limits=limits)
 
 
 async def _recent_forecasts(log_: Log) -> list[Record]:

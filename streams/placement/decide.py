@@ -32,8 +32,8 @@ def decide(request: Mapping[str, Any]) -> Record | None:
             `rates`, rows of from, to, bytes per second; `placed`, region of each task that runs;
             `is_moving`, a rebalance is under way; `rebalance_above`, the overhead that begins
             one; `now_ms`. Optionally `down`, regions that no task enters or leaves unless it is
-            pinned; `measured`, the links whose rates are; and the last placement's `figures` and
-            `assumed_links`.
+            pinned; `measured`, the links whose rates are; `limits`, rows like `rates`; and the last
+            placement's `figures` and `assumed_links`.
 
     Returns:
         A `Placement`; None when the tasks and the figures stay.
@@ -44,7 +44,7 @@ def decide(request: Mapping[str, Any]) -> Record | None:
     graph = from_record(request["graph"])
     regions = regions_of(graph, request["regions"])
     check_regions(graph, regions)
-    links = Links.measured(request["rates"])
+    links = Links.measured(request["rates"]).limited_to(request.get("limits", ()))
     placed = request["placed"]
     if down := {region.name for region in regions}.intersection(request.get("down", ())):
         after = _plan_around(graph, regions, links, request, down)

@@ -140,6 +140,14 @@ class Links:
         mean = sum(known.values()) / len(known) if known else DEFAULT_BYTES_PER_S
         return cls(mean, known)
 
+    def limited_to(self, limits: Iterable[tuple[str, str, float]]) -> "Links":
+        """Cap single links. A limit says nothing about the others, or about the way back."""
+        rates = dict(self.bytes_per_s)
+        for source, target, limit in limits:
+            rate = rates.get((source, target), self.default_bytes_per_s)
+            rates[source, target] = min(rate, limit)
+        return Links(self.default_bytes_per_s, rates)
+
     def seconds_per_byte(self, regions: Sequence[Region]) -> list[list[float]]:
         """Return the cost of each link by the regions' indexes."""
         return [

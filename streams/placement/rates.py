@@ -13,10 +13,15 @@ _MBIT_BYTES: Final = 125_000
 
 
 class LinkRates(NamedTuple):
-    """Rows of from, to and bytes per second, and the links that were measured lately."""
+    """Rows of from, to and bytes per second, and the links that were measured lately.
+
+    Attributes:
+        limits: Rows of configured rates. A probe that ends at one leaves no measurement.
+    """
 
     rows: list[tuple[str, str, float]]
     measured: list[Link]
+    limits: Sequence[tuple[str, str, float]] = ()
 
 
 def link_rates(
@@ -24,16 +29,14 @@ def link_rates(
     capacities: Mapping[Link, Capacity | None],
     now_ms: int,
     last_measured: Mapping[Link, float] | None = None,
-    limits: Mapping[Link, float] | None = None,
 ) -> LinkRates:
-    """Choose each link's rate. One with no limit and no measurement either way is left out.
+    """Choose each link's rate. A link that was never measured in either direction is left out.
 
     Args:
         forecasts: The stored ones. One that has expired is still the best assumption.
         capacities: What a running node knows. A lower bound can only raise an assumption.
         now_ms: Unix time.
         last_measured: What that node remembers, for links whose stored forecast was not read.
-        limits: Its configured rates. A probe that ends at one leaves no measurement.
     """
     rates = dict(last_measured or {})
     measured: set[Link] = set()
@@ -53,9 +56,6 @@ def link_rates(
     for link, capacity in known.items():
         if capacity.bytes_s > rates.get(link, typical):
             rates[link] = capacity.bytes_s
-    for (source, target), limit in (limits or {}).items():
-        assumed = rates.get((target, source), typical)
-        rates[source, target] = min(limit, rates.get((source, target), assumed))
     back = {(target, source): rate for (source, target), rate in rates.items()}
     rows = [(*link, rate) for link, rate in sorted((back | rates).items())]
     return LinkRates(rows, sorted(measured))

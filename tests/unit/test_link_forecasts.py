@@ -13,6 +13,7 @@ from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.forecast.agent import follow_samples, learn, restore
 from streams.forecast.links import LinkForecasts
+from streams.placement.graph import Links
 from streams.placement.rates import link_rates
 from tests.harness.forecasts import link_sample
 from tests.harness.waiting import until
@@ -179,11 +180,10 @@ async def test_a_log_that_is_away_for_a_moment_costs_only_that_moment() -> None:
         await asyncio.gather(reading, return_exceptions=True)
 
 
-@pytest.mark.parametrize(
-    ("earlier", "rate"), [({}, 5e6), ({("a", "b"): 9e7}, 5e6), ({("a", "b"): 1e6}, 1e6)]
-)
-def test_placement_assumes_no_more_than_a_links_rate_limit(earlier, rate):
-    rates = link_rates([], {("a", "b"): None}, 0, earlier, limits={("a", "b"): 5e6})
+def test_a_rate_limit_caps_only_its_own_link():
+    links = Links.measured([("a", "b", 9e6), ("b", "a", 9e6), ("a", "c", 3e6)])
 
-    assert ("a", "b", rate) in rates.rows
-    assert rates.measured == []
+    limited = links.limited_to([("a", peer, 5e6) for peer in "bcd"])
+
+    assert limited.bytes_per_s == {**links.bytes_per_s, ("a", "b"): 5e6, ("a", "d"): 5e6}
+    assert limited.default_bytes_per_s == 7e6
