@@ -122,19 +122,9 @@ class StrandedRecords:
         self.proof.tables = tables
         accept = f"so {report.source} is not ready until `dwcp mirror resume` accepts that"
         warnings = [f"{name}: the tables differ, {accept}" for name in tables.different]
-        undiverged = {*tables.undiverged}
-        warnings += (
-            f"{name}: the tables were not compared ({reason}), {accept}"
-            for name, reason in tables.unknown.items()
-            if name not in undiverged
-        )
-        if undiverged:
-            name = tables.undiverged[0]
-            more = f" and {len(undiverged) - 1:,} more" if len(undiverged) > 1 else ""
-            warnings.append(
-                f"{name}{more}: the tables were not compared ({tables.unknown[name]}), but nothing "
-                "was stranded there"
-            )
+        for reason in dict.fromkeys(tables.unknown.values()):
+            names = ", ".join(name for name in tables.unknown if tables.unknown[name] == reason)
+            warnings.append(f"{names}: the tables were not compared ({reason}), {accept}")
         report.warn(warnings)
 
     def _check_appended(self, plan: Plan, report: Report, planned: Stranded) -> None:

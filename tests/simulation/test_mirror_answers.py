@@ -5,6 +5,7 @@ import json
 from streams.web import openapi
 from tests.harness.described import Description
 from tests.harness.simulated.lost_region import Loss
+from tests.harness.simulated.planned_move import drill
 
 TOPIC = {"from": "east", "topic": "t"}
 # These need the console's server; network/test_console_mirror.py checks them.
@@ -22,7 +23,6 @@ READS = (
     f"/repeats?from=east&{RANGE}&target=t&target_from=0&target_to=2",
 )
 CHANGES = (
-    ("/drill", {"from": "east"}),
     ("/fence", {"region": "west", "topics": ["t"], "lift": True}),
     ("/forget-acls", {}),
     ("/pause", TOPIC),
@@ -41,6 +41,7 @@ async def test_a_round_trip_has_each_answer_checked(mirrors, monkeypatch, tmp_pa
     loss.write("east", "home")
     assert await loss.verdict() == "ready"
 
+    await drill(mirrors)
     for path in READS:
         await loss.post("west", "/mirror" + path)
     for path, body in CHANGES:

@@ -7,6 +7,7 @@ import pytest
 
 from streams import topics
 from streams.mirror.inspection import tables
+from tests.harness.acls import acls
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_commands import verify
@@ -266,24 +267,13 @@ async def test_a_choice_for_another_topic_keeps_the_earlier_ones(loss):
 async def test_tables_that_were_not_compared_are_not_ready_until_accepted(loss, monkeypatch, limit):
     monkeypatch.setattr(f"streams.mirror.{limit}", 0)
     await loss.begin("x=old", COMPACTED)
-    await loss.lose("y=lost", "z=away")
-
-    report = await loss.come_back(stranded="replay")
-
-    assert [*report.proof.tables.unknown] == ["t/0"]
-    assert await loss.verdict() == "at risk"
-    await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
-    assert await loss.verdict() == "ready"
-
-
-async def test_a_large_table_without_stranded_records_stays_ready(loss, monkeypatch):
-    monkeypatch.setattr("streams.mirror.inspection.tables.KEYS_MAX", 0)
-    await loss.begin("x=old", COMPACTED)
     await loss.lose("", "z=away")
 
     report = await loss.come_back()
 
     assert [*report.proof.tables.unknown] == ["t/0"]
+    assert await loss.verdict() == "at risk"
+    await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
     assert await loss.verdict() == "ready"
 
 
@@ -305,7 +295,6 @@ async def test_tables_with_stranded_records_are_compared_first_and_several_at_on
 
     assert "t/0" in proof.equal
     assert 50 < len(proof.equal) < 81 == len(proof.equal) + len(proof.unknown)
-    assert await loss.verdict() == "ready"
 
 
 async def test_merge_is_stored_so_that_release_0_4_0_reads_it(loss):
@@ -323,3 +312,107 @@ async def test_merge_is_stored_so_that_release_0_4_0_reads_it(loss):
     assert loss.read("west") == "a x=away y=lost"
     assert stored("east", topics.SETTINGS, b"mirror-cutover/", "stranded") == {None}
     assert stored("west", topics.MIRROR, b'["failback/east", "t"', "choice") == {"replay"}
+
+
+async def create_in_outage(loss, settings):
+    """Lose east, while west gets the topic `new` and a second partition of `t`."""
+
+    def create():
+        loss.kafka["west"].create("new", 1, settings)
+        loss.kafka["west"].write("new", [(b"k", b"away"), (b"l", b"away")])
+        loss.regions.west.grow("t", 2)
+        loss.write("west", "k=away l=away", 1)
+
+    await loss.begin("x=old", settings, billing=1)
+    await loss.lose("", "z=away", meanwhile=create)
+    if not loss.is_direct:
+        await loss.post("east", "/mirror", {"from": "west", "topic": "new", "same_name": True})
+    await pause_s(10)
+
+
+@pytest.mark.parametrize(("topic", "partition"), [("t", 1), ("new", 0)])
+async def test_the_proof_covers_tables_from_the_outage(loss, topic, partition):
+    await create_in_outage(loss, COMPACTED)
+    await wait_for_consumers(loss)
+    log = loss.regions.east._partition(topic, partition)
+    log.records = [record for record in log.records if record.key != b"k"]
+
+    report = await loss.come_back()
+
+    assert report.proof.tables.different == [f"{topic}/{partition}"]
+    assert await loss.verdict() == "at risk"
+
+
+@pytest.mark.parametrize("settings", [{}, COMPACTED])
+async def test_a_topic_from_the_outage_is_fenced_and_its_stray_writes_are_replayed(loss, settings):
+    for region in ("east", "west"):
+        await loss.add_acls(region, acls("shop WRITE topic t") | acls("shop WRITE topic new"))
+    await create_in_outage(loss, settings)
+    await wait_for_consumers(loss, stranded="replay")
+    assert await loss.acls("east") >= acls("deny shop WRITE topic new")
+    for region, value in (("east", b"stray"), ("west", b"later")):
+        loss.kafka[region].write("new", [(value, value)])
+        await pause_s(8)
+    loss.catch_up("west", "billing", "new")
+
+    assert (await loss.come_back()).ok
+
+    assert loss.regions.west.values("new", 0) == "away away later stray"
+    unread = loss.kafka["east"].unread("billing", "new")[0]
+    assert [record.value for record in unread.values()] == [b"stray"]
+    assert await loss.verdict() == "ready"
+
+
+async def test_a_stray_write_in_a_topic_that_was_lost_is_replayed(loss):
+    loss.kafka["east"].create("kept", 1, {})
+    loss.kafka["east"].write("kept", [(b"key", b"value")])
+    await loss.begin("a", billing=1)
+    await loss.lose("", "b", meanwhile=partial(loss.regions.east.delete, "t"))
+    await wait_for_consumers(loss, ("east", "X"), ("west", "c"), stranded="replay")
+
+    assert (await loss.come_back()).ok
+
+    assert (loss.read("west"), loss.read("east", "billing")) == ("a b c X", "X")
+    assert await loss.verdict() == "ready"
+
+
+async def test_nothing_is_appended_while_a_forgotten_producer_writes(loss):
+    async def produce():
+        while True:
+            sent.append(f"X{len(sent)}")
+            loss.write("east", sent[-1])
+            await pause_s(0.5)
+
+    sent = []
+    await loss.begin("a", billing=1)
+    await loss.lose("S", "b")
+    await wait_for_consumers(loss, stranded="replay")
+    command = await loss.planned()
+    producer = loss.regions.run(produce())
+    await command.run(30)
+    assert command.report.waiting == ["producers write to t in east: stop them"]
+    assert (await loss.planned()).report.problems == command.report.waiting
+    assert loss.read("west") == "a b"
+    producer.cancel()
+
+    assert (await loss.come_back()).ok
+
+    assert loss.read("east", "billing").split() == ["S", *sent]
+    assert await loss.verdict() == "ready"
+
+
+async def test_a_survivor_that_is_lost_before_the_replay_becomes_a_standby_by_force(loss):
+    await loss.begin("a", billing=1)
+    await loss.lose("S", "b")
+    await wait_for_consumers(loss, stranded="replay")
+    forced = {"from": "west", "force": True}
+    await loss.post("east", "/mirror/promote", forced | {"topic": "*"})
+    await loss.post("east", "/mirror/failover", {"group": "billing", "force": True})
+    loss.write("east", "c")
+    order = {"from": "east", "topic": "*"}
+    assert not (await loss.post("west", "/mirror/reverse", order))["reversed"]
+
+    assert (await loss.post("west", "/mirror/reverse", order | {"force": True}))["reversed"]
+
+    assert await loss.verdict() == "at risk"
+    assert (loss.read("east", "billing"), loss.read("west")) == ("S b c", "a b c")

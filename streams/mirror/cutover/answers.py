@@ -86,17 +86,11 @@ class HandoverAnswer(BaseModel):
 
 
 class TableProof(BaseModel):
-    """The compacted partitions of a failback, as `topic/number`.
-
-    Attributes:
-        unknown: Why each of these was not compared.
-        undiverged: Those of them whose logs give no reason to differ.
-    """
+    """The compacted partitions of a failback, as `topic/number`; `unknown` has the reasons."""
 
     equal: list[str] = []
     different: list[str] = []
     unknown: dict[str, str] = {}
-    undiverged: list[str] = []
 
 
 class StepAnswer(BaseModel):

@@ -108,7 +108,7 @@ class Coordinator:
         answer = StepAnswer(warnings=[])
         is_reconciled = record.failback and record.stranded is not Choice.KEEP
         if step is Step.PROMOTE and is_reconciled and not (record.waiting or self._promoted):
-            reversals = await node.failback.reversals(self._source, record.failback)
+            reversals = await node.failback.all_reversals(self._source, record.topics)
             answer.tables = await prove_tables(
                 node.log, node.inspector, node.rule_store, self._source, reversals
             )
@@ -140,9 +140,9 @@ class Coordinator:
         if is_early and not self._promoted:
             return await return_groups(node, self._source, record.moved)
         if step is Step.RECONCILE and self._request.reconciled:
-            await node.failback.finish(self._source, record.failback, self._request.unequal)
+            await node.failback.finish(self._source, record.topics, self._request.unequal)
         elif step is Step.RECONCILE and not record.waiting:
-            await node.failback.store_strays(self._source, record.failback)
+            await node.failback.store_strays(self._source, record.topics)
         if step is Step.GRANT and not record.waiting:
             await self._grant(record)
             return await self._fail_back_rules(record)

@@ -18,7 +18,7 @@ from streams.mirror.inspection.inspector import LogRange, Page, bounds_of, or_ra
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import policies, replay_overrides
-from streams.mirror.model.seams import COPIED_WHOLE, Reversal, ReversedPartition, StrayWrites
+from streams.mirror.model.seams import Reversal, ReversedPartition, StrayWrites
 from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import begun_reversal, due_reversal
@@ -112,6 +112,29 @@ class Failback:
             or due_reversal(reversal, reversal[:2], 0, position)
         }
 
+    async def all_reversals(self, source: str, topics: Collection[str]) -> dict[str, Reversal]:
+        """Add an empty one for each topic that was copied whole, such as one from the outage.
+
+        Such a reversal is stored only once it has stray writes, or tables that differ.
+        """
+        reversals = await self.reversals(source, topics)
+        if not (others := sorted({*topics} - reversals.keys())):
+            return reversals
+        positions = await self._reverser.positions(source)
+        with_seam = {name for (name, _), position in positions.items() if position.seam}
+        for name, topic_id, *_ in await self._log.describe_topics(others):
+            position = positions.get((name, 0))
+            if position and position.ids[1] == topic_id and name not in with_seam:
+                earlier = self._store.rules.reversals.get(f"{source}/{name}")
+                reversals[name] = Reversal(
+                    *position.ids,
+                    partitions=[],
+                    planned_ms=earlier.planned_ms if earlier else 0,
+                    was_standby=earlier is None or earlier.was_standby,
+                    is_standby=True,
+                )
+        return reversals
+
     async def extend(
         self, plan: Plan, returning: Returning, searched: Collection[str], *, is_first: bool
     ) -> dict[str, Reversal]:
@@ -120,7 +143,8 @@ class Failback:
         The `searched` topics are read for new stray writes.
         """
         source = plan.source
-        reversals = await self.reversals(source, {*plan.failback} - {*plan.unreversed})
+        reversals = await self.all_reversals(source, {*plan.topics} - {*plan.unreversed})
+        stored = dict(reversals)
         positions = await self._reverser.positions(source) if plan.unreversed else {}
         turns = asyncio.Semaphore(TOPICS_AT_ONCE)
 
@@ -137,10 +161,11 @@ class Failback:
                     plan.open_in_target.append(str(error))
                 except InvalidChangeError as error:
                     plan.problems.append(str(error))
-                if name in reversals:
+                if name in reversals and (name in plan.failback or reversals[name].partitions):
                     await self._compare_topic(plan, name, reversals[name], is_first=is_first)
 
-        await asyncio.gather(*map(add_topic, plan.failback))
+        await asyncio.gather(*map(add_topic, plan.topics))
+        plan.problems += await self._still_straying(plan, stored, reversals)
         plan.divergences.sort(key=lambda divergence: divergence.place)
         _add_unreplayable(plan, await self.expired(reversals))
         self._paged = None
@@ -176,7 +201,7 @@ class Failback:
     async def store_strays(self, source: str, topics: Collection[str]) -> None:
         """Store the stray writes so far: the survivor confirms them before it appends."""
         changed = {}
-        for name, reversal in (await self.reversals(source, topics)).items():
+        for name, reversal in (await self.all_reversals(source, topics)).items():
             if (extended := await self._with_strays(source, name, reversal)) != reversal:
                 changed[f"{source}/{name}"] = extended
         await self._store.save_reversals(changed)
@@ -195,10 +220,10 @@ class Failback:
 
     async def _with_strays(self, source: str, name: str, reversal: Reversal) -> Reversal:
         topic = described(await self._log.inspect_topics([name]), name)
-        unplanned = COPIED_WHOLE._replace(is_added=bool(reversal.partitions))
-        added = [unplanned] * (topic.info.partition_count - len(reversal.partitions))
         partitions = []
-        for number, partition in enumerate((*reversal.partitions, *added)):
+        for number, partition in enumerate(
+            reversal.covering(topic.info.partition_count).partitions
+        ):
             origin = Origin(source, name, number)
             strays = await find_stray_writes(self._reverser.translator, origin, topic)
             partitions.append(partition._replace(strays=(*partition.strays, *strays)))
@@ -208,7 +233,7 @@ class Failback:
     async def _paged_reversal(self, source: str, topic: str, rows: Status) -> Reversal:
         """Find the stranded offsets ourselves: a request must not be able to read any others."""
         if self._paged is None or self._paged[0] != (source, topic) or self._paged[1] < now_s():
-            reversal = (await self.reversals(source, [topic])).get(topic)
+            reversal = (await self.all_reversals(source, [topic])).get(topic)
             if topic in (await self.returning(source, topic, await rows())).unreversed:
                 positions = await self._reverser.positions(source)
                 reversal = (await self._reverser.plan(source, topic, positions)).reversal
@@ -285,8 +310,20 @@ class Failback:
                 row["topic"]
             )  # else the mirror writes some partitions
         }
+        return [_stop_producers(name, plan.target) for name in sorted(written)]
+
+    async def _still_straying(
+        self, plan: Plan, stored: Mapping[str, Reversal], searched: Mapping[str, Reversal]
+    ) -> list[str]:
+        """A group would read twice whatever such a producer writes after the first append."""
+        with_new_strays = sorted(name for name in stored if searched[name] != stored[name])
+        if not with_new_strays:
+            return []
+        await asyncio.sleep(QUIET_S)
         return [
-            f"producers write to {name} in {plan.target}: stop them" for name in sorted(written)
+            _stop_producers(name, plan.target)
+            for name in with_new_strays
+            if await self._with_strays(plan.source, name, stored[name]) != searched[name]
         ]
 
     async def _add_commits(self, plan: Plan) -> None:
@@ -294,6 +331,10 @@ class Failback:
             for divergence in plan.divergences:
                 if divergence.tp in offsets:
                     divergence.commits[group] = offsets[divergence.tp]
+
+
+def _stop_producers(topic: str, region: str) -> str:
+    return f"producers write to {topic} in {region}: stop them"
 
 
 def _divergences(topic: str, reversal: Reversal) -> Iterator[Divergence]:

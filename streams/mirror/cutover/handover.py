@@ -138,8 +138,14 @@ class Handovers:
         return sorted(name for name in names if not self._rules.source_of(name))
 
     async def _answer_reversal(self, peer: str, query: Json) -> Json:
-        reversal = self._rules.reversals.get(f"{peer}/{query['topic']}")
-        return {"reversal": reversal and reversal.to_json()}
+        name = str(query["topic"])
+        reversal = self._rules.reversals.get(f"{peer}/{name}")
+        rule = rule_for(self._rules.of(peer), name)
+        return {
+            "reversal": reversal and reversal.to_json(),
+            "is_mirrored": self._rules.source_of(name) == peer,
+            "schema_ids": rule is not None and rule.schema_ids,
+        }
 
     async def _answer_handover(self, peer: str, query: Json) -> Json:
         name = str(query["topic"])

@@ -105,7 +105,7 @@ class Planner:
         """Return the ACLs that would stop producers here during a failback, but not the mirror."""
         plan = self.plan
         policy = await self.policy(self._region)
-        topics = sorted({*plan.failback}.intersection(await self._node.log.list_topics()))
+        topics = sorted(self._topics.intersection(await self._node.log.list_topics()))
         fence = plan_fence(policy, topics, plan.producers, self._hints)
         open_to_all = {acl.name for acl in fence.acls if denies_everyone(acl)}
         acls = [a for a in fence.acls if a.name not in open_to_all and a not in policy.stored]
@@ -137,7 +137,7 @@ class Planner:
         if plan.stranded is Choice.KEEP:
             return []
         if is_first or (plan.step and plan.step.follows(Step.CONSUMERS)):
-            return plan.failback
+            return plan.topics
         return [
             row["topic"]
             for row in topics
@@ -231,7 +231,7 @@ class Planner:
         elif row["state"] in (STOPPED, PAUSED, DOWN) and row["cause"] != Cause.PROMOTED:
             plan.problems.append(f"topic {name} is {row['state']}: {row['reason']}")
         warnings = risks(row)
-        if name in plan.failback and plan.stranded is not Choice.KEEP:
+        if (name in plan.failback or reversal) and plan.stranded is not Choice.KEEP:
             resolved = {Cause.UNREPLICATED_RECORDS}
             if reversal and _lists_stray_writes(reversal, len(row["partitions"])):
                 resolved.add(Cause.FOREIGN_RECORDS)

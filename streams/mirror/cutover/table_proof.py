@@ -1,7 +1,6 @@
 """Compares a failback's compacted topics just before the promotion, while nobody writes.
 
 The applications wait meanwhile, so the time is bounded, and partitions that have diverged go first.
-Any other is an ordinary mirror: like that of a planned cutover, it needs no comparison to be ready.
 """
 
 import asyncio
@@ -31,15 +30,18 @@ async def prove_tables(
 ) -> TableProof:
     """Store the result with each reversal, where the new standby finds it; raises LogError."""
     topics = await log_.inspect_topics(sorted(reversals)) if reversals else {}
-    tables = {name: reversals[name] for name in reversals if is_compacted(described(topics, name))}
+    tables = {
+        name: reversals[name].covering(described(topics, name).info.partition_count)
+        for name in reversals
+        if is_compacted(described(topics, name))
+    }
     diverged: list[TopicPartition] = []
     undiverged: list[TopicPartition] = []
     for topic, reversal in tables.items():
         for number, partition in enumerate(reversal.partitions):
             (diverged if _has_diverged(partition) else undiverged).append((topic, number))
     proof = await _compare(inspector, source, diverged, undiverged)
-    proof.undiverged = [name for name in map(_name, undiverged) if name in proof.unknown]
-    in_doubt = {*proof.different, *proof.unknown}.difference(proof.undiverged)
+    in_doubt = {*proof.different, *proof.unknown}
     changed = {}
     for topic, reversal in tables.items():
         partitions = [

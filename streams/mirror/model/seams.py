@@ -145,6 +145,12 @@ class Reversal(NamedTuple):
         is_covered = self[:2] == ids and number < len(self.partitions)
         return self.partitions[number] if is_covered else None
 
+    def covering(self, partition_count: int) -> "Reversal":
+        """Add the partitions that were empty or missing when it was planned."""
+        unplanned = COPIED_WHOLE._replace(is_added=bool(self.partitions))
+        added = [unplanned] * (partition_count - len(self.partitions))
+        return self._replace(partitions=[*self.partitions, *added])
+
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
         return self._asdict() | {

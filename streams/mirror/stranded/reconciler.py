@@ -168,20 +168,30 @@ class Reconciler:
     async def _positions(self, home: str) -> dict[TopicPartition, Position]:
         return read_positions(home, await SlotReader(self._log, is_position_key).read())[0]
 
+    async def _rule(self, home: str, divergence: Divergence) -> Rule:
+        """Return how the home's records are copied; only a topic of both regions is compared."""
+        name = divergence.topic
+        key = f"{home}/{name}"
+        if not self._rules.source_of(name):
+            if key in self._rules.same_named or key in self._rules.taken_back:
+                return self._rules.rule_of(home, name) or Rule(home, name)
+            if divergence.stray:  # in a topic that was created here
+                reply = await self._inspector.queries.ask(home, "reversal", {"topic": name})
+                if reply.get("is_mirrored"):
+                    return Rule(home, name, same_name=True, schema_ids=reply["schema_ids"])
+        raise InvalidChangeError("topic", name, f"name one that was promoted here from {home}")
+
     async def _comparison(
         self, home: str, divergence: Divergence, positions: Mapping[TopicPartition, Position]
     ) -> Comparison:
         name, kept = divergence.topic, self._comparisons
         key = f"{home}/{name}"
-        is_from_home = key in self._rules.same_named or key in self._rules.taken_back
-        if not is_from_home or self._rules.source_of(name):
-            raise InvalidChangeError("topic", name, f"name one that was promoted here from {home}")
+        rule = await self._rule(home, divergence)
         topic = described(await self._log.inspect_topics([name]), name)
         if not may_be_same(divergence.survivor_id, topic.info.topic_id):
             raise InvalidChangeError("topic", name, "it was recreated: see `dwcp mirror status`")
         comparison = kept.pop(divergence.place, None)
         if comparison is None or not comparison.serves(divergence, topic):
-            rule = self._rules.rule_of(home, name) or Rule(home, name)
             position = positions.get(divergence.tp)
             reversal = begun_reversal(
                 self._rules.reversals.get(key), divergence.partition, position
