@@ -113,7 +113,8 @@ class StrandedRecords:
             outcomes = (o for finding in self._forecast.values() for o in finding.outcomes.values())
             planned = sum(o.groups[group].would_repeat for o in outcomes if group in o.groups)
             self.proof.duplicates[group] = Checked(planned=planned, actual=count)
-            text += f", and the plan had {planned:,}"
+            is_planned = count is not None and count <= planned
+            text += ", which the plan includes" if is_planned else f", and the plan had {planned:,}"
         if count != 0:
             report.warn([text])
 

@@ -416,3 +416,25 @@ async def test_a_survivor_that_is_lost_before_the_replay_becomes_a_standby_by_fo
 
     assert await loss.verdict() == "at risk"
     assert (loss.read("east", "billing"), loss.read("west")) == ("S b c", "a b c")
+
+
+async def test_verify_says_that_tables_in_doubt_are_equal(loss, monkeypatch):
+    monkeypatch.setattr("streams.mirror.cutover.table_proof.COMPARE_S", 0)
+    await loss.begin("x=old", COMPACTED)
+    await loss.lose("", "z=away")
+    await loss.come_back()
+    assert await loss.verdict() == "at risk"
+
+    ranges = await loss.post("west", "/mirror/ranges?from=east&topic=t")
+
+    (warning,) = ranges["partitions"][0]["known_differences"]
+    assert warning.startswith("t/0: the two tables are equal")
+
+
+async def test_duplicates_that_the_plan_announced_are_reported_as_planned(loss):
+    await loss.begin("a b", billing=1)
+    await loss.lose("S T", "c")
+
+    report = await loss.come_back(stranded="replay")
+
+    assert report.warnings == ["group billing may read 2 records again, which the plan includes"]

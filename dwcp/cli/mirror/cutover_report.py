@@ -75,7 +75,7 @@ def show_list(label: str, texts: Iterable[str], style: str = "") -> None:
     """Print the first lines of a list."""
     lines = [*texts]
     if len(lines) > SHOWN:
-        lines[SHOWN:] = [f"and {len(lines) - SHOWN:,} more: --json lists all"]
+        lines[SHOWN:] = [f"{len(lines) - SHOWN:,} more: --json lists all"]
     for line in lines:
         console.print(styled(label, style), visible(line))
 

@@ -152,11 +152,12 @@ def _rights_notes(result: FailoverReadiness) -> Iterator[str]:
 
 
 def _added_acl_notes(result: FailoverReadiness) -> Iterator[str]:
-    if result["vanished_acls"] or result["acl_doubts"]:
+    if result["vanished_acls"]:
         yield "restore these ACLs, or accept their loss with `dwcp mirror readiness --forget-acls`:"
     yield from map(vanished_text, result["vanished_acls"])
     for region, text in result["acl_doubts"].items():
-        yield f"grants and fences in {region} are not checked: {text}"
+        remedy = "if it is gone for good, run `dwcp mirror readiness --forget-acls`"
+        yield f"grants and fences in {region} are not checked: {text}; {remedy}"
 
 
 def _topic_notes(result: FailoverReadiness) -> Iterator[str]:

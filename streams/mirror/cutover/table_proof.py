@@ -6,19 +6,21 @@ The applications wait meanwhile, so the time is bounded, and partitions that hav
 import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
-from typing import Final
 
 from connectors.log import Log, TopicPartition
 from schemas.errors import LogError
 from streams.mirror.cutover.answers import TableProof
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.inspection.inspector import Inspector
-from streams.mirror.inspection.tables import COMPARE_S, equal_keys, retained_since_ms
+from streams.mirror.inspection.tables import (
+    COMPARE_S,
+    PARTITIONS_AT_ONCE,
+    equal_keys,
+    retained_since_ms,
+)
 from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.translation.translator import described, is_compacted
-
-PARTITIONS_AT_ONCE: Final = 4  # each takes a round trip, and holds its keys in memory
 
 
 async def prove_tables(

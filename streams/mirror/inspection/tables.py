@@ -6,20 +6,22 @@ region sums up its own table, and only the sums cross the link.
 
 import asyncio
 import contextlib
+import hashlib
 from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import read_records
 from connectors.log import TopicPartition
 from schemas.errors import LogUnavailableError, ResidencyError
-from streams.mirror.inspection.checksums import digest
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.model.retention import limit, limits_in_force
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.protocol.queries import Json
+from streams.mirror.registry.schema_ids import without_id
 
 QUERY: Final = "table"
 KEYS_MAX: Final = 500_000  # of one partition
 COMPARE_S: Final = 15.0  # for all tables of one request
+PARTITIONS_AT_ONCE: Final = 4  # each takes a round trip, and holds its keys in memory
 
 
 class TableSum(NamedTuple):
@@ -60,17 +62,23 @@ async def answer_table(inspector: Inspector, peer: str, query: Json) -> Json:
 
 
 async def _sum(inspector: Inspector, tp: TopicPartition, since_ms: float) -> TableSum:
-    hashes: dict[str, int] = {}
+    hashes: dict[bytes, bytes] = {}
     whole = await inspector.existing(LogRange(*tp, 0))
     async with contextlib.aclosing(inspector.batches(whole)) as batches:
         async for batch in batches:
             for record in read_records(batch):
-                hashed = digest(record._replace(record_time_ms=0, headers=()))
-                if record.key is None or record.value is None or record.record_time_ms < since_ms:
-                    hashes.pop(hashed.key, None)
+                if record.key is None:
+                    continue
+                key = _hash(without_id(record.key))  # each region may have its own schema ids
+                if record.value is None or record.record_time_ms < since_ms:
+                    hashes.pop(key, None)
                 else:
-                    hashes[hashed.key] = int(hashed.content, 16)
+                    hashes[key] = _hash(key + without_id(record.value))
             if len(hashes) > KEYS_MAX:
                 raise LogUnavailableError(f"it has over {KEYS_MAX:,} keys")
             await asyncio.sleep(0)  # hashing must not hold up heartbeats
-    return TableSum(len(hashes), sum(hashes.values()))
+    return TableSum(len(hashes), sum(map(int.from_bytes, hashes.values())))
+
+
+def _hash(data: bytes) -> bytes:
+    return hashlib.blake2b(data, digest_size=8).digest()

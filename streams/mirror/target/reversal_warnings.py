@@ -19,7 +19,7 @@ def warn_of_reversal(partition: Partition, planned: ReversedPartition) -> None:
         text = (
             f"{name} holds {planned.unreplicated:,} records that never reached {source}, at "
             f"offsets {planned.target} to {planned.target_end - 1}{tables}; "
-            "`dwcp mirror cutover --stranded` replays or skips them, and "
+            "`dwcp mirror cutover --stranded` replays or skips them; to leave them there instead, "
             "`dwcp mirror resume` clears this warning"
         )
         partition.clear_warnings(_is_unreplicated)
@@ -27,8 +27,8 @@ def warn_of_reversal(partition: Partition, planned: ReversedPartition) -> None:
     if planned.tables_in_doubt:
         text = (
             f"{TABLES_IN_DOUBT}, between {name} here and in {source}; "
-            "`dwcp mirror cutover --dry-run` lists them, and `dwcp mirror resume` clears this "
-            "warning"
+            "`dwcp mirror cutover --dry-run` lists any that do, `dwcp mirror verify` compares the "
+            "tables after a failback, and `dwcp mirror resume` clears this warning"
         )
         partition.warn(Problem(Cause.DELETES_MAY_BE_MISSING, text))
     if planned.first_skipped is not None:

@@ -5,8 +5,15 @@ import contextlib
 
 from schemas.errors import LogError
 from streams.mirror.cutover.failback_ranges import ask_failback_ranges
-from streams.mirror.inspection.tables import COMPARE_S, equal_keys, retained_since_ms
+from streams.mirror.groups.rounds import for_each
+from streams.mirror.inspection.tables import (
+    COMPARE_S,
+    PARTITIONS_AT_ONCE,
+    equal_keys,
+    retained_since_ms,
+)
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.problems import Problem
 from streams.mirror.model.seams import Before
 from streams.web.answers.mirror_offsets import CopyProgress, EqualRange
 
@@ -16,12 +23,16 @@ async def add_failback_checks(
 ) -> list[EqualRange]:
     """Return more ranges. A partition that fails or comes too late stays listed as not compared."""
     ranges: list[EqualRange] = []
+
+    async def check(row: CopyProgress) -> None:
+        with contextlib.suppress(LogError):
+            ranges.extend(await _check(mirror, source, row))
+
+    rows = [row for row in partitions if row.get("before") == Before.REVERSED]
+    rows.sort(key=lambda row: not row.get("known_differences"))  # those in doubt go first
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(COMPARE_S):
-            for row in partitions:
-                if row.get("before") == Before.REVERSED:
-                    with contextlib.suppress(LogError):
-                        ranges += await _check(mirror, source, row)
+            await for_each(rows, check, PARTITIONS_AT_ONCE)
     return ranges
 
 
@@ -78,3 +89,9 @@ async def _compare_tables(mirror: Mirror, source: str, row: CopyProgress) -> Non
     row["begins_at"] = None
     if keys is None:
         row["known_differences"].append("{}/{}: the two tables differ".format(*tp))
+        return
+    equal = "{}/{}: the two tables are equal: clear the warning with `dwcp mirror resume`"
+    row["known_differences"] = [
+        equal.format(*tp) if Problem.parse(text).is_table_doubt else text
+        for text in row["known_differences"]
+    ]
