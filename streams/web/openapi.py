@@ -7,6 +7,7 @@ names from `_MODULES`. Its description defaults to the first type's docstring.
 import functools
 import inspect
 import json
+import threading
 from pathlib import Path
 from typing import Any, Final
 
@@ -53,11 +54,17 @@ _TYPES: Final = {
     for name, answer in inspect.getmembers(module, inspect.isclass)
     if is_typeddict(answer) or BaseModel in answer.__mro__[1:]
 }
+_BUILDING: Final = threading.Lock()  # it parses source, which fails in two threads of Python 3.11
+
+
+def description() -> str:
+    """Return it as JSON. Built on demand, because it would slow every start of a node."""
+    with _BUILDING:
+        return _build()
 
 
 @functools.cache
-def description() -> str:
-    """Return it as JSON. Built on demand, because it would slow every start of a node."""
+def _build() -> str:
     document = yaml.safe_load(Path(__file__).with_suffix(".yaml").read_text())
     used_types: set[str] = set()
     for operations in document["paths"].values():

@@ -3,6 +3,8 @@
 import ast
 import json
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 from typing import Final
 
@@ -55,3 +57,14 @@ def test_every_reference_resolves_and_every_answer_type_is_used() -> None:
     bases = (getattr(answer, "__orig_bases__", ()) for answer in openapi._TYPES.values())
     assert unused <= {base.__name__ for of_answer in bases for base in of_answer} | {"LogSummary"}
     assert not [name for name in components["schemas"] if "__" in name], "two types share a name"
+
+
+def test_simultaneous_first_requests_share_one_description():
+    script = """
+from concurrent.futures import ThreadPoolExecutor
+from streams.web.openapi import description
+with ThreadPoolExecutor(3) as pool:
+    futures = [pool.submit(description) for _ in range(3)]
+print(len({id(future.result()) for future in futures}))
+"""
+    assert subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True) == "1\n"

@@ -81,7 +81,6 @@ class FlowPair:
 
 def submit_round_trips(pool, regions, seeds):
     """Return a future for each seed, by its application's name."""
-    published()  # building it parses source, which Python 3.11 cannot do in two threads at once
     outages = Outages(regions.lose_source_and_restart_target, regions.bring_source_back)
 
     def run(seed):
