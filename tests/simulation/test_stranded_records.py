@@ -438,3 +438,15 @@ async def test_duplicates_that_the_plan_announced_are_reported_as_planned(loss):
     report = await loss.come_back(stranded="replay")
 
     assert report.warnings == ["group billing may read 2 records again, which the plan includes"]
+
+
+async def test_an_original_whose_reversal_is_outdated_is_not_taken_for_a_new_topic(loss):
+    await create_in_outage(loss, {})
+    await wait_for_consumers(loss)
+    east = loss.regions.source
+    (empty,) = (await east.failback.all_reversals("west", ["new"])).values()
+    partitions = east.rules.reversals["west/t"].partitions
+    outdated = empty._replace(partitions=partitions, is_standby=False)
+    await east.rule_store.save_reversals({"west/new": outdated})
+
+    assert await east.failback.all_reversals("west", ["new"]) == {}

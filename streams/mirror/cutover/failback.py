@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from connectors.log import Log
+from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.commands import QUIET_S, Status, stored_reversals
 from streams.mirror.cutover.plan import STRANDED_EXPIRED, Plan, Step
@@ -123,9 +124,11 @@ class Failback:
         positions = await self._reverser.positions(source)
         with_seam = {name for (name, _), position in positions.items() if position.seam}
         for name, topic_id, *_ in await self._log.describe_topics(others):
+            earlier = self._store.rules.reversals.get(f"{source}/{name}")
+            if earlier and may_be_same(earlier.target_id, topic_id):
+                continue  # that one protects an original's retention, and must not be replaced
             position = positions.get((name, 0))
             if position and position.ids[1] == topic_id and name not in with_seam:
-                earlier = self._store.rules.reversals.get(f"{source}/{name}")
                 reversals[name] = Reversal(
                     *position.ids,
                     partitions=[],
@@ -221,9 +224,8 @@ class Failback:
     async def _with_strays(self, source: str, name: str, reversal: Reversal) -> Reversal:
         topic = described(await self._log.inspect_topics([name]), name)
         partitions = []
-        for number, partition in enumerate(
-            reversal.covering(topic.info.partition_count).partitions
-        ):
+        covering = reversal.covering(topic.info.partition_count)
+        for number, partition in enumerate(covering.partitions):
             origin = Origin(source, name, number)
             strays = await find_stray_writes(self._reverser.translator, origin, topic)
             partitions.append(partition._replace(strays=(*partition.strays, *strays)))
