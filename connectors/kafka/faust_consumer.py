@@ -65,6 +65,14 @@ class ConsumerThread(_Thread):  # type: ignore[misc,valid-type] # faust is untyp
     _create_worker_consumer = using(_Thread._create_worker_consumer, aiokafka=_CLIENTS)
     _create_client_consumer = using(_Thread._create_client_consumer, aiokafka=_CLIENTS)
 
+    def verify_event_path(self, now: float, tp: TP) -> None:
+        """Log slow processing, unless the partition's offset is being reset.
+
+        aiokafka asserts that it has a position, and another thread may reset that at any time.
+        """
+        with contextlib.suppress(AssertionError):
+            super().verify_event_path(now, tp)
+
     def _create_consumer(self, loop: Any) -> Any:
         consumer = super()._create_consumer(loop)
         consumer._isolation_level = "read_committed"  # Faust has no setting
