@@ -15,6 +15,7 @@ SECOND = "eba383a"  # reports version 0.1.0, as the first does
 THIRD = "cce596a"  # 0.2.0
 FOURTH = "4d0c8a2"  # 0.3.0
 FIFTH = "80026a5"  # 0.4.0
+SIXTH = "8f23c5ab"  # 0.5.0
 RELEASES = (FIRST, SECOND, THIRD, FOURTH, FIFTH)
 BEFORE_RULES_2 = (FIRST, SECOND, THIRD, FOURTH)
 
