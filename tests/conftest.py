@@ -1,14 +1,13 @@
 """Fixtures for all suites; helpers to import live in `tests/harness/`."""
 
 import os
-from functools import partial
 from unittest.mock import patch
 
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.harness.kafka import kafka_broker
-from tests.harness.kafka_versions import CHOSEN_KAFKA, jars_of
+from tests.harness.kafka_versions import CHOSEN_KAFKA, use_chosen_kafka
 
 __all__ = ["kafka_broker"]
 pytest_plugins = ["tests.harness.isolation", "tests.harness.skips"]
@@ -38,4 +37,4 @@ def pytest_configure(config) -> None:
         first = 10_000 + size * int(worker.removeprefix("gw"))
         patch("connectors.embedded.host._PORTS", (first, first + size)).start()
     if CHOSEN_KAFKA:
-        patch("connectors.embedded.launch.ensure_jars", partial(jars_of, CHOSEN_KAFKA)).start()
+        use_chosen_kafka()

@@ -7,6 +7,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.host import LOOPBACK
 from connectors.embedded.launch import Launch, prepared
 from connectors.embedded.process import GuardedProcess
@@ -61,6 +62,11 @@ class KafkaBroker:
         return f"{LOOPBACK}:{self.port}"
 
     @property
+    def kafka_version(self) -> str:
+        """The version of Kafka that runs, or will run, in `data_dir`."""
+        return BrokerFolder(self.data_dir).kafka_version()
+
+    @property
     def is_running(self) -> bool:
         """Whether the broker's process is there."""
         return self._process is not None and self._process.exit_code is None
@@ -81,8 +87,8 @@ class KafkaBroker:
             DiskSpaceError: Less than 512 MiB are free.
             JavaNotFoundError: There is no Java 17 or newer.
             JarDownloadError: Kafka's jars could not be had.
-            BrokerStartError: The folder is in use or cannot be written, the broker ended, or it
-                did not answer in time; with its last words.
+            BrokerStartError: The folder is in use, cannot be written or needs an unknown Kafka;
+                or the broker ended or did not answer in time, with its last words.
         """
         if self.is_running:
             return

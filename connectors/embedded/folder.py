@@ -4,11 +4,13 @@
 
     <root>/lock                held by the broker's process as long as it lives
     <root>/log/                Kafka's data; appears by a rename, once formatted
+    <root>/log/kafka-version   which Kafka formatted the data; DWCP 0.5.0 and earlier wrote none
     <root>/logs/server.log     Kafka's warnings and errors, rotated
     <root>/logs/console.log    what Java itself says; new at each start
     <root>/broker.properties, log4j2.properties
 """
 
+import os
 import re
 import shutil
 from dataclasses import dataclass
@@ -16,10 +18,13 @@ from pathlib import Path
 from typing import Final, Self
 
 from connectors.embedded.host import port_in_use
+from connectors.embedded.jars import EMBEDDED_VERSIONS, KAFKA_VERSION, UNRECORDED_VERSION
 from connectors.embedded.locks import is_locked
 from connectors.embedded.settings import DATA_NAME, LOG_SETTINGS_NAME, PROPERTIES_NAME
 from schemas.errors import BrokerStartError, DiskSpaceError, KafkaServerError, PortInUseError
 
+VERSION_NAME: Final = "kafka-version"
+_VERSION_BYTES_MAX: Final = 64
 _LAST_LINES: Final = 12
 _LINE_CHARS_MAX: Final = 240
 _TAIL_BYTES: Final = 16_384
@@ -89,6 +94,44 @@ class BrokerFolder:
             return ""
         found = re.search(r"^cluster\.id=(\S+)", text, re.MULTILINE)
         return found[1] if found else ""
+
+    def kafka_version(self, new_version: str | None = None) -> str:
+        """Return the version of Kafka to run in this folder.
+
+        The record also holds after an earlier DWCP ran a newer Kafka here: a broker keeps to the
+        formats of the cluster's `metadata.version`, which only an operator raises.
+
+        Args:
+            new_version: The version for a folder without data; `KAFKA_VERSION` if not given.
+
+        Raises:
+            BrokerStartError: The record cannot be read, or names no embedded version.
+        """
+        path = self.data_path / VERSION_NAME
+        try:
+            if not self.is_formatted:
+                return new_version or KAFKA_VERSION
+            with path.open("rb") as file:
+                recorded = file.read(_VERSION_BYTES_MAX).decode(errors="replace").strip()
+        except FileNotFoundError:
+            return UNRECORDED_VERSION
+        except OSError as error:
+            raise BrokerStartError(f"cannot read {path}: {error}") from error
+        if recorded not in EMBEDDED_VERSIONS:
+            raise BrokerStartError(
+                f"{path} says {recorded!r}, but this DWCP runs only Kafka "
+                f"{' and '.join(EMBEDDED_VERSIONS)}: use the DWCP that made the folder; if the "
+                f"file is damaged, delete it to open the data with Kafka {UNRECORDED_VERSION}"
+            )
+        return recorded
+
+    def finish_formatting(self, version: str) -> None:
+        """Move newly formatted data into place, together with the record of their version."""
+        with (self.formatting_path / VERSION_NAME).open("w", encoding="ascii") as file:
+            file.write(f"{version}\n")
+            file.flush()
+            os.fsync(file.fileno())  # else a power cut could leave data with an empty record
+        self.formatting_path.rename(self.data_path)
 
     def make(self) -> None:
         """Make what is missing of the folder, for this user's eyes only.

@@ -1,6 +1,6 @@
 """Kafka's jars in the user's cache: pinned, verified, whole or not there.
 
-`jars.lock` pins each jar by coordinates, size and SHA-256; the library jgo fetches it, from the
+`jars-VERSION.lock` pins each jar by coordinates, size and SHA-256; jgo fetches it, from the
 user's local Maven repository if it is there, else from the repositories that jgo's settings file
 names, else from its default one. A jar enters the folder by a rename after its hash was right,
 and the marker is written last: what a killed download leaves is taken up by the next one, and
@@ -21,9 +21,13 @@ from connectors.embedded.host import cache_folder, require_room
 from connectors.embedded.locks import locked
 from schemas.errors import JarDownloadError
 
-KAFKA_VERSION: Final = "4.4.0"
+KAFKA_VERSION: Final = "4.2.2"
+"""The version of new clusters. Kafka 4.3.0 to 4.4.0 lose transaction markers (KAFKA-20734)."""
+UNRECORDED_VERSION: Final = "4.4.0"
+"""The version for data that record none. DWCP 0.5.0 embedded it, and Kafka cannot be downgraded."""
+EMBEDDED_VERSIONS: Final = (KAFKA_VERSION, UNRECORDED_VERSION)
+"""Every version that a data folder may need, so none is ever removed."""
 MARKER_NAME: Final = "complete.json"
-_PINS_PATH: Final = Path(__file__).with_name("jars.lock")
 _THREAD_COUNT: Final = 4
 _ATTEMPT_COUNT: Final = 2
 _LOCK_TIMEOUT_S: Final = 600.0
@@ -56,21 +60,27 @@ Progress = Callable[[int, int | None, str], None]
 """Told how many are done, of how many (None: not known yet), and what was the last."""
 
 
-def read_pins(text: str | None = None) -> tuple[Jar, ...]:
-    """Read the pinned jars; of `jars.lock` if no text is given."""
-    lines = (_PINS_PATH.read_text("ascii") if text is None else text).splitlines()
+def pins_path(version: str) -> Path:
+    """Return the file that pins the jars of an embedded version."""
+    return Path(__file__).with_name(f"jars-{version}.lock")
+
+
+def read_pins(text: str | None = None, *, version: str = KAFKA_VERSION) -> tuple[Jar, ...]:
+    """Read the pinned jars; of `version` if no text is given."""
+    lines = (pins_path(version).read_text("ascii") if text is None else text).splitlines()
     rows = (line.split() for line in lines if line and not line.startswith("#"))
     return tuple(Jar(coordinates, int(size), digest) for coordinates, size, digest in rows)
 
 
-def jar_folder() -> Path:
-    """Return the folder in the user's cache that holds this version's jars."""
-    return cache_folder() / f"kafka-{KAFKA_VERSION}"
+def jar_folder(version: str = KAFKA_VERSION) -> Path:
+    """Return the folder in the user's cache that holds a version's jars."""
+    return cache_folder() / f"kafka-{version}"
 
 
 def ensure_jars(
     folder: Path | None = None,
     *,
+    version: str = KAFKA_VERSION,
     on_progress: Progress | None = None,
     fetch: Fetch | None = None,
     pins: Sequence[Jar] | None = None,
@@ -80,17 +90,18 @@ def ensure_jars(
 
     Args:
         folder: Where they are kept; the user's cache if not given.
+        version: One of `EMBEDDED_VERSIONS`.
         on_progress: Called as jars come in, never if all are there.
         fetch: Brings one jar; jgo if not given.
-        pins: The jars; those of `jars.lock` if not given.
+        pins: The jars; those of `version` if not given.
         should_stop: Asked between jars; True ends a download with `JarDownloadError`.
 
     Raises:
         JarDownloadError: One could not be fetched or verified, or the cache not be written.
         DiskSpaceError: There is no room for them.
     """
-    folder = jar_folder() if folder is None else folder
-    pins = read_pins() if pins is None else pins
+    folder = jar_folder(version) if folder is None else folder
+    pins = read_pins(version=version) if pins is None else pins
     report = on_progress or _ignore
     if not _is_complete(folder, pins):
         try:
@@ -148,7 +159,7 @@ def _complete(
         for done_count, jar in enumerate(_fetch_all(folder, missing, fetch, should_stop), start=1):
             report(done_count, len(missing), jar.file_name)
         unfinished = folder / f"{MARKER_NAME}.new"
-        unfinished.write_text(json.dumps({"kafka": KAFKA_VERSION, "jars": _marked(pins)}))
+        unfinished.write_text(json.dumps({"jars": _marked(pins)}))
         unfinished.replace(folder / MARKER_NAME)
 
 

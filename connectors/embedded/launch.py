@@ -12,7 +12,7 @@ from typing import Final
 
 from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.host import free_port, require_free_port, require_room
-from connectors.embedded.jars import ensure_jars
+from connectors.embedded.jars import KAFKA_VERSION, ensure_jars
 from connectors.embedded.java import Java, find_java
 from connectors.embedded.locks import try_lock
 from connectors.embedded.process import GuardedProcess
@@ -51,6 +51,8 @@ async def prepared(
     controller_port: int | None,
     settings: Mapping[str, str],
     more: Listener | None = None,
+    *,
+    new_version: str | None = None,
 ) -> AsyncIterator[Launch]:
     """Prepare a folder and hold its lock while the block starts the broker.
 
@@ -60,6 +62,7 @@ async def prepared(
         controller_port: Where the node talks to itself; None takes a free one.
         settings: Kafka's settings over our defaults.
         more: A second way in for clients.
+        new_version: Which Kafka formats a new folder; see `BrokerFolder.kafka_version`.
 
     Raises:
         ConfigError: A setting is not the caller's to choose.
@@ -79,25 +82,28 @@ async def prepared(
         require_free_port(port)
         if controller_port is not None:
             require_free_port(controller_port)
-        jars = await fetched_jars()
+        version = folder.kafka_version(new_version)
+        jars = await fetched_jars(version)
         internal_port = controller_port or free_port()
         if not folder.is_formatted:
             await _format(folder, java, jars, (port, internal_port), lock_descriptor)
+            with _writing(folder):
+                folder.finish_formatting(version)
         with _writing(folder):
             properties = broker_properties(port, internal_port, settings, more=more)
             folder.write_settings(properties, LOG_SETTINGS)
-        command = broker_command(java, jars, folder.root, port)
+        command = broker_command(java, jars, folder.root, port, version)
         start = folder.log_size_bytes()
         yield Launch(folder, command, folder.cluster_id(), lock_descriptor, start)
     finally:
         os.close(lock_descriptor)
 
 
-async def fetched_jars() -> list[Path]:
+async def fetched_jars(version: str = KAFKA_VERSION) -> list[Path]:
     """Return the jars without blocking the loop; when cancelled, a download ends soon, too."""
     stop = threading.Event()
     try:
-        return await asyncio.to_thread(ensure_jars, should_stop=stop.is_set)
+        return await asyncio.to_thread(ensure_jars, version=version, should_stop=stop.is_set)
     finally:
         stop.set()
 
@@ -109,7 +115,7 @@ async def _format(
     ports: tuple[int, int],
     lock_descriptor: int,
 ) -> None:
-    """Make the data folder: beside its place, and moved there once it is whole."""
+    """Make the data folder beside its place, so that an unfinished one is never used."""
     folder.drop_unfinished()
     with _writing(folder):
         properties = broker_properties(*ports, {}, data_name=folder.formatting_path.name)
@@ -133,7 +139,6 @@ async def _format(
         await process.stop()
     if code != 0:
         raise folder.explain(f"could not be formatted (exit code {code})", start_bytes)
-    folder.formatting_path.rename(folder.data_path)
 
 
 @contextmanager

@@ -1,4 +1,4 @@
-"""Write `jars.lock` anew: `python -m connectors.embedded.pin`, after changing a version here.
+"""Pin the jars of `KAFKA_VERSION`: `python -m connectors.embedded.pin`, after changing a version.
 
 Other lists are made by `python -m connectors.embedded.pin FILE GROUP:ARTIFACT:VERSION...`.
 
@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Final
 
-from connectors.embedded.jars import KAFKA_VERSION
+from connectors.embedded.jars import KAFKA_VERSION, pins_path
 
 # log4j is the version that Kafka's own POM asks for; its slf4j binding is not in the POM.
 _WANTED: Final = (
@@ -23,10 +23,7 @@ _WANTED: Final = (
     "org.apache.logging.log4j:log4j-slf4j-impl:2.24.3!",
 )
 # Command-line tools, without Kafka Connect and its web server, which their POM asks for.
-_ALONE: Final[Sequence[str]] = (
-    f"org.apache.kafka:kafka-tools:{KAFKA_VERSION}",
-    "com.fasterxml.jackson.dataformat:jackson-dataformat-csv:2.21.7",
-)
+_ALONE: Final[Sequence[str]] = (f"org.apache.kafka:kafka-tools:{KAFKA_VERSION}",)
 _HEAD: Final = """\
 # Jars of Apache Kafka and a log back end: coordinates, bytes, SHA-256.
 # Made by `python -m connectors.embedded.pin`; change versions there.
@@ -38,9 +35,9 @@ _OTHER_HEAD: Final = """\
 
 
 def main() -> None:
-    """Write `jars.lock`, or the list that the command line names."""
+    """Write the list of `KAFKA_VERSION`, or the one that the command line names."""
     if len(sys.argv) == 1:
-        path, head, wanted = Path(__file__).with_name("jars.lock"), _HEAD, list(_WANTED)
+        path, head, wanted = pins_path(KAFKA_VERSION), _HEAD, list(_WANTED)
         alone = _ALONE
     else:
         path, head = Path(sys.argv[1]), _OTHER_HEAD.format(" ".join(sys.argv[1:]))

@@ -174,7 +174,9 @@ def tool_command(java: Java, jars: Sequence[Path], name: str) -> list[str]:
     return [*java_command(java, jars), f"org.apache.kafka.tools.{name}"]
 
 
-def broker_command(java: Java, jars: Sequence[Path], data_folder: Path, port: int) -> list[str]:
+def broker_command(
+    java: Java, jars: Sequence[Path], data_folder: Path, port: int, version: str = KAFKA_VERSION
+) -> list[str]:
     """Return the command that runs the broker, in `data_folder` as working directory.
 
     The three `dwcp` properties mean nothing to Kafka: by them `dwcp kafka` knows a broker of ours.
@@ -186,18 +188,18 @@ def broker_command(java: Java, jars: Sequence[Path], data_folder: Path, port: in
         "-Xmx256M",
         "-XX:+ExitOnOutOfMemoryError",
         "-XX:ErrorFile=logs/crash.log",
-        *(f"-D{key}={value}" for key, value in identity(data_folder, port).items()),
+        *(f"-D{key}={value}" for key, value in identity(data_folder, port, version).items()),
         BROKER_CLASS,
         PROPERTIES_NAME,
     ]
 
 
-def identity(data_folder: Path, port: int) -> dict[str, str]:
+def identity(data_folder: Path, port: int, version: str = KAFKA_VERSION) -> dict[str, str]:
     """Return what a broker's command line says about itself, as Java system properties."""
     return {
         "dwcp.data": str(data_folder),
         "dwcp.port": str(port),
-        "dwcp.kafka": KAFKA_VERSION,
+        "dwcp.kafka": version,
     }
 
 

@@ -203,10 +203,11 @@ async def _keep(folder: Path, options: dict[str, Any]) -> None:
 
 @contextlib.asynccontextmanager
 async def _cluster(folder: Path, options: dict[str, Any]) -> AsyncIterator[Any]:
-    from dwcp.cli.jars import fetch_jars  # noqa: PLC0415
+    from dwcp.cli.jars import fetch_jars_for  # noqa: PLC0415
     from dwcp.demo.cluster import ClusterSettings, DemoCluster  # noqa: PLC0415
 
-    await asyncio.to_thread(fetch_jars)
+    data_dirs = [folder / name / "kafka" for name in options["regions"]]
+    await asyncio.to_thread(fetch_jars_for, data_dirs)
     mbit = options["link_mbit"]
     config = node_config(options["settings"])
     settings = ClusterSettings(

@@ -80,14 +80,14 @@ def up(name: str, data_dir: Path | None, port: int | None, *, as_json: bool) -> 
     """
     from connectors.embedded.detached import find_detached, start_detached  # noqa: PLC0415
     from connectors.embedded.host import require_free_port  # noqa: PLC0415
-    from dwcp.cli.jars import fetch_jars  # noqa: PLC0415
+    from dwcp.cli.jars import fetch_jars_for  # noqa: PLC0415
 
     place = _Place.of(name, data_dir)
     found = asyncio.run(find_detached(place.data_dir))
     is_started = not found.is_running
     if is_started:
         require_free_port(port or PORT)  # before 45 MB are fetched in vain
-        fetch_jars()
+        fetch_jars_for([place.data_dir])
         with progress_console.status("starting Kafka"):
             found = asyncio.run(start_detached(place.data_dir, port=port or PORT))
     elif port is not None and found.port not in {None, port}:

@@ -38,7 +38,7 @@ def up(regions: str, topology: str | None, merge_rules: int | None, *, as_json: 
     default under ~/.local/share), and so are ports if still free. The first start downloads Kafka
     (45 MB).
     """
-    from dwcp.cli.jars import fetch_jars  # noqa: PLC0415 - `dwcp --help` stays fast
+    from dwcp.cli.jars import fetch_jars_for  # noqa: PLC0415 - `dwcp --help` stays fast
     from dwcp.local import (  # noqa: PLC0415
         down_regions,
         find_local,
@@ -51,7 +51,7 @@ def up(regions: str, topology: str | None, merge_rules: int | None, *, as_json: 
     folder = local_folder()
     found = find_local(folder)
     if found is None:
-        fetch_jars()
+        fetch_jars_for(folder / name / "kafka" for name in names)
         with progress_console.status(f"starting {len(names)} brokers and {len(names)} nodes"):
             found = start_local(folder, names, topology or MESH, merge_rules)
     elif {one["region"] for one in found["regions"]} != set(names) and regions != REGIONS:

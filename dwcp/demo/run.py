@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from connectors.embedded.jars import KAFKA_VERSION
 from dwcp.client.http import get_json
 from dwcp.demo.audit import audit_all
 from dwcp.demo.cluster import DemoCluster
@@ -209,6 +208,7 @@ async def _result(progress: Progress) -> DemoResult:
     settled_from_s = max(writers.last_s, progress.healed_s or 0.0)
     seconds = end_s - writers.first_s
     envelope_bytes = writers.envelope_bytes + OWN_RECORDS_BYTES * len(cluster.regions)
+    versions = sorted({region.broker.kafka_version for region in cluster.regions.values()})
     return DemoResult(
         converged=is_equal and not topics.lost and not topics.duplicates and not writers.failed,
         events=writers.stored,
@@ -219,7 +219,7 @@ async def _result(progress: Progress) -> DemoResult:
         visible_ms_p50=visible.quantile_ms(0.5),
         visible_ms_p99=visible.quantile_ms(0.99),
         converge_s=round(max(0.0, end_s - settled_from_s), 3),
-        broker=f"Apache Kafka {KAFKA_VERSION}",
+        broker=f"Apache Kafka {' and '.join(versions)}",
         links=tuple(links_of(progress)),
         differences=(*refused, *differences),
         cut_s=progress.plan.cut_s,

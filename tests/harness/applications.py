@@ -11,6 +11,7 @@ from connectors.embedded.jars import ensure_jars, read_pins
 from connectors.embedded.java import find_java
 from tests.harness.mirror_run import WAIT_S
 
+_STREAMS_VERSION = "4.4.0"  # as in applications.lock
 _HERE = Path(__file__).parent
 _LOG_SETTINGS = """\
 appender.console.type = Console
@@ -28,7 +29,8 @@ class Applications:
         pins = read_pins((_HERE / "applications.lock").read_text("ascii"))
         # The broker's jars bring the tools and log4j. They come first, because Debezium asks for
         # an older Jackson than Streams can use.
-        jars = [*ensure_jars(), *ensure_jars(cache_folder() / "applications", pins=pins)]
+        jars = ensure_jars(version=_STREAMS_VERSION)
+        jars += ensure_jars(cache_folder() / "applications", pins=pins)
         class_path = os.pathsep.join(map(str, (folder, *jars)))
         (folder / "log4j2.properties").write_text(_LOG_SETTINGS)
         sources = [_HERE / "CountWords.java", _HERE / "UseSchemaHistory.java"]

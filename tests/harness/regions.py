@@ -11,12 +11,13 @@ from unittest.mock import patch
 
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
+from connectors.embedded.jars import EMBEDDED_VERSIONS
 from connectors.embedded.launch import prepared
 from connectors.embedded.settings import DATA_NAME, new_cluster_id
 from dwcp.client.http import post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.node import NodeProcess
-from tests.harness.kafka_versions import CHOSEN_KAFKA, HAS_ZOOKEEPER
+from tests.harness.kafka_versions import CHOSEN_KAFKA, DEFAULT_KAFKA, HAS_ZOOKEEPER
 from tests.harness.releases import unpack_release
 from tests.harness.servers import call, entered, pinned
 from tests.harness.zookeeper import ZooKeeperKafka
@@ -25,22 +26,26 @@ from tests.harness.zookeeper import ZooKeeperKafka
 class _Broker(KafkaBroker):
     """Begins with a copy of formatted data: Kafka's tool would take a sixth of its start."""
 
+    def __init__(self, folder, new_version, **options):
+        super().__init__(folder, **options)
+        self._new_version = new_version or DEFAULT_KAFKA
+
     async def start(self):
         if not (data := self.data_dir / DATA_NAME).exists():
-            await asyncio.to_thread(_copy_formatted, data)
+            await asyncio.to_thread(_copy_formatted, data, self._new_version)
         await super().start()
 
 
 def new_broker(folder, settings=None, *, port=None, version=None, **options):
-    """Return the embedded Kafka; or, with a `version` such as `OLD_KAFKA`, a `ZooKeeperKafka`."""
+    """Return an embedded Kafka, such as `LOSES_MARKERS`; for other versions a `ZooKeeperKafka`."""
     if not version and HAS_ZOOKEEPER:
         version = CHOSEN_KAFKA
-    if version:
+    if version and version not in EMBEDDED_VERSIONS:
         cluster = ZooKeeperKafka(folder, version, settings, port=port, **options)
         for broker in cluster.brokers:
             pinned(broker)
         return pinned(cluster)
-    return pinned(_Broker(folder, port=port or free_port(), settings=settings, **options))
+    return pinned(_Broker(folder, version, port=port or free_port(), settings=settings, **options))
 
 
 @contextlib.contextmanager
@@ -133,19 +138,19 @@ async def _start_node(node, start, config):
 
 
 @functools.cache
-def _formatted():
+def _formatted(version):
     """Return the cluster id and the files of a data folder that no broker has used."""
     with (
         tempfile.TemporaryDirectory() as root,
-        entered(prepared(Path(root), free_port(), None, {})) as launch,
+        entered(prepared(Path(root), free_port(), None, {}, new_version=version)) as launch,
     ):
         data = launch.folder.data_path
         files = (path for path in data.rglob("*") if path.is_file())
         return launch.cluster_id, {path.relative_to(data): path.read_bytes() for path in files}
 
 
-def _copy_formatted(data):
-    cluster_id, files = _formatted()
+def _copy_formatted(data, version):
+    cluster_id, files = _formatted(version)
     for name, content in files.items():
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).write_bytes(content)

@@ -21,6 +21,7 @@ from connectors.embedded.settings import (
     format_command,
     new_cluster_id,
 )
+from tests.harness.kafka_versions import DEFAULT_KAFKA
 from tests.harness.waiting import pause_s, until
 
 START_S: Final = 180.0
@@ -80,15 +81,17 @@ class ThreeBrokers:
 
     Args:
         folder: Where all files are.
+        version: An embedded version of Kafka.
     """
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, *, version: str = DEFAULT_KAFKA) -> None:
+        self._version = version
         self.brokers = [Broker(n, folder / f"broker-{n}", free_port()) for n in (1, 2, 3)]
         self.bootstrap = ",".join(f"{LOOPBACK}:{broker.port}" for broker in self.brokers)
 
     async def start(self) -> None:
         """Start all and wait until they answer."""
-        java, jars, cluster_id = find_java(), await fetched_jars(), new_cluster_id()
+        java, jars, cluster_id = find_java(), await fetched_jars(self._version), new_cluster_id()
         controllers = [free_port() for _ in self.brokers]
         voters = ",".join(f"{n}@{LOOPBACK}:{port}" for n, port in enumerate(controllers, start=1))
         for number, broker in enumerate(self.brokers, start=1):

@@ -14,6 +14,7 @@ from tests.harness.faults.signals import pause, resume
 from tests.harness.faust_kafka import Kafka
 from tests.harness.faust_workers import http
 from tests.harness.kafka import unique_topic
+from tests.harness.kafka_versions import LOSES_MARKERS
 from tests.harness.mirror_run import TwoClusters
 from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running, running_regions
@@ -28,7 +29,9 @@ class Broker(FrontedBroker):
     """Without the proxy: aiokafka would not find one at a new port."""
 
     async def start(self):
-        self.broker = new_broker(self.folder, self._settings, port=self._direct_port)
+        self.broker = new_broker(
+            self.folder, self._settings, port=self._direct_port, version=LOSES_MARKERS
+        )
         await self.broker.start()
 
 

@@ -5,6 +5,7 @@ from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.settings import DATA_NAME, front
 from connectors.kernel.layout import CONTROL
 from tests.harness.faults.kafka_proxy import KafkaProxy
+from tests.harness.kafka_versions import LOSES_MARKERS
 from tests.harness.regions import new_broker, pinned_link
 
 
@@ -68,6 +69,6 @@ class DamagedKafka(FrontedBroker):
     """A region's broker that its nodes find again after a restart."""
 
     def __init__(self, region):
-        super().__init__(region.folder / "kafka")
+        super().__init__(region.folder / "kafka", version=LOSES_MARKERS)
         config = region._config
         region._config = lambda: config() | {"kafka": {"bootstrap": self.lasting_bootstrap}}

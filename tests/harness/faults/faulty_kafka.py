@@ -20,6 +20,7 @@ from connectors.embedded.launch import fetched_jars
 from connectors.embedded.settings import DATA_NAME, broker_properties, new_cluster_id
 from connectors.kafka.cluster import Cluster
 from tests.harness.faults.kafka_proxy import Action, Api, KafkaProxy
+from tests.harness.kafka_versions import DEFAULT_KAFKA
 from tests.harness.servers import call
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.harness.three_brokers import Broker
@@ -37,7 +38,8 @@ SETTINGS = {
 class FaultyKafka:
     """One broker behind `proxy`; a second one joins for an unclean election."""
 
-    def __init__(self, folder):
+    def __init__(self, folder, *, version=DEFAULT_KAFKA):
+        self._version = version
         self._folder = folder
         self._controller_port = free_port()
         self._cluster_id = new_cluster_id()
@@ -110,7 +112,7 @@ class FaultyKafka:
         text += f"node.id={number}\nadvertised.listeners=PLAINTEXT://{address}\n"
         if number > 1:
             text += f"process.roles=broker\nlisteners=PLAINTEXT://{LOOPBACK}:{broker.port}\n"
-        await broker.prepare(find_java(), await fetched_jars(), self._cluster_id, text)
+        await broker.prepare(find_java(), await fetched_jars(self._version), self._cluster_id, text)
         await broker.start()
 
         def is_listed():

@@ -8,7 +8,7 @@ from confluent_kafka import ShareConsumer
 from connectors.log import ListedGroup
 from tests.harness.clusters import Cluster, OnKafka, new_topic
 from tests.harness.kafka import unique_topic
-from tests.harness.kafka_versions import CHOSEN_KAFKA
+from tests.harness.kafka_versions import is_before
 from tests.harness.waiting import until
 
 
@@ -31,7 +31,7 @@ async def test_offsets_are_committed_for_a_group_only_while_it_has_no_members(
 async def test_a_share_group_is_told_from_a_group_without_offsets(cluster: Cluster) -> None:
     if not isinstance(cluster, OnKafka):
         pytest.skip("share groups are Kafka's")
-    if CHOSEN_KAFKA:
+    if is_before("4.2"):
         pytest.skip("older versions of Kafka have no share groups")
     topic, group = await new_topic(cluster.log), unique_topic("share")
     consumer = ShareConsumer(

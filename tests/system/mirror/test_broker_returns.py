@@ -12,6 +12,7 @@ from connectors.embedded.java import find_java
 from connectors.embedded.launch import fetched_jars
 from connectors.embedded.settings import tool_command
 from tests.harness.faults.broker import FrontedBroker
+from tests.harness.kafka_versions import LOSES_MARKERS
 from tests.harness.mirror_regions import RegionPair, until_status
 from tests.harness.polling import eventually
 from tests.harness.regions import running_regions
@@ -34,7 +35,7 @@ class MovingKafka(FrontedBroker):
     """Nodes log in at a fixed bootstrap port; the advertised port is a new one at every start."""
 
     def __init__(self, region):
-        super().__init__(region.folder / "kafka", SCRAM)
+        super().__init__(region.folder / "kafka", SCRAM, version=LOSES_MARKERS)
         self.password = region.folder / "password"
         client = {
             "security_protocol": "SASL_PLAINTEXT",
@@ -103,7 +104,7 @@ def returned(regions):
     eventually(lambda: "SaslAuthenticationFailed" in kafka_health(regions.target), "the cause")
     regions.target.kafka.write(oracles["followed"].copy, [b"foreign"])
     oracles["followed"].optional.add(b"foreign")
-    command = tool_command(find_java(), call(fetched_jars()), "TransactionsCommand")
+    command = tool_command(find_java(), call(fetched_jars(LOSES_MARKERS)), "TransactionsCommand")
     command += ["--bootstrap-server", target.direct_bootstrap, "abort"]
     command += ["--topic", oracles["aborted"].copy, "--partition", "0", "--start-offset", "0"]
     subprocess.run(command, check=True, timeout=TIMEOUT_S)
