@@ -77,6 +77,14 @@ def jar_folder(version: str = KAFKA_VERSION) -> Path:
     return cache_folder() / f"kafka-{version}"
 
 
+def tools_version() -> str:
+    """Choose the version of Kafka's tools: any will do, so prefer one that needs no download."""
+    for version in EMBEDDED_VERSIONS:
+        if _is_complete(jar_folder(version), read_pins(version=version)):
+            return version
+    return KAFKA_VERSION
+
+
 def ensure_jars(
     folder: Path | None = None,
     *,

@@ -18,6 +18,7 @@ LOG_SETTINGS_NAME: Final = "log4j2.properties"
 DATA_NAME: Final = "log"
 _CLUSTER_ID_BYTES: Final = 16
 _LATIN_1_MAX: Final = 0xFF
+_OLDER_TOOL_PACKAGES: Final = {("4.2.2", "ConfigCommand"): "kafka.admin"}
 
 DEFAULTS: Final[Mapping[str, str]] = {
     "group.initial.rebalance.delay.ms": "0",
@@ -169,9 +170,12 @@ def format_command(java: Java, jars: Sequence[Path], cluster_id: str) -> list[st
     return [*java_command(java, jars), _LOGGING, *tool]
 
 
-def tool_command(java: Java, jars: Sequence[Path], name: str) -> list[str]:
-    """Return the command that runs a class of `org.apache.kafka.tools`."""
-    return [*java_command(java, jars), f"org.apache.kafka.tools.{name}"]
+def tool_command(
+    java: Java, jars: Sequence[Path], name: str, version: str = KAFKA_VERSION
+) -> list[str]:
+    """Return the command that runs one of Kafka's tools from the jars of `version`."""
+    package = _OLDER_TOOL_PACKAGES.get((version, name), "org.apache.kafka.tools")
+    return [*java_command(java, jars), f"{package}.{name}"]
 
 
 def broker_command(

@@ -246,6 +246,7 @@ def _add_tool(name: str, class_name: str) -> None:
     @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
     @reports_errors
     def run(region: str | None, arguments: tuple[str, ...]) -> None:
+        from connectors.embedded.jars import tools_version  # noqa: PLC0415
         from connectors.embedded.java import find_java  # noqa: PLC0415
         from connectors.embedded.settings import tool_command  # noqa: PLC0415
         from dwcp.cli.jars import fetch_jars  # noqa: PLC0415
@@ -254,7 +255,8 @@ def _add_tool(name: str, class_name: str) -> None:
         if not region and not any(one.startswith(_NEEDS_NO_REGION) for one in arguments):
             raise click.UsageError("name a region of `dwcp up` (--region) or --bootstrap-server")
         place = ["--bootstrap-server", local_bootstrap(region)] if region else []
-        command = tool_command(find_java(), fetch_jars(), class_name)
+        version = tools_version()
+        command = tool_command(find_java(), fetch_jars(version), class_name, version)
         os.execv(command[0], [*command, *place, *arguments])  # noqa: S606 - Java, as it was found
 
 

@@ -12,10 +12,10 @@ from click.testing import CliRunner, Result
 
 from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.host import LOOPBACK
-from connectors.embedded.jars import KAFKA_VERSION
 from connectors.embedded.locks import try_lock
 from dwcp.cli.kafka import kafka
 from tests.harness.kafka import free_port
+from tests.harness.kafka_versions import DEFAULT_KAFKA
 from tests.harness.waiting import is_gone
 
 ERROR = 3
@@ -123,7 +123,7 @@ def test_up_status_and_down_of_a_real_broker(tmp_path: Path) -> None:
     assert f"is already running on port {port}" in refused["error"]["message"]
     assert state["ready"] is True
     assert state["bootstrap"] == f"127.0.0.1:{port}"
-    assert state["version"] == KAFKA_VERSION
+    assert state["version"] == DEFAULT_KAFKA
     assert 50_000_000 < state["resident_bytes"] < 400_000_000
     assert state["uptime_s"] > 0
     assert f"ready on 127.0.0.1:{port}" in shown.stdout

@@ -11,6 +11,7 @@ from types import SimpleNamespace
 import pytest
 
 from connectors.embedded.jars import (
+    EMBEDDED_VERSIONS,
     KAFKA_VERSION,
     MARKER_NAME,
     Fetch,
@@ -196,12 +197,13 @@ def test_of_processes_that_start_at_once_one_fetches(tmp_path: Path) -> None:
     assert {path.name for path in tmp_path.glob("fetched-*")} == {"fetched-0", "fetched-6"}
 
 
-def test_the_pins_are_one_kafka_with_one_log_binding() -> None:
-    names = [jar.coordinates for jar in read_pins()]
+@pytest.mark.parametrize("version", EMBEDDED_VERSIONS)
+def test_the_pins_are_one_kafka_with_one_log_binding(version: str) -> None:
+    names = [jar.coordinates for jar in read_pins(version=version)]
     versions = {name.split(":")[2] for name in names if name.startswith("org.apache.kafka:")}
 
-    assert f"org.apache.kafka:kafka_2.13:{KAFKA_VERSION}" in names
-    assert versions == {KAFKA_VERSION}
+    assert f"org.apache.kafka:kafka_2.13:{version}" in names
+    assert versions == {version}
     assert sum("slf4j" in name and "api" not in name for name in names) == 1
     assert len(names) == len({name.rpartition(":")[0] for name in names})
 
