@@ -21,7 +21,7 @@ from schemas.changes import dump_text
 from streams.security.audit import read_acts, write_act
 from streams.web.server.access import READING
 from streams.web.server.body import is_dry_run, read_json
-from streams.web.server.demands import DRY_RUN_ROUTES
+from streams.web.server.dry_runs import DRY_RUN_ROUTES
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -41,4 +41,4 @@ async def read_fields(request: web.Request, region: str = "") -> dict[str, Any]:
 
 def is_dry_run(request: web.Request) -> bool:
     """Tell whether a change is only to be checked, not made."""
-    return request.query.get("dry_run") == "true"
+    return "true" in request.query.getall("dry_run", ())

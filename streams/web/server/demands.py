@@ -12,38 +12,22 @@ from aiohttp import web
 
 from schemas.errors import InvalidChangeError
 from schemas.tokens import read_token
+from streams.web.server import dry_runs
 from streams.web.server.access import READING, Handler
 from streams.web.server.body import read_json
 
-DRY_RUN_ROUTES: Final = (
-    "/state",
-    "/logs/{log}",
-    "/logs/{log}/promote",
-    "/links/shape",
-    "/placements",
-    "/mirror/failover",
-    "/mirror/failback",
-    "/mirror/promote",
-    "/mirror/reverse",
-    "/mirror/cutover",
-    "/mirror/fence",
-    "/mirror/handover",
-    "/mirror/reconcile",
-    "/deadletters/{number}/replay",
-)
 _READS: Final = ("GET /state", "GET /state/{entity}", "GET /watch", "GET /answers/{path}")
 _HONOURED_BY: Final[Mapping[str, tuple[str, ...]]] = {
     "token": (*_READS, "POST /state"),
     "max_staleness_s": _READS,
     "on_stale": _READS,
     "where": ("GET /state", "GET /watch", "GET /answers/{path}"),
-    "dry_run": tuple(f"POST {route}" for route in DRY_RUN_ROUTES),
+    "dry_run": (),  # see `dry_runs`
     "changed_from": ("GET /kv/{key}", "GET /answers/{path}"),
     "expected": (),
 }
 _SYNONYMS: Final = {"after": "token", "stale": "", "maxstale": "max_staleness_s"}
 _SIMILARITY_MIN: Final = 0.8
-_NO: Final = ("false", "0", "no")
 _CONDITION: Final = 'use If-Match or If-None-Match on POST /state, or "expected" in a POST /kv/KEY'
 _FRESHNESS: Final = ("token", "max_staleness_s")
 # These use replicated data, but do not wait for it. /kv has `refuse_freshness`.
@@ -90,6 +74,8 @@ async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.
                 _check_parameter(asked, name, value)
             if asked in _LIFETIME_FIELDS and _LIFETIME.fullmatch(name):
                 _check_lifetime(asked, name, value, await read_json(request))
+        if not is_read:
+            await dry_runs.check_body(asked, request)
     return await handler(request)
 
 
@@ -121,15 +107,19 @@ def refuse_freshness(request: web.Request, remedy: str) -> None:
 
 
 def refuse_in_body(fields: Mapping[str, Any], remedy: str) -> None:
-    """Raise InvalidChangeError for a demand among fields of a body that nobody reads."""
+    """Raise InvalidChangeError for a demand among fields that `POST /state` does not read."""
+    dry_runs.check_fields("POST /state", fields)
     for name, value in fields.items():
         if value not in (None, "", False) and _demand_of(name):
             raise InvalidChangeError(name, value, remedy)
 
 
 def _check_parameter(asked: str, name: str, value: str) -> None:
-    demand = _demand_of(name)
+    demand = "dry_run" if dry_runs.names_dry_run(name) else _demand_of(name)
     if not demand or _is_harmless(asked, demand, value):
+        return
+    if demand == "dry_run":
+        dry_runs.check_parameter(asked, name, value)
         return
     if asked not in (routes := _HONOURED_BY[demand]):
         if demand in _FRESHNESS and asked not in _MAY_BE_STALE:
@@ -139,8 +129,6 @@ def _check_parameter(asked: str, name: str, value: str) -> None:
         raise InvalidChangeError(name, value, remedy if routes else _CONDITION)
     if name != demand:
         raise InvalidChangeError(name, value, f"there is no such parameter: write {demand}")
-    if demand == "dry_run" and value != "true":
-        raise InvalidChangeError(name, value, "write true or false")
 
 
 def _demand_of(name: str) -> str:
@@ -159,7 +147,7 @@ def _demand_of(name: str) -> str:
 
 def _is_harmless(asked: str, demand: str, value: str) -> bool:
     if demand == "dry_run":
-        return asked.startswith("GET") or value.lower() in _NO
+        return asked.startswith("GET")
     if demand == "token":  # one that names no writes is somebody else's, such as a proxy's
         try:
             return not any(read_token(value).values())

@@ -1,0 +1,111 @@
+"""No write of the HTTP API is carried out when its request asks for a dry run."""
+
+import json
+import re
+
+import pytest
+from aiohttp import web
+
+from streams.consensus.scopes import Scope
+from streams.web import openapi
+from tests.harness.memory_region import MemoryRegion
+from tests.harness.simulated.service_logs.regions import World
+from tests.harness.web_node import WebNode, put
+
+NAMES = (
+    "dry_run",
+    "dryRun",
+    "--dry-run",
+    "DRYRUN",
+    "is_dry_run",
+    "dry",
+    "dyr_run",
+    "validate_only",
+)
+SPELLINGS = [(name, True) for name in NAMES] + [("dry_run", v) for v in (1, "True", "yes", ["All"])]
+# These routes check their own bodies, so their real handlers answer.
+DATA_WRITES = {
+    "/state": [("/state", put("e", {})), ("/state", {"changes": [put("e", {})]})],
+    "/kv/{key}": [("/kv/jobs/e", {"value": 1}), ("/kv/shared/e", {"value": 1})],
+    "/logs/{log}": [("/logs/raft", {"entries": [{"term": 1, "index": 1}]})],
+}
+
+
+def write_operations():
+    for route, operations in json.loads(openapi.description())["paths"].items():
+        for method in operations.keys() - {"get"}:
+            yield method, route, operations[method]
+
+
+@pytest.fixture
+async def api():
+    """A node with all write routes. Most only answer 200, as if they had ignored everything."""
+
+    async def carry_out(_):
+        return web.json_response({})
+
+    node = WebNode(MemoryRegion("eu-west"))
+    for method, route, _ in write_operations():
+        if route not in DATA_WRITES and not route.startswith("/sessions"):
+            node.app.router.add_route(method, route, carry_out)
+    await node.join_group("node-0", {"shared": Scope.GLOBAL})
+    async with node:
+        yield node
+
+
+def ignored_dry_runs(route, operation, body):
+    """Yield name, query and body of each way to ask, except the one that the route describes."""
+    described = str([operation.get("parameters"), operation["responses"]])
+    is_parameter = re.search("dry_run|DryRun", described)
+    for name, value in SPELLINGS:
+        is_exact = name == "dry_run" and value is True
+        if not (is_exact and is_parameter):
+            yield name, {name: "true" if value is True else str(value)}, body
+        if not (is_exact and route == "/moves") and not route.endswith("/snapshot"):
+            yield name, {}, body | {name: value}
+
+
+async def test_every_write_refuses_a_dry_run_that_it_would_ignore(api):
+    accepted = []
+    async with World("a") as world:
+        for method, route, operation in write_operations():
+            url = world.regions["a"].nodes[0].url if route == "/logs/{log}" else api.url
+            for path, valid in DATA_WRITES.get(route, [(re.sub(r"{\w+}", "1", route), {})]):
+                for name, query, body in ignored_dry_runs(route, operation, valid):
+                    asking = api.client.session.request(method, url + path, params=query, json=body)
+                    async with asking as answer:
+                        if answer.status != 400 or f"{name} = " not in await answer.text():
+                            accepted.append((method, path, query, body))
+
+    assert accepted == []
+
+
+@pytest.mark.parametrize("body", ["dry_run=true", '{"options": {"dryRun": true}}'])
+async def test_a_form_or_a_group_of_options_is_refused_too(api, body):
+    async with api.client.post("/keys/rewrap", data=body) as answer:
+        assert answer.status == 400
+        assert "POST /keys/rewrap has no dry run" in await answer.text()
+
+
+async def test_a_repeated_parameter_is_a_dry_run_if_one_says_so(api):
+    answer = await api.post("/state?dry_run=false&dry_run=true", put("e", {}))
+
+    assert answer == (200, {"stored": [], "is_dry_run": True})
+
+
+async def test_users_data_and_a_declined_dry_run_are_written(api):
+    data = {"dry_run": True, "options": {"dry_run": True}}
+    for path, body in [
+        ("/state?dry_run=False", put("e", data)),
+        ("/state", {"changes": [put("dry_run", data)], "dry_run": False}),
+        ("/kv/jobs/dry_run", {"value": data}),
+        ("/baselines", {"id": "dry_run", "data": data}),
+        ("/placements", {"tasks": [data], "workflow": data}),
+        ("/keys/destroy", {"no_dry_run": True, "drain": True}),
+        *(("/keys/destroy", {"dry_run": no}) for no in (False, None, 0, "", "false")),
+    ]:
+        assert (await api.post(path, body))[0] == 200, (path, body)
+    async with api.client.put("/logs/raft/snapshot", json=data) as answer:
+        assert answer.status == 200
+
+    assert (await api.read("/kv/jobs/dry_run"))["value"] == data
