@@ -55,7 +55,7 @@ async def dial(
             return wire
     except TimeoutError as error:
         raise PeerSilentError(f"{address} did not answer within {timeout_s:g} s") from error
-    except OSError as error:
+    except (OSError, UnicodeError) as error:  # the latter for a name such as `a..b`
         raise LinkClosedError(f"{address}: {error}") from error
 
 

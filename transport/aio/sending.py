@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from schemas.errors import LinkClosedError
 from transport.aio.options import Granted, SocketOptions, keep_trying, pace, tune
 from transport.aio.tcp_info import read_tcp_info
 from transport.amst.limits import CONTROL_STREAM
@@ -100,8 +101,14 @@ class SendStreams:
         self._poll = self._loop.call_later(POLL_S, self._on_poll)
 
     def add(self, number: int, connection: socket.socket, path: str) -> SendStream:
-        """Let a connection that is attached take frames; it is set blocking."""
-        assert not self._is_closed, "the session is over"
+        """Let a connection that is attached take frames; it is set blocking.
+
+        Raises:
+            LinkClosedError: The session ended while the connection was being attached.
+        """
+        if self._is_closed:
+            connection.close()
+            raise LinkClosedError(f"{path}: the session is over")
         granted = tune(connection, self._options)
         connection.setblocking(True)  # noqa: FBT003 - the socket module's signature
         stream = SendStream(number, connection, path, granted)

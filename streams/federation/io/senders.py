@@ -16,6 +16,7 @@ from streams.settings_topic import follow_settings, load_settings, save_setting
 log = structlog.get_logger(__name__)
 
 PREFIX = "peer/"
+RESTART_S = 5.0
 
 
 class PeerSenders:
@@ -82,7 +83,7 @@ class PeerSenders:
                 for sender in running.keys() - set(self.senders):
                     running.pop(sender).cancel()
                 for sender in set(self.senders) - running.keys():
-                    running[sender] = tasks.create_task(run_sender(sender))
+                    running[sender] = tasks.create_task(_keep_sending(sender))
                 await self._changed.wait()
 
     def _update(self) -> None:
@@ -105,3 +106,22 @@ class PeerSenders:
         log.info("peers", linked=sorted(linked))
         self._changed.set()
         self._on_change()
+
+
+async def _keep_sending(sender: OutboundSettings) -> None:
+    """Restart a sender after an unexpected error, which must not end the node's other work.
+
+    That is safe because every session begins at the offsets that the peer has stored.
+    """
+    status = sender.status
+    while True:
+        try:
+            await run_sender(sender)
+        except Exception as error:
+            text = f"Unexpected: {error!r}; see this node's log"
+            if text != status.error:
+                log.exception("link.failed", peer=status.peer, address=status.address)
+            status.cuts += status.state == "up"
+            status.state = "down"
+            status.error = text
+        await asyncio.sleep(RESTART_S)

@@ -51,7 +51,11 @@ async def _serve(outgoing: OutboundSettings) -> None:
         return
     status = outgoing.status
     status.state, status.error, status.node = "path", "", joined.status.node
-    await joined.ended.wait()
+    try:
+        await joined.ended.wait()
+    except asyncio.CancelledError:
+        joined.stop("an address is no longer used")  # the session would go on dialling it
+        raise
     status.state = "connecting"
 
 

@@ -33,6 +33,10 @@ class LinkSession(Protocol):
         """Whether the peer's release does."""
         ...
 
+    def stop(self, text: str) -> bool:
+        """End in order, and tell the peer why; False if it was never open."""
+        ...
+
     def offer_baseline(self) -> None:
         """Ship `PeerLinks.baseline`, unless this session does so."""
         ...
