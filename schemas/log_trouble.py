@@ -50,8 +50,7 @@ class LogForkedError(LogTroubleError):
         text = (
             f"{reader} has a record of {origin} at offset {offset} that {via or origin} does not: "
             f"the Kafka of {origin} was restored from a backup, or lost records. Stop the writers "
-            f"of {origin}, run `dwcp federation evict {origin}` in its peers, and save its new "
-            "writes with `dwcp topics salvage`"
+            f"of {origin}, and compare the two histories with `dwcp topics salvage --dry-run`"
         )
         super().__init__(topic, partition, text)
 

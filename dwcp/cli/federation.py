@@ -1,6 +1,7 @@
 """`dwcp federation`: regions join and leave while nodes run."""
 
 import asyncio
+import sys
 from typing import Any
 from urllib.parse import urlencode
 
@@ -12,6 +13,7 @@ from dwcp.cli.client import access_options, asks_node, default_url_option, node_
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client import resources
 from dwcp.client.http import NodeAccess, get_json, post_json
+from schemas.errors import NodeError
 
 
 @click.group(
@@ -62,15 +64,38 @@ def leave(region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
 
 @federation.command()
 @click.argument("region")
+@click.option("--yes", is_flag=True, help="Do not ask at a terminal.")
 @asks_node
-def evict(region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
+def evict(region: str, url: str, access: NodeAccess, *, yes: bool, as_json: bool) -> None:
     """Remove REGION permanently.
 
     Tombstones are no longer kept for it. It can return only under a new name, with an empty Kafka
-    cluster.
+    cluster. At a terminal, the command asks first.
     """
+    if not yes and _is_at_terminal():
+        click.echo(_sign_of_life(region, url, access), err=True)
+        question = f"Evict {region}? It can return only under a new name, with an empty Kafka."
+        click.confirm(question, abort=True, err=True)
     found = asyncio.run(post_json(url, "/federation/evict", {"region": region}, access))
     _report(found, as_json=as_json)
+
+
+def _is_at_terminal() -> bool:
+    """A script that captures our output may pass its terminal on, where nobody sees a question."""
+    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+
+
+def _sign_of_life(region: str, url: str, access: NodeAccess) -> str:
+    """Say whether a region answers the node, directly or through others."""
+    try:
+        known = asyncio.run(get_json(url, "/federation", access))
+    except NodeError as error:  # an eviction needs no right to read
+        return f"Cannot tell whether {region} answers: {error}"
+    links = [link for peer in known["peers"] if peer["region"] == region for link in peer["links"]]
+    routed = [row["region"] for row in known.get("regions", ()) if row.get("has_route")]
+    if region in routed or any(link["state"] in ("up", "path", "refused") for link in links):
+        return f"{region} still answers. `dwcp federation leave` ends its links, and can be undone."
+    return f"This node does not hear from {region}, but it may only be cut off."
 
 
 @federation.command(name="list")

@@ -1,5 +1,6 @@
 """Any connected set of regions converges, and the guarantees count every origin."""
 
+import asyncio
 import itertools
 
 import pytest
@@ -11,6 +12,8 @@ from streams.security.residency import Residency
 from streams.state.gossip.directory import RegionEntry, Update
 from streams.state.gossip.receiving import replica_writer
 from streams.state.gossip.sending.forwarder import Forwarder
+from streams.state.gossip.status import origins_json
+from streams.state.repair.transfer import StateTaker
 from tests.harness.simulated.topology import (
     Federation,
     converged,
@@ -191,6 +194,53 @@ async def test_eviction_is_not_suggested_for_a_peer_that_has_yet_to_connect():
     assert pair["a"].origin("b")["reason"].startswith("it has not connected to a yet")
 
 
+@simulated
+async def test_no_region_is_told_to_evict_one_that_answers_but_cannot_dial():
+    line = await converged(LINE[:2])
+    (sender,) = line["a"].node.senders
+    sender.status.address = sender.status.address.replace("b-0", "b-2")  # no node runs there
+    line["b"].node.exchange.restart("a test")
+    await line.sleep(20)
+
+    assert line["b"].origin("a")["reason"].startswith("a answers, but has no link to this node")
+    assert line["c"].origin("a")["state"] == "down"
+    assert "evict" not in line["c"].origin("a")["reason"]
+
+    line.kill("a")
+    await line.sleep(20)
+    assert "answers" not in line["b"].origin("a")["reason"]
+
+
+@simulated
+async def test_both_ends_of_a_slow_state_transfer_name_it(monkeypatch):
+    take = StateTaker.take
+
+    async def take_slowly(taker, unit):
+        await asyncio.sleep(0.5)
+        return await take(taker, unit)
+
+    def reasons(name):
+        return [row["reason"] for row in origins_json(pair[name].node.exchange)]
+
+    monkeypatch.setattr(StateTaker, "take", take_slowly)
+    pair = Federation(["ab"])
+    pair.start("a")
+    await pair.write("a", 8)
+    await pair.sleep(3.5)
+    expire(pair["a"], topics.STATE)
+    pair.start("b")
+    await pair.sleep(3)
+    pair["b"].node.manager.is_leaving = True  # it is too busy to mark the time
+    await pair.sleep(25)
+
+    assert all("state transfer from a" in reason for reason in reasons("b")), reasons("b")
+    assert all("state transfer to b" in reason for reason in reasons("a")), reasons("a")
+
+    pair["b"].node.manager.is_leaving = False
+    await pair.sleep(60)
+    assert reasons("a") == reasons("b") == [""]
+
+
 @pytest.mark.parametrize(("state", "members"), [(LEFT, "abcd"), (EVICTED, "abc")])
 @simulated
 async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, members):
@@ -198,7 +248,7 @@ async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, member
     manager = line["a"].node.manager
     line.kill("d")
     await line.sleep(3)
-    assert "federation evict d" in line["a"].origin("d")["reason"]
+    assert "no neighbour receives them" in line["a"].origin("d")["reason"]
     assert "d" in manager.view.regions
 
     line["c"].peers.known["d"] = Peer(state=state)
@@ -272,7 +322,7 @@ async def test_a_far_region_learns_which_log_its_offsets_refer_to():
     line = await converged([*LINE, "de"])
 
     for name in "bcde":
-        with pytest.raises(PeerRefusedError, match="federation evict a"):
+        with pytest.raises(PeerRefusedError, match="under another name"):
             line[name].node.exchange.check_origin("a", "the id of a recreated topic")
 
 

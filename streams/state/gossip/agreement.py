@@ -87,5 +87,5 @@ def awaited_regions(
         else:
             continue
         if standing is Standing.LEFT:
-            reason += f"; it has left, so if it is gone for good: `dwcp federation evict {name}`"
+            reason += "; it has left, but counts while it may return: see docs/state/federation.md"
         yield Awaited(name, None, reason)

@@ -25,7 +25,7 @@ from streams.state.gossip.routes import Kind, Offer, OriginPartition, Route
 from streams.state.gossip.subscription import Policy
 from streams.state.gossip.tunnels import Tunnels
 from streams.state.partitions.manager import PartitionManager
-from streams.state.repair.transfer import StateTransfers
+from streams.state.repair.transfer import StateGiver, StateTransfers
 from streams.state.snapshots.last_records import LastRecord
 from streams.topics import STATE
 
@@ -88,6 +88,7 @@ class Exchange:
         standings: Of all other regions; changed in place.
         reconnect: Ends all inbound sessions, so that peers resume from our new offsets.
         linked: The region of each inbound session.
+        givers: The giver of each outbound session, with the peer's region.
         legacy: Peers whose newest session lacks the capability.
         reads_switches: By peer, whether its newest session for state can read merge rules 2.
         agreed_rules: `RegionEntry.merge_rules` of our region; None until its group has said so.
@@ -128,6 +129,7 @@ class Exchange:
         self.notes_reviews = False
         self.rules_awaited: tuple[str, ...] | None = None
         self.linked: list[str] = []
+        self.givers: dict[StateGiver, str] = {}
         self.legacy = self.tunnels.legacy
         self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
         self._offers: dict[OriginPartition, list[Offer]] = {}
@@ -206,8 +208,8 @@ class Exchange:
                 raise PeerRefusedError(
                     "region_log",
                     f"{STATE} of {origin!r} is not the topic that {self.region!r} knows in "
-                    f"partition {number}. If its Kafka was lost, run `dwcp federation evict "
-                    f"{origin}` and start it with an empty Kafka under another name; else {HINT}",
+                    f"partition {number}. Check that {origin} uses the right Kafka. If that was "
+                    f"lost, the region must return under another name: {HINT}",
                 )
 
     async def note_origin(self, origin: str, log_id: str) -> None:

@@ -1,4 +1,8 @@
-"""Each origin's route, and why its changes do not arrive, for status and health."""
+"""Each origin's route, and why its changes do not arrive, for status and health.
+
+No reason advises an eviction, which cannot be undone. A region that is silent here may be
+restarting, or may be serving its users and other regions behind a firewall.
+"""
 
 import time
 from collections import defaultdict
@@ -59,10 +63,27 @@ def silence(exchange: Exchange, key: OriginPartition, limit_s: float = SILENT_S)
     is_marking = origin in exchange.directory.entries and origin not in exchange.legacy
     if not is_marking or route.chosen.kind is Kind.KAFKA or route.silent_s(now_s) < limit_s:
         return ""
-    return (
-        f"its route works, but has brought nothing for over {limit_s:g} s; an open transaction "
-        f"may hold back its log: see `dwcp status` in {origin}"
+    return _transfer(exchange, origin) or (
+        f"its route works, but has brought nothing for over {limit_s:g} s; a state transfer or "
+        f"an open transaction may hold back its log: see `dwcp status` in {origin}"
     )
+
+
+def _transfer(exchange: Exchange, origin: str) -> str:
+    """Describe a state transfer from or to an origin; empty if this node has none.
+
+    A partition that has arrived waits for the others, so all of them count.
+    """
+    if taken := [row for row in exchange.transfers.to_json() if row["peer"] == origin]:
+        left_count = sum(row["buckets_left"] for row in taken)
+        return f"a state transfer from {origin} is under way: {left_count:,} buckets are left"
+    givers = (giver for giver, peer in exchange.givers.items() if peer == origin)
+    if given_count := sum(giver.given_count for giver in givers):
+        return (
+            f"a state transfer to {origin} is under way: {given_count:,} buckets were sent; "
+            f"see `dwcp federation list` in {origin}"
+        )
+    return ""
 
 
 def directory_json(exchange: Exchange) -> list[dict[str, Any]]:
@@ -84,6 +105,10 @@ def directory_json(exchange: Exchange) -> list[dict[str, Any]]:
 
 def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s: float) -> str:
     origin, region = key.origin, exchange.region
+    if route is not None and (route.chosen or route.refusal):
+        for neighbour in (origin, *sorted(exchange.holders(key))):
+            if transfer := _transfer(exchange, neighbour):
+                return transfer
     if route is not None and route.refusal:
         return f"{route.refusal}: link {region} with {origin}, or with a region that has them"
     if route is not None and route.chosen is not None and route.stalled_s(now_s) >= DOWN_S:
@@ -96,13 +121,24 @@ def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s
             remedy = f"add {untrusted[0]} to `peers`"
         remedy += f" in {region}, or link with {origin}"
         return f"{untrusted[0]} has them but may not forward: {remedy}"
+    return _without_offer(exchange, origin)
+
+
+def _without_offer(exchange: Exchange, origin: str) -> str:
+    """Say why nobody offers an origin's changes."""
+    region = exchange.region
     if origin in exchange.linked:
         return (
             f"its link is up, but it offers none yet: if that lasts, see `dwcp status` in {origin}"
         )
+    if origin in exchange.givers.values():
+        return (
+            f"{origin} answers, but has no link to this node: check its `peers` and the firewall, "
+            f"and see `dwcp status` in {origin}"
+        )
     if origin in exchange.peers.linked and origin not in exchange.directory.entries:
         return f"it has not connected to {region} yet: check its nodes, and its `peers`"
     return (
-        f"no neighbour receives them: check the nodes, links and `gossip.enabled` on the way, or "
-        f"run `dwcp federation evict {origin}` if it is gone for good"
+        "no neighbour receives them: check the nodes, links and `gossip.enabled` on the way; "
+        f"if {origin} is gone for good, see docs/state/federation.md"
     )

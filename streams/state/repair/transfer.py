@@ -46,6 +46,9 @@ class StateGiver:
         on_unreadable: Given if the peer cannot read merge rules 2, and told of each partition that
             is withheld for that. Such a bucket would end the session, and with it the mirror's.
         with_previews: The peer takes a bucket's unapplied amendments, ahead of its chunks.
+
+    Attributes:
+        given_count: Buckets that were sent. The peer ends the session once it has all.
     """
 
     def __init__(
@@ -56,6 +59,7 @@ class StateGiver:
         *,
         with_previews: bool = False,
     ) -> None:
+        self.given_count = 0
         self._with_previews = with_previews
         self._on_unreadable = on_unreadable
         self._partitions = partitions
@@ -112,6 +116,7 @@ class StateGiver:
                     self._submit(_preview_unit(wanted, origin, amendment))
             for unit in await asyncio.to_thread(bucket_units, wanted, chunks):
                 self._submit(unit)
+            self.given_count += 1
 
     def _withholds(self, partition: int) -> bool:
         owned = self._partitions.active.get(partition)

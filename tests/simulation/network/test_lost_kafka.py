@@ -13,7 +13,7 @@ from tests.harness.waiting import until
 
 WAIT_S = 10.0
 OLD, NEW = 20, 100  # the new log is the longer one: offsets alone say nothing
-REMEDY = "dwcp federation evict ams"
+REMEDY = "must return under another name"
 
 
 @pytest.fixture

@@ -108,6 +108,7 @@ class StateSender(Channel):
 
     async def run(self) -> None:
         """See `Channel`."""
+        self._exchange.givers[self._giver] = self._port.peer
         if self._announcer is not None:
             self._exchange.announcers.append(self._announcer.announce)
             self._announcer.announce()
@@ -176,6 +177,7 @@ class StateSender(Channel):
 
     def close(self) -> None:
         """See `Channel`."""
+        self._exchange.givers.pop(self._giver, None)
         self._tunnels.close()
         if self._announcer is not None and self._announcer.announce in self._exchange.announcers:
             self._exchange.announcers.remove(self._announcer.announce)
