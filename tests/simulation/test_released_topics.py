@@ -4,8 +4,11 @@ In `east` and `west` of 0.3.0, the topic `plain` is mirrored without transaction
 cutover of `t` has fenced east and waits for the group `billing`. `state` has a snapshot with later
 records, converted records, `dwcp.merged`, encryption keys and a service log.
 
-In `east` and `west` of 0.4.0, east was lost with `x=1 y=1 x=2 w=1` stranded in the compacted `t`.
-A failback has fenced west and replayed the first record. network/test_released_state.py has more.
+In `east` and `west` of 0.4.0 and 0.5.0, east was lost with `x=1 y=1 x=2 w=1` stranded in the
+compacted `t`. A failback has fenced west and replayed the first record.
+
+In `previews` of 0.5.0, iad added 30 to two counters, and ams put them to 50. iad has only the
+previews of the amendments. network/test_released_state.py has more.
 """
 
 import pytest
@@ -17,10 +20,11 @@ from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.service_logs.reader import Entry, LogReader
 from tests.harness.acls import APPLICATIONS, acls, stored
-from tests.harness.releases import FIFTH, FOURTH
+from tests.harness.releases import FIFTH, FOURTH, SIXTH
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.merged import Region, add
 from tests.harness.simulated.planned_move import abort, cut_over
+from tests.harness.stepped_sites import Site, sync
 from tests.harness.upgrade.recorded import load_cluster
 from tests.harness.waiting import pause_s
 
@@ -91,10 +95,11 @@ async def test_its_keys_erasures_and_service_logs_are_read():
     assert LogReader().apply(record.value, 0).entries == [Entry(1, 1, b"a")]
 
 
-async def test_a_failback_continues_with_its_choice_and_replays_each_record_once(mirrors):
+@pytest.mark.parametrize("release", [FIFTH, SIXTH])
+async def test_a_failback_continues_with_its_choice_and_replays_each_record_once(mirrors, release):
     for name, cluster in mirrors.kafka.items():
         cluster.has_authorizer = True
-        await load_cluster(cluster, FIFTH, name)
+        await load_cluster(cluster, release, name)
     mirrors.start_both()
     await pause_s(8)
     loss = Loss(mirrors, is_direct=False)
@@ -110,3 +115,21 @@ async def test_a_failback_continues_with_its_choice_and_replays_each_record_once
     assert loss.table("east") == loss.table("west")
     assert await stored(mirrors.east) == acls(*APPLICATIONS)
     assert await loss.verdict() == "ready"
+    if release == SIXTH:  # it had saved this while east was the standby
+        assert mirrors.east.describe("t").settings["message.timestamp.type"] == "LogAppendTime"
+
+
+@pytest.mark.parametrize("entity", ["in-snapshot", "in-log"])
+async def test_its_previews_count_until_their_amendments_arrive(entity):
+    sites = [Site("ams"), Site("iad")]
+    for site in sites:
+        for topic in site.cluster.topics():
+            site.cluster.delete(topic)
+        await load_cluster(site.cluster, SIXTH, f"previews-{site.name}")
+        await site.restart()
+
+    assert sites[1].shown(entity) == {"n": 50}
+    assert await sync(sites, entity) == {"n": 50}
+
+    for site in sites:
+        await site.manager.release(0)

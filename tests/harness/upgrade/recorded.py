@@ -34,11 +34,21 @@ async def load_cluster(cluster, release, name):
                 with patch.object(cluster, "_wall_ms", return_value=time_ms):
                     record = NewRecord(as_bytes(key), as_bytes(value), headers)
                     cluster.append(topic, partition, record)
+            case ["id", topic, topic_id]:
+                cluster._ids[topic] = int(topic_id, 16)
+                cluster._last_id = max(cluster._last_id, cluster._ids[topic])
+            case ["start", topic, partition, offset]:
+                _add_markers(cluster, topic, partition, offset)
+                cluster.truncate(topic, partition, offset)
             case ["acl", resource, *fields]:
                 await MemoryLog(cluster).change_acls([Acl(Resource(resource), *fields)], [])
             case ["offset", group, topic, partition, offset, metadata]:
                 cluster.group_offsets.setdefault(group, {})[topic, partition] = offset
                 cluster.group_metadata[group, (topic, partition)] = metadata
+    _fill_to_ends(cluster, end_offsets)
+
+
+def _fill_to_ends(cluster, end_offsets):
     for topic, ends in end_offsets.items():
         for partition, end in enumerate(ends):
             _add_markers(cluster, topic, partition, end)

@@ -1,19 +1,23 @@
-"""Today's nodes continue from the state and the consensus log that release 0.4.0 wrote.
+"""Today's nodes continue from the state and the consensus log that releases wrote.
 
-`state` is under merge rules 2. Of the three disks of `vm`, the first was amended before the
+`state` of 0.4.0 has merge rules 2. Of the three disks of `vm`, the first was amended before the
 snapshot, the second after it, and the patch of the third has not been reviewed. One change was
 refused. `host` has a lifetime of 60 s in the snapshot, and `lease` one of 90 s in the log.
 
-In `consensus`, session 1 took a lock for 30 s and added 1 to a key. After a snapshot, session 4
+In `state` of 0.5.0, two batches with idempotency keys added 1 and 10 to six entities. The log of
+the first was deleted after a snapshot. A probe has sent 3 MiB.
+
+In `consensus`, a session took a lock for 30 s and added 1 to a key. After a snapshot, another one
 added 10.
 """
 
 import pytest
 
-from connectors.memory import MemoryCluster
+from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
+from streams.links.io.probe_budget import ProbeBudget
 from tests.harness.memory_region import MemoryRegion, wall_ms
-from tests.harness.releases import FIFTH
+from tests.harness.releases import FIFTH, SIXTH
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.upgrade.recorded import load_cluster
 from tests.harness.waiting import pause_s, until
@@ -21,6 +25,8 @@ from tests.harness.web_node import WebNode
 
 VM = {"n": 111, "disks": [7, 8, 9], "tags": ["a", "b"], "power": "on"}
 LOCK = "/kv/locks/scheduler"
+SESSIONS = {FIFTH: (1, 4), SIXTH: (123121202686142, 123121202686145)}
+FENCES = {FIFTH: 2, SIXTH: 1767225600000003}
 
 
 @pytest.fixture
@@ -63,11 +69,33 @@ async def test_its_etags_and_deadlines_hold(region):
         assert {line["entity"] for line in await node.lines("/state")} == alive
 
 
+async def test_receipts_of_batches_content_etags_and_probe_budgets_hold():
+    cluster = MemoryCluster(wall_ms)
+    await load_cluster(cluster, SIXTH, "state")
+    assert await ProbeBudget(MemoryLog(cluster), "us-east", lambda: "new").spent_bytes() == 3 << 20
+
+    async with WebRegion(merge_rules=1, cluster=cluster) as region:
+        node = region.nodes[0]
+        for key, amount, offset in (("in-snapshot", 1, 4), ("in-log", 10, 7)):
+            batch = {"changes": [{"entity": f"vm-{n}", "add": {"/n": amount}} for n in range(6)]}
+            status, answer = await node.post("/state", batch, {"Idempotency-Key": key})
+            assert (status, answer["stored"][0]["offset"]) == (200, offset)
+            await node.post("/state", batch["changes"][-1], {"Idempotency-Key": key})
+
+        assert [await region.document(f"vm-{n}") for n in range(6)] == [{"n": 11}] * 6
+        assert (await node.read("/state/host"))["content_etag"] == '"8cf993f103097f16"'
+
+
+@pytest.fixture(params=[FIFTH, SIXTH])
+def release(request):
+    return request.param
+
+
 @pytest.fixture(params=[(topics.LOG, 4), (topics.LOG_SNAPSHOTS, 1)], ids=["snapshot", "log"])
-async def leader(request):
+async def leader(request, release):
     """A node that has only the snapshot, or only the log, for the first entries."""
     cluster = MemoryCluster(wall_ms)
-    await load_cluster(cluster, FIFTH, "consensus")
+    await load_cluster(cluster, release, "consensus")
     topic, start = request.param
     cluster.truncate(topic, 0, start)
     node = WebNode(MemoryRegion("eu-west", cluster))
@@ -77,20 +105,22 @@ async def leader(request):
         yield node
 
 
-async def test_its_sessions_answer_a_retry_and_go_on(leader):
-    for session, sequence, amount, value in ((1, 2, 1, 1), (4, 1, 10, 11), (1, 3, 100, 111)):
+async def test_its_sessions_answer_a_retry_and_go_on(leader, release):
+    first, second = SESSIONS[release]
+    writes = ((first, 2, 1, 1), (second, 1, 10, 11), (first, 3, 100, 111))
+    for session, sequence, amount, value in writes:
         command = {"add": amount, "session": session, "sequence": sequence}
         status, answer = await leader.post("/kv/jobs/count", command)
         assert (status, answer.get("value")) == (200, value)
 
 
-async def test_its_lock_is_held_until_it_expires_and_the_next_fence_is_higher(leader):
+async def test_its_lock_is_held_until_it_expires_and_the_next_fence_is_higher(leader, release):
     claim = {"value": "second", "expected": 0, "ttl_ms": 30_000}
     assert (await leader.post(LOCK, claim))[0] == 409
-    assert (await leader.post(LOCK, {"renew": 2, "ttl_ms": 30_000}))[0] == 200
+    assert (await leader.post(LOCK, {"renew": FENCES[release], "ttl_ms": 30_000}))[0] == 200
 
     await pause_s(40)
     status, answer = await leader.post(LOCK, claim)
 
     assert status == 200
-    assert answer["version"] > 5
+    assert answer["version"] > FENCES[release] + 3

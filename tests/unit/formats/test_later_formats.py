@@ -10,13 +10,15 @@ from schemas.registry import fingerprint_of, wire_schema
 from streams.mirror.positions.records import position_record, read_positions
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
+from streams.move.host.notes import ArrivalNotes, read_notes
 from streams.ownership import assignment
 from tests.harness.events import header_before_switch
-from tests.harness.releases import FIFTH, FOURTH, THIRD
+from tests.harness.releases import FIFTH, FOURTH, SIXTH, THIRD
+from tests.harness.upgrade.recorded import RECORDINGS
 from transport.messages import supported_capabilities
 
 
-@pytest.fixture(params=[THIRD, FOURTH, FIFTH])
+@pytest.fixture(params=[THIRD, FOURTH, FIFTH, SIXTH])
 def golden(request):
     return json.loads(Path(__file__).with_name(f"{request.param}.json").read_text())
 
@@ -65,3 +67,14 @@ def test_its_members_and_leaders_share_the_work_with_ours(golden):
     led_by_old = assignment.decode_assignment(golden["owners"].encode(), [])
 
     assert assignment.assign({"a": old, "b": new}, 2)["b"][:3] == led_by_old[:3]
+
+
+def test_the_notes_of_interrupted_moves_are_read_with_every_field():
+    folder = RECORDINGS / SIXTH / "move"
+    notes = dict(read_notes(folder))
+
+    assert [note.is_given for note in notes.values()] == [False, True]
+    for move_id, note in notes.items():
+        stored = json.loads((folder / ".dwcp-guests" / move_id).read_text())
+        assert stored.items() <= note.model_dump(mode="json").items()
+    assert ArrivalNotes(folder).has_started("00112233aabb")
