@@ -9,7 +9,7 @@ from benchmarks.state_rates.everyday import THIS_TREE
 from benchmarks.state_rates.fleet import Shape
 from benchmarks.state_rates.rivals import Rival
 from benchmarks.state_rates.writers import Write
-from tests.harness.releases import RELEASES
+from tests.harness.releases import FIFTH
 
 Row = dict[str, Any]
 
@@ -45,11 +45,9 @@ def judge_everyday(steady: Sequence[Row], writers: Sequence[Row]) -> Iterator[Ro
     for row in (row for row in writers if row["subject"] == THIS_TREE):
         case = f"{row['write']}, {row['partitions']} partitions"
         if row["writers"] == 1:
-            released = _figure(
-                writers, RELEASES[-1], "p50_ms", row, "partitions", "write", "writers"
-            )
+            released = _figure(writers, FIFTH, "p50_ms", row, "partitions", "write", "writers")
             share = _ratio(row["p50_ms"], released)
-            yield _verdict("one HTTP writer's p50, of the last release's", case, share, most=0.5)
+            yield _verdict("one HTTP writer's p50, of 0.4.0's", case, share, most=0.5)
         elif row["write"] != Write.PUT:
             floors = _ratio(row["cpu_us"], _figure(writers, Rival.FLOOR, "cpu_us", row, "writers"))
             name = f"CPU for a write with {row['writers']} writers, in floors"
@@ -58,7 +56,7 @@ def judge_everyday(steady: Sequence[Row], writers: Sequence[Row]) -> Iterator[Ro
 
 def _of_rate(row: Row, steady: Sequence[Row]) -> Iterator[Row]:
     def released(figure: str) -> float | None:
-        return _figure(steady, RELEASES[-1], figure, row, "partitions", "changes_per_s")
+        return _figure(steady, FIFTH, figure, row, "partitions", "changes_per_s")
 
     rate = row["changes_per_s"]
     case = f"{rate:,} a second, {row['partitions']} partitions"
@@ -66,14 +64,14 @@ def _of_rate(row: Row, steady: Sequence[Row]) -> Iterator[Row]:
         yield _verdict("both nodes' requests a second", case, row["requests_per_s"], most=most)
     if rate < CHANGES_PER_S:
         share = _ratio(row["cores"], released("cores"))
-        yield _verdict("a node's CPU, of the last release's", case, share, most=0.33)
+        yield _verdict("a node's CPU, of 0.4.0's", case, share, most=0.33)
     elif rate == CHANGES_PER_S:
         share = _ratio(row["cores"], _figure(steady, Rival.QUIX, "cores", row, "changes_per_s"))
         yield _verdict("a node's CPU, of Quix Streams'", case, share, most=1.5)
         for place in ("visible", "merged"):
             ours_ms, theirs_ms = row[f"{place}_p50_ms"], released(f"{place}_p50_ms")
             share = _ratio(ours_ms - LINK_MS, theirs_ms and theirs_ms - LINK_MS)
-            name = f"p50 until {place}, beyond the link's, of the last release's"
+            name = f"p50 until {place}, beyond the link's, of 0.4.0's"
             yield _verdict(name, case, share, most=0.5)
 
 
@@ -142,7 +140,7 @@ def _of_delays(delays: Sequence[Row]) -> Iterator[Row]:
     ours = next((row for row in delays if not row["release"]), None)
     released = next((row for row in delays if row["release"]), None)
     if ours is None or released is None:
-        yield _verdict("delays, of the last release's", "needs the rival `release`", None, most=1)
+        yield _verdict("delays, of 0.4.0's", "needs the rival `release`", None, most=1)
         return
     for figure, name in (("visible_ms", "visible in the peer"), ("merged_ms", "in its topic")):
         for percentile, delay_ms in ours[figure].items():

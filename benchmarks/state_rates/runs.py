@@ -16,7 +16,7 @@ from benchmarks.state_rates.profiles import sampling
 from benchmarks.state_rates.regions import ORIGIN, Regions, two_regions
 from benchmarks.state_rates.rivals import Rival, measure_rivals
 from benchmarks.state_rates.tools import tool
-from tests.harness.releases import RELEASES
+from tests.harness.releases import FIFTH
 
 Row = dict[str, Any]
 _BEGAN_S = time.monotonic()
@@ -64,7 +64,7 @@ async def _run_everyday(plan: Plan) -> dict[str, list[Row]]:
     """The rivals run once, on the first brokers."""
     commits = [plan.release]
     if Rival.RELEASE in plan.rivals and not plan.release:
-        commits.append(RELEASES[-1])
+        commits.append(FIFTH)
     cases = [(count, commit) for count in plan.everyday_partitions for commit in commits]
     report: dict[str, list[Row]] = {"steady": [], "writers": [], "everyday_checks": []}
     for case in cases if plan.everyday.rates or plan.everyday.writers else ():
@@ -97,10 +97,10 @@ async def _run_fleet(plan: Plan, size: int) -> list[Row]:
 
 
 async def _run_delays(plan: Plan) -> list[Row]:
-    """Time this tree and the last release in turns, because the machine's speed drifts."""
+    """Time this tree and 0.4.0 in turns, because the machine's speed drifts."""
     cases = [(size, plan.release) for size in plan.fleets]
     if Rival.RELEASE in plan.rivals and not plan.release:
-        cases.append((plan.fleets[0], RELEASES[-1]))
+        cases.append((plan.fleets[0], FIFTH))
     rounds = [[await _time_fleet(plan, *case) for case in cases] for _ in range(plan.rounds)]
     return [
         {"fleet": size, "release": release, "rounds": turns}

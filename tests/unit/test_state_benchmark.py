@@ -9,7 +9,7 @@ from benchmarks.state_rates.everyday import THIS_TREE, SteadyRow, WriterRow
 from benchmarks.state_rates.fleet import Fleet, Shape
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import PartitionState
-from tests.harness.releases import RELEASES
+from tests.harness.releases import FIFTH
 
 
 @pytest.mark.parametrize("shape", Shape)
@@ -71,8 +71,8 @@ def test_several_nodes_count_together_and_are_compared_with_one():
 def test_everyday_aims_compare_rows_of_the_same_case():
     steady = [
         SteadyRow(THIS_TREE, 4, 200, 0.3, 0.5, 250, 0, 45, 90, 105, 200),
-        SteadyRow(RELEASES[-1], 12, 200, 0.9, 0.9, 900, 0, 925, 990, 925, 990),
-        SteadyRow(RELEASES[-1], 4, 200, 0.5, 0.9, 800, 0, 75, 150, 125, 250),
+        SteadyRow(FIFTH, 12, 200, 0.9, 0.9, 900, 0, 925, 990, 925, 990),
+        SteadyRow(FIFTH, 4, 200, 0.5, 0.9, 800, 0, 75, 150, 125, 250),
         SteadyRow("quix", 4, 20, 0.9, 0.1, 80, 0),
         SteadyRow("quix", 4, 200, 0.1, 0.1, 280, 0),
     ]
