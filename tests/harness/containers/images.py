@@ -17,7 +17,7 @@ from os import environ
 from pathlib import Path
 from typing import Final
 
-from connectors.embedded.jars import ensure_jars
+from connectors.embedded.jars import EMBEDDED_VERSIONS, UNRECORDED_VERSION, ensure_jars
 from connectors.embedded.java import find_java
 from tests.harness.containers.engine import NoEngineError, answers, docker, has_image
 from tests.harness.repository import ROOT
@@ -27,7 +27,7 @@ NODE_IMAGE: Final = "dwcp-node"
 BASE_IMAGE: Final = "dwcp-python-base"
 DOCKER: Final = ROOT / "docker"
 _PYTHON_PACKAGES: Final = ("python3", "python3-venv", "libpython3-dev", "ca-certificates")
-_TOOLS: Final = ("sh", "env", "sed", "tr")
+_TOOLS: Final = ("sh", "env", "sed", "tr", "mkdir", "sync")
 _LIBRARY: Final = re.compile(r"(/\S+)(?: \(0x|$)", re.MULTILINE)
 
 
@@ -78,15 +78,19 @@ def build_node(address: str, *, is_offline: bool = False) -> str:
 
 
 def write_root(archive: Path) -> None:
-    """Write the files of Kafka's image: Java, jars, four tools, and the libraries of all."""
+    """Write the files of Kafka's image: Java, jars, a few tools, and the libraries of all."""
     java = find_java().executable.resolve()
     home = java.parent.parent
     tools = {f"bin/{name}": Path(shutil.which(name) or "").resolve() for name in _TOOLS}
     programs = [*tools.values(), java, *home.rglob("lib/**/*.so")]
     with tarfile.open(archive, "w") as tar:
         tar.add(home, "kafka/java")
-        for jar in ensure_jars():
-            tar.add(jar, f"kafka/libs/{jar.name}")
+        for version in EMBEDDED_VERSIONS:
+            for jar in ensure_jars(version=version):
+                tar.add(jar, f"kafka/libs-{version}/{jar.name}")
+        link = tarfile.TarInfo("kafka/libs")  # the class path of users who run Kafka's tools
+        link.type, link.linkname = tarfile.SYMTYPE, f"libs-{UNRECORDED_VERSION}"
+        tar.addfile(link)
         for name, path in tools.items():
             tar.add(path, name)
         for library in sorted(_libraries(programs, home)):

@@ -9,6 +9,7 @@ import pytest
 from testcontainers.core.container import DockerContainer
 
 from connectors.embedded.host import free_port
+from connectors.embedded.jars import KAFKA_VERSION, UNRECORDED_VERSION
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import LogError
@@ -72,6 +73,33 @@ async def test_our_log_works_and_a_killed_container_loses_nothing(
     assert [(r.key, r.value, r.headers) for r in again] == [
         (r.key, r.value, r.headers) for r in records
     ]
+
+
+@pytest.mark.parametrize(
+    ("setup", "expected"),
+    [
+        (":", f"libs-{KAFKA_VERSION}/"),
+        (": > kafka-version", f"libs-{KAFKA_VERSION}/"),  # killed before it formatted
+        (": > meta.properties", f"libs-{UNRECORDED_VERSION}/"),
+        ("sh /kafka/entrypoint.sh > /tmp/out; : > meta.properties", f"libs-{KAFKA_VERSION}/"),
+        (": > meta.properties; echo 9.0.0 > kafka-version", "says '9.0.0'"),
+        (": > meta.properties; : > kafka-version", "says ''"),
+    ],
+)
+def test_a_volume_chooses_the_version(
+    kafka_image: str, engine: str, setup: str, expected: str
+) -> None:
+    if "DWCP_KAFKA_IMAGE" in os.environ:
+        pytest.skip("another image was chosen")
+    script = f"""
+        export CLUSTER_ID=id KAFKA_LOG_DIRS="/tmp/added disk, /var/lib/kafka/data"
+        printf '#!/bin/sh\\necho "$@"' > /kafka/java/bin/java
+        cd /var/lib/kafka/data; {setup}
+        sh /kafka/entrypoint.sh 2>&1 || :
+    """
+    command = ["run", "--rm", "--network", "none", "--entrypoint", "/bin/sh", kafka_image]
+
+    assert expected in docker(engine, *command, "-c", script).splitlines()[-1]
 
 
 def test_the_image_s_files_are_those_of_the_repository(kafka_image: str, engine: str) -> None:
