@@ -1,5 +1,6 @@
 """Errors that concern one partition and carry what a caller needs to go on."""
 
+import shlex
 from typing import TypeVar
 
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
@@ -32,6 +33,19 @@ class OpenTransactionError(LogUnavailableError):
         super().__init__(
             f"an open transaction hides {topic}/{partition} from offset {stable_offset} on; if "
             "that lasts, Kafka has lost its marker: see docs/internals/kafka-client.md"
+        )
+        self.topic = topic
+        self.partition = partition
+
+
+class UndecidedTransactionError(LogError):
+    """Kafka has lost a transaction's marker, and nothing proves whether it was committed."""
+
+    def __init__(self, topic: str, partition: int, offset: int, transactional_id: str) -> None:
+        super().__init__(
+            f"{topic}/{partition} is stopped at offset {offset}: Kafka has lost a transaction's "
+            "marker, and its outcome is unknown. To save its records and go on, run `dwcp topics "
+            f"accept --transactional-id {shlex.quote(transactional_id)}`"
         )
         self.topic = topic
         self.partition = partition

@@ -8,11 +8,11 @@ Two implementations keep it, under one contract suite (`tests/system/contracts/t
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
-from enum import StrEnum
+from enum import StrEnum, auto
 from typing import Final, NamedTuple, Protocol
 
 from connectors.acls import Acl, Authorizer
-from connectors.errors import RecordRefusedError
+from connectors.errors import RecordRefusedError, UndecidedTransactionError
 from schemas.errors import DwcpError, LogError, TopicMismatchError
 
 _MUST_MATCH: Final = ("cleanup.policy", "message.timestamp.type")
@@ -164,6 +164,43 @@ class TransactionalProducer(NamedTuple):
     producer_id: int
     transactional_id: str | None = None
     timeout_ms: int | None = None
+
+
+class Outcome(StrEnum):
+    """How a transaction ended."""
+
+    COMMIT = auto()
+    ABORT = auto()
+    UNKNOWN = auto()
+
+
+class OpenTransaction(NamedTuple):
+    """A producer's records in one partition that no marker follows."""
+
+    tp: TopicPartition
+    producer_id: int
+    epoch: int
+    first_offset: int
+
+
+class Undecided(NamedTuple):
+    """A transaction whose marker Kafka has lost, and whose outcome nothing proves."""
+
+    transactional_id: str
+    transaction: OpenTransaction
+
+    def error(self) -> UndecidedTransactionError:
+        """Return the error that stops its partition."""
+        tp, _, _, first_offset = self.transaction
+        return UndecidedTransactionError(*tp, first_offset, self.transactional_id)
+
+
+class StoredTransaction(NamedTuple):
+    """A producer's records from some batch up to its next marker; without one, `UNKNOWN`."""
+
+    producer_id: int
+    records: Sequence[LogRecord]
+    outcome: Outcome
 
 
 class Append(NamedTuple):
@@ -856,6 +893,24 @@ class Log(Protocol):
 
         Returns:
             The first offsets of those that are still open: in progress, or of unknown outcome.
+        """
+        ...
+
+    async def undecided_transactions(
+        self, partitions: Collection[TopicPartition], id_prefix: str
+    ) -> list[Undecided]:
+        """Return the hanging transactions that `end_hanging_transactions` cannot end unaided."""
+        ...
+
+    async def decide_transactions(self, undecided: Collection[Undecided], outcome: Outcome) -> None:
+        """End such transactions for good. The caller has a proof, or has saved their records."""
+        ...
+
+    async def read_transaction(self, tp: TopicPartition, offset: int) -> StoredTransaction | None:
+        """Read from the batch at an offset to its marker, also behind an open transaction.
+
+        Returns:
+            None if no transactional batch stands there any more.
         """
         ...
 

@@ -66,7 +66,7 @@ from connectors.kafka.producer.batches import (
 )
 from connectors.kafka.producer.idempotence import IdempotentProducer
 from connectors.kafka.producer.lost_markers import LostMarkers
-from connectors.kafka.producer.open_transactions import producer_at
+from connectors.kafka.producer.open_transactions import producer_at, read_transaction
 from connectors.kafka.producer.partitions import UNTOLD_BYTES
 from connectors.kafka.producer.producers import codec_id_of, start_producer, stop_producer
 from connectors.kafka.producer.receipts import written_keys
@@ -78,14 +78,17 @@ from connectors.log import (
     EpochOffset,
     LogRecord,
     NewRecord,
+    Outcome,
     PartitionOffsets,
     RecordRange,
     RefusedSettings,
+    StoredTransaction,
     TopicAcl,
     TopicDescription,
     TopicInfo,
     TopicSpec,
     TransactionalProducer,
+    Undecided,
 )
 from connectors.records import group_ranges
 from connectors.stalls import stall_timeout
@@ -224,12 +227,19 @@ class KafkaLog:
         return await self._open_writer(kind, [name], partitions)
 
     async def restore_markers(
-        self, name: str, partitions: Collection[tuple[str, int]], group: str = ""
+        self,
+        name: str,
+        partitions: Collection[tuple[str, int]],
+        group: str = "",
+        *,
+        has_committed: bool = True,
     ) -> None:
         """See `LostMarkers.repeat_last`."""
         with mapped(f"restore the markers of {name}"):
             async with asyncio.timeout(2 * self._cluster.timeout_s):
-                await self._markers.repeat_last(name, partitions, group)
+                await self._markers.repeat_last(
+                    name, partitions, group, has_committed=has_committed
+                )
 
     async def _open_writer(
         self, kind: type[_W], names: Sequence[str], together: Collection[tuple[str, int]] = ()
@@ -241,7 +251,7 @@ class KafkaLog:
         with mapped(f"take {name}"):
             try:
                 async with asyncio.timeout(2 * self._client["request_timeout_ms"] / 1_000):
-                    await producer.start(names)
+                    await self._markers.start(producer, names)
                     await producer.check(together)
             except TimeoutError as error:
                 await producer.close()
@@ -382,6 +392,26 @@ class KafkaLog:
         with mapped("restore lost transaction markers"):
             async with asyncio.timeout(2 * self._cluster.timeout_s):
                 return await self._markers.end_hanging(ends, id_prefix)
+
+    async def undecided_transactions(
+        self, partitions: Collection[tuple[str, int]], id_prefix: str
+    ) -> list[Undecided]:
+        """See `Log`."""
+        with mapped("look for lost transaction markers"):
+            async with asyncio.timeout(2 * self._cluster.timeout_s):
+                return await self._markers.undecided(partitions, id_prefix)
+
+    async def decide_transactions(self, undecided: Collection[Undecided], outcome: Outcome) -> None:
+        """See `Log`."""
+        await self._say_so()
+        with mapped(f"{outcome} a hanging transaction"):
+            async with asyncio.timeout(2 * self._cluster.timeout_s):
+                await self._markers.decide(undecided, outcome)
+
+    async def read_transaction(self, tp: tuple[str, int], offset: int) -> StoredTransaction | None:
+        """See `Log`."""
+        with mapped(f"read the transaction at offset {offset} of {tp[0]}/{tp[1]}"):
+            return await read_transaction(self._cluster, tp, offset)
 
     async def restore_commit(self, tp: tuple[str, int], end: int, id_prefix: str) -> bool:
         """As `end_hanging_transactions`; tell whether that made the records before `end` stable."""

@@ -6,11 +6,12 @@ their effect. Every failure is therefore handled alike: open again, and write wh
 A writer that has lost its partition can delay the new one, but cannot repeat or skip a record.
 
 A broker that stops can lose a transaction's markers; see `lost_markers`. Only the last one's
-outcome can be asked for, so none begins while the markers of the one before are in doubt.
+outcome can be asked for, so none begins until the markers of the one before were seen.
 """
 
 import asyncio
 import contextlib
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -18,18 +19,21 @@ import structlog
 from aiokafka import OffsetAndMetadata, TopicPartition, errors
 from aiokafka.client import CoordinationType
 
+from connectors.errors import OpenTransactionError
 from connectors.kafka.clients import Producer
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.consumer.topic_identity import TopicIdentity
 from connectors.kafka.errors import mapped
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS, KafkaLog
+from connectors.kafka.producer.open_transactions import missing_markers
+from connectors.kafka.producer.outcomes import Purpose
 from connectors.kafka.producer.producers import start_producer, stop_producer
 from connectors.kafka.protocol.error_codes import broker_error
 from connectors.kafka.protocol.group_requests import OffsetFetch
 from connectors.log import Append
 from connectors.records import records_until
 from connectors.topic_ids import may_be_same
-from schemas.errors import DwcpError, LogError, LogUnavailableError
+from schemas.errors import DwcpError, LogError, LogUnavailableError, NoLeaderError
 
 log = structlog.get_logger(__name__)
 
@@ -83,12 +87,13 @@ class OffsetWriter:
             "request_timeout_ms": REQUEST_TIMEOUT_MS,
             **client,
             "transactional_id": f"{group}:{topic}:{partition}",
-            "transaction_timeout_ms": TRANSACTION_TIMEOUT_MS,
+            "transaction_timeout_ms": Purpose.RECORDS.timeout_ms(TRANSACTION_TIMEOUT_MS),
             "max_request_size": RECORD_BYTES_MAX,
         }
         self._log = KafkaLog(client)
         self._cluster = Cluster(self._client)
         self._marked_at: int | None = None  # the `break_count` when no marker was missing
+        self._unmarked: dict[tuple[str, int], int] = {}  # where its last commit's records begin
         self._producer: Producer | None = None
         self._next_offset = 0
 
@@ -107,7 +112,8 @@ class OffsetWriter:
             with contextlib.suppress(LogError), mapped("look for lost markers"):
                 await self._restore_markers()
             return
-        for attempt in range(1, ATTEMPTS_MAX + 1):
+        failure_count = 0
+        while True:
             try:
                 with mapped(f"commit the transaction {self._client['transactional_id']}"):
                     async with asyncio.timeout(ATTEMPT_S):
@@ -116,7 +122,9 @@ class OffsetWriter:
             except LogError as error:
                 self._marked_at = None
                 await self._stop_producer()
-                if attempt == ATTEMPTS_MAX:
+                if not isinstance(error, NoLeaderError | OpenTransactionError):
+                    failure_count += 1  # a restart of the worker would not end those
+                if failure_count == ATTEMPTS_MAX:
                     raise
                 log.warning("transaction.retried", error=str(error))
                 await self._wait_for_kafka()
@@ -144,10 +152,12 @@ class OffsetWriter:
                 await stop_producer(producer)
 
     async def _restore_markers(self) -> None:
-        """Markers are in doubt at first, after a broken connection, and if the offset lacks one."""
-        is_stable = await self._stable_commit() is not None
+        """Markers are in doubt at first, after a broken connection, and if one is not seen."""
+        commit = await self._stable_commit()
+        is_marked = commit is not None and not await missing_markers(self._cluster, self._unmarked)
+        self._unmarked = {}
         break_count = self._cluster.connections.break_count
-        if is_stable and self._marked_at == break_count:
+        if is_marked and self._marked_at == break_count:
             return
         self._marked_at = None
         await self._stop_producer()
@@ -157,7 +167,14 @@ class OffsetWriter:
             if not metadata.is_missing
             for partition in await self._log.start_offsets(topic)
         ]
-        await self._log.restore_markers(self._client["transactional_id"], partitions, self._group)
+        name = self._client["transactional_id"]
+        has_committed = commit is None or commit.offset >= 0  # each commit includes the offset
+        await self._log.restore_markers(name, partitions, self._group, has_committed=has_committed)
+        if await self._stable_commit() is None:  # opening the producer would erase the outcome
+            raise LogUnavailableError(
+                f"the offset of {self._group} waits for a transaction's marker. If that lasts, run "
+                f"`dwcp topics accept --transactional-id {shlex.quote(name)}`"
+            )
         self._marked_at = break_count
 
     async def _write_from_commit(self, derived: Sequence[Derived]) -> None:
@@ -212,7 +229,9 @@ class OffsetWriter:
             for append in due
             for record in append.records
         ]
-        await asyncio.gather(*sent)  # aiokafka would commit without a record that was refused
+        # aiokafka would commit without a record that was refused.
+        for stored in await asyncio.gather(*sent):
+            self._unmarked.setdefault((stored.topic, stored.partition), stored.offset)
         commit = self._identity.commit(next_offset)
         await producer.send_offsets_to_transaction({self._source: commit}, self._group)
         await producer.commit_transaction()

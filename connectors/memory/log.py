@@ -40,15 +40,18 @@ from connectors.log import (
     ListedGroup,
     LogRecord,
     NewRecord,
+    Outcome,
     PartitionOffsets,
     RecordRange,
     RefusedSettings,
+    StoredTransaction,
     TopicAcl,
     TopicDescription,
     TopicInfo,
     TopicPartition,
     TopicSpec,
     TransactionalProducer,
+    Undecided,
     Written,
     claim_record,
 )
@@ -305,6 +308,25 @@ class MemoryLog:
         """See `Log`; this log has no markers to lose."""
         del ends, id_prefix
         return {}
+
+    async def undecided_transactions(
+        self, partitions: Collection[TopicPartition], id_prefix: str
+    ) -> list[Undecided]:
+        """See `Log`; this log has no markers to lose."""
+        del partitions, id_prefix
+        return []
+
+    async def decide_transactions(self, undecided: Collection[Undecided], outcome: Outcome) -> None:
+        """See `Log`; this log has no markers to lose."""
+        del undecided, outcome
+
+    async def read_transaction(self, tp: TopicPartition, offset: int) -> StoredTransaction | None:
+        """See `Log`; here each record is a transaction of its own."""
+        records = [r for r in self._cluster.read_uncommitted(tp) if r.offset == offset]
+        if not records:
+            return None
+        is_committed = self._cluster.read(*tp, offset, offset + 1).records
+        return StoredTransaction(0, records, Outcome.COMMIT if is_committed else Outcome.ABORT)
 
     async def restore_commit(self, tp: TopicPartition, end: int, id_prefix: str) -> bool:
         """See `KafkaLog`."""

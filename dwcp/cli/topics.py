@@ -1,9 +1,12 @@
 """`dwcp topics`: what a human decides about topics that are not what they were."""
 
 import asyncio
+import json
+import os
+import tempfile
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 from rich.table import Table
@@ -11,6 +14,10 @@ from rich.table import Table
 from dwcp.cli.kafka_option import client_settings, kafka_options
 from dwcp.cli.literal import styled, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option
+from schemas.errors import ConfigError
+
+if TYPE_CHECKING:
+    from streams.state.admin.undecided import UndecidedRecords
 
 
 @click.group(
@@ -18,6 +25,7 @@ from dwcp.cli.output import FAILED, console, emit_json, json_option
 Examples:
   dwcp topics accept --region eu-west --partition 3 --bootstrap kafka.eu:9092
   dwcp topics accept --region eu-west --partition 3 --origin us-east --offset 0
+  dwcp topics accept --transactional-id dwcp-eu-west-3 --bootstrap kafka.eu:9092
   dwcp topics salvage --from kafka.us:9092 --bootstrap kafka.eu:9092
 """
 )
@@ -26,31 +34,46 @@ def topics() -> None:
 
 
 @topics.command()
-@click.option("--region", required=True, help="Region of this Kafka cluster.")
-@click.option(
-    "--partition", type=click.IntRange(min=0), required=True, help="The stopped partition."
-)
+@click.option("--region", help="Region of this Kafka cluster.")
+@click.option("--partition", type=click.IntRange(min=0), help="The stopped partition.")
 @click.option("--origin", help="Another region whose topic was truncated or recreated.")
 @click.option("--offset", type=click.IntRange(min=0), help="Next offset to read from --origin.")
 @click.option(
     "--no-peers", is_flag=True, help="Skip expired changes; safe only if no peer holds them."
 )
+@click.option(
+    "--transactional-id",
+    help="Instead of a partition: save this id's undecided records to a file, and abort them.",
+)
+@click.option("--commit", is_flag=True, help="Commit the undecided records instead.")
 @json_option
 @kafka_options
 def accept(  # noqa: PLR0913 - one for each option
-    region: str,
-    partition: int,
+    region: str | None,
+    partition: int | None,
     origin: str | None,
     offset: int | None,
     client: dict[str, Any],
     *,
     no_peers: bool,
+    transactional_id: str | None,
+    commit: bool,
     as_json: bool,
 ) -> None:
     """Accept a stopped partition's topics as they are, and resume it.
 
     Lost records stay lost. The partition's owner is fenced briefly, then reloads it.
     """
+    if transactional_id is not None:
+        if no_peers or (partition, origin, offset) != (None, None, None):
+            raise click.UsageError("--transactional-id covers all partitions: give it alone")
+        report = asyncio.run(_end_undecided(client, transactional_id, commit=commit))
+        (emit_json if as_json else _show_ended)(report)
+        return
+    if commit:
+        raise click.UsageError("--commit needs --transactional-id")
+    if region is None or partition is None:
+        raise click.UsageError("give --region and --partition, or --transactional-id")
     if (origin is None) != (offset is None):
         raise click.UsageError("give --origin and --offset together")
     skip = {} if origin is None or offset is None else {origin: offset}
@@ -73,6 +96,53 @@ async def _accept(
         if REGION_TOPIC in await log.list_topics() and (owner := await region_of(log)):
             check_owner(region, owner)  # another name would not fence the partition's owner
         return await offset_reset.accept(log, region, partition, skip, has_peers=has_peers)
+
+
+async def _end_undecided(
+    client: dict[str, Any], transactional_id: str, *, commit: bool
+) -> dict[str, Any]:
+    from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
+    from connectors.log import Outcome  # noqa: PLC0415
+    from streams.state.admin.undecided import end_undecided, read_undecided  # noqa: PLC0415
+
+    outcome = Outcome.COMMIT if commit else Outcome.ABORT
+    async with KafkaLog(client) as log:
+        undecided = await read_undecided(log, transactional_id)
+        if not undecided:
+            remedy = "it has no undecided transaction that this login may read: see `dwcp status`"
+            raise ConfigError("--transactional-id", transactional_id, remedy)
+        path = _save(undecided)
+        await end_undecided(log, undecided, outcome)
+    partitions = [
+        {"topic": t.tp[0], "partition": t.tp[1], "offset": t.first_offset, "records": len(records)}
+        for (_, t), records in undecided.items()
+    ]
+    return {"outcome": outcome, "file": path, "partitions": partitions}
+
+
+def _save(undecided: "UndecidedRecords") -> str:
+    """Write the records to a new file that only its owner may read, and return its path."""
+    from streams.mirror.stranded.model import record_json  # noqa: PLC0415
+
+    try:
+        descriptor, path = tempfile.mkstemp(".jsonl", "undecided-", Path.cwd())
+        with os.fdopen(descriptor, "w", encoding="ascii") as file:
+            for (_, transaction), records in undecided.items():
+                file.writelines(f"{json.dumps(record_json(transaction.tp, r))}\n" for r in records)
+            file.flush()
+            os.fsync(descriptor)
+    except OSError as error:
+        remedy = f"the records cannot be saved there ({error.strerror}): use another folder"
+        raise ConfigError("working directory", str(Path.cwd()), remedy) from error
+    return path
+
+
+def _show_ended(report: dict[str, Any]) -> None:
+    console.print("saved to", visible(report["file"]))
+    table = Table("topic", "partition", "offset", "records", "outcome", box=None)
+    for row in report["partitions"]:
+        table.add_row(*map(str, row.values()), report["outcome"])
+    console.print(table)
 
 
 @topics.command()

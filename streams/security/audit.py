@@ -17,8 +17,8 @@ from weakref import WeakKeyDictionary, WeakSet
 
 import structlog
 
-from connectors.errors import NoTransactionsError
-from connectors.log import FencedWriter, Log, LogRecord, NewRecord
+from connectors.errors import NoTransactionsError, UndecidedTransactionError
+from connectors.log import FencedWriter, Log, LogRecord, NewRecord, Outcome
 from schemas.changes import dump_text
 from schemas.errors import DwcpError, LogUnavailableError, OutcomeUnknownError, WriterFencedError
 from streams import topics
@@ -102,10 +102,21 @@ async def _append(log_: Log, region: str, act: Mapping[str, Any]) -> int:
 async def _open_writer(log_: Log, name: str) -> FencedWriter:
     if log_ not in _WITHOUT_TRANSACTIONS:
         try:
-            return await log_.open_writer_of(name, [(topics.AUDIT, 0)])
+            return await _open_fenced_writer(log_, name)
         except NoTransactionsError:
             avoid_transactions(log_)
     return await log_.open_unfenced_writer(name)
+
+
+async def _open_fenced_writer(log_: Log, name: str) -> FencedWriter:
+    partitions = [(topics.AUDIT, 0)]
+    try:
+        return await log_.open_writer_of(name, partitions)
+    except UndecidedTransactionError:
+        # An entry says that an act was attempted, which is true however its transaction ended.
+        undecided = await log_.undecided_transactions(partitions, name)
+        await log_.decide_transactions(undecided, Outcome.COMMIT)
+        return await log_.open_writer_of(name, partitions)
 
 
 async def read_acts(log_: Log, from_offset: int | None = None) -> list[Act]:

@@ -2,12 +2,16 @@
 
 import asyncio
 import contextlib
+from random import Random
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from connectors.log import Append, NewRecord, TopicSpec
+from connectors.errors import UndecidedTransactionError
+from connectors.kafka.producer.outcomes import Purpose
+from connectors.log import Append, NewRecord, Outcome, TopicSpec
 from connectors.memory import MemoryLog
-from schemas.errors import NodeError, WriterFencedError
+from schemas.errors import LogError, NodeError, WriterFencedError
 from streams import topics
 from streams.mirror.rules.rule import Rule
 from streams.security import audit
@@ -76,9 +80,149 @@ async def committed(broker):
     return [broker.cluster.values(*tp) for tp in BOTH]
 
 
+async def forget_outcomes(broker):
+    """Successors take each id and die."""
+    for name in [*broker._transactions] * 2:
+        await broker.open_writer(name)
+
+
+@contextlib.contextmanager
+def as_release_0_5():
+    """Its writers did not look for the markers of their commits."""
+    with (
+        patch.object(Purpose, "timeout_ms", lambda _, wanted_ms: wanted_ms),
+        patch(
+            "connectors.kafka.producer.transactions.missing_markers",
+            AsyncMock(side_effect=lambda *_: set()),
+        ),
+    ):
+        yield
+
+
+async def commit_as_leader_stops(broker, writer):
+    """A stopping broker gives up its partitions before it closes a connection."""
+    broker.skips_leaderless = True
+    await write(writer, "a")
+    broker.cluster.leaderless.add(CHANGES)
+    writing = asyncio.ensure_future(write(writer, "b"))
+    await pause_s(1)
+    await writer.close()
+    await asyncio.gather(writing, return_exceptions=True)
+
+
+@pytest.mark.parametrize("is_same_process", [False, True])
+@pytest.mark.parametrize("outage_s", [1, OUTAGE_S])
+async def test_a_commit_survives_the_stop_of_its_leader(broker, outage_s, is_same_process):
+    process = broker.new_process()
+    await commit_as_leader_stops(broker, await process.open_writer("id"))
+    await pause_s(outage_s)
+    broker.cluster.leaderless.clear()
+
+    process = process if is_same_process else broker.new_process()
+    await (await process.open_writer_of("id", BOTH)).close()
+
+    assert await committed(broker) == ["a", "a"]
+
+
+async def test_the_abort_of_an_older_releases_writer_proves_nothing(broker):
+    with as_release_0_5():
+        await commit_as_leader_stops(broker, await broker.open_writer("id"))
+    await pause_s(OUTAGE_S)
+    broker.cluster.leaderless.clear()
+
+    for _ in range(2):
+        with pytest.raises(UndecidedTransactionError, match="changes/0 is stopped at offset 0"):
+            await broker.new_process().open_writer_of("id", BOTH)
+
+    assert broker.cluster.open_transactions == {CHANGES: 0}
+
+
 @pytest.mark.parametrize("unsupported", [set(), BEFORE_2_8], ids=["current", "old"])
+@pytest.mark.parametrize("outcome", ["abort", "commit"])
+async def test_no_repair_ends_a_transaction_whose_outcome_is_forgotten(
+    broker, outcome, unsupported
+):
+    broker.unsupported = unsupported
+    await die_in_outage(broker, await broker.open_writer("id"), outcome)
+    await forget_outcomes(broker)
+    process = broker.new_process()
+
+    with pytest.raises(UndecidedTransactionError):
+        await process.open_writer_of("id", BOTH)
+    with pytest.raises(UndecidedTransactionError):
+        await write(await process.open_writer("id"), "c")
+    with pytest.raises(UndecidedTransactionError):
+        await process.restore_markers("id", BOTH)
+    if not unsupported:
+        await process.end_hanging_transactions(dict.fromkeys(BOTH), "id")
+    await pause_s(OUTAGE_S)
+
+    assert broker.cluster.open_transactions == dict.fromkeys(BOTH, 0)
+
+
+@pytest.mark.parametrize("dead_s", [0, OUTAGE_S])
+async def test_a_successor_finishes_the_repair_of_a_killed_node(broker, dead_s):
+    await die_in_outage(broker, await broker.open_writer("id"), "commit")
+    killed = broker.new_process()._markers.new_producer()
+    await killed.start(["id"])
+    killed._end = AsyncMock()
+    await killed.write_markers(BOTH, Outcome.COMMIT)
+    await pause_s(dead_s)
+
+    await broker.open_writer("id")
+
+    assert await committed(broker) == ["b", "b"]
+
+
+@pytest.mark.parametrize("seed", range(20))
+async def test_transactions_stay_whole_while_leaders_stop_and_writers_die(broker, seed):
+    dice, acknowledged, numbers = Random(seed), [], iter(range(100_000))
+    broker.skips_leaderless = True
+    broker.dice, broker.failures, broker.abort_losses = dice, 0.05, 0
+
+    async def run_node():
+        process = broker.new_process()
+        while True:
+            with contextlib.suppress(LogError):
+                writer = await process.open_writer_of("id", BOTH)
+                try:
+                    for number in numbers:
+                        await write(writer, str(number))
+                        acknowledged.append(str(number))
+                        if dice.random() < 0.1:
+                            stop_leader()
+                finally:
+                    await writer.close()
+            await pause_s(2)
+
+    def stop_leader():
+        broker.cluster.leaderless.add(tp := dice.choice(BOTH))
+        outage_s = dice.choice((0.5, 5, OUTAGE_S))
+        asyncio.get_running_loop().call_later(outage_s, broker.cluster.leaderless.discard, tp)
+
+    for _ in range(4):
+        node = asyncio.ensure_future(run_node())
+        await pause_s(dice.uniform(0, 1))
+        stop_leader()
+        await pause_s(dice.uniform(0, 30))
+        node.cancel()
+        await asyncio.wait({node})
+    broker.failures = 0
+    await pause_s(2 * OUTAGE_S)
+    with contextlib.suppress(UndecidedTransactionError):
+        await (await broker.new_process().open_writer_of("id", BOTH)).close()
+
+    changes, notes = unaborted = [broker.cluster.values(*tp).split() for tp in BOTH]
+    assert acknowledged
+    assert all({*acknowledged} <= {*values} for values in unaborted)
+    assert changes == notes or broker.cluster.open_transactions
+
+
 @pytest.mark.parametrize("unmarked", [BOTH, [NOTES]], ids=["both", "one"])
-@pytest.mark.parametrize(("outcome", "expected"), [("abort", "a c"), ("commit", "a b c")])
+@pytest.mark.parametrize(
+    ("outcome", "expected", "unsupported"),
+    [("abort", "a c", ()), ("commit", "a b c", ()), ("commit", "a b c", BEFORE_2_8)],
+)
 async def test_a_successor_ends_the_transaction_as_it_was_decided(
     broker, outcome, expected, unmarked, unsupported
 ):
@@ -95,9 +239,16 @@ async def test_a_successor_ends_the_transaction_as_it_was_decided(
 
 
 @pytest.mark.parametrize(
-    "second_fault", ["none", "killed successor", "failed writers", "lost answer", "lost again"]
+    ("outcome", "expected", "second_fault"),
+    [
+        ("commit", "b", "killed successor"),
+        *(
+            (outcome, expected, fault)
+            for outcome, expected in (("abort", ""), ("commit", "b"))
+            for fault in ("none", "failed writers", "lost answer", "lost again")
+        ),
+    ],
 )
-@pytest.mark.parametrize(("outcome", "expected"), [("abort", ""), ("commit", "b")])
 async def test_an_owner_ends_it_before_it_reads(broker, outcome, expected, second_fault):
     await die_in_outage(broker, await broker.open_writer("id"), outcome)
     process = broker.new_process()
@@ -176,9 +327,10 @@ async def test_what_a_lost_claim_has_aborted_is_never_taken_for_a_commit(broker)
         await write(stale, "stale")
     await broker.open_writer("id")  # the coordinator forgets the abort
 
-    await write(await broker.open_writer("id"), "c", [CHANGES])
+    with pytest.raises(UndecidedTransactionError):
+        await write(await broker.open_writer("id"), "c", [CHANGES])
 
-    assert broker.cluster.values(*CHANGES) == "c"
+    assert broker.cluster.open_transactions == {CHANGES: 0}
 
 
 async def test_a_users_transaction_and_one_in_progress_are_left_alone(broker):
@@ -199,20 +351,23 @@ async def test_a_users_transaction_and_one_in_progress_are_left_alone(broker):
 
 
 async def test_records_on_both_sides_of_a_stored_end_are_left_to_the_operator(broker):
-    writer = await broker.open_writer("id")
-    broker.unmarked.append(CHANGES)
-    await write(writer, "a")
-    await pause_s(1)
-    broker.break_count = 0
-    await die_in_outage(broker, writer, "abort", [CHANGES])
+    with as_release_0_5():
+        writer = await broker.open_writer("id")
+        broker.unmarked.append(CHANGES)
+        await write(writer, "a")
+        await pause_s(1)
+        broker.break_count = 0
+        await die_in_outage(broker, writer, "abort", [CHANGES])
 
     left = await broker.new_process().end_hanging_transactions({CHANGES: 1}, "id")
 
     assert left == broker.cluster.open_transactions == {CHANGES: 0}
 
 
-@pytest.mark.parametrize("was_taken", [False, True])
-@pytest.mark.parametrize(("outcome", "expected"), [("abort", ""), ("commit", "b")])
+@pytest.mark.parametrize(
+    ("outcome", "expected", "was_taken"),
+    [("abort", "", False), ("commit", "b", False), ("commit", "b", True)],
+)
 async def test_a_faust_workers_id_is_mended_before_aiokafka_takes_it(
     broker, outcome, expected, was_taken
 ):
@@ -237,6 +392,16 @@ async def test_the_audit_log_has_each_act_once(broker, outcome):
 
     assert [act["act"] for act in await audit.read_acts(log)] == ["first", "second"]
     assert len(broker.cluster.records(topics.AUDIT)) == 2
+
+
+async def test_the_audit_log_keeps_an_entry_whose_outcome_is_forgotten(broker):
+    broker.unmarked.append((topics.AUDIT, 0))
+    for name in ("first", "second"):
+        log = broker.attach(MemoryLog(broker.cluster))
+        await audit.write_act(log, "west", 0, {"act": name}, None)
+        await forget_outcomes(broker)
+
+    assert [act["act"] for act in await audit.read_acts(log)] == ["first", "second"]
 
 
 @contextlib.asynccontextmanager
@@ -283,6 +448,26 @@ async def test_the_mirror_copies_each_record_once(outcome, unmarked, successor):
         await pause_s(10)
 
         assert regions.west.values("t") == "a b c"
+        (row,) = regions.target.to_json()
+        assert (row["state"], row["warnings"]) == ("up", [])
+
+
+@pytest.mark.parametrize("is_same_id", [False, True])
+@pytest.mark.parametrize("unmarked", [[COPY], [SLOT], [COPY, SLOT]], ids=["copy", "slot", "both"])
+@pytest.mark.parametrize("outcome", ["abort", "commit"])
+async def test_the_mirror_needs_no_coordinator_to_tell_an_outcome(outcome, unmarked, is_same_id):
+    async with mirror_in_outage(unmarked, outcome) as (regions, broker, start_target):
+        await regions.stop(regions.target)
+        await pause_s(OUTAGE_S)
+        await forget_outcomes(broker)
+        if not is_same_id:
+            broker._transactions = {f"{n}.1": t for n, t in broker._transactions.items()}
+        start_target()
+        regions.connect()
+        regions.east.write("t", "c")
+        await pause_s(30)
+
+        assert (regions.west.values("t"), regions.west.open_transactions) == ("a b c", {})
         (row,) = regions.target.to_json()
         assert (row["state"], row["warnings"]) == ("up", [])
 

@@ -140,16 +140,18 @@ async def test_all_that_waits_takes_one_transaction(broker, node):
 
     await pause_s(0.1)
     assert broker.requests == dict.fromkeys(
-        ("AddPartitionsToTxn", "Produce", "DescribeTransactions", "EndTxn"), 1
+        ("ListOffsets", "AddPartitionsToTxn", "Produce", "DescribeTransactions", "EndTxn"), 1
     )
     assert offsets == [[[offset]] * 4 for offset in range(6, 13)]
     assert [broker.committed(p) for p in PARTITIONS] == [[*"abcdefghij"]] * 4
 
 
-async def test_a_lone_append_needs_no_question(broker, node):
+async def test_a_lone_append_needs_no_question_about_its_owner(broker, node):
     await node.write(2, "c")
 
-    assert broker.requests == dict.fromkeys(("AddPartitionsToTxn", "Produce", "EndTxn"), 1)
+    assert broker.requests == dict.fromkeys(
+        ("ListOffsets", "AddPartitionsToTxn", "Produce", "EndTxn"), 1
+    )
 
 
 async def test_an_old_commit_does_not_vouch_for_its_coordinator(broker, node):
@@ -271,6 +273,23 @@ async def test_a_lost_commit_marker_is_restored(broker, node, is_writer_gone):
     monitor.cancel()
 
     assert broker.committed(3) == [*"abc"]
+
+
+async def test_status_names_the_way_on_from_an_undecided_shared_transaction(broker, node):
+    broker.unmarked.append((STATE, 3))
+    await node.write_all("c")
+    await pause_s(1)
+    for _ in range(2):  # the coordinator forgets the commit
+        await broker.open_writer("dwcp-a-shared-0")
+    monitor = TransactionMonitor("a", Node(broker).log, lambda: [3])
+
+    running = asyncio.ensure_future(monitor.run())
+    await pause_s(20)
+    running.cancel()
+
+    (row,) = monitor.to_json()
+    assert row["state"] == "held_back"
+    assert "accept --transactional-id dwcp-a-shared-0" in row["message"]
 
 
 async def test_records_that_were_lost_fail_the_next_append(broker, node):

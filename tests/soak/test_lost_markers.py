@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import json
+import subprocess
+import sys
 
 import pytest
 
@@ -170,6 +172,45 @@ def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path,
 
         write(b'{"entity": "a", "patch": {"/disks/-": 3}}')
         until_shown([1, 2, 3])
+
+
+@pytest.mark.parametrize("outcome", ["abort", "commit"])
+def test_an_undecided_partition_stops_until_its_records_are_saved(tmp_path, outcome):
+    options = {"partition_count": 1, "make_broker": DamagedKafka}
+    with running_regions(tmp_path, ("east",), **options) as regions:
+        region = regions.regions["east"]
+        bootstrap = region.broker.direct_bootstrap
+
+        async def write_and_forget():
+            async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
+                change = NewRecord(b"a", b'{"entity": "a", "document": {"n": 1}}')
+                for records in ([change], [], []):
+                    writer = await log.open_writer("dwcp-east-0")
+                    await writer.append("dwcp.state", 0, records)
+                    await writer.close()
+
+        def dwcp(*words):
+            command = [sys.executable, "-m", "dwcp", *words, "--bootstrap", bootstrap, "--json"]
+            return json.loads(subprocess.check_output(command, cwd=tmp_path))
+
+        def is_shown():
+            with contextlib.suppress(OSError):
+                return json.loads(http(f"{region.url}/state/a"))["document"] == {"n": 1}
+
+        call(region.stop_node())
+        call(write_and_forget())
+        call(lose_markers(region.broker, "dwcp.state"))
+        call(region.start_nodes())
+        advice = "topics accept --transactional-id dwcp-east-0"
+        eventually(lambda: advice in http(f"{region.url}/status").decode(), "the advice")
+        assert not is_shown()
+
+        report = dwcp(*advice.split(), *["--commit"] * (outcome == "commit"))
+
+        assert json.loads((tmp_path / report["file"]).read_text())["key"] == "a"
+        if outcome == "abort":
+            dwcp("deadletter", "replay", "--reason", "UndecidedTransaction")
+        eventually(is_shown, "the change")
 
 
 @pytest.mark.timeout(1_800)

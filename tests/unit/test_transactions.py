@@ -218,7 +218,7 @@ async def test_only_the_transaction_of_a_slow_record_gets_a_longer_timeout(broke
     broker.bytes_per_s, broker.timeout_max_ms = 64_000, timeout_max_ms
     large = build_batch([NewRecord(None, os.urandom(900_000))])
     assert await drain(broker, [large, BATCH]) == (2, 0)
-    assert broker._transactions[IDS[0]].timeout_s == 10
+    assert broker._transactions[IDS[0]].timeout_s == 9.999
 
 
 async def test_taking_a_longer_timeout_does_not_undo_a_fence(broker, writer):

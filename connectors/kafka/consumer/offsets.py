@@ -135,6 +135,18 @@ async def partition_offsets(
     return await ask_leaders(cluster, partitions, ask)
 
 
+async def last_stable_offsets(
+    cluster: Cluster, partitions: Collection[TopicPartition]
+) -> dict[TopicPartition, int | LogError]:
+    """Return where `read_committed` consumers stop, with one request to each broker."""
+
+    async def ask(address: Address, leaders: Leaders) -> dict[TopicPartition, int | LogError]:
+        latest = dict.fromkeys(leaders, LATEST)
+        return await _list(cluster, address, leaders, latest, READ_COMMITTED)
+
+    return await ask_leaders(cluster, partitions, ask)
+
+
 async def held_back(
     cluster: Cluster, partitions: Collection[TopicPartition]
 ) -> dict[TopicPartition, range]:

@@ -18,7 +18,7 @@ from schemas.errors import LogUnavailableError
 FOREIGN_KEYS_MAX: Final = 1 << 19  # a mirrored partition has up to 18 keys
 _TRANSACTIONAL: Final = 0x10
 _CONTROL: Final = 0x20
-_ABORT_KEY: Final = bytes(4)  # of a marker: version 0, type 0
+ABORT_KEY: Final = bytes(4)  # of a marker: version 0, type 0
 
 
 class Claim:
@@ -71,7 +71,7 @@ class Claim:
         records = read_records(batch) if header.record_count else []  # compaction may empty it
         if header.attributes & _CONTROL:
             keys = self._undecided.pop(header.producer_id, set())
-            if not any(marker.key == _ABORT_KEY for marker in records):
+            if not any(marker.key == ABORT_KEY for marker in records):
                 self._committed |= keys
             return
         for record in records:

@@ -1,8 +1,9 @@
 """Ends hanging transactions: those whose marker Kafka has lost.
 
-An unclean leader election can lose a marker, and so can a broker that stops or starts while it
-writes them. The coordinator counts the transaction as complete, so it stays open in that partition
-for ever. A marker ends whatever its producer id has open there, so an empty transaction mends it.
+An unclean leader election can lose a marker, and so can a coordinator while the partition has no
+leader (KAFKA-20734). The coordinator counts the transaction as complete, so it stays open in that
+partition for ever. A marker ends whatever its producer id has open there, so an empty transaction
+mends it. That cannot be undone, so a transaction whose outcome nothing proves is left open.
 
 A writer does that by itself before it writes to a partition. This module serves the partitions that
 nobody is about to write to with that producer id, and aiokafka's producer.
@@ -11,36 +12,54 @@ nobody is about to write to with that producer id, and aiokafka's producer.
 import asyncio
 import contextlib
 import weakref
+from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from typing import Final
+from typing import NamedTuple
 
 from aiokafka.client import CoordinationType
 
+from connectors.errors import OpenTransactionError
 from connectors.kafka.cluster import RETRY_S, Cluster
 from connectors.kafka.connections import FAILURES
-from connectors.kafka.consumer.offsets import held_back
+from connectors.kafka.consumer.offsets import all_or_raise, held_back, partition_offsets
 from connectors.kafka.errors import is_transient
 from connectors.kafka.producer.open_transactions import (
-    describe_transaction,
+    finish_restoring,
     header_at,
     open_transactions,
     transactional_id_of,
 )
 from connectors.kafka.producer.outcomes import (
     Description,
-    OpenTransaction,
-    Outcome,
     Outcomes,
+    Purpose,
     TransactionState,
 )
-from connectors.kafka.producer.transactions import Transactions
+from connectors.kafka.producer.transactions import ONGOING_S, Transactions
 from connectors.kafka.producer.writer import KafkaWriter
-from connectors.log import TopicPartition
+from connectors.log import OpenTransaction, Outcome, TopicPartition, Undecided
 from schemas.access_errors import KafkaAccessError
 
-ONGOING_S: Final = 0.5  # for an open transaction to end by itself: it may supply markers too
-
 CommittedEnds = Mapping[TopicPartition, int | None]
+
+
+class _Producer(NamedTuple):
+    """One of our transactional ids, and its open transactions.
+
+    Attributes:
+        outcomes: Of those that hang; the others are in progress.
+        writer: Of this process, if it has the id.
+    """
+
+    name: str
+    transactions: Sequence[OpenTransaction]
+    outcomes: Mapping[OpenTransaction, Outcome]
+    writer: KafkaWriter | None = None
+
+    @property
+    def undecided(self) -> list[Undecided]:
+        unknown = (t for t, outcome in self.outcomes.items() if outcome is Outcome.UNKNOWN)
+        return [Undecided(self.name, transaction) for transaction in sorted(unknown)]
 
 
 class LostMarkers:
@@ -63,35 +82,67 @@ class LostMarkers:
         self._new_cluster = new_cluster
         self._timeout_ms = timeout_ms
         self._outcomes = Outcomes()
-        self._taking_id = asyncio.Lock()  # two repairs would abort each other
+        self._id_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
+        self._repeated: dict[str, tuple[Transactions, Outcome]] = {}  # by `repeat_last`
 
     def new_producer(self) -> Transactions:
         """Return a producer that shares what is known of outcomes; it is not started yet."""
         return Transactions(self._new_cluster(), self._timeout_ms, self._outcomes)
 
+    async def start(self, producer: Transactions, names: Sequence[str]) -> None:
+        """Start a producer, but not during a repair under its id, which that could abort."""
+        async with self._id_locks[names[0]]:
+            await producer.start(names)
+
     async def end_hanging(self, ends: CommittedEnds, id_prefix: str) -> dict[TopicPartition, int]:
         """See `Log.end_hanging_transactions`."""
-        by_producer: dict[int, list[OpenTransaction]] = {}
-        for transaction in await open_transactions(self._cluster, ends):
-            by_producer.setdefault(transaction.producer_id, []).append(transaction)
         ours: list[OpenTransaction] = []
-        for producer_id, transactions in by_producer.items():
-            if await self._end_of_producer(producer_id, transactions, ends, id_prefix):
-                ours += transactions
+        for producer in await self._producers(ends, id_prefix):
+            await self._end(producer)
+            ours += producer.transactions
         left = sorted(await self._still_open(ours), key=lambda t: t.first_offset, reverse=True)
         return {transaction.tp: transaction.first_offset for transaction in left}
 
     async def end_hanging_of(self, name: str, partitions: Collection[TopicPartition]) -> None:
-        """As `end_hanging`, for one transactional id that the caller is about to take."""
+        """As `end_hanging`, for one transactional id that the caller is about to take.
+
+        Raises:
+            UndecidedTransactionError: Nothing proves how one of them ended.
+        """
         if transactions := await open_transactions(self._cluster, partitions):
-            await self._end_by_fencing(name, transactions, dict.fromkeys(partitions))
+            producer = await self._described(name, transactions, dict.fromkeys(partitions))
+            await self._end(producer)
+            if producer.undecided:
+                raise producer.undecided[0].error()
+
+    async def undecided(
+        self, partitions: Collection[TopicPartition], id_prefix: str
+    ) -> list[Undecided]:
+        """See `Log.undecided_transactions`."""
+        producers = await self._producers(dict.fromkeys(partitions), id_prefix)
+        return [undecided for producer in producers for undecided in producer.undecided]
+
+    async def decide(self, undecided: Collection[Undecided], outcome: Outcome) -> None:
+        """See `Log.decide_transactions`."""
+        by_producer = defaultdict[tuple[str, int], list[OpenTransaction]](list)
+        for name, transaction in undecided:
+            by_producer[name, transaction.producer_id].append(transaction)
+        for (name, producer_id), transactions in by_producer.items():
+            outcomes = dict.fromkeys(transactions, outcome)
+            writer = self._writer_as(producer_id)
+            await self._end(_Producer(name, transactions, outcomes, writer))
 
     async def repeat_last(
-        self, name: str, partitions: Collection[TopicPartition], group: str
+        self, name: str, partitions: Collection[TopicPartition], group: str, *, has_committed: bool
     ) -> None:
         """End the last transaction of an id again, and fence its owner.
 
         Unlike `end_hanging`, it also reaches a group's offsets, and does without READ.
+        `has_committed` is false if the caller knows that no transaction of the id was committed.
+
+        Raises:
+            UndecidedTransactionError: Nothing proves how the transaction ended.
+            OpenTransactionError: That may be so; it takes READ to tell whose transaction is open.
         """
         held = await held_back(self._cluster, partitions)
         if not held and not group:
@@ -99,97 +150,163 @@ class LostMarkers:
         last = await self._last_description(name)
         if last is None and not held:
             return
-        async with self._fencing(name) as producer:
-            outcome = await self._last_outcome(producer, last, held)
-            connections = producer.cluster.connections
-            break_count = None
-            while outcome is not Outcome.UNKNOWN and break_count != connections.break_count:
-                break_count = connections.break_count  # a restart can lose these markers too
-                await producer.write_markers(held, outcome, group)
-                await self._last_description(name)
+        is_commit = last is not None and last.state is TransactionState.COMPLETE_COMMIT
+        purpose = Purpose.COMMIT_MARKERS if is_commit else Purpose.OTHER
+        async with self._id_locks[name], self._fencing(name, purpose) as producer:
+            held = await held_back(self._cluster, partitions)  # the fenced owner may have written
+            outcome = await self._last_outcome(producer, last, held, has_committed=has_committed)
+            self._repeated[name] = (producer, outcome)
+            if outcome is not Outcome.UNKNOWN:
+                await self._write_unseen(producer, held, outcome, group)
+
+    async def _write_unseen(
+        self,
+        producer: Transactions,
+        partitions: Collection[TopicPartition],
+        outcome: Outcome,
+        group: str,
+    ) -> None:
+        """Write markers until nothing has happened meanwhile that could have lost them."""
+
+        async def disruptions() -> tuple[int, list[int]]:
+            bounds = all_or_raise(await partition_offsets(self._cluster, partitions))
+            leader_epochs = [bounds[tp].leader_epoch for tp in partitions]
+            return producer.cluster.connections.break_count, leader_epochs
+
+        before = None
+        while before != (current := await disruptions()):
+            before = current
+            await producer.write_markers(partitions, outcome, group)
+            await self._last_description(producer.name)
 
     async def _last_outcome(
-        self, producer: Transactions, last: Description | None, held: Collection[TopicPartition]
+        self,
+        producer: Transactions,
+        last: Description | None,
+        held: Mapping[TopicPartition, range],
+        *,
+        has_committed: bool,
     ) -> Outcome:
-        """`last` was asked for before `producer` was started."""
-        with contextlib.suppress(KafkaAccessError):
-            for transaction in await producer.hanging(held):
-                if self._is_committed(transaction):
-                    return Outcome.COMMIT
-                if last is None:
-                    return Outcome.ABORT
+        """`last` was asked for before `producer` was started. UNKNOWN if no records need it."""
+        try:
+            hanging = await producer.hanging(held)
+        except KafkaAccessError:
+            hanging = None
+        if hanging:
+            outcome = self._outcomes.of(hanging[0])
+        else:
+            outcome = self._described_outcome(producer.name, last)
+        if outcome is not Outcome.UNKNOWN:
+            return outcome
+        if not has_committed:
+            return Outcome.ABORT
+        if hanging:
+            raise Undecided(producer.name, hanging[0]).error()
+        if hanging is None and last is not None:
+            await self._await_ends(held)
+        return outcome
+
+    def _described_outcome(self, name: str, last: Description | None) -> Outcome:
         if last is None:
             return Outcome.UNKNOWN
-        # Otherwise a later transaction was aborted, and may have lost its markers instead.
-        is_last = producer.epoch == last.epoch + 1 or not producer.cluster.connections.break_count
-        is_committed = is_last and last.state is TransactionState.COMPLETE_COMMIT
-        return Outcome.COMMIT if is_committed else Outcome.ABORT
+        if name in self._repeated:
+            producer, outcome = self._repeated[name]
+            if (producer.producer_id, producer.epoch) == (last.producer_id, last.epoch):
+                return outcome  # nobody has had the id since our last attempt
+        if last.state is TransactionState.EMPTY:
+            return Outcome.UNKNOWN
+        epoch = last.epoch - 1 if last.state.is_abort else last.epoch
+        return self._outcomes.of_last(last.producer_id, epoch)
 
-    async def _end_of_producer(
-        self,
-        producer_id: int,
-        transactions: Sequence[OpenTransaction],
-        ends: CommittedEnds,
-        id_prefix: str,
-    ) -> bool:
-        """Return whether the producer id is one of ours."""
-        for writer in [*self.writers]:
-            # Fencing it would abort its open transaction, and with it those that lack their marker.
-            if (epoch := writer.first_epoch_as(producer_id, id_prefix)) is not None:
-                complete = [t for t in transactions if t.epoch < epoch or self._is_committed(t)]
-                if outcomes := await self._judge_all(complete, ends, epoch):
-                    await writer.end_hanging(outcomes)
-                return True
-        if not (await self._cluster.capabilities()).has_transaction_list:
-            return False
-        name = await transactional_id_of(self._cluster, producer_id)
-        if name is None or not name.startswith(id_prefix):
-            return False
-        async with self._taking_id:
-            await self._end_by_fencing(name, transactions, ends)
-        return True
+    async def _await_ends(self, held: Mapping[TopicPartition, range]) -> None:
+        """Transactions that end by themselves are not hanging ones of ours."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + self._cluster.timeout_s
+        for tp, offsets in held.items():
+            while hidden := (await held_back(self._cluster, [tp])).get(tp):
+                if hidden.start >= offsets.stop:
+                    break
+                if loop.time() > deadline_s:
+                    raise OpenTransactionError(*tp, hidden.start)
+                await asyncio.sleep(RETRY_S)
 
-    async def _end_by_fencing(
+    async def _producers(self, ends: CommittedEnds, id_prefix: str) -> list[_Producer]:
+        """Return our producers that have open transactions in these partitions."""
+        by_producer = defaultdict[int, list[OpenTransaction]](list)
+        for transaction in await open_transactions(self._cluster, ends):
+            by_producer[transaction.producer_id].append(transaction)
+        producers = []
+        for producer_id, transactions in by_producer.items():
+            if writer := self._writer_as(producer_id):
+                if writer.transactional.name.startswith(id_prefix):
+                    producers.append(await self._running(writer, transactions, ends))
+            elif (await self._cluster.capabilities()).has_transaction_list:
+                name = await transactional_id_of(self._cluster, producer_id)
+                if name is not None and name.startswith(id_prefix):
+                    producers.append(await self._described(name, transactions, ends))
+        return producers
+
+    def _writer_as(self, producer_id: int) -> KafkaWriter | None:
+        writers = (writer for writer in self.writers if writer.writes_as(producer_id))
+        return max(writers, key=lambda writer: writer.transactional.epoch, default=None)
+
+    async def _running(
+        self, writer: KafkaWriter, transactions: Sequence[OpenTransaction], ends: CommittedEnds
+    ) -> _Producer:
+        """Judge the transactions of an id that a writer of this process has."""
+        outcomes = {}
+        for transaction in transactions:
+            if transaction.epoch < writer.transactional.first_epoch:
+                outcomes[transaction] = await self._judge(transaction, ends[transaction.tp])
+            elif self._outcomes.of(transaction) is Outcome.COMMIT:
+                outcomes[transaction] = Outcome.COMMIT
+        return _Producer(writer.transactional.name, transactions, outcomes, writer)
+
+    async def _described(
         self, name: str, transactions: Sequence[OpenTransaction], ends: CommittedEnds
-    ) -> None:
+    ) -> _Producer:
+        """Judge the transactions of any other id, by what its coordinator says."""
         description = await self._describe(name)
         if description is None or description.state.is_ending:
-            return
+            return _Producer(name, transactions, {})
         # What was open both before and after that answer is not just waiting for its marker.
         of_id = (t for t in transactions if t.producer_id == description.producer_id)
         hanging = await self._still_open([t for t in of_id if t.tp not in description.partitions])
-        committed_from = description.epoch + description.state.is_abort
-        outcomes = await self._judge_all(hanging, ends, committed_from)
-        if outcomes:
-            async with self._fencing(name) as producer:
-                await producer.end_hanging(outcomes)
+        outcomes = {}
+        for transaction in hanging:
+            if transaction.epoch == description.epoch and not description.state.is_abort:
+                outcomes[transaction] = Outcome.COMMIT  # an abort would have ended the epoch
+            else:
+                outcomes[transaction] = await self._judge(transaction, ends[transaction.tp])
+        return _Producer(name, transactions, outcomes)
+
+    async def _end(self, producer: _Producer) -> None:
+        """Write the markers of the transactions whose outcomes are known."""
+        known = {t: o for t, o in producer.outcomes.items() if o is not Outcome.UNKNOWN}
+        if not known:
+            return
+        if producer.writer is not None:  # fencing it would abort its open transaction
+            await producer.writer.end_hanging(known)
+            return
+        purpose = Purpose.COMMIT_MARKERS if Outcome.COMMIT in known.values() else Purpose.OTHER
+        async with self._id_locks[producer.name]:
+            if await self._still_open([*known]):
+                async with self._fencing(producer.name, purpose) as successor:
+                    await successor.end_hanging(known)
 
     @contextlib.asynccontextmanager
-    async def _fencing(self, name: str) -> AsyncIterator[Transactions]:
+    async def _fencing(self, name: str, purpose: Purpose) -> AsyncIterator[Transactions]:
         producer = self.new_producer()
         try:
-            await producer.start([name])
+            await producer.start([name], purpose)
             yield producer
         finally:
             await producer.close()
 
-    async def _judge_all(
-        self, transactions: Sequence[OpenTransaction], ends: CommittedEnds, committed_from: int
-    ) -> dict[OpenTransaction, Outcome]:
-        """Return the outcomes that are known. No epoch since `committed_from` had an abort."""
-        outcomes: dict[OpenTransaction, Outcome] = {}
-        for transaction in transactions:
-            outcome = Outcome.COMMIT
-            if transaction.epoch < committed_from:
-                outcome = await self._judge(transaction, ends[transaction.tp])
-            if outcome is not Outcome.UNKNOWN:
-                outcomes[transaction] = outcome
-        return outcomes
-
     async def _judge(self, transaction: OpenTransaction, end: int | None) -> Outcome:
         """The caller goes on from `end`, so that counts more than how the transaction ended."""
         if end is None:
-            return self._outcomes.marker_for(transaction)
+            return self._outcomes.of(transaction)
         if transaction.first_offset >= end:
             return Outcome.ABORT
         tp = transaction.tp
@@ -202,9 +319,6 @@ class LostMarkers:
         # Later records of the same producer may be aborted ones, and one marker would end both.
         return Outcome.COMMIT if hidden.stop == end else Outcome.UNKNOWN
 
-    def _is_committed(self, transaction: OpenTransaction) -> bool:
-        return self._outcomes.of(transaction) is Outcome.COMMIT
-
     async def _still_open(self, transactions: Sequence[OpenTransaction]) -> list[OpenTransaction]:
         partitions = {transaction.tp for transaction in transactions}
         current = set(await open_transactions(self._cluster, partitions))
@@ -214,7 +328,7 @@ class LostMarkers:
         while True:
             try:
                 coordinator = await self._cluster.coordinator(CoordinationType.TRANSACTION, name)
-                description = await describe_transaction(self._cluster, coordinator, name)
+                description = await finish_restoring(self._cluster, coordinator, name)
             except FAILURES as error:
                 if not is_transient(error):
                     raise

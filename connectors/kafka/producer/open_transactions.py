@@ -1,28 +1,48 @@
 """Asks leaders which transactions are open, and coordinators what they know of them."""
 
+import asyncio
 import contextlib
-from collections.abc import Collection
-from typing import Any
+from collections.abc import Collection, Mapping
+from typing import Any, Final
 
 from aiokafka import errors
 
-from connectors.batches.record_batch import BatchHeader, read_header, split_batches
+from connectors.batches.record_batch import BatchHeader, read_header, read_records, split_batches
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import FAILURES, Address
-from connectors.kafka.consumer.offsets import Leaders, all_or_raise, ask_leaders, held_back
+from connectors.kafka.consumer.offsets import (
+    Leaders,
+    all_or_raise,
+    ask_leaders,
+    held_back,
+    last_stable_offsets,
+)
 from connectors.kafka.errors import is_transient, leader_error
-from connectors.kafka.producer.outcomes import Description, OpenTransaction, TransactionState
-from connectors.kafka.producer.receipts import SCAN_BYTES, read_uncommitted
+from connectors.kafka.producer.claims import ABORT_KEY
+from connectors.kafka.producer.outcomes import Description, Purpose, TransactionState
+from connectors.kafka.producer.producer_errors import raise_for_producer
+from connectors.kafka.producer.receipts import SCAN_BYTES, high_watermarks, read_uncommitted
 from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.requests import (
     DescribeProducers,
     DescribeTransactions,
+    EndTxn,
     ListTransactions,
     by_topic,
 )
 from connectors.kernel.layout import CONTROL, TRANSACTIONAL
-from connectors.log import TopicPartition, TransactionalProducer
+from connectors.log import (
+    LogRecord,
+    OpenTransaction,
+    Outcome,
+    StoredTransaction,
+    TopicPartition,
+    TransactionalProducer,
+)
 from schemas.errors import LogError
+
+MARKERS_S: Final = 0.002  # the markers of a transaction take about so long on a broker nearby
+LATE_S: Final = 1.0  # then a marker may be lost
 
 
 async def open_transactions(
@@ -57,6 +77,69 @@ async def open_transactions(
     return [transaction for transactions in by_partition.values() for transaction in transactions]
 
 
+async def missing_markers(
+    cluster: Cluster, first_offsets: Mapping[TopicPartition, int]
+) -> set[TopicPartition]:
+    """Wait a moment for the markers of a transaction that begins at these offsets.
+
+    Returns:
+        The partitions that show none, or cannot be asked.
+    """
+    loop = asyncio.get_running_loop()
+    began_s = loop.time()
+    unanswered: set[TopicPartition] = set()
+    waiting = dict(first_offsets)
+    while waiting:
+        behind_others = []
+        for tp, stable in (await last_stable_offsets(cluster, waiting)).items():
+            if isinstance(stable, LogError):
+                unanswered.add(tp)
+                del waiting[tp]
+            elif stable > waiting[tp]:
+                del waiting[tp]
+            elif stable < waiting[tp]:
+                behind_others.append(tp)
+        with contextlib.suppress(LogError):  # without READ, the others' transactions must end
+            starts = {
+                (t.tp, t.first_offset) for t in await open_transactions(cluster, behind_others)
+            }
+            for tp in behind_others:
+                if (tp, waiting[tp]) not in starts:
+                    del waiting[tp]
+        waited_s = loop.time() - began_s
+        if not waiting or waited_s > LATE_S:
+            break
+        await asyncio.sleep(MARKERS_S + waited_s / 4)
+    return unanswered | waiting.keys()
+
+
+async def read_transaction(
+    cluster: Cluster, tp: TopicPartition, offset: int
+) -> StoredTransaction | None:
+    """See `Log`."""
+    end = (await high_watermarks(cluster, {tp: offset}, lambda: None)).get(tp, offset)
+    if end <= offset:
+        return None
+    first = await header_at(cluster, tp, offset)
+    if first.base_offset > offset or first.attributes & (TRANSACTIONAL | CONTROL) != TRANSACTIONAL:
+        return None
+    records: list[LogRecord] = []
+    while offset < end:
+        for header, batch in split_batches(await read_uncommitted(cluster, tp, offset, SCAN_BYTES)):
+            offset = header.next_offset
+            if header.producer_id != first.producer_id:
+                continue
+            if not header.attributes & CONTROL:
+                records += read_records(batch) if header.record_count else ()
+            elif header.record_count:
+                is_abort = read_records(batch)[0].key == ABORT_KEY
+                outcome = Outcome.ABORT if is_abort else Outcome.COMMIT
+                return StoredTransaction(first.producer_id, records, outcome)
+            else:  # compaction has emptied the marker
+                return None
+    return StoredTransaction(first.producer_id, records, Outcome.UNKNOWN)
+
+
 async def _scan(cluster: Cluster, tp: TopicPartition, offsets: range) -> list[OpenTransaction]:
     by_producer: dict[int, OpenTransaction] = {}
     offset = offsets.start
@@ -79,14 +162,16 @@ async def describe_transaction(
     """Return None if the id is new or Kafka does not tell, as before 3.0; raises what may pass."""
     try:
         response = await cluster.ask(coordinator, DescribeTransactions([transactional_id], {}))
-        ((code, _, state, _, _, producer_id, epoch, topics, _),) = response.transactions
+        ((code, _, state, timeout_ms, _, producer_id, epoch, topics, _),) = response.transactions
         raise_for(code, transactional_id)
     except errors.BrokerResponseError as error:
         if is_transient(error):
             raise
         return None
     partitions = frozenset((topic, number) for topic, numbers, _ in topics for number in numbers)
-    return Description(TransactionState(state), producer_id, epoch, partitions)
+    return Description(
+        TransactionState(state), producer_id, epoch, partitions, Purpose.of(timeout_ms)
+    )
 
 
 async def transactional_id_of(cluster: Cluster, producer_id: int) -> str | None:
@@ -97,6 +182,22 @@ async def transactional_id_of(cluster: Cluster, producer_id: int) -> str | None:
         for transactional_id, *_ in response.transactions:
             return str(transactional_id)
     return None
+
+
+async def finish_restoring(
+    cluster: Cluster, coordinator: Address, transactional_id: str
+) -> Description | None:
+    """Describe an id, after committing an empty transaction that restores a commit marker.
+
+    Its producer may have died, and taking the id would abort the committed records with it.
+    """
+    description = await describe_transaction(cluster, coordinator, transactional_id)
+    if description is None or not description.is_restoring_commit:
+        return description
+    request = EndTxn(transactional_id, description.producer_id, description.epoch, is_commit=True)
+    with contextlib.suppress(errors.ProducerFenced, errors.InvalidTxnState):  # it has just ended
+        raise_for_producer((await cluster.ask(coordinator, request)).error_code)
+    return await describe_transaction(cluster, coordinator, transactional_id)
 
 
 async def header_at(cluster: Cluster, tp: TopicPartition, offset: int) -> BatchHeader:

@@ -2,29 +2,52 @@
 
 A coordinator knows only how the last transaction of an id ended, and forgets that when the id is
 taken. The producer epochs say more. When the coordinator aborts a transaction, it uses up the next
-epoch. So if a producer was given the next epoch, the last transaction before it was committed.
+epoch. So if a producer was given the next epoch, all transactions before it were committed.
 
 That reasoning fails if a producer aborts its records with EndTxn, which keeps the epoch. Ours do
 not, but those before release 0.5.0 did. A coordinator's report of an abort therefore counts more.
+
+An abort proves less than a commit: the hanging records may be those of an earlier, committed
+transaction. It counts only if their writer began no transaction before it had seen the markers of
+the last one, which its `Purpose` tells.
 """
 
 from collections import OrderedDict
-from collections.abc import Collection
+from collections.abc import Mapping
 from dataclasses import dataclass
-from enum import Enum, StrEnum, auto
+from enum import Enum
 from typing import Final, NamedTuple
 
-from connectors.log import TopicPartition
+from connectors.log import OpenTransaction, Outcome, TopicPartition
 
 EPOCHS_MAX: Final = 8_192  # the least recently used ones are forgotten
+_PURPOSE_MS: Final = 100
 
 
-class Outcome(StrEnum):
-    """How a transaction ended."""
+class Purpose(Enum):
+    """What a producer epoch is used for, as the last two digits of its transaction timeout.
 
-    COMMIT = auto()
-    ABORT = auto()
-    UNKNOWN = auto()
+    The timeout is the only value that a producer can leave with the coordinator for its successor.
+    """
+
+    RECORDS = 99  # each transaction begins after the markers of the last one were seen
+    COMMIT_MARKERS = 98  # its transactions are empty, and anybody may commit them
+    OTHER = 0  # abort markers, or a writer of a release before 0.6.0
+
+    @classmethod
+    def of(cls, timeout_ms: int) -> "Purpose":
+        """Return the purpose that a transaction timeout states."""
+        return next((p for p in cls if p.value == timeout_ms % _PURPOSE_MS), cls.OTHER)
+
+    @classmethod
+    def restoring(cls, outcome: Outcome) -> "Purpose":
+        """Return the purpose of an epoch that writes the markers of this outcome."""
+        return cls.COMMIT_MARKERS if outcome is Outcome.COMMIT else cls.OTHER
+
+    def timeout_ms(self, wanted_ms: int) -> int:
+        """Return a timeout that states this purpose. It rounds down, as brokers have a maximum."""
+        wanted_ms = max(wanted_ms, _PURPOSE_MS)
+        return wanted_ms - (wanted_ms - self.value) % _PURPOSE_MS
 
 
 class TransactionState(Enum):
@@ -61,23 +84,28 @@ class Description(NamedTuple):
     producer_id: int
     epoch: int
     partitions: frozenset[TopicPartition]  # of a transaction that is not complete
+    purpose: Purpose
 
-
-class OpenTransaction(NamedTuple):
-    """A producer's records in one partition that no marker follows."""
-
-    tp: TopicPartition
-    producer_id: int
-    epoch: int
-    first_offset: int
+    @property
+    def is_restoring_commit(self) -> bool:
+        """Whether an empty transaction is open, whose abort would lose committed records."""
+        return self.state is TransactionState.ONGOING and self.purpose is Purpose.COMMIT_MARKERS
 
 
 @dataclass
 class _Epoch:
-    """`unacknowledged` has the partitions of the last transaction, if this process wrote it."""
+    """What is known of one producer epoch.
 
-    last_outcome: Outcome = Outcome.UNKNOWN
-    unacknowledged: Collection[TopicPartition] | None = None
+    Attributes:
+        last_outcome: Of its last transaction, by the coordinator; None until that says anything.
+        unacknowledged: If this process wrote it: the partitions of a transaction whose commit is
+            not acknowledged, each with the end of the records that were committed before.
+        may_commit: Its writer may have asked for that commit.
+    """
+
+    last_outcome: Outcome | None = None
+    unacknowledged: Mapping[TopicPartition, int] | None = None
+    may_commit: bool = True
 
 
 class Outcomes:
@@ -88,20 +116,39 @@ class Outcomes:
 
     def of(self, transaction: OpenTransaction) -> Outcome:
         """Return the outcome of a transaction that its coordinator has completed."""
-        known = self._epoch(transaction.producer_id, transaction.epoch)
-        if known.unacknowledged is not None and transaction.tp not in known.unacknowledged:
+        tp, producer_id, epoch, first_offset = transaction
+        unacknowledged = self._epoch(producer_id, epoch).unacknowledged
+        outcome = self.of_last(producer_id, epoch)
+        if unacknowledged is None:
+            return outcome
+        if tp not in unacknowledged:
             return Outcome.COMMIT  # a writer goes on only after a commit
-        return known.last_outcome
+        if outcome is Outcome.ABORT and first_offset < unacknowledged[tp]:
+            return Outcome.UNKNOWN  # one marker would end both committed and aborted records
+        return outcome
 
-    def marker_for(self, transaction: OpenTransaction) -> Outcome:
-        """As `of`, but abort what nothing shows to be committed: it may be half a transaction."""
-        return Outcome.COMMIT if self.of(transaction) is Outcome.COMMIT else Outcome.ABORT
+    def of_last(self, producer_id: int, epoch: int) -> Outcome:
+        """Return how the last transaction of a past epoch ended."""
+        known = self._epoch(producer_id, epoch)
+        if not known.may_commit:
+            return Outcome.ABORT
+        return known.last_outcome or Outcome.UNKNOWN
 
-    def note_unacknowledged(
-        self, producer_id: int, epoch: int, partitions: Collection[TopicPartition]
+    def note_begun(
+        self, producer_id: int, epoch: int, committed_ends: Mapping[TopicPartition, int]
     ) -> None:
-        """Note where a writer of this process may have records that are not committed."""
-        self._epoch(producer_id, epoch).unacknowledged = partitions
+        """Note that a writer of this process has begun a transaction in these partitions."""
+        known = self._epoch(producer_id, epoch)
+        known.unacknowledged = committed_ends
+        known.may_commit = False
+
+    def note_committing(self, producer_id: int, epoch: int) -> None:
+        """Note that this writer is about to send its commit."""
+        self._epoch(producer_id, epoch).may_commit = True
+
+    def note_committed(self, producer_id: int, epoch: int) -> None:
+        """Note that the coordinator has acknowledged that commit."""
+        self._epoch(producer_id, epoch).unacknowledged = {}
 
     def note_granted(self, producer_id: int, epoch: int) -> None:
         """Note that a producer was given an epoch."""
@@ -111,17 +158,18 @@ class Outcomes:
         """Note a coordinator's answer, if it gave one."""
         if description is None:
             return
-        state, producer_id, epoch, _ = description
+        state, producer_id, epoch, _, purpose = description
         if state.is_abort:
-            self._epoch(producer_id, epoch).last_outcome = Outcome.ABORT
-            self._infer(producer_id, epoch - 1, Outcome.ABORT)
-        elif state is not TransactionState.OTHER:
-            self._epoch(producer_id, epoch).last_outcome = Outcome.UNKNOWN  # it may go on
+            self._epoch(producer_id, epoch).last_outcome = Outcome.UNKNOWN
+            if purpose is Purpose.RECORDS:
+                self._infer(producer_id, epoch - 1, Outcome.ABORT)
+        # While a coordinator stores an abort, it reports the next epoch as ongoing.
+        elif state not in (TransactionState.ONGOING, TransactionState.OTHER):
             self.note_granted(producer_id, epoch)
 
     def _infer(self, producer_id: int, epoch: int, outcome: Outcome) -> None:
         known = self._epoch(producer_id, epoch)
-        if known.last_outcome is Outcome.UNKNOWN:
+        if known.last_outcome is None:
             known.last_outcome = outcome
 
     def _epoch(self, producer_id: int, epoch: int) -> _Epoch:

@@ -98,7 +98,7 @@ class KafkaSharedWriter(KafkaWriter):
     ) -> _T:
         deadline_s = asyncio.get_running_loop().time() + OPEN_S_MAX
         async with asyncio.timeout_at(deadline_s):
-            # No abort before it has begun: that could stand in for the lost marker of a commit.
+            # No abort before it has begun: it may be restoring the lost marker of a commit.
             await self.transactional.begin(partitions, is_patient=False)
         try:
             async with asyncio.timeout_at(deadline_s):

@@ -8,10 +8,11 @@ A request that got no answer may still arrive, and Kafka would count it towards 
 that is open then: a late EndTxn commits half of it (KIP-890). So after such a request, the next
 transaction begins with a new producer epoch.
 
-A broker that restarts may complete a transaction without writing its markers. The next marker then
-ends those records too: a commit would expose aborted records, and an abort would lose committed
-ones. So before its first write to a partition, and again after a broken connection, a producer
-looks for such a hanging transaction and ends it as `outcomes` says.
+A coordinator may complete a transaction without writing its markers (KAFKA-20734). The next marker
+then ends those records too: a commit would expose aborted records, and an abort would lose
+committed ones. So a producer adds a partition to a transaction only once it has seen that nothing
+of its own hangs there, and goes on in an epoch only once it has seen all markers of its last
+commit. It ends a hanging transaction as `outcomes` proves, or else refuses that partition.
 
 Several batches of a partition may be in flight; the broker keeps their order by sequence numbers.
 It checks these only for a producer that it knows, so a partition's first batch goes alone.
@@ -36,18 +37,23 @@ from connectors.kafka.cluster import RETRY_S, Cluster
 from connectors.kafka.connections import FAILURES, Address, Lane, shared_task
 from connectors.kafka.errors import is_transient
 from connectors.kafka.producer.idempotence import IdempotentProducer
-from connectors.kafka.producer.open_transactions import describe_transaction, open_transactions
-from connectors.kafka.producer.outcomes import OpenTransaction, Outcome, Outcomes
+from connectors.kafka.producer.open_transactions import (
+    MARKERS_S,
+    finish_restoring,
+    missing_markers,
+    open_transactions,
+)
+from connectors.kafka.producer.outcomes import Outcomes, Purpose, TransactionState
 from connectors.kafka.producer.producer_errors import partition_error, raise_for_producer
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from connectors.kafka.protocol.requests import AddPartitionsToTxn, EndTxn, InitProducerId, by_topic
 from connectors.kafka.protocol.topic_ids import TopicQuestion
-from connectors.log import TopicPartition
+from connectors.log import OpenTransaction, Outcome, TopicPartition, Undecided
 from schemas.errors import LogError, LogUnavailableError
 
 log = structlog.get_logger(__name__)
 
-MARKERS_S: Final = 0.002  # the markers of a transaction take about so long on a broker nearby
+ONGOING_S: Final = 0.5  # for a running producer to end its transaction
 BLOCKED_S: Final = 2.0  # for an id's last transaction to end, if there is a spare id
 CLOSE_S: Final = 3.0  # for an empty transaction to commit
 IN_FLIGHT_MAX: Final = 5  # batches of a partition: a broker recognizes no older duplicate
@@ -81,6 +87,9 @@ class Transactions(IdempotentProducer):
         self._needs_new_epoch = False
         self._added: Collection[TopicPartition] = ()
         self._has_empty_commit = False  # perhaps open; its abort could lose committed records
+        self._purpose = Purpose.RECORDS
+        self._unmarked: dict[TopicPartition, int] = {}  # where its last commit's records begin
+        self._committed_ends: dict[TopicPartition, int] = {}
         self._checked: set[TopicPartition] = set()
         self._checked_at_break = 0  # `Connections.break_count` when `_checked` was last emptied
         self._granted_ms, self._timeout_max_ms = timeout_ms, max(timeout_ms, TIMEOUT_MAX_MS)
@@ -98,12 +107,13 @@ class Transactions(IdempotentProducer):
         """The broker that has answered its last request about transactions."""
         return self._coordinator
 
-    async def start(self, names: Sequence[str]) -> None:
+    async def start(self, names: Sequence[str], purpose: Purpose = Purpose.RECORDS) -> None:
         """Take the first transactional id whose last transaction ends; its last owner is fenced.
 
         Raises:
             NoTransactionsError: The cluster has none that we can use.
         """
+        self._purpose = purpose
         await self.cluster.refresh([])
         if not (await self.cluster.capabilities()).has_transactions:
             raise NoTransactionsError(
@@ -130,23 +140,17 @@ class Transactions(IdempotentProducer):
 
         Raises:
             LogUnavailableError: Such a partition holds up this transaction or the last one.
+            UndecidedTransactionError: See `check`.
         """
         self.receipts = {}
         self._stop_waking()
         self._watched = () if is_patient else {*self._added, *partitions}
-        connections = self.cluster.connections
-        while True:
-            await self.check({*partitions, *self.together})
-            self._has_empty_commit = bool(self._added)
-            await self._add(partitions)
-            # Only now is the last commit complete, so a restart may have lost its markers.
-            if not self._added or connections.break_count == self._checked_at_break:
-                break
-            await self._end(commit=True)
-        self._has_empty_commit = False
+        await self.check({*partitions, *self.together})
+        await self._add(partitions, Purpose.RECORDS)
         self._expires_s = asyncio.get_running_loop().time() + self._granted_ms / 1_000
         self._added = frozenset(partitions)
-        self._outcomes.note_unacknowledged(*self._identity, self._added)
+        committed_ends = {tp: self._committed_ends.get(tp, 0) for tp in partitions}
+        self._outcomes.note_begun(*self._identity, committed_ends)
         self._watched = () if is_patient else self._added
 
     async def end(self, *, commit: bool) -> None:
@@ -158,25 +162,38 @@ class Transactions(IdempotentProducer):
         """
         if commit:
             sent_s = asyncio.get_running_loop().time()
+            self._outcomes.note_committing(*self._identity)
             await self._end(commit=True)
             self.committed_s = sent_s
-            self._outcomes.note_unacknowledged(*self._identity, ())
+            self._outcomes.note_committed(*self._identity)
+            for tp, receipts in self.receipts.items():
+                self._unmarked[tp] = receipts[0].header.base_offset
+                self._committed_ends[tp] = receipts[-1].header.next_offset
         else:  # unlike EndTxn, this leaves a trace in the epochs
             request = InitProducerId(self.name, self._granted_ms, *self._identity, {})
             await self._coordinate(request, _check_aborting)
 
     async def check(self, partitions: Collection[TopicPartition]) -> None:
-        """End its hanging transactions in these partitions. Call it between transactions."""
-        hanging: set[OpenTransaction] = set()
+        """End its hanging transactions in these partitions. Call it between transactions.
+
+        Raises:
+            UndecidedTransactionError: Nothing proves how one of them ended.
+        """
+        doubtful = await missing_markers(self.cluster, self._unmarked)
+        self._unmarked = {}
+        self._needs_new_epoch |= bool(doubtful)
         if (break_count := self.cluster.connections.break_count) != self._checked_at_break:
-            hanging.update(await self._hanging_elsewhere(partitions))
             self._checked_at_break = break_count
-            self._checked.clear()
-            self._added = ()
-        if unchecked := {*partitions} - self._checked:
-            hanging.update(await self.hanging(unchecked))
-        if hanging:
-            await self.end_hanging({t: self._outcomes.marker_for(t) for t in sorted(hanging)})
+            doubtful |= self._checked  # an unclean election can lose a marker that we have seen
+        self._checked -= doubtful
+        unchecked = {*partitions} - self._checked
+        hanging = await self._hanging_elsewhere(doubtful - unchecked)
+        hanging += await self.hanging(unchecked)
+        outcomes = {transaction: self._outcomes.of(transaction) for transaction in sorted(hanging)}
+        await self.end_hanging(outcomes)
+        for transaction, outcome in outcomes.items():
+            if outcome is Outcome.UNKNOWN and transaction.tp in unchecked:
+                raise Undecided(self.name, transaction).error()
         self._checked |= unchecked
 
     async def hanging(self, partitions: Collection[TopicPartition]) -> list[OpenTransaction]:
@@ -190,28 +207,17 @@ class Transactions(IdempotentProducer):
                 return [*filter(self._may_end, transactions)]
 
     async def end_hanging(self, outcomes: Mapping[OpenTransaction, Outcome]) -> None:
-        """Write markers until these transactions have ended. Call it between transactions."""
-        partitions = {transaction.tp for transaction in outcomes}
-        self._watched = {*self._watched, *partitions} if self._watched else ()
-        while hanging := [t for t in await self.hanging(partitions) if t in outcomes]:
-            for outcome in (Outcome.COMMIT, Outcome.ABORT):
-                if tps := [t.tp for t in hanging if outcomes[t] is outcome]:
-                    await self.write_markers(tps, outcome)
-                    log.warning(
-                        "transaction.marker_restored",
-                        id=self.name,
-                        marker=outcome.value,
-                        partitions=len(tps),
-                        first="{}/{}".format(*tps[0]),
-                    )
-            await asyncio.sleep(RETRY_S)
+        """Write markers until those of known outcome have ended. Call it between transactions."""
+        for outcome in (Outcome.COMMIT, Outcome.ABORT):
+            if transactions := {t for t in outcomes if outcomes[t] is outcome}:
+                await self._restore(transactions, outcome)
 
     async def write_markers(
         self, partitions: Collection[TopicPartition], outcome: Outcome, group: str = ""
     ) -> None:
         """Run an empty transaction in partitions, and in a group's offsets."""
         self._has_empty_commit = outcome is Outcome.COMMIT
-        await self._add(partitions)
+        await self._add(partitions, Purpose.restoring(outcome))
         if group:
             await self._coordinate(AddOffsetsToTxnRequest(self.name, *self._identity, group))
         await self._end(commit=outcome is Outcome.COMMIT)
@@ -227,6 +233,20 @@ class Transactions(IdempotentProducer):
         finally:
             await super().close()
 
+    async def _restore(self, transactions: Collection[OpenTransaction], outcome: Outcome) -> None:
+        partitions = {transaction.tp for transaction in transactions}
+        self._watched = {*self._watched, *partitions} if self._watched else ()
+        while tps := [t.tp for t in await self.hanging(partitions) if t in transactions]:
+            await self.write_markers(tps, outcome)
+            log.warning(
+                "transaction.marker_restored",
+                id=self.name,
+                marker=outcome.value,
+                partitions=len(tps),
+                first="{}/{}".format(*tps[0]),
+            )
+            await asyncio.sleep(RETRY_S)
+
     async def _try_commit(self, coordinator: Address) -> None:
         """The outage that loses a marker also causes rebalances, which interrupt its repair."""
         request = EndTxn(self.name, *self._identity, is_commit=True)
@@ -237,8 +257,8 @@ class Transactions(IdempotentProducer):
     async def _hanging_elsewhere(
         self, partitions: Collection[TopicPartition]
     ) -> list[OpenTransaction]:
-        """Look at the other partitions that it wrote to, but wait for none that is unavailable."""
-        others = [tp for tp in self._checked - {*partitions} if not self.partitions.refusal(tp)]
+        """As `hanging`, but wait for no partition that is unavailable."""
+        others = [tp for tp in partitions if not self.partitions.refusal(tp)]
         with contextlib.suppress(LogError):
             transactions = await open_transactions(self.cluster, others)
             return [*filter(self._may_end, transactions)]
@@ -274,6 +294,8 @@ class Transactions(IdempotentProducer):
 
     def _wanted_ms(self) -> int:
         """Return the usual timeout, doubled until sending takes at most half of it."""
+        if self._purpose is Purpose.COMMIT_MARKERS:  # it hides no records, and must not expire
+            return self._timeout_max_ms
         timeout_ms = self.timeout_ms
         while timeout_ms < 2_000 * self._sending_s:
             timeout_ms *= 2
@@ -283,8 +305,9 @@ class Transactions(IdempotentProducer):
         """A coordinator aborts some seconds late, so a transaction gets half its time on top."""
         return self._expires_s + self.timeout_ms / 2_000 - asyncio.get_running_loop().time()
 
-    async def _add(self, partitions: Collection[TopicPartition]) -> None:
-        if self._needs_new_epoch or self._wanted_ms() != self._granted_ms:
+    async def _add(self, partitions: Collection[TopicPartition], purpose: Purpose) -> None:
+        self._purpose = purpose
+        if self._needs_new_epoch or purpose.timeout_ms(self._wanted_ms()) != self._granted_ms:
             await self._take_epoch()
         if topics := by_topic({tp: tp[1:] for tp in partitions}):
             request = AddPartitionsToTxn(self.name, *self._identity, topics)
@@ -293,19 +316,21 @@ class Transactions(IdempotentProducer):
     async def _take_epoch(self, *, has_spare: bool = False) -> None:
         # Naming the current epoch keeps a fenced producer from fencing its successor.
         while True:
-            timeout_ms = self._wanted_ms()
+            wanted_ms = self._wanted_ms()
+            timeout_ms = self._purpose.timeout_ms(wanted_ms)
             request = InitProducerId(self.name, timeout_ms, *self._identity, {})
             try:
                 response = await self._coordinate(request, has_spare=has_spare)
                 break
             except errors.InvalidTransactionTimeout:
-                if timeout_ms == self.timeout_ms:
+                if wanted_ms == self.timeout_ms:
                     raise
-                self._timeout_max_ms = max(self.timeout_ms, timeout_ms * 3 // 4)
+                self._timeout_max_ms = max(self.timeout_ms, wanted_ms * 3 // 4)
         self._granted_ms = timeout_ms
         self._identity = (response.producer_id, response.producer_epoch)
         self._outcomes.note_granted(*self._identity)
         self._sequences.clear()
+        self._committed_ends.clear()
         self._needs_new_epoch = False
 
     async def _coordinate(
@@ -322,9 +347,8 @@ class Transactions(IdempotentProducer):
                 if self._coordinator is None:
                     kind = CoordinationType.TRANSACTION
                     self._coordinator = await self.cluster.coordinator(kind, self.name)
-                if self.producer_id < 0:  # taking the id makes the coordinator forget the outcome
-                    last = await describe_transaction(self.cluster, self._coordinator, self.name)
-                    self._outcomes.note_description(last)
+                if isinstance(request, InitProducerId):  # even a fenced producer's aborts
+                    await self._prepare_takeover(self._coordinator)
                 response = await self._send(self._coordinator, request, Lane.QUICK)
                 check(response)
             except errors.ConcurrentTransactions:
@@ -340,6 +364,14 @@ class Transactions(IdempotentProducer):
                 await self._back_off()
             else:
                 return response
+
+    async def _prepare_takeover(self, coordinator: Address) -> None:
+        """Taking an id aborts its open transaction, and makes Kafka forget how the last ended."""
+        last = await finish_restoring(self.cluster, coordinator, self.name)
+        self._outcomes.note_description(last)
+        if last and last.state is TransactionState.EMPTY and last.purpose is Purpose.COMMIT_MARKERS:
+            await asyncio.sleep(ONGOING_S)  # another node is about to restore a commit
+            await finish_restoring(self.cluster, coordinator, self.name)
 
     async def _send(self, address: Address, request: Any, lane: Lane) -> Any:
         try:

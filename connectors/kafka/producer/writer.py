@@ -24,7 +24,6 @@ from connectors.kafka.errors import mapped, our_error
 from connectors.kafka.producer.batches import BATCH_BYTES, batch_sizes, build_batches, check_size
 from connectors.kafka.producer.claims import Claim
 from connectors.kafka.producer.idempotence import SENDING_SHARE, IdempotentProducer
-from connectors.kafka.producer.outcomes import OpenTransaction, Outcome
 from connectors.kafka.producer.producers import STOP_S
 from connectors.kafka.producer.receipts import WrittenEnds, high_watermarks, read_uncommitted
 from connectors.kafka.producer.transactions import Transactions
@@ -33,6 +32,8 @@ from connectors.log import (
     Checkpoint,
     EpochOffset,
     NewRecord,
+    OpenTransaction,
+    Outcome,
     TopicPartition,
     Written,
     claim_record,
@@ -246,13 +247,10 @@ class KafkaWriter:
         self._is_patient = False
         return offset
 
-    def first_epoch_as(self, producer_id: int, id_prefix: str) -> int | None:
-        """Return None unless it still writes, with this producer id and such a transactional id."""
+    def writes_as(self, producer_id: int) -> bool:
+        """Tell whether it still writes, with this producer id."""
         is_open = self._failure is None and not self._is_closed
-        is_named = self._name.startswith(id_prefix)
-        if is_open and is_named and self._producer.producer_id == producer_id:
-            return self.transactional.first_epoch
-        return None
+        return is_open and self._producer.producer_id == producer_id
 
     async def end_hanging(self, outcomes: Mapping[OpenTransaction, Outcome]) -> None:
         """See `Transactions`."""

@@ -4,33 +4,11 @@ It returns what full compaction would leave: the newest record of each key, unle
 tombstone or a claim. So the result does not depend on whether Kafka's cleaner has run yet.
 """
 
-import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from collections.abc import Callable
 
 from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from streams import topics
-from streams.security.kafka_access import group_of
-
-HANGING_S: Final = 2.0  # between looks whether a read waits for a lost marker
-
-_T = TypeVar("_T")
-
-
-async def past_hanging(log_: Log, region: str, slot: int, read: Awaitable[_T]) -> _T:
-    """Await a read up to a claim, which another writer's hanging transaction would block."""
-    reading = asyncio.ensure_future(read)
-    try:
-        while True:
-            await asyncio.wait({reading}, timeout=HANGING_S)
-            if reading.done():
-                return reading.result()
-            ends = {(topics.MIRROR, slot): None}
-            await log_.end_hanging_transactions(ends, f"{group_of(region)}-")
-    finally:
-        reading.cancel()
-        await asyncio.gather(reading, return_exceptions=True)
 
 
 class SlotReader:

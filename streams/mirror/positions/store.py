@@ -14,14 +14,15 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import structlog
 
-from connectors.errors import NoTransactionsError
+from connectors.errors import NoTransactionsError, UndecidedTransactionError
 from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicPartition, Written
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.timing import now_s
+from streams.mirror.positions.hanging import end_hanging_in_slot, past_hanging
 from streams.mirror.positions.offset_map import OffsetMap, Span
-from streams.mirror.positions.reader import SlotReader, past_hanging
+from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import claim_key
 from streams.mirror.positions.slot_contents import Change, PendingWrite, SlotContents
 from streams.mirror.sharing.workload import Duty, Workload
@@ -194,9 +195,13 @@ class PositionStore:
         await (await self._open_writer(writer)).close()
 
     async def _claim(self, writer: AtomicWriter, slot: int) -> int:
-        async with self._watching(writer):
-            key = claim_key(self.source)
-            return await writer.claim(topics.MIRROR, slot, key, self.duty.generation)
+        try:
+            async with self._watching(writer):
+                key = claim_key(self.source)
+                return await writer.claim(topics.MIRROR, slot, key, self.duty.generation)
+        except UndecidedTransactionError as error:
+            await end_hanging_in_slot(self._log, self._region, slot)
+            raise LogUnavailableError(f"{topics.MIRROR}/{slot} had lost a marker") from error
 
     async def _transact(
         self, by_slot: Mapping[int, Sequence[PendingWrite]]

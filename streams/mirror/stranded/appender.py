@@ -28,7 +28,8 @@ from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.mirror.inspection.inspector import Inspector, LogRange, Page, or_raise
 from streams.mirror.model.timing import now_s, wall_ms
-from streams.mirror.positions.reader import SlotReader, past_hanging
+from streams.mirror.positions.hanging import past_hanging
+from streams.mirror.positions.reader import SlotReader
 from streams.mirror.stranded.comparison import Comparison
 from streams.mirror.stranded.model import Choice, Divergence, Place, Progress
 from streams.security.kafka_access import group_of

@@ -34,6 +34,7 @@ from connectors.log import (
     AtomicWriter,
     Log,
     NewRecord,
+    Outcome,
     PartitionOffsets,
     TopicPartition,
     TopicSpec,
@@ -275,7 +276,14 @@ class MergedPublisher:
 
     async def _end_hanging(self) -> None:
         prefix = id_prefix(self._shared.view.region)
-        await self._log.end_hanging_transactions({self._tp: None}, prefix)
+        if not await self._log.end_hanging_transactions({self._tp: None}, prefix):
+            return
+        if undecided := await self._log.undecided_transactions([self._tp], prefix):
+            # Nothing is lost: the next attempt writes whatever the topic lacks of the entities.
+            await self._log.decide_transactions(undecided, Outcome.ABORT)
+            raise LogUnavailableError(
+                f"{MERGED}/{self._partition} has lost a transaction's marker, and is filled again"
+            )
 
     def _own(
         self, offsets: Mapping[TopicPartition, PartitionOffsets | LogError]

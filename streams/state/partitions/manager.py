@@ -29,6 +29,7 @@ from typing import Final
 import structlog
 
 from connectors.encryption import Encryption
+from connectors.errors import UndecidedTransactionError
 from connectors.log import Log, LogRecord
 from connectors.shared_transactions import SharedTransactions
 from schemas.errors import DwcpError, LogError
@@ -246,6 +247,7 @@ class PartitionManager:
         began_s, region = time.monotonic(), self.view.region
         assignment = self._assignments.get(number, _Assignment())
         written = [(SNAPSHOTS, number), (STATE, number)]
+        await self._check_shared_transactions(number)
         writer = await self.context.log.open_writer_of(writer_name(region, number), written)
         self.context.transactions.take_over(number)
         partition = OwnedPartition(number, self.context, writer, self._on_lost)
@@ -294,8 +296,18 @@ class PartitionManager:
         await asyncio.gather(*tasks, return_exceptions=True)
         await self.context.transactions.close()
 
+    async def _check_shared_transactions(self, number: int) -> None:
+        """A recovery would wait for an undecided one, and keep the node from becoming ready."""
+        id_prefix = shared_id_prefix(self.view.region)
+        try:
+            undecided = await self.context.log.undecided_transactions([(STATE, number)], id_prefix)
+        except LogError:  # it asks every broker, and the partition may not need the one that failed
+            return
+        if undecided:
+            raise undecided[0].error()
+
     def _needs_operator(self, number: int) -> bool:
-        return isinstance(self.troubles.get(number), LogTroubleError)
+        return isinstance(self.troubles.get(number), LogTroubleError | UndecidedTransactionError)
 
     def _revoke(self, numbers: frozenset[int]) -> None:
         for number in numbers:

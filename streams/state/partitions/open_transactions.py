@@ -8,7 +8,7 @@ no clock of Kafka's, and transactions that overlap count as much as one that sta
 from collections import deque
 from typing import Any, Final
 
-from connectors.log import PartitionOffsets, TransactionalProducer
+from connectors.log import PartitionOffsets, TransactionalProducer, Undecided
 from streams import topics
 
 HELD_BACK_S: Final = 15.0  # stream processors commit every few seconds; Kafka waits a minute
@@ -23,6 +23,7 @@ class PartitionWatch:
         offset: Its last stable offset: nothing from there on can be read.
         hidden: How many offsets that is.
         producer: Whose transaction begins at `offset`, if known.
+        undecided: A transaction that waits for an operator.
         error: Why the last check failed.
     """
 
@@ -30,6 +31,7 @@ class PartitionWatch:
         self.partition = partition
         self.offset = self.hidden = 0
         self.producer: TransactionalProducer | None = None
+        self.undecided: Undecided | None = None
         self.error = ""
         self._checked_s = now_s
         self._ends: deque[tuple[int, float]] = deque()  # high watermarks, and when we saw them
@@ -38,7 +40,7 @@ class PartitionWatch:
         """Take the answer of the partition's leader."""
         stable, end = offsets.last_stable_offset, offsets.high_watermark
         if stable != self.offset:
-            self.producer = None
+            self.producer = self.undecided = None
         if stable < self.offset or end < self.offset + self.hidden:  # the log was cut
             self._ends.clear()
         self.offset, self.hidden, self.error, self._checked_s = stable, end - stable, "", now_s
@@ -56,6 +58,8 @@ class PartitionWatch:
         """Describe the open transaction; empty if there is none."""
         if not self.hidden:
             return ""
+        if self.undecided is not None:
+            return str(self.undecided.error())
         owner = ""
         if self.producer is not None:
             name = self.producer.transactional_id

@@ -198,6 +198,10 @@ class OwnedPartition:
         """Tell whether a record of our log is applied."""
         return offset < self.positions[STATE]
 
+    def has_read(self, offset: int) -> bool:
+        """As `has_applied`, but false for an aborted record, and for one of some seconds ago."""
+        return self._snapshots.has_noted(STATE, offset)
+
     def has_reached(self, end: int) -> bool:
         """See `RecordApplier`."""
         return self._applier.has_reached(end)

@@ -95,6 +95,9 @@ class TransactionMonitor:
         }
         if hanging:
             try:
-                await self._log.end_hanging_transactions(hanging, prefix)
+                still_open = await self._log.end_hanging_transactions(hanging, prefix)
+                for undecided in await self._log.undecided_transactions(still_open, prefix):
+                    if watch := self._watches.get(undecided.transaction.tp[1]):
+                        watch.undecided = undecided
             except LogError as error:  # the next check tries again
                 log.warning("transaction.marker_missing", error=str(error))

@@ -47,6 +47,13 @@ class AppliedRecords:
         last = self.checksums[-1][0] if self.checksums else -1
         self.checksums += [(r.offset, _checksum(r)) for r in records if r.offset > last]
 
+    def has(self, offset: int) -> bool:
+        """Tell whether the record at an offset is among those that are remembered."""
+        for applied_offset, _ in reversed(self.checksums):
+            if applied_offset <= offset:
+                return applied_offset == offset
+        return False
+
     async def check(
         self, log: Log, tp: TopicPartition, bounds: PartitionOffsets, position: int
     ) -> int | None:

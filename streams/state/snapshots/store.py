@@ -144,6 +144,10 @@ class SnapshotStore:
         self._applied[topic].note(records)
         self._pacing.log_bytes += sum(record_sizes(records))
 
+    def has_noted(self, topic: str, offset: int) -> bool:
+        """Tell whether `note_applied` has lately had the record at an offset."""
+        return self._applied[topic].has(offset)
+
     def check_topic_ids(self, current: Mapping[str, str]) -> None:
         """Raise `TopicRecreatedError` unless these are the topics that our offsets refer to."""
         self._check_ids(self.topic_ids, current)

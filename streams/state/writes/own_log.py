@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
 
+from connectors.log import Outcome
 from schemas.errors import DwcpError, LogError, NotYetError
 from streams.state.partitions.applier import CONSUMER_S
 from streams.state.partitions.context import PartitionContext
@@ -23,6 +24,7 @@ class OwnLog:
     """Also knows which entities have changes that this node has stored, but not applied yet."""
 
     def __init__(self, context: PartitionContext) -> None:
+        self._log = context.log
         self._view = context.view
         self._log_ends = context.log_ends
         # The offset of each entity's last change, the oldest first. A later owner starts afresh.
@@ -84,6 +86,25 @@ class OwnLog:
         """Give the consumer the time that it usually takes to apply a record."""
         return await self._view.progress.until(lambda: partition.has_applied(offset), CONSUMER_S)
 
+    async def is_committed(self, partition: OwnedPartition, offset: int) -> bool:
+        """Wait a moment to read a transactional record back.
+
+        Kafka acknowledges a commit before it writes the markers, and may lose them.
+        """
+        is_applied = partial(partition.has_applied, offset)
+        position = partition.positions[STATE]
+        wait_s = CONSUMER_S if self._stuck_at.get(partition) == position else _SOON_S
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(WAIT_S):
+                if not await self._view.progress.until(is_applied, wait_s):
+                    self._stuck_at[partition] = position
+                while not partition.has_read(offset):
+                    outcome = await self._marker_after(partition, offset)
+                    if outcome is not Outcome.UNKNOWN:
+                        return outcome is Outcome.COMMIT
+                    await self._view.progress.until(partial(partition.has_read, offset), _SOON_S)
+        return partition.has_read(offset)
+
     async def reviewed_end(self, partition: OwnedPartition, offset: int) -> int | None:
         """Return the end of a record's amendments once they are durable; None if they are not."""
         try:
@@ -93,6 +114,14 @@ class OwnLog:
         except DwcpError:
             return None
         return max(offset + 1, partition.written_end)
+
+    async def _marker_after(self, partition: OwnedPartition, offset: int) -> Outcome:
+        """Ask Kafka: another producer's open transaction may hide a record from the consumer."""
+        try:
+            transaction = await self._log.read_transaction((STATE, partition.number), offset)
+        except LogError:
+            return Outcome.UNKNOWN
+        return Outcome.UNKNOWN if transaction is None else transaction.outcome
 
     async def _reaches_high_watermark(self, partition: OwnedPartition) -> bool:
         """Unlike `settle`, this shares its requests to Kafka with the node's other writes."""

@@ -4,7 +4,8 @@
 2. Take a turn, so that no write under way can change the verdict (`claims`, `turns`).
 3. Decide all its changes (`deciding`). A refusal appends nothing.
 4. Append them (`appending`), which ends the turn.
-5. Under merge rules 2, wait for the review. It differs from the decision only if a record of a
+5. Read back what was appended in a transaction.
+6. Under merge rules 2, wait for the review. It differs from the decision only if a record of a
    Kafka producer or of another region has landed in between.
 
 Requests that hold turns at the same time are independent: they may be appended in any order, or
@@ -226,16 +227,17 @@ class WritePath:
         }
         last_offset = max((place.offset for place in places.values()), default=-1)
         amended: dict[str, int] = {}
-        if places and partition in decision.awaited:
+        is_transactional = places and request.guards.needs_owner
+        if is_transactional and not await self._log.is_committed(partition, last_offset):
+            text = "the change was not read back as committed: read it, or repeat it with its key"
+            result.outcomes.update(dict.fromkeys(places, Failed(OutcomeUnknownError(text))))
+        elif places and partition in decision.awaited:
             end = await self._log.reviewed_end(partition, last_offset)
             if end is not None:
                 amended[self._region] = end
             for index, place in places.items():
                 if request.changes[index].is_patch:
                     result.outcomes[index] = _verdict(partition, place, is_known=end is not None)
-        elif request.guards.needs_owner:
-            # So that a read without the token usually shows it, with the next condition's ETag.
-            await self._log.is_consumed(partition, last_offset)
         result.positions[partition.number] = join_positions(partition.state.vector, amended)
 
 

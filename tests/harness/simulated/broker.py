@@ -104,6 +104,7 @@ class FakeBroker:
         produce_stalls: Times `failures`, the share of Produce requests that take seconds.
         abort_losses: Times `failures`, the share of abort markers that a restart loses.
         unmarked: Partitions whose next marker is lost in a restart.
+        skips_leaderless: As Kafka 4.4.0, it drops the marker of a partition without a leader.
         unsupported: Names of requests that it lacks.
         produce_errors: Names of error codes, with which the next batches are refused.
         unanswered: Names of requests whose next answer is lost; `on_unanswered` is called then.
@@ -120,6 +121,7 @@ class FakeBroker:
         self.produce_stalls = 0.1
         self.abort_losses = 1.0
         self.unmarked = []
+        self.skips_leaderless = False
         self.unsupported = set()
         self.produce_errors = []
         self.unanswered, self.on_unanswered = set(), lambda: None
@@ -151,6 +153,9 @@ class FakeBroker:
         log.open_shared_writer = process.open_shared_writer
         log.transactional_producer = process.transactional_producer
         log.end_hanging_transactions = process.end_hanging_transactions
+        log.undecided_transactions = process.undecided_transactions
+        log.decide_transactions = process.decide_transactions
+        log.read_transaction = process.read_transaction
         log.open_unfenced_writer = self.open_unfenced_writer
         return log
 
@@ -331,6 +336,9 @@ class FakeBroker:
             loop.call_later(MARKERS_S, self._write_markers, transaction, partitions)
 
     def _write_markers(self, transaction, partitions):
+        if self.skips_leaderless:
+            transaction.partitions -= self.cluster.leaderless & {*partitions}
+            partitions = [tp for tp in partitions if tp in transaction.partitions]
         if waiting := [tp for tp in partitions if tp in self.cluster.leaderless]:
             asyncio.get_running_loop().call_later(
                 RETRY_S, self._write_markers, transaction, waiting
@@ -371,7 +379,8 @@ class FakeBroker:
             code = 0 if name in self._transactions else CODES["TRANSACTIONAL_ID_NOT_FOUND"]
             known = self._transactions.get(name, _Transaction(-1))
             topics = [(*row, {}) for row in by_topic({tp: tp[1] for tp in known.partitions})]
-            return code, name, known.state, 0, 0, known.producer_id, known.epoch, topics, {}
+            identity = (known.producer_id, known.epoch)
+            return code, name, known.state, round(known.timeout_s * 1_000), 0, *identity, topics, {}
 
         return SimpleNamespace(transactions=[*map(row, request.ids)])
 
