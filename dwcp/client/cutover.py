@@ -12,9 +12,10 @@ from dwcp.client.failback import StrandedRecords
 from dwcp.client.failover import POLL_S, ManyGroups
 from dwcp.client.handover import SourceRecord, is_unavailable
 from dwcp.client.stranded import DRY_RUN, Json, Post
+from dwcp.client.tables import TableChecks
 from dwcp.client.topic_settings import preview_settings, restore_settings, warn_of_unplanned
 from schemas.errors import ConfigError, NodeError
-from streams.mirror.cutover.answers import StepAnswer, read_promotion, read_reversal
+from streams.mirror.cutover.answers import StepAnswer, TableProof, read_promotion, read_reversal
 from streams.mirror.cutover.plan import (
     AFTER_PROMOTION,
     UNDOING,
@@ -63,6 +64,7 @@ class Cutover:
         self._record = SourceRecord(source)
         self._fields: Json = fields | {"begin": True}
         self._stranded = StrandedRecords(target, source, stranded_file, self._show_progress)
+        self._tables = TableChecks()
         self._noted_s = -math.inf
         # Each returns what it has to wait for.
         self._actions: dict[Step, Callable[[], Awaitable[list[str]]]] = {
@@ -117,6 +119,7 @@ class Cutover:
         """Go as far as possible; `report` says whether that was the end."""
         self.report.ok = False
         self.report.proof = self._stranded.proof if self._plan.failback else None
+        self._tables.pending = [*self._plan.tables_in_doubt]
         try:
             await self._run(asyncio.get_running_loop().time() + wait_s)
         except NodeError as error:
@@ -173,6 +176,7 @@ class Cutover:
             if is_over:
                 return
             await asyncio.sleep(POLL_S)
+        await self._finish_tables()
         self._fields["reverse"] = report.reversed
         await self._enter(Step.DONE)
         if report.reversed:
@@ -277,7 +281,12 @@ class Cutover:
             self.report.warn([self._not_reversed()])
             return []
         refusals, held_up = [], []
-        for topics in _portions(plan.topics, REVERSED_AT_ONCE):
+        # A standby begins with its tables' result, but other topics need not wait for that.
+        later = sorted(self._tables.pending_topics.intersection(plan.topics))
+        first = sorted({*plan.topics} - {*later})
+        for topics in (*_portions(first, REVERSED_AT_ONCE), *_portions(later, REVERSED_AT_ONCE)):
+            if topics[0] in later:
+                await self._finish_tables()
             await self._enter(Step.REVERSE)
             order = self._order(topics) | {"from": plan.target, "to": plan.source}
             path = "/mirror/reverse" + self._unless_aborted()
@@ -296,6 +305,18 @@ class Cutover:
             held_up += [*refusals, "see `dwcp mirror reverse --force`"]
         report.reversed = not held_up
         return held_up
+
+    async def _finish_tables(self) -> None:
+        """Compare what had no time before the promotion. That is work, so no `--wait` ends it."""
+        while names := self._tables.pending:
+            await asyncio.sleep(self._tables.pause_s)
+            text = (
+                f"compacted partitions left to compare: {len(names):,}; "
+                f"the applications can run in {self._plan.target} meanwhile"
+            )
+            await self._enter(self.report.step or Step.GRANT, [text], tables=names)
+            if not self._tables.pending:
+                await asyncio.sleep(POLL_S)  # until the region's other nodes have read the result
 
     async def _end_with(self, error: NodeError) -> None:
         """Note an error for the console. After an abort, undo what an older node allowed."""
@@ -379,8 +400,9 @@ class Cutover:
         query = "?handover=true" if self._record.is_kept else ""  # older nodes refuse a new field
         answer = StepAnswer.model_validate(await self._target("/mirror/cutover" + query, body))
         self.report.warn(answer.warnings)
-        if answer.tables is not None:
-            self._stranded.check_tables(self.report, answer.tables)
+        if answer.tables is not None or "tables" in fields:
+            self._tables.add(answer.tables or TableProof(), self.report)
+            self._stranded.proof.tables = self._tables.proof
         self._fields["begin"] = False
         self._noted_s = asyncio.get_running_loop().time()
 

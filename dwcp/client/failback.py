@@ -7,7 +7,6 @@ from pathlib import Path
 from dwcp.client.stranded import DRY_RUN, Post, reconcile, reconcile_by_topic, save_stranded
 from dwcp.client.topic_settings import restore_settings
 from schemas.errors import NodeError
-from streams.mirror.cutover.answers import TableProof
 from streams.mirror.cutover.plan import Plan
 from streams.mirror.cutover.report import Checked, Proof, Report, Stranded
 from streams.mirror.stranded.model import Choice, Finding, Place, Reconciliation
@@ -117,16 +116,6 @@ class StrandedRecords:
             text += ", which the plan includes" if is_planned else f", and the plan had {planned:,}"
         if count != 0:
             report.warn([text])
-
-    def check_tables(self, report: Report, tables: TableProof) -> None:
-        """Warn of each table that is not known to be equal."""
-        self.proof.tables = tables
-        accept = f"so {report.source} is not ready until `dwcp mirror resume` accepts that"
-        warnings = [f"{name}: the tables differ, {accept}" for name in tables.different]
-        for reason in dict.fromkeys(tables.unknown.values()):
-            names = ", ".join(name for name in tables.unknown if tables.unknown[name] == reason)
-            warnings.append(f"{names}: the tables were not compared ({reason}), {accept}")
-        report.warn(warnings)
 
     def _check_appended(self, plan: Plan, report: Report, planned: Stranded) -> None:
         """Stop if stranded records are gone. Fewer are needed once their keys are rewritten."""

@@ -22,6 +22,8 @@ from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.inspection.own_ids import OwnIds
+from streams.mirror.inspection.tables import Tables
 from streams.mirror.inspection.verification import verification_plan
 from streams.mirror.legacy.old_source import LegacyUpstream
 from streams.mirror.legacy.old_target import LegacySource
@@ -64,7 +66,7 @@ from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.topics.restorer import Restorer
 from streams.mirror.translation.translator import Translator
-from streams.ownership.assignment import CAPABILITIES, Assignment
+from streams.ownership.assignment import CAPABILITIES, LOG_FAILOVER, Assignment
 from streams.security.residency import INHERITED
 from streams.settings_topic import SettingsView
 
@@ -80,6 +82,7 @@ class Mirror:
         replication_factor: Of topics that we create.
         federation: Returns all other regions and their rules, also those that are not peers.
         label: Tells the consumer group what the node's file selects.
+        keeps_originals: All nodes of the region have announced release 0.5.0 or later.
     """
 
     def __init__(
@@ -93,6 +96,7 @@ class Mirror:
         self.settings = settings
         self.log = log_
         self.replication_factor = 1
+        self.keeps_originals = False
         self.federation: Callable[[], Federation] = dict
         self.homes = Homes(homes)
         self.rules = Rules(rules, settings.always)
@@ -114,6 +118,9 @@ class Mirror:
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         copies = self.copies = Copies(self._tasks)
         self.inspector = Inspector(region, log_, Queries(), self._refusal, self._record_refusal)
+        own_ids = OwnIds(region, settings.registry, self.rules, self._origin_of)
+        self.inspector.add_own_ids = own_ids.add_to
+        self.tables = Tables(self.inspector, self.rules, self._translate_schemas)
         translator = Translator(
             self._workload,
             stores.look_up,
@@ -243,6 +250,8 @@ class Mirror:
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
         self.rule_store.has_old_nodes = bool(assignment.partitions) and not assignment.capabilities
+        is_from_group = assignment.share is not None
+        self.keeps_originals = is_from_group and LOG_FAILOVER in assignment.capabilities
         self._workload.assign(assignment)
         self.rule_store.old_colleagues = self._workload.roster.old_nodes
         self._stores.revoke(assignment.confirm)

@@ -11,6 +11,7 @@ from dwcp.client.cutover import Cutover
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError, NodeError
 from streams.mirror.inspection.inspector import Inspector
+from streams.ownership.assignment import CAPABILITIES, MIRROR_SHARES, Assignment, Share
 from tests.harness.simulated.lost_region import Loss, around_appends
 from tests.harness.simulated.mirror_commands import HOMEWARD, OUTWARD
 from tests.harness.simulated.synced_group import either_route
@@ -233,6 +234,25 @@ async def test_it_does_not_mirror_back_while_an_older_node_would_shorten_the_ret
         await topic.come_back(stranded="replay", accept_warnings=True)
 
     assert topic.read("east") == "a S"
+
+
+@pytest.mark.parametrize("is_upgraded", [False, True])
+async def test_a_silent_node_is_upgraded_only_if_it_has_announced_that(topic, is_upgraded):
+    await topic.begin("a")
+    await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
+    regions = topic.regions
+    east = regions.target = regions.source  # only the target has other nodes
+    regions.others = regions.silent = [object()]
+    capabilities = CAPABILITIES if is_upgraded else frozenset({MIRROR_SHARES})
+    east.assign(Assignment(east.slots, Share(0, 1, "1"), capabilities))
+
+    reversal = topic.post("east", "/mirror/reverse", {"from": "west", "topic": "t"})
+
+    if is_upgraded:
+        assert (await reversal)["reversed"]
+    else:
+        with pytest.raises(NodeError, match="does not answer"):
+            await reversal
 
 
 async def test_an_original_without_records_keeps_its_settings_too(topic):

@@ -6,7 +6,6 @@ from functools import partial
 import pytest
 
 from streams import topics
-from streams.mirror.inspection import tables
 from tests.harness.acls import acls
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.simulated.lost_region import Loss
@@ -263,40 +262,6 @@ async def test_a_choice_for_another_topic_keeps_the_earlier_ones(loss):
     assert loss.read("west") == "a b S"
 
 
-@pytest.mark.parametrize("limit", ["inspection.tables.KEYS_MAX", "cutover.table_proof.COMPARE_S"])
-async def test_tables_that_were_not_compared_are_not_ready_until_accepted(loss, monkeypatch, limit):
-    monkeypatch.setattr(f"streams.mirror.{limit}", 0)
-    await loss.begin("x=old", COMPACTED)
-    await loss.lose("", "z=away")
-
-    report = await loss.come_back()
-
-    assert [*report.proof.tables.unknown] == ["t/0"]
-    assert await loss.verdict() == "at risk"
-    await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
-    assert await loss.verdict() == "ready"
-
-
-async def test_tables_with_stranded_records_are_compared_first_and_several_at_once(
-    loss, monkeypatch
-):
-    loss.kafka["east"].create("a", 80, COMPACTED)
-    loss.kafka["east"].write("a", [(b"key", b"value")])
-    await loss.begin("x=old", COMPACTED)
-    await loss.lose("y=lost", "z=away")
-    table_sum = tables._sum
-
-    async def slow_sum(*arguments):
-        await pause_s(0.5)
-        return await table_sum(*arguments)
-
-    monkeypatch.setattr(tables, "_sum", slow_sum)
-    proof = (await loss.come_back(stranded="replay")).proof.tables
-
-    assert "t/0" in proof.equal
-    assert 50 < len(proof.equal) < 81 == len(proof.equal) + len(proof.unknown)
-
-
 async def test_merge_is_stored_so_that_release_0_4_0_reads_it(loss):
     def stored(region, topic, prefix, field):
         records = loss.regions.kafka[region].records(topic, 0)
@@ -416,19 +381,6 @@ async def test_a_survivor_that_is_lost_before_the_replay_becomes_a_standby_by_fo
 
     assert await loss.verdict() == "at risk"
     assert (loss.read("east", "billing"), loss.read("west")) == ("S b c", "a b c")
-
-
-async def test_verify_says_that_tables_in_doubt_are_equal(loss, monkeypatch):
-    monkeypatch.setattr("streams.mirror.cutover.table_proof.COMPARE_S", 0)
-    await loss.begin("x=old", COMPACTED)
-    await loss.lose("", "z=away")
-    await loss.come_back()
-    assert await loss.verdict() == "at risk"
-
-    ranges = await loss.post("west", "/mirror/ranges?from=east&topic=t")
-
-    (warning,) = ranges["partitions"][0]["known_differences"]
-    assert warning.startswith("t/0: the two tables are equal")
 
 
 async def test_duplicates_that_the_plan_announced_are_reported_as_planned(loss):

@@ -17,7 +17,9 @@ from schemas.errors import ConfigError, NodeError
 from streams.mirror.positions.overruns import is_service_log, may_be_purged
 
 POLL_S: Final = 1.0
+TABLES_AT_ONCE: Final = 20  # their names must fit into a URL
 RUN_OFFSETS: Final = 10_000
+_PARTITION: Final = itemgetter("topic", "partition")
 _START: Final = itemgetter("topic", "partition", "from_offset", "target_from")
 _END: Final = itemgetter("topic", "partition", "to_offset", "target_to")
 _RANGE_FIELDS: Final = (
@@ -97,6 +99,7 @@ async def _verify(
         await asyncio.sleep(POLL_S)
         plan = await get_json(url, path, access)
         ends = _source_ends(plan) | ends
+    await _finish_tables(plan, url, path, access)
 
     async def checksum(url: str, range_: Json, **query: object) -> Any:
         query["partition"] = range_["partition"]
@@ -133,6 +136,22 @@ async def _verify(
     result |= {"not_copied": [*_not_copied(plan, ends)], "silent": plan.get("silent", [])}
     result |= _before_the_ranges(plan.get("partitions", ()))
     return result | _verdict(result, plan, ends)
+
+
+async def _finish_tables(plan: Json, url: str, path: str, access: NodeAccess) -> None:
+    """Ask again about the partitions of a failback for which the node had too little time."""
+    while unfinished := [row for row in plan.get("partitions", ()) if row.get("is_unfinished")]:
+        unfinished.sort(key=lambda row: not row["known_differences"])  # as the node has begun
+        rows = {_PARTITION(row): row for row in unfinished[:TABLES_AT_ONCE]}
+        query = urlencode([("unfinished", "{}/{}".format(*tp)) for tp in rows])
+        answer = await get_json(url, f"{path}&{query}", access)
+        answered = {_PARTITION(row): row for row in answer["partitions"] if _PARTITION(row) in rows}
+        for tp, row in rows.items():
+            del row["is_unfinished"]
+            row.update(answered.get(tp, {}))
+        plan["ranges"] = [each for each in plan["ranges"] if _PARTITION(each) not in answered]
+        plan["ranges"] += (each for each in answer["ranges"] if _PARTITION(each) in answered)
+        plan["silent"] = sorted({*plan["silent"], *answer["silent"]})
 
 
 def _verdict(result: Json, plan: Json, ends: dict[tuple[str, int], Json]) -> Json:

@@ -86,15 +86,21 @@ class HandoverAnswer(BaseModel):
 
 
 class TableProof(BaseModel):
-    """The compacted partitions of a failback, as `topic/number`; `unknown` has the reasons."""
+    """The compacted partitions of a failback, as `topic/number`; `unknown` has the reasons.
+
+    Attributes:
+        unfinished: Those of `unknown` that only need more time. Release 0.5.0 cannot go on with
+            them, and leaves this out.
+    """
 
     equal: list[str] = []
     different: list[str] = []
     unknown: dict[str, str] = {}
+    unfinished: list[str] = []
 
 
 class StepAnswer(BaseModel):
-    """Of `POST /mirror/cutover`; only a failback's step `promote` has `tables`."""
+    """Of `POST /mirror/cutover`; `tables` are a failback's, at `promote` or on request."""
 
     warnings: list[str]
     tables: TableProof | None = None

@@ -217,7 +217,7 @@ async def reverse(
 ) -> TopicReversal:
     """Mirror topics that were promoted in another region back into their originals here.
 
-    `has_old_nodes` tells whether a node of this region runs a release before 0.5.0.
+    `has_old_nodes` tells whether a node of this region may run a release before 0.5.0.
 
     Raises:
         InvalidChangeError: They are not promoted, or share no past with the topics here.
@@ -238,8 +238,9 @@ async def reverse(
     kept = [c for plan in pending if plan.rule.follow_settings for c in plan.settings.kept]
     if kept and has_old_nodes and await has_old_nodes():
         remedy = (
-            f"a node of this region runs a release before 0.5.0, which would copy {kept[0].setting}"
-            f"={kept[0].new} and could delete records: upgrade it, or undo that change in {source}"
+            "a node of this region does not answer, or runs a release before 0.5.0, which would "
+            f"copy {kept[0].setting}={kept[0].new} and could delete records: upgrade it, wait for "
+            f"it, or undo that change in {source}"
         )
         raise InvalidChangeError("topic", kept[0].topic, remedy)
     if order.ends_cutover:

@@ -12,6 +12,7 @@ from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.groups.homes import Homes
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import Inspector
+from streams.mirror.inspection.tables import Tables
 from streams.mirror.model.group_rows import GroupRow
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import GroupSync
@@ -33,6 +34,7 @@ class Node(Protocol):
     stored_homes: StoredHomes
     group_sync: GroupSync
     inspector: Inspector
+    tables: Tables
     reverser: Reverser
     clusters: Clusters
     journal: Journal

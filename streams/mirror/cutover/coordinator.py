@@ -24,7 +24,7 @@ from streams.mirror.cutover.plan import (
 )
 from streams.mirror.cutover.planner import Planner
 from streams.mirror.cutover.standby_rights import standby_topics
-from streams.mirror.cutover.table_proof import prove_tables
+from streams.mirror.cutover.table_proof import prove_tables, tables_in_doubt
 from streams.mirror.groups.homes import matches, own_line, plain_name
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.timing import wall_ms
@@ -53,6 +53,11 @@ async def return_groups(node: Node, source: str, names: Collection[str]) -> list
     await node.stored_homes.save(*(homes.moved(line, source, region) for line in idle))
     text = f"has consumers in {region} and stays there: see `dwcp mirror failback`"
     return [f"group {name} {text}" for name in moved if active.get(name)]
+
+
+def _proves_tables(record: Record) -> bool:
+    """Tell whether a cutover is a failback that makes tables equal."""
+    return bool(record.failback) and record.stranded is not Choice.KEEP
 
 
 class Coordinator:
@@ -86,6 +91,10 @@ class Coordinator:
                 planner.after_promotion(await self._groups())
             if record.reverse:
                 await planner.before_reversal()
+            if self._request.begin and _proves_tables(record):
+                plan.tables_in_doubt = await tables_in_doubt(
+                    self._node, self._source, record.topics
+                )
         plan.notes += (f"{name} is new: cut it over by its name" for name in self._late)
         if (error := self._returning.error) and not plan.promoted:
             plan.notes.append(f"topics that {self._source} has promoted are not included: {error}")
@@ -106,12 +115,11 @@ class Coordinator:
         if step is Step.ABORTED:  # another abort must not undo a later failover
             record.moved = []
         answer = StepAnswer(warnings=[])
-        is_reconciled = record.failback and record.stranded is not Choice.KEEP
-        if step is Step.PROMOTE and is_reconciled and not (record.waiting or self._promoted):
-            reversals = await node.failback.all_reversals(self._source, record.topics)
-            answer.tables = await prove_tables(
-                node.log, node.inspector, node.rule_store, self._source, reversals
-            )
+        is_promoting = step is Step.PROMOTE and not (record.waiting or self._promoted)
+        goes_on = step in AFTER_PROMOTION and request.tables
+        if _proves_tables(record) and (is_promoting or goes_on):
+            only = request.tables if goes_on else []
+            answer.tables = await prove_tables(node, self._source, record.topics, only)
         await node.journal.save_cutover(record)
         if request.begin and record.failback and step not in UNDOING and not self._promoted:
             answer.warnings += await self._fence_target(record)

@@ -8,7 +8,7 @@ from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
 from schemas.errors import ResidencyError
 from streams.mirror.cutover import failback_ranges
-from streams.mirror.inspection import tables
+from streams.mirror.inspection.table_scans import TableAnswers
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Before
@@ -78,7 +78,7 @@ class Handovers:
             failback_ranges.QUERY: partial(
                 failback_ranges.answer_failback_ranges, log_, translator
             ),
-            tables.QUERY: partial(tables.answer_table, self.inspector),
+            **TableAnswers(self.inspector).handlers,
         }
 
     async def same_named(self, source: str, text: str) -> list[str]:

@@ -97,6 +97,7 @@ class Request(Options):
     Attributes:
         begin: It is a command's first, so it may follow an abort or a finished cutover.
         reconciled: The appends of a failback have arrived. Keys still differ in `unequal`.
+        tables: Partitions, as `topic/number`, whose comparison is to go on after the promotion.
         tells_source: The command keeps the source's record; see `Record.needs_handover`.
     """
 
@@ -108,6 +109,7 @@ class Request(Options):
     moved: list[str] = []
     reconciled: bool = False
     unequal: list[str] = []
+    tables: list[str] = []
     tells_source: bool = False
 
 
@@ -216,6 +218,7 @@ class Plan(Record):
         changelogs: Those of Kafka Streams, which has processed its input again in the source.
         open_in_target: The `problems` that end when a transaction times out.
         held_back: Groups whose synced offsets have yet to pass the stranded records.
+        tables_in_doubt: What an earlier command has promoted, and not found equal.
         is_direct: The target's node can change the source cluster itself.
         settings: What `standby` does to the topics here; None from a release before 0.5.0.
         keep_retention: The topics whose rules have that option, which the mirror back inherits.
@@ -236,6 +239,7 @@ class Plan(Record):
     unmoved: list[str] = []
     promoted: bool = False
     grants: list[AclRow] = []
+    tables_in_doubt: list[str] = []
     is_direct: bool = False
     settings: list[SettingChange] | None = None
     keep_retention: list[str] = []

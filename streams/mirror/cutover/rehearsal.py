@@ -17,6 +17,7 @@ from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.alignment import Window, compare
 from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.model.copy_status import CATCHING_UP_S, total
 from streams.mirror.model.group_rows import GroupPartition, GroupRow
 from streams.mirror.model.origin import Origin
@@ -186,15 +187,17 @@ class Rehearsal:
 
     async def _compare(self, at_source: LogRange, here: LogRange) -> Outcome:
         inspector = self._inspector
-        unread = await inspector.window(self._source, at_source, RECORDS_AHEAD)
-        ahead = await inspector.window(inspector.region, here, 2 * RECORDS_AHEAD)
         if here.topic not in self._compacted:
             settings = (await inspector.describe(inspector.region, here.topic))["settings"]
             self._compacted[here.topic] = "compact" in settings.get("cleanup.policy", "")
-        outcome = outcome_of(unread, ahead, is_compacted=self._compacted[here.topic])
-        if outcome.skipped and self._compacted[here.topic] and here.end is not None:
+        is_compacted = self._compacted[here.topic]
+        logs = LogPair(inspector, self._source, at_source[:2], here.topic, needs_keys=is_compacted)
+        unread = await logs.theirs(at_source, RECORDS_AHEAD)
+        ahead = await logs.ours(here, 2 * RECORDS_AHEAD)
+        outcome = outcome_of(unread, ahead, is_compacted=is_compacted)
+        if outcome.skipped and is_compacted and here.end is not None:
             # A record that was mirrored during the drill may have replaced them.
-            later = await inspector.window(inspector.region, LogRange(*here[:2], here.end))
+            later = await logs.ours(LogRange(*here[:2], here.end))
             keys = {record.key for record in later.records}
             kept = Window([record for record in unread.records if record.key not in keys])
             return outcome._replace(skipped=outcome_of(kept, ahead, is_compacted=True).skipped)

@@ -18,6 +18,7 @@ from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
 from streams.mirror.cutover.settings_preview import SettingsPreview, preview_settings
 from streams.mirror.inspection.inspector import LogRange
+from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.model.timing import wall_ms
@@ -316,9 +317,10 @@ class Reverser(Handovers):
                 ours = min(ours, diverged_at)
         is_intact = ours == handover.home_end
         may_differ = is_compacted(home) or handover.ends_differ
+        logs = LogPair(inspector, source, tp, tp[0])
         for reach in REACHES:
-            there = await inspector.window(source, LogRange(*tp, theirs - reach, theirs))
-            here = await inspector.window(inspector.region, LogRange(*tp, ours - reach, ours))
+            there = await logs.theirs(LogRange(*tp, theirs - reach, theirs))
+            here = await logs.ours(LogRange(*tp, ours - reach, ours))
             if there.unread_offsets or here.unread_offsets:
                 break
             last = {window.records[-1].content for window in (there, here) if window.records}

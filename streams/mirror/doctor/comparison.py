@@ -192,7 +192,9 @@ class CopyComparison:
         if not self._copy.may_be_cleaned:
             return set()
         latest = {record.key: record for record in self._source.records}
-        kept = {record.key: record.content for record in self._copies}
+        # A key with a translated schema id is recognised by its record.
+        keys = {r.digest(has_times=self._has_times).content: r.key for r in self._source.records}
+        kept = {keys.get(record.content, record.key): record.content for record in self._copies}
         return {
             record
             for record in unpaired

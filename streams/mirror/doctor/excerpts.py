@@ -14,7 +14,7 @@ from streams.mirror.doctor.comparison import (
     Hashed,
     IncomparableError,
 )
-from streams.mirror.inspection.checksums import digest
+from streams.mirror.inspection.hashing import WITHOUT_POSSIBLE_IDS
 from streams.mirror.inspection.inspector import BYTES_PER_RECORD, Inspector, LogRange
 from streams.mirror.model.copy_status import total
 
@@ -64,7 +64,8 @@ class Side(NamedTuple):
     def _hashed(self, record: LogRecord) -> Hashed:
         offset, time_ms, key, value, _ = record
         if self.has_own_schema_ids:
-            return Hashed(*digest(record._replace(record_time_ms=0)), time_ms, value is None)
+            digest = WITHOUT_POSSIBLE_IDS.digest(record._replace(record_time_ms=0))
+            return Hashed(*digest, time_ms, value is None)
         # Both logs are read in this process, so Python's own hash serves, which is much faster.
         return Hashed(offset, hex(hash(record[2:])), hex(hash(key)), time_ms, value is None)
 

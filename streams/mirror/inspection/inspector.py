@@ -7,7 +7,15 @@ records; the rest is metadata and hashes.
 import asyncio
 import base64
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    Awaitable,
+    Callable,
+    Collection,
+    Iterator,
+    Mapping,
+    Sequence,
+)
 from typing import Any, Final, NamedTuple, TypeVar
 
 from connectors.batches.record_batch import pieces, read_header, read_records
@@ -15,7 +23,9 @@ from connectors.log import Log, LogRecord, PartitionOffsets, TopicDescription, T
 from connectors.stalls import stall_timeout
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
 from streams.mirror.inspection.alignment import Digest, Window
-from streams.mirror.inspection.checksums import checksum, digest
+from streams.mirror.inspection.checksums import checksum
+from streams.mirror.inspection.hashing import WHOLE, Hashing
+from streams.mirror.inspection.own_ids import without_registry
 from streams.mirror.inspection.reader_acls import readers
 from streams.mirror.protocol.queries import Json, Queries
 
@@ -72,6 +82,9 @@ class Inspector:
     Args:
         refusal: Given one of our topics and a region, says why that region may not see it.
         record_refusal: Likewise, says why it may not have the records, although it may see it.
+
+    Attributes:
+        add_own_ids: See `OwnIds.add_to`.
     """
 
     def __init__(
@@ -86,6 +99,7 @@ class Inspector:
         self.queries = queries
         self.refusal = refusal
         self.record_refusal = record_refusal
+        self.add_own_ids: Callable[[str, str, Hashing], Awaitable[Hashing]] = without_registry
         self._log = log_
         queries.handlers |= {
             "window": self._answer_window,
@@ -101,10 +115,38 @@ class Inspector:
         }
 
     async def window(self, region: str, range_: LogRange, limit: int = RECORDS_MAX) -> Window:
-        """Return digests of about the first `limit` records that still exist in a range."""
+        """Return digests of about the first `limit` records that still exist in a range.
+
+        To compare them with those of another region, read both through a `LogPair`.
+        """
         if region != self.region:
-            reply = await self.queries.ask(region, "window", {"range": range_, "limit": limit})
-            return Window([Digest(*fields) for fields in reply["records"]], reply["unread_offsets"])
+            return (await self.ask_window(region, range_, limit, WHOLE))[0]
+        return await self.own_window(range_, limit, WHOLE)
+
+    async def ask_window(
+        self,
+        region: str,
+        range_: LogRange,
+        limit: int,
+        hashing: Hashing,
+        *,
+        is_proposal: bool = False,
+    ) -> tuple[Window, Hashing]:
+        """Return a region's `window`, and how it was hashed; it adds its ids to a proposal."""
+        if region == self.region:
+            return await self.own_window(range_, limit, hashing), hashing
+        query = {
+            "range": range_,
+            "limit": limit,
+            "hashing": hashing.to_json(),
+            "is_proposal": is_proposal,
+        }
+        reply = await self.queries.ask(region, "window", query)
+        window = Window([Digest(*fields) for fields in reply["records"]], reply["unread_offsets"])
+        return window, Hashing.from_json(reply.get("hashing"))
+
+    async def own_window(self, range_: LogRange, limit: int, hashing: Hashing) -> Window:
+        """Return a `window` of this region."""
         range_ = await self.existing(range_)
         end, room_bytes = range_.end or 0, limit * BYTES_PER_RECORD
         digests: list[Digest] = []
@@ -112,7 +154,7 @@ class Inspector:
             async for batch in batches:
                 if len(digests) >= limit or room_bytes <= 0:
                     return Window(digests, end - read_header(batch).base_offset)
-                digests += (digest(record) for record in read_records(batch) if record.offset < end)
+                digests += (hashing.digest(r) for r in read_records(batch) if r.offset < end)
                 room_bytes -= len(batch)
                 await asyncio.sleep(0)  # hashing must not hold up heartbeats
         return Window(digests)
@@ -267,8 +309,12 @@ class Inspector:
         return {"offsets": [offsets[number] for number in numbers]}
 
     async def _answer_window(self, peer: str, query: Json) -> Json:
-        limit = min(query["limit"], RECORDS_MAX)
-        return (await self.window(self.region, self._permitted(peer, query), limit))._asdict()
+        range_ = self._permitted(peer, query)
+        hashing = Hashing.from_json(query.get("hashing"))
+        if query.get("is_proposal"):
+            hashing = await self.add_own_ids(peer, range_.topic, hashing)
+        window = await self.own_window(range_, min(query["limit"], RECORDS_MAX), hashing)
+        return window._asdict() | {"hashing": hashing.to_json()}
 
     async def _answer_page(self, peer: str, query: Json) -> Json:
         range_ = self._permitted(peer, query)

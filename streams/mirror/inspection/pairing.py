@@ -7,12 +7,13 @@ in the copy is a repeat, or another producer's.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator
 from dataclasses import dataclass, field
 from typing import Final
 
 from streams.mirror.inspection.alignment import Digest
 from streams.mirror.inspection.inspector import CHECKSUM_S, Inspector, LogRange
+from streams.mirror.inspection.log_pair import LogPair
 
 PAGE: Final = 10_000  # records per query
 FIRST_PAGE: Final = 100  # most searches are about the few records of one write
@@ -29,20 +30,23 @@ class Pairing:
         extras: The copy's other records, each with the source offset that was reached before it.
         is_cut: There are too many of those; the rest of the copy was not read.
         lacks_records: The source's range goes on after the last pair.
+        logs: What has hashed the `extras`.
     """
 
     last: tuple[int, int] | None = None
     extras: list[tuple[int, Digest]] = field(default_factory=list)
     is_cut: bool = False
     lacks_records: bool = False
+    logs: LogPair | None = None
 
 
 async def pair(inspector: Inspector, region: str, source: LogRange, copy: LogRange) -> Pairing:
     """Pair a range of a region's partition with one of our copy; raises LogError."""
-    pairing, reached = Pairing(), source.start
+    logs = LogPair(inspector, region, source[:2], copy.topic)
+    pairing, reached = Pairing(logs=logs), source.start
     async with (
-        contextlib.aclosing(_digests(inspector, region, source)) as originals,
-        contextlib.aclosing(_digests(inspector, inspector.region, copy)) as copies,
+        contextlib.aclosing(_digests(inspector, logs, region, source)) as originals,
+        contextlib.aclosing(_digests(inspector, logs, inspector.region, copy)) as copies,
     ):
         wanted = await anext(originals, None)
         async for record in copies:
@@ -59,16 +63,19 @@ async def pair(inspector: Inspector, region: str, source: LogRange, copy: LogRan
 
 
 async def first_foreign(
-    inspector: Inspector, region: str, source: LogRange, extras: Sequence[tuple[int, Digest]]
+    inspector: Inspector, region: str, source: LogRange, pairing: Pairing, start: int = 0
 ) -> int | None:
-    """Return the offset of the first of `Pairing.extras` that is no repeat; raises LogError."""
+    """Return the first offset from `start` on of an extra that is no repeat; raises LogError."""
+    logs = pairing.logs
+    assert logs is not None, "`pair` has made it"
+    extras = [extra for extra in pairing.extras if extra[1].offset >= start]
     contents: set[str] = set()
     read_to = -1
     for reached, record in extras:
         if reached + REACH > read_to:
             read_to = reached + 2 * REACH
             around = source._replace(start=max(0, reached - REACH), end=read_to)
-            contents = {each.content async for each in _digests(inspector, region, around)}
+            contents = {each.content async for each in _digests(inspector, logs, region, around)}
         if record.content not in contents:
             return record.offset
     return None
@@ -86,21 +93,22 @@ async def count_repeats(
             pairing = await pair(inspector, region, source, copy)
             if pairing.lacks_records or pairing.is_cut:
                 return None
-            foreign = await first_foreign(inspector, region, source, pairing.extras)
+            foreign = await first_foreign(inspector, region, source, pairing)
     except TimeoutError:
         return None
     return len(pairing.extras) if foreign is None else None
 
 
 async def _digests(
-    inspector: Inspector, region: str, range_: LogRange
+    inspector: Inspector, logs: LogPair, region: str, range_: LogRange
 ) -> AsyncGenerator[Digest, None]:
     """Yield the records that are committed by now."""
     stable = (await inspector.bounds(region, *range_[:2])).last_stable_offset
     rest = range_._replace(end=stable if range_.end is None else min(range_.end, stable))
+    read = logs.ours if region == inspector.region else logs.theirs
     limit = FIRST_PAGE
     while True:
-        page = await inspector.window(region, rest, limit)
+        page = await read(rest, limit)
         for record in page.records:
             if record.offset >= rest.start:
                 yield record

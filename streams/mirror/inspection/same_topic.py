@@ -3,7 +3,9 @@
 from typing import Final
 
 from connectors.log import TopicPartition
+from streams.mirror.inspection.alignment import Window
 from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.positions.offset_map import Span
 
 COMPARED: Final = 100  # offsets; more than one, because compaction thins each log in its own time
@@ -17,13 +19,14 @@ async def holds_other_records(
     It cannot tell, and says no, once either log has lost them. Raises `LogError`.
     """
     here = LogRange(*target, max(last.target, last.target_end - COMPARED), last.target_end)
-    if not (copied := await _contents(inspector, inspector.region, here)):
+    if not _contents(await inspector.window(inspector.region, here), here):
         return False
     there = LogRange(*source, max(last.source, last.source_end - COMPARED), last.source_end)
-    present = await _contents(inspector, region, there)
-    return bool(present) and present.isdisjoint(copied)
+    logs = LogPair(inspector, region, source, target[0])
+    present = _contents(await logs.theirs(there), there)
+    copied = _contents(await logs.ours(here), here)
+    return bool(present and copied) and present.isdisjoint(copied)
 
 
-async def _contents(inspector: Inspector, region: str, range_: LogRange) -> set[str]:
-    digests = (await inspector.window(region, range_)).records
-    return {digest.content for digest in digests if digest.offset >= range_.start}
+def _contents(window: Window, range_: LogRange) -> set[str]:
+    return {digest.content for digest in window.records if digest.offset >= range_.start}

@@ -16,8 +16,8 @@ from connectors.log import Log, PartitionOffsets
 from connectors.records import records_until
 from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.inspection.alignment import Digest
-from streams.mirror.inspection.checksums import digest
 from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.mirrormaker.resume_offset import (
     AmbiguousError,
     StoredOffsets,
@@ -112,16 +112,17 @@ class Takeover:
         is_compacted = partition.topic.tombstone_ms is not None
         if bounds.last_stable_offset < end:
             raise LogUnavailableError("a transaction is open in {}/{}".format(*partition.target))
+        logs = self._logs(partition)
         for start in dict.fromkeys(max(bounds.start_offset, end - size) for size in TAILS):
             tail_range = LogRange(*partition.target, start, end)
-            tail, oldest_ms = await self._tail(tail_range, has_times=True)
+            tail, oldest_ms = await self._tail(logs, tail_range, has_times=True)
             if not tail:
                 continue  # it holds only markers and aborted records
             first = 0
             if oldest_ms > 0:
                 (first,) = await self._inspector.offsets_at(region, *partition.tp, [oldest_ms])
             source_range = LogRange(*partition.tp, first)
-            records = await self._around(region, source_range, tail, MATCH_SEARCHED_MAX)
+            records = await self._around(logs, source_range, tail, MATCH_SEARCHED_MAX)
             with contextlib.suppress(AmbiguousError):
                 return Match(find_resume_offset(records, tail, None, is_compacted=is_compacted))
             break
@@ -202,9 +203,10 @@ class Takeover:
     ) -> int | None:
         topic = partition.topic
         region = topic.rule.source
+        logs = self._logs(partition)
         # MirrorMaker gives a record that has no timestamp, as in format v0, the time of its copy.
         for has_times in (True, False):
-            tail, oldest_ms = await self._tail(tail_range, has_times=has_times)
+            tail, oldest_ms = await self._tail(logs, tail_range, has_times=has_times)
             if not tail:
                 return None
             start = source.start_offset
@@ -212,7 +214,7 @@ class Takeover:
                 (start,) = await self._inspector.offsets_at(region, *partition.tp, [oldest_ms])
             start = max(start, (stored or 0) - 4 * max(len(tail), TAILS[0]))
             source_range = LogRange(*partition.tp, start, source.last_stable_offset)
-            if records := await self._around(region, source_range, tail, SEARCHED_MAX):
+            if records := await self._around(logs, source_range, tail, SEARCHED_MAX):
                 break
         if not records and stored == source.start_offset:
             return stored  # retention has removed exactly what was mirrored
@@ -227,20 +229,34 @@ class Takeover:
             partition.warn(Problem(Cause.RECORDS_SKIPPED, text))
         return offset
 
-    async def _tail(self, range_: LogRange, *, has_times: bool) -> tuple[list[Digest], int]:
+    def _logs(self, partition: Partition) -> LogPair:
+        topic = partition.topic
+        is_compacted = topic.tombstone_ms is not None
+        return LogPair(
+            self._inspector,
+            topic.rule.source,
+            partition.tp,
+            topic.target_name,
+            needs_keys=is_compacted,
+        )
+
+    async def _tail(
+        self, logs: LogPair, range_: LogRange, *, has_times: bool
+    ) -> tuple[list[Digest], int]:
         """Return the records of a range here, and their lowest timestamp."""
+        hashing = await logs.hashing()
         digests, times_ms = [], set()
         async with contextlib.aclosing(self._inspector.batches(range_)) as batches:
             async for batch in batches:
                 for stored in (r for r in read_records(batch) if r.offset < (range_.end or 0)):
                     record = stored if has_times else stored._replace(record_time_ms=-1)
-                    digests.append(digest(record))
+                    digests.append(hashing.digest(record))
                     times_ms.add(record.record_time_ms)
                 await asyncio.sleep(0)  # hashing must not hold up heartbeats
         return digests, min(times_ms, default=0)
 
     async def _around(
-        self, region: str, range_: LogRange, tail: Sequence[Digest], searched_max: int
+        self, logs: LogPair, range_: LogRange, tail: Sequence[Digest], searched_max: int
     ) -> list[Digest]:
         """Return source records from the first that the tail holds until well after the last."""
         contents = {record.content for record in tail}
@@ -248,7 +264,7 @@ class Takeover:
         records: list[Digest] = []
         searched = since_match = 0
         while searched < searched_max and since_match < margin and len(records) < 4 * margin:
-            page = await self._inspector.window(region, range_, min(margin, PAGE))
+            page = await logs.theirs(range_, min(margin, PAGE))
             for record in page.records:
                 if records or record.content in contents:
                     records.append(record)

@@ -11,6 +11,7 @@ from schemas.errors import LogError
 from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.alignment import Comparison, Digest, Window, compare
 from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.model.seams import ReversedPartition
 from streams.mirror.offset_sync.carrier import Carried
 
@@ -43,12 +44,13 @@ async def _check(inspector: Inspector, region: str, carried: Carried) -> None:
     end_here = copy.end if copy and is_from_source else None
     range_there = LogRange(home.name, carried.tp[1], position_there - OFFSETS_BEHIND, end_there)
     range_here = LogRange(*carried.tp, position_here - OFFSETS_BEHIND, end_here)
-    there = await inspector.window(region, range_there, RECORDS_AHEAD)
-    here = await inspector.window(inspector.region, range_here, 2 * RECORDS_AHEAD)
+    is_compacted = home.is_compacted and carried.is_compacted
+    logs = LogPair(inspector, region, range_there[:2], range_here.topic, needs_keys=is_compacted)
+    there = await logs.theirs(range_there, RECORDS_AHEAD)
+    here = await logs.ours(range_here, 2 * RECORDS_AHEAD)
 
     (read, unread), (passed, ahead) = there.split(position_there), here.split(position_here)
     is_cut = bool(there.unread_offsets or here.unread_offsets)
-    is_compacted = home.is_compacted and carried.is_compacted
     comparison = compare(
         unread,
         ahead,

@@ -84,6 +84,19 @@ class Registry:
                 return await self.read(subject, one["id"]) or []
         return []
 
+    async def versions(self, subject: str) -> list[int]:
+        """Return a subject's versions, also the deleted ones that records may still use."""
+        path = f"/subjects/{_quoted(subject)}/versions?deleted=true"
+        return [*(await self._ask("GET", path, but=_UNKNOWN_SUBJECT) or ())]
+
+    async def id_of(self, subject: str, version: int) -> int:
+        """Return the id of a version's schema."""
+        path = f"/subjects/{_quoted(subject)}/versions/{version}?deleted=true"
+        try:
+            return int((await self._ask("GET", path))["id"])
+        except (KeyError, TypeError, ValueError) as error:
+            raise SchemaRegistryError(f"{self.url}: no id in the answer for {subject}") from error
+
     async def write(self, versions: Iterable[str], rename: Callable[[str], str]) -> int:
         """Register, in order, what another region's `read` returned; return the last one's id.
 

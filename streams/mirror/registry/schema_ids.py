@@ -91,6 +91,12 @@ def header_without_id(name: str, value: bytes) -> bytes:
     return value[_GUID.size :] if value[:1] == b"\1" else without_id(value)
 
 
+def leading_id(payload: bytes) -> int | None:
+    """Return the id that a key or value may begin with."""
+    has_id = len(payload) >= _ID.size and not payload[0]
+    return _ID.unpack_from(payload)[0] if has_id else None
+
+
 def without_id(payload: bytes) -> bytes:
     """Return a key or value without the id that it may begin with."""
     has_id = len(payload) >= _ID.size and not payload[0]

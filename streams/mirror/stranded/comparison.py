@@ -6,13 +6,14 @@ also keeps the fence short: the plan has read the table, and only its newest rec
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import pieces, read_header
 from connectors.log import LogRecord, TopicDescription
 from streams.mirror.inspection.inspector import Inspector, LogRange, Page
+from streams.mirror.inspection.tables import Translate
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import limit, limits_in_force, may_have_lost_tombstones
 from streams.mirror.model.seams import ReversedPartition
@@ -25,10 +26,6 @@ from streams.topics import FOREIGN_TIMES
 
 KEPT_S: Final = 600.0
 COUNTED_OFFSETS: Final = 1_000_000  # of the outage, in which a plan looks for stranded keys
-
-
-Translate = Callable[[Rule, str, Sequence[bytes]], Awaitable[list[bytes]]]
-"""See `SchemaTranslator.translated`."""
 
 
 class Promoted(NamedTuple):

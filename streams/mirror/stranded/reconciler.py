@@ -9,6 +9,7 @@ from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.groups.commits import committed_offsets
 from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.tables import Translate
 from streams.mirror.model.seams import Reversal
 from streams.mirror.model.timing import now_s
 from streams.mirror.positions.reader import SlotReader
@@ -33,7 +34,6 @@ from streams.mirror.stranded.comparison import (
     Appends,
     Comparison,
     Promoted,
-    Translate,
 )
 from streams.mirror.stranded.difference import MEMORY_BYTES_MAX, Reader
 from streams.mirror.stranded.model import (

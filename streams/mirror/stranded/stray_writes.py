@@ -10,7 +10,9 @@ from typing import Final
 
 from connectors.log import TopicDescription
 from streams.mirror.inspection.alignment import Digest
+from streams.mirror.inspection.hashing import WHOLE
 from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.inspection.pairing import REACH
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.seams import COPIED_WHOLE, StrayWrites
@@ -86,7 +88,10 @@ async def _compared(
     before = REACH // 2 if copy.position.is_at_least_once else 0
     after = REACH // 2 if before or hole.source_end == copy.position.offset else 0
     end = min(bounds.last_stable_offset, hole.source_end + after)
-    there = await inspector.window(source, LogRange(topic, partition, hole.source - before, end))
+    logs = LogPair(inspector, source, (topic, partition), copy.name)
+    there = await logs.theirs(LogRange(topic, partition, hole.source - before, end))
+    if await logs.hashing() != WHOLE:
+        here = await logs.ours(copy.here(hole))
     if here.unread_offsets or there.unread_offsets or (is_trimmed and room):
         return None
     return here.records, there.records

@@ -13,7 +13,7 @@ from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdCha
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition, is_held_back
 from connectors.stalls import stall_timeout
 from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
-from streams.mirror.inspection.checksums import digest
+from streams.mirror.inspection.hashing import WHOLE, WITHOUT_POSSIBLE_IDS
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.store import PositionStores
@@ -327,7 +327,7 @@ class TargetChecks:
             if partition.request_id == request_id:
                 self.fail(partition, error)
         else:
-            hashes = {digest(record).content for record in records}
+            hashes = {_content(partition, record) for record in records}
             partition.note_check(BeyondPosition(partition.evidence.hashes_beyond_position | hashes))
 
     async def _first_records(self, target: TopicPartition, start: int, end: int) -> list[LogRecord]:
@@ -366,8 +366,15 @@ def _committed_end(partition: Partition) -> int | None:
     return None if position.target_end is None else position.target_end.offset
 
 
+def _content(partition: Partition, record: LogRecord) -> str:
+    """Another replicator may have written the record, with the source's schema ids."""
+    hashing = WITHOUT_POSSIBLE_IDS if partition.topic.rule.schema_ids else WHOLE
+    return hashing.digest(record).content
+
+
 def _would_repeat(partition: Partition) -> bool:
     if (hashes := partition.evidence.hashes_beyond_position) and partition.queue:
         with contextlib.suppress(LogError):  # Kafka judges a batch that we cannot open
-            return any(digest(r).content in hashes for r in _leading(partition.queue[0].batches))
+            queued = _leading(partition.queue[0].batches)
+            return any(_content(partition, record) in hashes for record in queued)
     return False

@@ -12,6 +12,7 @@ from schemas.errors import LogError
 from streams.mirror.inspection import pairing
 from streams.mirror.inspection.alignment import align, first_unread
 from streams.mirror.inspection.inspector import Inspector, LogRange, or_raise
+from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause
@@ -231,13 +232,12 @@ class Translator:
 
     async def _aligned(self, copy: Copy, hole: Hole, offset: int, *, in_copy: bool) -> int | None:
         """Translate an offset in a hole by the records on both sides; None if they do not tell."""
+        logs = self._logs(copy)
         sides = [
-            (copy.origin.region, copy.at_source(hole)),
-            (self.inspector.region, copy.here(hole)),
+            (copy.origin.region, copy.at_source(hole), await logs.theirs(copy.at_source(hole))),
+            (self.inspector.region, copy.here(hole), await logs.ours(copy.here(hole))),
         ]
-        (region, range_), (other_region, other_range) = sides[::-1] if in_copy else sides
-        this = await self.inspector.window(region, range_)
-        other = await self.inspector.window(other_region, other_range)
+        (region, range_, this), (_, other_range, other) = sides[::-1] if in_copy else sides
         if this.unread_offsets or other.unread_offsets:
             return None
         if this.split(offset)[0] or other_range.end is None:
@@ -246,6 +246,9 @@ class Translator:
         start = (await self.inspector.bounds(region, *range_[:2])).start_offset
         is_purged = max(0, range_.start) < start <= offset
         return first_unread(this, other, other_range.end) if is_purged else None
+
+    def _logs(self, copy: Copy) -> LogPair:
+        return LogPair(self.inspector, copy.origin.region, copy.origin[1:], copy.name)
 
     async def left_out(self, copy: Copy, offset: int, *, is_final: bool) -> int:
         """Return about how many source records from an offset on the rule's `at` has left out."""
@@ -324,8 +327,7 @@ class Translator:
             paired = await pairing.pair(self.inspector, region, source, copy.here(hole))
             if paired.is_cut:
                 return None
-            extras = [extra for extra in paired.extras if extra[1].offset >= start]
-            foreign = await pairing.first_foreign(self.inspector, region, source, extras)
+            foreign = await pairing.first_foreign(self.inspector, region, source, paired, start)
             return -1 if foreign is None else foreign
 
         suspect = await self._remembered(copy, (hole, start, is_warned), scan)
@@ -345,8 +347,9 @@ class Translator:
         last = Hole(source_end - OVERLAP, source_end, target_end - OVERLAP, target_end)
 
         async def after_shared() -> int | None:
-            source = await self.inspector.window(copy.origin.region, copy.at_source(last))
-            target = await self.inspector.window(self.inspector.region, copy.here(last))
+            logs = self._logs(copy)
+            source = await logs.theirs(copy.at_source(last))
+            target = await logs.ours(copy.here(last))
             return align(source, source_end, target)
 
         shared_end = await self._remembered(copy, last, after_shared)

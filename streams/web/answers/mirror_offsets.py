@@ -44,6 +44,8 @@ class CopyProgress(_Partition):
     """What the last failback has mirrored is compared too."""
     table_keys: NotRequired[int | None]
     """The keys of a compacted partition after a failback; null if the two tables differ."""
+    is_unfinished: NotRequired[bool]
+    """That comparison needs more time: ask again with `unfinished=TOPIC/PARTITION`."""
 
 
 class TopicState(TypedDict):

@@ -5,7 +5,8 @@ route                         answer
 ============================  ==========================================================
 GET  /mirror/ranges           ?from=REGION&topic=TOPIC, or a pattern: offsets of topics, and of
                               their copies here, between which the same records have to stand;
-                              each partition's progress; and the source's ends, asked over the link
+                              each partition's progress; and the source's ends, over the link;
+                              &unfinished=TOPIC/0 goes on comparing a table after a failback
 GET  /mirror/checksum         ?topic=TOPIC&partition=0&from_offset=0&to_offset=9: number and
                               checksum of the records of a topic here; null: some are gone;
                               with &schema_ids=without, ids of schemas do not count;
@@ -54,7 +55,8 @@ def add_checksum_routes(app: web.Application, mirror: Mirror, forwarder: Forward
             plan["ranges"] += answer["ranges"]
             plan["partitions"] += answer.get("partitions", ())
             plan["topics"] += answer.get("topics", ())
-        plan["ranges"] += await add_failback_checks(mirror, source, plan["partitions"])
+        only = request.query.getall("unfinished", [])
+        plan["ranges"] += await add_failback_checks(mirror, source, plan["partitions"], only)
         topics = sorted({partition["topic"] for partition in plan["partitions"]})
         try:
             plan["source"] = await mirror.inspector.partitions(source, topics)

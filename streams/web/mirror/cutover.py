@@ -82,7 +82,7 @@ def add_cutover_routes(
             raise InvalidChangeError("from", order.source, remedy)
         rows = partial(status, request)
         order = order._replace(ends_cutover="cutover" in request.query)
-        has_old_nodes = partial(_has_old_nodes, forwarder)
+        has_old_nodes = None if mirror.keeps_originals else partial(_has_old_nodes, forwarder)
         report = await reverse(mirror.rule_store, mirror.reverser, order, rows, has_old_nodes)
         return web.json_response(REVERSAL.dump_python(report, mode="json"))
 
@@ -117,8 +117,9 @@ async def _preview_settings(mirror: Mirror, request: web.Request) -> web.Respons
 
 
 async def _has_old_nodes(forwarder: Forwarder) -> bool:
-    answers, _ = await forwarder.ask_mirrors("/mirror?rows=2")
-    return not all(answer.get(KEEPS_ORIGINALS) for answer in answers)
+    """A node that does not answer may be an old one."""
+    answers, silent = await forwarder.ask_mirrors("/mirror?rows=2")
+    return bool(silent) or not all(answer.get(KEEPS_ORIGINALS) for answer in answers)
 
 
 async def _lift_fence(mirror: Mirror, topics: list[str]) -> list[str]:

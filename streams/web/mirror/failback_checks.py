@@ -1,42 +1,47 @@
 """Adds to `GET /mirror/ranges` what a failback has left before the present mirror's ranges."""
 
-import asyncio
 import contextlib
+from collections.abc import Sequence
 
 from schemas.errors import LogError
 from streams.mirror.cutover.failback_ranges import ask_failback_ranges
 from streams.mirror.groups.rounds import for_each
-from streams.mirror.inspection.tables import (
-    COMPARE_S,
-    PARTITIONS_AT_ONCE,
-    equal_keys,
-    retained_since_ms,
-)
+from streams.mirror.inspection.tables import COMPARE_S, PARTITIONS_AT_ONCE, TablePair
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.seams import Before
+from streams.mirror.model.timing import now_s
 from streams.web.answers.mirror_offsets import CopyProgress, EqualRange
 
 
 async def add_failback_checks(
-    mirror: Mirror, source: str, partitions: list[CopyProgress]
+    mirror: Mirror, source: str, partitions: list[CopyProgress], only: Sequence[str] = ()
 ) -> list[EqualRange]:
-    """Return more ranges. A partition that fails or comes too late stays listed as not compared."""
+    """Return more ranges. A partition that fails or comes too late stays listed as not compared.
+
+    `only` names the partitions to go on with, as `topic/number`.
+    """
     ranges: list[EqualRange] = []
+    deadline_s = now_s() + COMPARE_S
 
     async def check(row: CopyProgress) -> None:
+        if now_s() > deadline_s:
+            row["is_unfinished"] = True
+            return
         with contextlib.suppress(LogError):
-            ranges.extend(await _check(mirror, source, row))
+            ranges.extend(await _check(mirror, source, row, deadline_s))
 
     rows = [row for row in partitions if row.get("before") == Before.REVERSED]
+    if only:
+        rows = [row for row in rows if "{topic}/{partition}".format(**row) in only]
     rows.sort(key=lambda row: not row.get("known_differences"))  # those in doubt go first
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(COMPARE_S):
-            await for_each(rows, check, PARTITIONS_AT_ONCE)
+    await for_each(rows, check, PARTITIONS_AT_ONCE)
     return ranges
 
 
-async def _check(mirror: Mirror, source: str, row: CopyProgress) -> list[EqualRange]:
+async def _check(
+    mirror: Mirror, source: str, row: CopyProgress, deadline_s: float
+) -> list[EqualRange]:
     topic = row["topic"]
     number = row["partition"]
     rule = mirror.rules.rule_of(source, topic)
@@ -48,7 +53,7 @@ async def _check(mirror: Mirror, source: str, row: CopyProgress) -> list[EqualRa
     if failback is None:
         return []
     if failback.is_compacted:
-        await _compare_tables(mirror, source, row)
+        await _compare_tables(mirror, source, row, deadline_s)
         return []
     row["has_failed_back"] = True
     row["begins_at"] = failback.ranges[0].home if failback.ranges else planned.source
@@ -67,7 +72,9 @@ async def _check(mirror: Mirror, source: str, row: CopyProgress) -> list[EqualRa
     ]
 
 
-async def _compare_tables(mirror: Mirror, source: str, row: CopyProgress) -> None:
+async def _compare_tables(
+    mirror: Mirror, source: str, row: CopyProgress, deadline_s: float
+) -> None:
     """The result holds only if nothing is written meanwhile."""
     inspector = mirror.inspector
     tp = (row["topic"], row["partition"])
@@ -80,10 +87,19 @@ async def _compare_tables(mirror: Mirror, source: str, row: CopyProgress) -> Non
 
     if not await is_idle():
         return
-    since_ms = await retained_since_ms(inspector, source, row["topic"])
-    keys = await equal_keys(inspector, source, tp, since_ms)
-    if not await is_idle():
+    our_end = (await inspector.bounds(inspector.region, *tp)).high_watermark
+    pair = TablePair(source, tp, row["copied_to"] or 0, our_end)
+    sums = await mirror.tables.compare(pair, deadline_s)
+    if (
+        not await is_idle()
+        or (await inspector.bounds(inspector.region, *tp)).high_watermark > our_end
+    ):
+        mirror.tables.forget(pair)
         return
+    if sums is None:
+        row["is_unfinished"] = True
+        return
+    keys = sums.ours.keys if sums.are_equal else None
     row["has_failed_back"] = True
     row["table_keys"] = keys
     row["begins_at"] = None

@@ -65,6 +65,7 @@ def add_planned_move_routes(
             "groups": [],
             "moved": [],
             "unequal": [],
+            "tables": [],
             "stranded_topics": [],
         }
         fields = await read_options(request, mirror, texts | flags | lists)

@@ -12,7 +12,7 @@ from aiohttp.test_utils import TestServer
 from connectors.batches.record_batch import ZSTD, build_batch, read_records
 from connectors.log import NewRecord
 from schemas.errors import SchemaRegistryError
-from streams.mirror.inspection.checksums import digest
+from streams.mirror.inspection.hashing import WITHOUT_POSSIBLE_IDS
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.known_ids import KnownIds
 from streams.mirror.registry.schema_translator import SchemaTranslator, describe_schema
@@ -110,6 +110,7 @@ async def mirrored(source_url, target_url, *records, knows_guids=True):
     translator = SchemaTranslator("east", Registry(target_url), KnownIds(), ask)
     batch = build_batch(records, ZSTD)
     [translated] = await translator.translated(Rule("east", "orders"), "orders", [batch])
+    digest = WITHOUT_POSSIBLE_IDS.digest
     assert [*map(digest, read_records(translated))] == [*map(digest, read_records(batch))]
     return read_records(translated)
 
