@@ -34,7 +34,7 @@ from tests.harness.waiting import pause_s, until
 STOPS = int(os.environ.get("STOPS", "30"))
 WRITERS = 16
 PARTITIONS = 4
-OUTAGES_S = (0, 0, 3, 22)  # the last outlasts a transaction
+OUTAGES_S = (0, 0, 0, 3, 22)  # the last outlasts a transaction
 
 
 class TwoBrokers:
@@ -163,13 +163,16 @@ def test_nothing_is_lost_or_duplicated(tmp_path, version):
         release=os.environ.get("FAULTS_RELEASE"),
         partition_count=PARTITIONS,
         make_broker=make_broker,
-        node_config={"state": {"merge_rules": 2}},
+        node_config={"state": {"merge_rules": 2, "replication_factor": 1}},
     ) as cluster:
         regions = RegionPair(cluster)
         source, target = regions.source.kafka, regions.target.kafka
         source.create("orders", PARTITIONS)
         regions.mirror("add", "orders")
         eventually(lambda: "east.orders" in target.topics(), "the copy")
+        for topic in ("dwcp.state", "dwcp.mirror", "east.orders"):
+            partitions = target.admin.list_topics(topic).topics[topic].partitions.values()
+            assert sorted(partition.replicas for partition in partitions) == [[1], [1], [2], [2]]
         load = Load(regions)
 
         call(stop_repeatedly(load, regions.target.broker))
