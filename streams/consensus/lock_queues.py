@@ -43,11 +43,16 @@ class LockQueues:
         if len(self._waiters) >= WAITERS_MAX:
             return None
         queue = self._queues.setdefault(key, [])
-        if ticket is None:  # the former leader's clock may have been ahead of ours
-            ticket = max(now_us, queue[-1].ticket + 1) if queue else now_us
+        if ticket is None:
+            ticket = self.next_ticket(key, now_us)
         waiter = self._waiters[key, name] = Waiter(ticket, name, kept_until_s=0.0)
         bisect.insort(queue, waiter)
         return waiter
+
+    def next_ticket(self, key: str, now_us: int) -> int:
+        """Return a ticket behind all others, even if the former leader's clock was ahead."""
+        queue = self._queues.get(key)
+        return max(now_us, queue[-1].ticket + 1) if queue else now_us
 
     def leave(self, key: str, name: str) -> None:
         """Give up a place, if there is one."""

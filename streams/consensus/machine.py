@@ -35,6 +35,12 @@ class Command(NamedTuple):
     session: int = 0
     sequence: int = 0
 
+    @property
+    def takes_lock(self) -> bool:
+        """Whether it creates a key with a lease."""
+        is_put = self.operation == "put" and self.value is not None
+        return is_put and self.expected == 0 and self.ttl_ms > 0
+
 
 class Answer(NamedTuple):
     """What came of a command.

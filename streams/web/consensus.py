@@ -337,6 +337,8 @@ class KeyRoutes:
     ) -> Awaitable[Answer | None]:
         if lock is not None:
             return self._locks.take(agent, command, lock, left_s)
+        if command.takes_lock:
+            return self._locks.take_plainly(agent, command, left_s)
         if command.operation == "put" and command.value is None:
             return self._locks.release(agent, command, left_s)
         return agent.ask(command, left_s)

@@ -3,6 +3,8 @@
 A waiter sends the put that takes the lock, again and again. The leader holds the request for a
 while, and passes the put to the log when the waiter is first and the lock is free or being
 released. Otherwise it answers `Conflict` with a ticket, and writes nothing.
+
+A put that names no waiter has a turn too: see `plain_waiters`. Only the log refuses such a put.
 """
 
 import asyncio
@@ -19,6 +21,7 @@ from schemas.errors import InvalidChangeError
 from streams.consensus.agent import GroupAgent
 from streams.consensus.lock_queues import LockQueues, Waiter
 from streams.consensus.machine import Answer, Command
+from streams.consensus.plain_waiters import POLLER_S, PlainWaiters
 from streams.web.server.fields import INTEGER_MAX
 from streams.web.server.paging import whole_number
 
@@ -31,6 +34,7 @@ RETURN_S: Final = 1.0
 """How long a new leader lets the former one's waiters return, before it gives a lock to any."""
 LOOK_S: Final = 0.25
 HELD_PER_LOCK_MAX: Final = 96  # those further back poll, so that the first ones are always held
+PLAIN_HELD_MAX: Final = 16  # they count as writes, and must leave room for renewals
 _TICK_S: Final = 0.001  # a loop's timers are no finer, and would fire before their time
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
 _PREFERRED_WAIT: Final = re.compile(r"\bwait=([0-9]{1,9})\b")
@@ -69,8 +73,7 @@ class LockRequest:
         name = request.query["waiter"]
         if not _NAME.fullmatch(name):
             raise InvalidChangeError("waiter", name, "give 1 to 64 letters, digits, - and _")
-        is_put = command.operation == "put" and command.value is not None
-        if not (is_put and command.expected == 0 and command.ttl_ms):
+        if not command.takes_lock:
             remedy = 'only a lock is waited for: send a value, "expected": 0 and ttl_ms'
             raise InvalidChangeError("waiter", name, remedy)
         ticket = whole_number(request, "ticket", 0, INTEGER_MAX) or None
@@ -106,6 +109,8 @@ class LockWaits:
     def __init__(self) -> None:
         self._queues = LockQueues()
         self._requests: dict[tuple[str, str], LockRequest] = {}
+        self._plain = PlainWaiters()
+        self._plain_held_count = 0
 
     async def take(
         self, agent: GroupAgent, command: Command, request: LockRequest, answer_s: float
@@ -138,15 +143,67 @@ class LockWaits:
                 del self._requests[place]
                 self._keep_or_leave(key, waiter, request, answer)
 
+    async def take_plainly(
+        self, agent: GroupAgent, command: Command, answer_s: float
+    ) -> Answer | None:
+        """As `GroupAgent.ask`, for a put that takes a lock and names no waiter."""
+        deadline_s = time.monotonic() + answer_s
+        if agent.has_applied(command):
+            return await agent.ask(command, answer_s)
+        if self._plain_held_count < PLAIN_HELD_MAX:
+            await self._give_way(agent, command, min(POLLER_S, answer_s / 2))
+        answer = await agent.ask(command, deadline_s - time.monotonic())
+        if answer is not None and answer.refusal == "Conflict":
+            ticket = self._queues.next_ticket(command.key, time.time_ns() // 1_000)
+            self._plain.note_refused(command, ticket, time.monotonic())
+        elif answer is not None and not answer.refusal:
+            self._plain.note_taken(command, time.monotonic())
+        return answer
+
     async def release(self, agent: GroupAgent, command: Command, answer_s: float) -> Answer | None:
         """As `GroupAgent.ask`, for a delete. The next waiter's put goes into the same entry."""
         request = self._first_request(command.key)
-        if request is not None and command.expected in (None, agent.look(command.key)[0].version):
+        if (
+            request is not None
+            and command.expected in (None, agent.look(command.key)[0].version)
+            and not self._plain.is_any_ahead(command.key, request.ticket, time.monotonic())
+        ):
             request.is_invited = True
             request.woken.set()  # it runs once the delete is submitted, and before the log's writer
         answer = await agent.ask(command, answer_s)
+        self._look_if_free(agent, command.key)
         self._wake_first(command.key)
         return answer
+
+    def _look_if_free(self, agent: GroupAgent, key: str) -> bool:
+        """Tell whether a lock is free. If so, its plain waiters have to return now."""
+        is_free = not agent.look(key)[0].version
+        if is_free:
+            self._plain.note_free(key, time.monotonic())
+        return is_free
+
+    async def _give_way(self, agent: GroupAgent, put: Command, hold_s: float) -> None:
+        """Hold a plain put back while its lock is free, and it is another client's turn."""
+        until_s = time.monotonic() + hold_s
+        self._plain_held_count += 1
+        try:
+            while time.monotonic() < until_s and self._would_overtake(agent, put):
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(min(LOOK_S, hold_s)):
+                        await agent.changed.wait()
+        finally:
+            self._plain_held_count -= 1
+
+    def _would_overtake(self, agent: GroupAgent, put: Command) -> bool:
+        """Without a queue, plain puts just race: their key may be no lock that anyone waits for."""
+        now_s = time.monotonic()
+        first = self._queues.first(put.key, now_s)
+        if first is None or not self._look_if_free(agent, put.key):
+            return False
+        ticket = self._plain.ticket(put)
+        if ticket is None or first.ticket < ticket:
+            return True
+        return self._plain.is_any_ahead(put.key, ticket, now_s)
 
     async def _wait_for_turn(
         self, agent: GroupAgent, key: str, waiter: Waiter, request: LockRequest
@@ -157,7 +214,10 @@ class LockWaits:
                 return False
             now_s = time.monotonic()
             is_first = self._queues.first(key, now_s) is waiter
-            is_free = request.is_invited or not agent.look(key)[0].version
+            is_free = request.is_invited or (
+                self._look_if_free(agent, key)
+                and not self._plain.is_any_ahead(key, waiter.ticket, now_s)
+            )
             if now_s >= request.gives_up_s:
                 return is_first  # the log has the last word
             if is_first and not request.is_fresh:
