@@ -23,7 +23,7 @@ from streams.state.crdt.rules2_types import Sum
 from streams.state.rules.corrections import UNUSED_PATH, Corrections
 from streams.state.rules.excerpts import Cipher, Excerpts
 from streams.state.rules.overlay import Overlay, Seen
-from streams.state.rules.patch_review import PatchReview
+from streams.state.rules.patch_review import PatchReview, Sight
 from streams.state.rules.reinstating import Reinstatement
 from streams.state.rules.review import DocumentReview
 from streams.state.rules.scopes import WHOLE, Scope, View
@@ -189,9 +189,17 @@ class Amending:
     ) -> PatchReview:
         if before.hidden_until >= 0 and version.stamp > before.hidden_until:
             self._queue_all(before.entity_id, clearing_leftovers(view(WHOLE)))
-        seen = {position["region"] for position in change.get("seen") or ()}
-        is_blind = not (seen if self.converted_ms is None else seen - {self._region})
-        return PatchReview(view, change, version, self._cipher, is_late=is_late, is_blind=is_blind)
+        sight = self._sight(before, change)
+        return PatchReview(view, change, version, self._cipher, is_late=is_late, sight=sight)
+
+    def _sight(self, entity: Entity, change: StateChange) -> Sight:
+        seen = {position["region"]: position["offset"] for position in change.get("seen") or ()}
+        others = seen.keys() - {self._region}
+        if not (seen if self.converted_ms is None else others):
+            return Sight.BLIND
+        applied = self._state.bucket_vector(entity.bucket)
+        is_ahead = any(seen[region] > applied.get(region, 0) for region in others)
+        return Sight.AHEAD if is_ahead else Sight.APPLIED
 
     def _refuse(self, refusal: Refusal, draft: Draft | None, seen: Seen) -> None:
         self._refusals.append(refusal)

@@ -4,6 +4,7 @@ import contextlib
 import json
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
+from enum import Enum, auto
 from functools import partial
 from typing import Any, Final
 
@@ -32,6 +33,14 @@ RETRACTED_MAX: Final = 64  # slots of a counter; then its value is written back 
 VALUE_BYTES_MAX: Final = 900_000  # an amendment has to fit into a record
 
 
+class Sight(Enum):
+    """What the writer of a discard or concurrent write says it has seen of other regions."""
+
+    BLIND = auto()  # it names none
+    APPLIED = auto()
+    AHEAD = auto()  # more than has arrived here
+
+
 class PatchReview(Review):
     """A patch edits the document that its region shows, wholly or not at all."""
 
@@ -43,14 +52,14 @@ class PatchReview(Review):
         cipher: Cipher | None,
         *,
         is_late: bool,
-        is_blind: bool,
+        sight: Sight,
     ) -> None:
         self._deltas = in_order(change["deltas"])
         scope = Scope.of(self._deltas)
         entity = view(scope if self._deltas else WHOLE)
         super().__init__(entity, change, version, is_late=is_late)
         self.scope = scope
-        self._is_blind = is_blind  # its discards and concurrent writes name no other region
+        self._sight = sight
         self._paths = list(dict.fromkeys(delta["path"] for delta in self._deltas))
         self._excerpts = Excerpts(entity.entity_id, cipher)
         self._write = partial(write_step, self._excerpts)
@@ -130,9 +139,9 @@ class PatchReview(Review):
         for delta in deltas:
             operation, path = delta["operation"], delta["path"]
             if operation in REPLACING:
-                is_spared = operation == "concurrent" and not self._is_blind
+                is_spared = operation == "concurrent" and self._sight is not Sight.BLIND
                 replaced.add((path, Siblings.name if is_spared else ""))
-            elif operation == "discard" and self._is_blind:
+            elif operation == "discard" and self._sight is Sight.BLIND:
                 key, member = (path, Members.name), member_text(plain_value(delta["value"]))
                 field: Any = entity.fields.get(key)
                 for (_, region), slot in field.slots_of([member]).items() if field else ():
@@ -152,6 +161,8 @@ class PatchReview(Review):
 
     def _exclusions(self, entity: Entity, discards: Sequence[Any]) -> list[Step]:
         """Return the steps that take discarded members out of the arrays beneath their sets."""
+        if self._sight is Sight.AHEAD:  # the array that its writer has read may be yet to arrive
+            return [step("exclude", delta["path"], delta["value"]) for delta in discards]
         paths = {delta["path"] for delta in discards}
         scope = Scope(paths, {p: self.scope.members[p] for p in paths & self.scope.members.keys()})
         document = self._excerpts.read(partial(part_of, entity), scope) if paths else {}

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from schemas.clocks import pack_stamp
-from schemas.errors import PartitionNotHeldError
+from schemas.errors import ConflictError, PartitionNotHeldError
 from schemas.field_writes import needs_seen
 from schemas.ids import Dot
 from schemas.lifetimes import TTL
@@ -20,6 +20,7 @@ from streams.state.rules.trial import Trial
 from streams.state.writes.conditions import check_condition
 from streams.state.writes.repeats import KeyedChanges, RecordPlan
 from streams.state.writes.requests import Change, Failed, Outcomes, WriteRequest
+from streams.state.writes.tokens import unmet_token_error
 
 
 class _Slot(NamedTuple):
@@ -101,6 +102,7 @@ class Decider:
         if guards.is_conditional and not decision.repeated:
             (change,) = changes
             partition = self.owned[change.partition]
+            self._require_token(change, partition)
             check_condition(guards, partition.entity(change.entity_id), change)
             decision.fenced.setdefault(partition, [RecordPlan([0])])
         new = {index: one for index, one in enumerate(changes) if index not in decision.repeated}
@@ -137,7 +139,12 @@ class Decider:
                 trials[entity_id] = self._trial(partition, entity_id)
             trial = trials[entity_id]
             remaining[entity_id] -= 1
-            written = trial.run(change.written, is_last=not remaining[entity_id], may_omit=may_omit)
+            is_last = not remaining[entity_id]
+            try:
+                written = trial.run(change.written, is_last=is_last, may_omit=may_omit)
+            except ConflictError:
+                self._require_token(change, partition)
+                raise
             decision.is_translated |= written is not change.written
             if written is not None:
                 decision.effective[index] = self._with_seen(written, change, partition)
@@ -145,6 +152,12 @@ class Decider:
                 decision.amendment_bytes[entity_id] = trial.amendment_bytes
             if partition.is_reviewed and (change.is_patch or trial.amendment_bytes):
                 decision.awaited.add(partition)
+
+    def _require_token(self, change: Change, partition: OwnedPartition) -> None:
+        """Under merge rules 2, no condition or refusal rests on less than the writer has seen."""
+        origin = change.lacking_origin(self._view.region, partition.state.vector)
+        if origin and partition.is_reviewed:
+            raise unmet_token_error(self._view, origin, partition.number)
 
     def _widen_tokens(self, effective: dict[int, Written]) -> None:
         """Let a change replace what its own request has written before it, after the token."""

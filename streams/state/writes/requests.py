@@ -55,6 +55,13 @@ class Change(NamedTuple):
         """Whether it has a part of which the last writer wins."""
         return bool(self.written.keys() & {"document", "patch", "remove"} or self.indexed_paths)
 
+    def lacking_origin(self, region: str, vector: Mapping[str, int]) -> str | None:
+        """Name another region of which its writer may have seen more than `region` has applied."""
+        for origin, end in (self.seen or {}).items():
+            if origin != region and vector.get(origin, 0) < end:
+                return origin
+        return None
+
 
 class Guards(NamedTuple):
     """A request's idempotency key and condition; an absent one is empty."""

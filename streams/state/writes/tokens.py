@@ -1,7 +1,7 @@
 """Holds a write back until the other regions' changes that its token covers have arrived."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
@@ -10,19 +10,21 @@ from streams.state.partitions.view import StateView
 from streams.state.writes.own_log import WAIT_S
 from streams.state.writes.requests import Change
 
-_OPTIONAL_WAIT_S: Final = 2.0
+_RULES_1_WAIT_S: Final = 2.0
+_SILENCES_MAX: Final = 10_000  # a token can name any region
 
 
 class TokenWaits:
-    """Under merge rules 2 every change needs what its token covers.
+    """A change that overwrites needs what its token covers.
 
-    Under rules 1, and without an owner, programs rely on writing counters, sets and concurrent
-    fields while that cannot be had. Such a change is stored all the same, as unreviewed.
+    Counters, sets, concurrent fields and heartbeats merge in any order, and programs rely on
+    writing them during a cut. After its wait, such a change is stored all the same, as unreviewed.
     """
 
     def __init__(self, view: StateView) -> None:
         self._view = view
-        self._silent_at: dict[int, dict[str, int]] = {}  # the vector at a partition's last timeout
+        # By partition and origin: the offset at which that log stood still for a whole wait.
+        self._silent_at: dict[tuple[int, str], int] = {}
 
     async def wait(self, changes: Sequence[Change]) -> set[int]:
         """Return the indexes of the changes that go on although their tokens are not met.
@@ -36,49 +38,58 @@ class TokenWaits:
             return set()
         loop = asyncio.get_running_loop()
         began_s = loop.time()
+        vectors = {number: dict(self._vector(number)) for number in self._view.store.partitions}
         for change in unmet.values():
-            wait_s = WAIT_S if self._needs_token(change) else _OPTIONAL_WAIT_S
-            left_s = max(0, began_s + wait_s - loop.time())
-            await self._view.progress.until(partial(self._is_wait_over, change), left_s)
+            left_s = max(0, began_s + self._wait_s(change) - loop.time())
+            is_over = await self._view.progress.until(partial(self._is_wait_over, change), left_s)
             if origin := self._lacking(change):
-                self._give_up(change, origin)
+                self._refuse_overwrite(change, origin)
+                if not is_over:
+                    self._note_silence(origin, vectors)
         return {index for index, change in unmet.items() if self._lacking(change)}
 
-    def _lacking(self, change: Change) -> str | None:
-        """Name another region of which the change's writer may have seen more than we have."""
-        state = self._view.store.partitions.get(change.partition)
-        for region, end in (change.seen or {}).items():
-            if region != self._view.region and (state is None or state.vector.get(region, 0) < end):
-                return region
-        return None
+    def _vector(self, partition: int) -> Mapping[str, int]:
+        state = self._view.store.partitions.get(partition)
+        return {} if state is None else state.vector
 
-    def _needs_token(self, change: Change) -> bool:
+    def _lacking(self, change: Change) -> str | None:
+        return change.lacking_origin(self._view.region, self._vector(change.partition))
+
+    def _wait_s(self, change: Change) -> float:
         state = self._view.store.partitions.get(change.partition)
-        return change.overwrites or (state is not None and state.merge_rules(self._view.region) > 1)
+        is_reviewed = state is not None and state.merge_rules(self._view.region) > 1
+        return WAIT_S if change.overwrites or is_reviewed else _RULES_1_WAIT_S
 
     def _is_wait_over(self, change: Change) -> bool:
         state = self._view.store.partitions.get(change.partition)
         origin = self._lacking(change)
         if state is None or origin is None:
             return True
-        # During a cut only the first optional wait takes its time.
-        silent_at = self._silent_at.get(change.partition, {})
-        is_silent = silent_at.get(origin) == state.vector.get(origin, 0)
-        return is_silent and not self._needs_token(change)
+        is_silent = self._silent_at.get((change.partition, origin)) == state.vector.get(origin, 0)
+        return is_silent and not change.overwrites
 
-    def _give_up(self, change: Change, origin: str) -> None:
-        state = self._view.store.partitions.get(change.partition)
-        if not self._needs_token(change):
-            if state is not None:
-                self._silent_at[change.partition] = {origin: 0, **state.vector}
+    def _note_silence(self, origin: str, vectors: Mapping[int, Mapping[str, int]]) -> None:
+        """Spare later changes the wait, in each partition that still has these offsets."""
+        if len(self._silent_at) >= _SILENCES_MAX:
+            self._silent_at.clear()
+        for partition, vector in vectors.items():
+            self._silent_at[partition, origin] = vector.get(origin, 0)
+
+    def _refuse_overwrite(self, change: Change, origin: str) -> None:
+        if not change.overwrites:
             return
-        if state is None:
+        if change.partition not in self._view.store.partitions:
             raise PartitionNotHeldError(
                 f"the token cannot be checked while partition {change.partition} has no reachable "
                 "owner: try again, or write without it"
             )
-        text = (
-            f"this write depends on changes from {origin} that have not arrived: try again, or "
-            "write in that region"
-        )
-        raise NotYetError(self._view.progress.explain(text, origin, change.partition))
+        raise unmet_token_error(self._view, origin, change.partition)
+
+
+def unmet_token_error(view: StateView, origin: str, partition: int) -> NotYetError:
+    """Return the answer to a change that cannot do without what its token covers."""
+    text = (
+        f"this write depends on changes from {origin} that have not arrived: try again, or "
+        "write in that region"
+    )
+    return NotYetError(view.progress.explain(text, origin, partition))

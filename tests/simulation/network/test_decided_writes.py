@@ -172,7 +172,7 @@ async def test_a_change_has_seen_the_earlier_ones_of_its_request(rules, first, s
 
 
 async def test_a_batch_whose_token_is_not_met_stores_nothing_at_any_node(region):
-    body = {"changes": [{"entity": name, **ADD} for name in "abcdefgh"]}
+    body = {"changes": [{"entity": name, "patch": {"/n": 1}} for name in "abcdefgh"]}
 
     _, answer = await region.nodes[0].post("/state", body | token_of_first_write(region))
 
@@ -180,8 +180,28 @@ async def test_a_batch_whose_token_is_not_met_stores_nothing_at_any_node(region)
     assert await region.nodes[0].lines("/state") == []
 
 
-async def test_under_rules_1_counters_and_sets_go_on_during_a_cut():
-    async with WebRegion(1) as region:
+@pytest.mark.parametrize(("change", "headers"), [({"ttl_s": 9}, {}), (ADD, {"If-None-Match": "*"})])
+async def test_no_refusal_or_condition_rests_on_less_than_the_token(region, change, headers):
+    body = {"entity": "e"} | change | token_of_first_write(region)
+
+    _, answer = await owner(region).post("/state", body, headers)
+
+    assert answer["error"]["reason"] == "NotYet"
+    assert await region.document("e") is None
+
+
+async def test_a_discard_during_a_cut_reaches_an_array_that_arrives_later(region):
+    await post(region, {"discard": {"/s": [2]}} | token_of_first_write(region))
+    await hear(owner(region), 0, put_event("e", '{"s":[1,2]}', hybrid_timestamp=None), ago_s=9)
+    assert await region.document("e") == {"s": [1]}
+
+    await post(region, {"patch": {"/s": [2]}})
+    assert await region.document("e") == {"s": [2]}
+
+
+@pytest.mark.parametrize("rules", [1, 2])
+async def test_counters_and_sets_go_on_during_a_cut(rules):
+    async with WebRegion(rules) as region:
         token = token_of_first_write(region)
         node = region.other(region.partition_of("e"))
         _, first = await node.post("/state", {"entity": "e", "discard": {"/s": [1]}} | token)
