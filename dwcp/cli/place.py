@@ -89,17 +89,20 @@ def place(path: str, regions: str, pins: tuple[str, ...], *, as_json: bool, **op
         return plan_on_nodes(tasks, chosen, rates, nodes)
 
     started = time.perf_counter()
-    found, on_nodes = placed(graph)
+    found, on_nodes, memory_warnings = placed(graph)
     seconds = time.perf_counter() - started
     usual = measure(graph, chosen, rates, round_robin(graph, chosen)).cross_bytes
     _show(graph, found, usual, seconds)
     report = _report(graph, found, usual, seconds)
     report["blocks_cross_bytes"] = measure(graph, chosen, rates, blocks(graph, chosen)).cross_bytes
-    report["warnings"] = warnings
+    report["warnings"] = [*warnings, *memory_warnings]
+    _warn(*memory_warnings)
     split = found
     if found.measures.cross_bytes and len(items_of(graph, chosen).work_s) < len(graph.tasks):
         with contextlib.suppress(TaskGraphError):  # a tight packing may not be found again
-            split = placed(replace(graph, split_cycles=True)).plan
+            other = placed(replace(graph, split_cycles=True))
+            if memory_warnings or not other.warnings:
+                split = other.plan
     report["whole_cycles_cost_bytes"] = _show_cost_of_cycles(found, split)
     if on_nodes:
         report["nodes"] = dict(zip(report["assignment"], on_nodes, strict=True))
@@ -122,9 +125,13 @@ def _warn_of_unknown_regions(
     link_ends = (end for link in links.bytes_per_s for end in link)
     warnings = unknown_regions("--links", link_ends, names)
     warnings += unknown_regions("--nodes", (node.region for node in nodes), names)
+    _warn(*warnings)
+    return warnings
+
+
+def _warn(*warnings: str) -> None:
     for warning in warnings:
         progress_console.print(f"warning: {warning}")
-    return warnings
 
 
 def _show_cost_of_cycles(whole: "Plan", split: "Plan") -> int:

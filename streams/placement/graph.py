@@ -120,6 +120,18 @@ class TaskGraph:
         found = [sorted(component) for component in nx.strongly_connected_components(digraph)]
         return found[::-1]  # networkx yields them against the edges
 
+    @functools.cached_property
+    def simultaneous_groups(self) -> list[list[int]]:
+        """Return `cycles`, with those joined into one that neither follow nor precede another."""
+        cycle_of = {task: number for number, cycle in enumerate(self.cycles) for task in cycle}
+        ordered: set[int] = set()
+        for file in self.files:
+            joined = {cycle_of[task] for task in file.tasks}
+            if file.writer is not None and len(joined) > 1:
+                ordered |= joined
+        unordered = [task for task, number in cycle_of.items() if number not in ordered]
+        return [unordered, *(self.cycles[number] for number in sorted(ordered))]
+
 
 @dataclass(frozen=True)
 class Links:

@@ -2,17 +2,26 @@
 
 Memory comes before balance and traffic. A region whose nodes cannot hold its tasks passes on those
 that add the least traffic. As a last resort tasks go wherever there is room, and cycles may split.
+If they still do not fit at once, tasks that wait for each other take turns, with a warning.
 """
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from schemas.errors import TaskGraphError
 from streams.placement.graph import Links, Region, TaskGraph, check_regions
 from streams.placement.layout import Budget, Layout
 from streams.placement.limits import items_of
 from streams.placement.measures import Assignment, blocks, measure
-from streams.placement.nodes import check_memory, fit_in_regions, no_room_error, nodes_of
+from streams.placement.nodes import (
+    check_memory,
+    fit_in_regions,
+    fit_in_turns,
+    no_room_error,
+    nodes_of,
+    overfull,
+)
 from streams.placement.packing import Node, pack
 from streams.placement.partitioner import hypergraph_of
 from streams.placement.planner import Plan, plan
@@ -21,10 +30,11 @@ _ROUNDS_MAX: Final = 6
 
 
 class NodePlan(NamedTuple):
-    """A placement in regions, and the name of each task's node."""
+    """A placement in regions, the name of each task's node, and a warning for each full node."""
 
     plan: Plan
     nodes: list[str]
+    warnings: Sequence[str] = ()
 
 
 def plan_on_nodes(
@@ -36,6 +46,25 @@ def plan_on_nodes(
         TaskGraphError: Says what does not fit; and as `plan`.
     """
     check_regions(graph, regions)
+    try:
+        return _plan_at_once(graph, regions, links, nodes)
+    except TaskGraphError:
+        if len(graph.simultaneous_groups) == 1:
+            raise
+        found = plan(graph, regions, links)
+        if (hosts := fit_in_turns(graph, found, nodes)) is None:
+            raise
+    warnings = [
+        f"node {node.name} has {node.memory_bytes:,.0f} bytes of memory, and its tasks need "
+        f"{needed_bytes:,.0f} together: run them in turns, or add memory"
+        for node, needed_bytes in overfull(graph, hosts).items()
+    ]
+    return NodePlan(found, [hosts[task].name for task in range(len(graph.tasks))], warnings)
+
+
+def _plan_at_once(
+    graph: TaskGraph, regions: Sequence[Region], links: Links, nodes: Sequence[Node]
+) -> NodePlan:
     index = {region.name: number for number, region in enumerate(regions)}
     nodes = [node for node in nodes if node.region in index]
     check_memory(graph, nodes)

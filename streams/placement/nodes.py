@@ -6,6 +6,7 @@ until one node is left. Tasks that overfill a node's memory then go to another.
 """
 
 import math
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
@@ -27,6 +28,8 @@ def place_on_nodes(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> list
     """
     hosts = fit_in_regions(graph, found.regions, found.assignment, nodes)
     if len(hosts) < len(graph.tasks):
+        hosts = fit_in_turns(graph, found, nodes) or hosts
+    if len(hosts) < len(graph.tasks):
         check_memory(graph, nodes)
         raise no_room_error(graph, hosts)
     return [hosts[task].name for task in range(len(graph.tasks))]
@@ -44,6 +47,29 @@ def fit_in_regions(
             _bisect(graph, tasks, here, wishes)
             hosts |= pack(graph.tasks, wishes, here)
     return hosts
+
+
+def fit_in_turns(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> dict[int, Node] | None:
+    """Return each task's node, where tasks that wait for each other may use the same memory.
+
+    None if a node cannot hold those that the graph puts in no order. Raises as `nodes_of`.
+    """
+    hosts: dict[int, Node] = {}
+    for place, region in enumerate(found.regions):
+        if tasks := [task for task, at in enumerate(found.assignment) if at == place]:
+            _bisect(graph, tasks, nodes_of(region.name, nodes), hosts)
+    for group in graph.simultaneous_groups:
+        if overfull(graph, {task: hosts[task] for task in group}):
+            return None
+    return hosts
+
+
+def overfull(graph: TaskGraph, hosts: Mapping[int, Node]) -> dict[Node, int]:
+    """Return the nodes that cannot run these tasks at once, with the bytes that this would take."""
+    needed_bytes = Counter[Node]()
+    for task, node in hosts.items():
+        needed_bytes[node] += graph.tasks[task].memory_bytes
+    return {node: size for node, size in needed_bytes.items() if size > node.memory_bytes}
 
 
 def nodes_of(region: str, nodes: Sequence[Node]) -> list[Node]:

@@ -1,7 +1,4 @@
-"""Fits tasks into the memory of nodes.
-
-DWCP does not know when a task runs, so the tasks of a node must fit into it all at once.
-"""
+"""Fits tasks into the memory of nodes, so that all can run at once."""
 
 import math
 from collections.abc import Mapping, Sequence

@@ -149,6 +149,26 @@ def test_what_does_not_fit_is_named(tmp_path, tasks, message):
     assert message in report["error"]["message"]
 
 
+@pytest.mark.parametrize(
+    ("sizes", "edges", "fits"),
+    [
+        ([6, 6, 6], [(0, 1), (1, 2)], True),
+        ([6, 9, 6], [(0, 1), (1, 2)], False),
+        ([6, 6, 6], [(0, 1), (1, 0), (1, 2)], False),
+        ([1, 1, 6, 6], [(0, 1)], False),
+    ],
+    ids=["chain", "large task", "cycle", "no order"],
+)
+def test_only_tasks_in_an_order_may_take_turns(tmp_path, sizes, edges, fits):
+    files = [{"name": "f", "size_bytes": 1, "writer": a, "readers": [b]} for a, b in edges]
+    report, _ = place_on_hosts(tmp_path, sizes, {"eu": [8]}, files)
+
+    if fits:
+        assert "eu0 has 8 bytes of memory, and its tasks need 18" in report["warnings"][0]
+    else:
+        assert "memory" in report["error"]["message"]
+
+
 def test_a_whole_cycle_shows_its_cost_and_may_be_split():
     edges = "db1 db2 1000\ndb2 db1 1000\ndb1 app1 1000000000\ndb2 app2 1000000000\n"
     _, whole = place(text=edges)
