@@ -5,19 +5,24 @@ from the table until its next change.
 
 That acknowledgement comes when the agent leaves its `async for`, which can be long before the
 exception leaves the agent. So commits stop at that event until the agent reads on or returns.
+
+One error is left to Faust: an agent looks up the entity of a tombstone, and has removed it already.
 """
 
+import asyncio
 import sys
 from collections.abc import Awaitable
 from contextvars import ContextVar
-from typing import Any
+from typing import Any, Final
 
 import faust
 from faust.exceptions import DecodeError, PartitionsMismatch
 from faust.sensors import SensorDelegate
 
+from dwcp.faust.models import MergedEntity
 from dwcp.faust.tables import entity_tables
 
+_RESTART_PAUSE_S: Final = 0.02  # Faust ends the worker at 100 restarts in a second
 _actor: ContextVar[Any] = ContextVar("actor", default=None)
 
 
@@ -41,12 +46,27 @@ class Agent(faust.Agent):  # type: ignore[misc] # faust is untyped
         except DecodeError:  # another producer's record, which holds no entity
             raise
         except Exception as error:
-            if self.may_fill_entity_table or isinstance(error, PartitionsMismatch):
+            if self._is_removed_already(error):
+                await asyncio.sleep(_RESTART_PAUSE_S * self.concurrency)
+                await actor.maybe_start()  # or Faust restarts a replaced actor only after 5 s
+            elif self.may_fill_entity_table or isinstance(error, PartitionsMismatch):
                 error.add_note(f"The event is not committed: correct {self.name} and start again")
                 await self.app.crash(error)
             raise
         finally:
             del self.app.unfinished[actor]
+
+    def _is_removed_already(self, error: Exception) -> bool:
+        """Tell whether it has missed a tombstone's entity, which none of its tables still has."""
+        event = faust.current_event()
+        entity = None if event is None else event.value
+        if not isinstance(entity, MergedEntity) or entity.document is not None:
+            return False
+        if not isinstance(error, KeyError) or error.args != (entity.entity_id,):
+            return False
+        # A table without writers has only been recovered, so it may be any agent's.
+        tables = (one for one in entity_tables(self.app) if self in one.writers or not one.writers)
+        return all(entity.entity_id not in table for table in tables)
 
 
 class Sensors(SensorDelegate):  # type: ignore[misc] # faust is untyped

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 import faust
 import structlog
+from faust.agents import current_agent
 from faust.web.apps.tables import TableKeyDetail
 
 from connectors.log import Log
@@ -25,12 +26,19 @@ class EntityTable(faust.Table):  # type: ignore[misc] # faust is untyped
 
     Attributes:
         sources: `dwcp.merged`, and any other topic whose events have changed the table.
+        writers: The agents that have changed it.
     """
 
     def __init__(self, *args: Any, **options: Any) -> None:
         super().__init__(*args, **options)
         self.sources = {MERGED}
+        self.writers: set[Any] = set()
         self._given_count: int | None = options.get("partitions")
+
+    def __delitem__(self, key: Any) -> None:
+        """An absent key is no error, because an entity can have several tombstones in a row."""
+        if key in self:
+            super().__delitem__(key)
 
     @property
     def related_topics(self) -> set[str]:
@@ -86,6 +94,7 @@ class EntityTable(faust.Table):  # type: ignore[misc] # faust is untyped
         """Faust calls this at each change."""
         if event := faust.current_event():
             self.sources.add(event.message.topic)
+            self.writers.add(current_agent())
         return super().partition_for_key(key)
 
     def _may_fit(self, topic: str, count: int | None) -> bool:

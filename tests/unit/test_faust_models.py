@@ -1,6 +1,7 @@
 """The models, the codec and the declarations of users' Faust apps."""
 
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from faust.exceptions import ValueDecodeError
@@ -75,6 +76,35 @@ async def test_a_table_is_keyed_like_merged_state_and_reads_its_changelog(app):
 
     assert key == app.router._get_serialized_key(table, "vm-ü") == "vm-ü".encode()
     assert (event.key, event.value) == ("vm-ü", ENTITY)
+
+
+async def test_deleting_an_absent_entity_is_harmless(app):
+    table = app.entity_table("vms", partitions=4)
+
+    del table["vm"]
+
+    assert not table
+
+
+@pytest.mark.parametrize(
+    ("value", "error", "rows", "is_skipped"),
+    [
+        (None, KeyError("vm-ü"), {}, True),
+        (None, KeyError("vm-ü"), {"vm-ü": ENTITY}, False),
+        (None, KeyError("rack"), {}, False),
+        (None, OSError("vm-ü"), {}, False),
+        (EVENT, KeyError("vm-ü"), {}, False),
+    ],
+)
+async def test_only_a_repeated_removal_is_skipped(app, value, error, rows, is_skipped):
+    app.entity_table("vms", partitions=4).data.update(rows)
+
+    @app.agent(app.merged_topic())
+    async def follow(_):
+        pass
+
+    with patch("faust.current_event", return_value=await decoded(app, value)):
+        assert follow._is_removed_already(error) is is_skipped
 
 
 def test_the_codec_reads_any_event():

@@ -83,7 +83,7 @@ OURS = {
     "dwcp/faust/driver.py": "_unstored _refusal _settle",
     "dwcp/faust/consumer.py": "_cluster _checking _ask _check_topics _watch_topics"
     " _is_drain_over _last_ids _is_new _collect_acks _progress",
-    "dwcp/faust/agents.py": "_run _actor",
+    "dwcp/faust/agents.py": "_run _actor _is_removed_already",
     "dwcp/faust/rebalancing.py": "_assign_existing",
     "connectors/kafka/faust_consumer.py": "_progress _committing _sought_in _opened_in _deliver"
     " _collect_acks",
