@@ -16,7 +16,7 @@ from tests.harness.copying import copy, in_batches, source_records, stored
 from tests.harness.faults.broker import FrontedBroker
 from tests.harness.faults.kafka_proxy import Action, Api
 from tests.harness.kafka import unique_topic
-from tests.harness.kafka_versions import HAS_ZOOKEEPER, is_before
+from tests.harness.kafka_versions import CHOSEN_KAFKA, HAS_ZOOKEEPER, LOSES_MARKERS, is_before
 from tests.harness.regions import running
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
@@ -28,7 +28,8 @@ NO_FAR_FUTURE = {
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
-    with running(FrontedBroker(tmp_path_factory.mktemp("proxied"))) as broker:
+    version = None if CHOSEN_KAFKA else LOSES_MARKERS
+    with running(FrontedBroker(tmp_path_factory.mktemp("proxied"), version=version)) as broker:
         yield broker
 
 
