@@ -17,6 +17,11 @@ type logHistory struct {
 	snapshot        *StoredSnapshot
 	uploads         []*logUpload // unfinished, the oldest first
 
+	// An empty snapshot may be a slip until a checkpoint names it. The basis is what to restore from:
+	// the snapshot before it, if the entries lead from there.
+	possibleSlip *logSeal
+	basis        *StoredSnapshot
+
 	// After a trim, a checkpoint gives the verdicts on the records up to its position.
 	checkpoint         *logCheckpoint
 	checkpointPosition int64
@@ -46,6 +51,11 @@ func (h *logHistory) apply(record logRecord) (accepted Accepted, isValid bool) {
 	case logOptIn:
 		if h.epoch.Epoch == 0 {
 			h.epoch = LogEpoch(body)
+		}
+	case logCheckpoint:
+		if h.isWhole && body.epoch == h.epoch && h.possibleSlip != nil && *h.possibleSlip == body.seal {
+			h.possibleSlip = nil
+			h.basis = h.snapshot
 		}
 	case logBatch, logPiece, logSeal, logOpen:
 		if isValid = h.admits(record); isValid {
@@ -110,6 +120,8 @@ func (h *logHistory) storeSnapshot(seal logSeal) (accepted Accepted, isValid boo
 	if chunks == nil || chunks.size != seal.Bytes {
 		return Accepted{}, false
 	}
+	before := h.floor
+	isInheritedStart := h.snapshot == nil && before.hasTerm
 	if h.checkpoint == nil {
 		accepted.StartsOver, isValid = h.seal(int64(seal.Index), int64(seal.Term))
 	} else {
@@ -117,6 +129,14 @@ func (h *logHistory) storeSnapshot(seal logSeal) (accepted Accepted, isValid boo
 	}
 	if isValid {
 		h.snapshot = &StoredSnapshot{seal.LogSnapshot, chunks.offsets}
+		h.possibleSlip = nil
+		if seal.Bytes == 0 && !isInheritedStart && h.checkpoint == nil {
+			h.possibleSlip = &seal
+		}
+		precedesAll := !before.hasTerm && before.index == h.floor.index
+		if h.possibleSlip == nil || accepted.StartsOver || precedesAll {
+			h.basis = h.snapshot
+		}
 		// A trim may delete the first pieces of those that began earlier.
 		h.uploads = slices.DeleteFunc(h.uploads, func(other *logUpload) bool { return other.offsets[0] < chunks.offsets[0] })
 	}

@@ -158,3 +158,7 @@ func (l *logIndex) mayHaveTerm(index, term int64) bool {
 func countEntriesBelow(entries []LogEntry, index int64) int {
 	return sort.Search(len(entries), func(place int) bool { return int64(entries[place].Index) >= index })
 }
+
+func entriesAbove(entries []LogEntry, index uint64) []LogEntry {
+	return entries[sort.Search(len(entries), func(place int) bool { return entries[place].Index > index }):]
+}

@@ -2,10 +2,7 @@ package dwcp
 
 // This file decodes the records of a service log, as streams/service_logs/records.py does.
 
-import (
-	"fmt"
-	"hash/crc32"
-)
+import "hash/crc32"
 
 // Avro's single-object marker, and the fingerprints of schemas in schemas/avro/history.
 const (
@@ -51,7 +48,8 @@ type (
 		cutPosition, tailPosition int64
 		refused                   []int64 // the edges of runs of positions
 	}
-	logMark struct{}
+	logMark    struct{}
+	logUnknown string // the fingerprint of a schema that this release lacks
 )
 
 // logStamp says how many records of an epoch the writer had read.
@@ -68,7 +66,7 @@ func (e LogEpoch) isAfter(other LogEpoch) bool {
 	return e.Epoch > other.Epoch || e.Epoch == other.Epoch && e.Origin > other.Origin
 }
 
-func decodeLogRecord(value []byte, offset int64) (logRecord, error) {
+func decodeLogRecord(value []byte, offset int64) logRecord {
 	record := logRecord{offset: offset}
 	in := logDecoder{avroReader{rest: value}}
 	switch header := string(in.fixed(int64(len(logHeader)))); {
@@ -78,12 +76,13 @@ func decodeLogRecord(value []byte, offset int64) (logRecord, error) {
 		record.stamp = &logStamp{uint64(max(0, in.long())), in.long()}
 		record.body = in.body()
 	case header != "" && header[:2] == logHeader[:2]:
-		return record, fmt.Errorf("dwcp: the record at offset %d has the unknown schema %x: upgrade this module", offset, header[2:])
+		record.body = logUnknown(header[2:])
+		return record
 	}
 	if !in.isDone() {
-		return logRecord{offset: offset}, nil
+		return logRecord{offset: offset}
 	}
-	return record, nil
+	return record
 }
 
 type logDecoder struct{ avroReader }

@@ -1,6 +1,7 @@
 package dwcp
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -8,6 +9,8 @@ import (
 	"net/url"
 	"time"
 )
+
+const defaultLogWait = 10 * time.Second // the nodes'
 
 // LogEntry is an entry of a service's consensus log.
 type LogEntry struct {
@@ -54,6 +57,28 @@ type LogSummary struct {
 	Snapshot     *LogSnapshot
 	SupersededBy *LogEpoch `json:"superseded_by"` // a later takeover, whose history this is not
 	Stranded     *StrandedTail
+	Covered      *CoveredLog    // not nil while Snapshot is empty and may be a slip
+	Incomplete   *UnknownRecord // the log is shown only up to this record
+}
+
+// CoveredLog is what an empty snapshot covers and can still be read.
+type CoveredLog struct {
+	Snapshot   *LogSnapshot // for [Client.OpenSnapshotAt]
+	HasGap     bool         `json:"has_gap"` // the entries alone do not lead to the log's end
+	FirstIndex uint64       `json:"first_index"`
+}
+
+// UnknownRecord has a schema that the node lacks. Only a forced [Client.Promote] continues the log.
+type UnknownRecord struct {
+	Topic  string
+	Offset int64
+	Schema string
+}
+
+// MissingEntries were asked for, and lie before the log's first append.
+type MissingEntries struct {
+	FirstIndex uint64 `json:"first_index"`
+	LastIndex  uint64 `json:"last_index"`
 }
 
 // LogEpoch is one region's time as the origin of a log.
@@ -88,6 +113,8 @@ type LogPage struct {
 	// Of the log before and after these entries; empty if this region does not reach that far.
 	PreviousChecksum string `json:"previous_checksum"`
 	NextChecksum     string `json:"next_checksum"`
+
+	Missing *MissingEntries
 }
 
 // ReplicateLog appends consecutive entries and has them copied to other regions. It is safe to
@@ -100,7 +127,11 @@ func (c *Client) ReplicateLog(ctx context.Context, log string, entries []LogEntr
 		Entries []LogEntry `json:"entries,omitempty"`
 		Seconds float64    `json:"wait_s,omitempty"`
 	}{options, entries, options.Timeout.Seconds()}
-	return askLog[LogResult](ctx, c, request{path: logPath(log), body: body})
+	timeout := answerTimeout
+	if cmp.Or(options.Wait, WaitNone) != WaitNone {
+		timeout += cmp.Or(options.Timeout, defaultLogWait)
+	}
+	return askLog[LogResult](ctx, c, request{path: logPath(log), body: body, passesSilentNode: true, timeout: timeout})
 }
 
 func logPath(log string) string { return "/logs/" + url.PathEscape(log) }
@@ -117,7 +148,8 @@ func askLog[T any](ctx context.Context, c *Client, r request) (T, error) {
 
 // ReadLog returns one page from an index on; more follow while NextIndex <= LastIndex.
 // The origin may be empty unless several regions write a log of this name.
-// With EntriesGone, the page names the snapshot that has replaced them.
+// With EntriesGone, the page names the snapshot that has replaced them. With EntriesMissing, the
+// log begins at its FirstIndex. If the page has Incomplete, LastIndex may not be the log's end.
 func (c *Client) ReadLog(ctx context.Context, origin, log string, from uint64) (LogPage, error) {
 	path := fmt.Sprintf("/logs/%s?from=%d&origin=%s", url.PathEscape(log), from, url.QueryEscape(origin))
 	return askLog[LogPage](ctx, c, request{path: path})

@@ -83,3 +83,19 @@ func TestFollowLogEndsWhenItCannotContinueWhatWasRead(t *testing.T) {
 		equal(t, strings.Join(seen, " "), want)
 	}
 }
+
+func TestAnAppendPassesASilentNodeButNotAnAnswer(t *testing.T) {
+	for _, fault := range []string{stall, hangUp, "504 <html>"} {
+		silent, _ := scripted(t, fault)
+		next, requests := scripted(t, `200 {"last_index": 1}`, `503 {"error": {"reason": "NotYet"}}`)
+		client := Client{URL: silent.URL + "," + next.URL, HTTP: &http.Client{Timeout: time.Second}}
+		entries := []LogEntry{{Term: 1, Index: 1}}
+
+		_, err := client.ReplicateLog(t.Context(), "r", entries, LogOptions{})
+		check(t, err)
+		_, err = client.ReplicateLog(t.Context(), "r", entries, LogOptions{Wait: WaitAll})
+
+		equal(t, Reason(err), "NotYet")
+		equal(t, len(requests()), 2)
+	}
+}

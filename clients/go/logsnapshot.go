@@ -37,6 +37,10 @@ type SnapshotOptions struct {
 	Wait        Wait
 	Timeout     time.Duration
 	Epoch       uint64
+
+	// SHA256, in hex, makes the node refuse other bytes. An empty snapshot trims only with it, so take
+	// it from the state, not from a file that may have been left empty.
+	SHA256 string
 }
 
 // SnapshotResult is the outcome of [Client.StoreSnapshot].
@@ -56,9 +60,13 @@ func (c *Client) StoreSnapshot(ctx context.Context, log string, data io.Reader, 
 	if options.Epoch != 0 {
 		path += fmt.Sprint("&epoch=", options.Epoch)
 	}
+	header := http.Header{}
+	if options.SHA256 != "" {
+		header.Set("DWCP-Snapshot-SHA256", options.SHA256) // older nodes would refuse the parameter
+	}
 	ctx, sent := newTransfer(ctx)
 	defer sent.end()
-	result, err := askLog[SnapshotResult](ctx, c.withoutTimeout(), request{path: path, body: upload{sent, data, options.Bytes}})
+	result, err := askLog[SnapshotResult](ctx, c.withoutTimeout(), request{path: path, header: header, body: upload{sent, data, options.Bytes}})
 	isStored := err == nil || Reason(err) == "NotYet"
 	if stored := result.Snapshot; isStored && stored != nil && stored.Index == options.Index && stored.SHA256 != sent.sha256() {
 		return result, fmt.Errorf("%w: store one at a later index", ErrSnapshotDamaged)
@@ -77,9 +85,18 @@ type SnapshotReader struct {
 
 // OpenSnapshot returns a log's newest snapshot, or NotFound. The caller closes it.
 func (c *Client) OpenSnapshot(ctx context.Context, log string) (*SnapshotReader, error) {
+	return c.openSnapshot(ctx, logPath(log)+"/snapshot")
+}
+
+// OpenSnapshotAt is [Client.OpenSnapshot] for the snapshot of a [CoveredLog].
+func (c *Client) OpenSnapshotAt(ctx context.Context, log string, index uint64) (*SnapshotReader, error) {
+	return c.openSnapshot(ctx, fmt.Sprint(logPath(log), "/snapshot?index=", index))
+}
+
+func (c *Client) openSnapshot(ctx context.Context, path string) (*SnapshotReader, error) {
 	ctx, received := newTransfer(ctx)
 	defer received.silence.Stop()
-	response, err := c.withoutTimeout().do(ctx, request{path: logPath(log) + "/snapshot"})
+	response, err := c.withoutTimeout().do(ctx, request{path: path})
 	if err != nil {
 		received.end()
 		return nil, err

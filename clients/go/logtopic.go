@@ -19,6 +19,7 @@ type logBuffer struct {
 	gapEnd   logStamp
 	records  []logRecord // from gapEnd on
 	heldSize int
+	halt     *logRecord // of an unknown schema; no later record of its epoch can be judged
 }
 
 func newLogTopic() *logTopic {
@@ -46,14 +47,23 @@ func (t *logTopic) apply(record logRecord) Accepted {
 		return Accepted{}
 	}
 	accepted.Entries = t.entries
-	t.logBuffer = logBuffer{latest: t.history}
+	t.logBuffer = logBuffer{latest: t.history, halt: t.halt}
 	return accepted
 }
 
 func (t *logTopic) take(record logRecord) Accepted {
+	if _, isUnknown := record.body.(logUnknown); isUnknown && t.halt == nil {
+		t.halt = &record
+	}
+	isOfLaterEpoch := record.stamp != nil && record.stamp.epoch > t.stamp().epoch
 	if begin, isBegin := record.body.(logBegin); isBegin && begin.epoch.Epoch > t.stamp().epoch {
 		t.history.fence(begin.epoch)
 		t.logBuffer = logBuffer{latest: newLogHistory(begin)}
+	} else if t.halt != nil && !isOfLaterEpoch {
+		if fence, isFence := record.body.(logFence); isFence && t.latest != nil {
+			t.latest.fence(LogEpoch(fence))
+		}
+		return Accepted{}
 	} else if record.stamp != nil && record.stamp.isAfter(t.stamp()) {
 		t.logBuffer = logBuffer{gapEnd: *record.stamp}
 	}
@@ -68,7 +78,11 @@ func (t *logTopic) take(record logRecord) Accepted {
 		t.ignored++
 	}
 	t.entries = append(t.entries[:max(0, len(t.entries)-accepted.Dropped)], accepted.Entries...)
-	t.entries = t.entries[max(0, len(t.entries)-len(t.latest.held)):] // a snapshot has the others
+	if accepted.StartsOver {
+		t.entries = nil
+	} else if basis := t.latest.basis; basis != nil {
+		t.entries = entriesAbove(t.entries, basis.Index)
+	}
 	if t.latest.isWhole {
 		t.history = t.latest
 	} else if wasReplaying && t.latest.checkpoint == nil { // the records do not fit it
@@ -95,6 +109,11 @@ func (t *logTopic) seekCheckpoint(record logRecord) {
 	for _, earlier := range records {
 		t.take(earlier)
 	}
+}
+
+// isBefore reports whether the epoch at the topic's end is an earlier one.
+func (t *logTopic) isBefore(epoch LogEpoch) bool {
+	return epoch.Epoch > t.stamp().epoch || t.latest != nil && epoch.isAfter(t.latest.epoch)
 }
 
 func (r logRecord) size() int {

@@ -31,11 +31,12 @@ type request struct {
 	body   any // nil makes it a GET, and an upload a PUT
 	header http.Header
 
-	isIdempotent bool                       // retry it even if a node may have applied it
-	givesUpOn    []string                   // reasons that end the retries, unless it may have been applied
-	timeout      time.Duration              // of the first attempt, if another may follow
-	read         func(*http.Response) error // if nil, the caller reads and closes the response
-	onAttempt    func()                     // if not nil, called before each attempt
+	isIdempotent     bool                       // retry it even if a node may have applied it
+	passesSilentNode bool                       // send it to another node if one gives no answer; any answer is final
+	givesUpOn        []string                   // reasons that end the retries, unless it may have been applied
+	timeout          time.Duration              // of the first attempt, if another may follow
+	read             func(*http.Response) error // if nil, the caller reads and closes the response
+	onAttempt        func()                     // if not nil, called before each attempt
 }
 
 func (c *Client) urls() []string {
@@ -54,7 +55,8 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 	hasOthers := len(urls) > 1
 	isRepeatable := r.isIdempotent || r.body == nil && hasOthers
 	var timeout time.Duration
-	if isRepeatable && c.RetryFor >= 0 {
+	passesSilence := r.passesSilentNode && hasOthers && c.RetryFor >= 0
+	if isRepeatable && c.RetryFor >= 0 || passesSilence {
 		timeout = cmp.Or(r.timeout, answerTimeout)
 	}
 	_, isUpload := r.body.(upload) // can be read only once
@@ -73,10 +75,14 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 			firstNodes.Store(c.URL, node)
 		}
 		if errors.Is(failed.err, errSilent) {
+			if passesSilence && timeout == r.timeout { // the first wait must leave time for the next node
+				retries = c.newBackoff()
+			}
 			timeout *= 2 // all nodes may just be slow
 		}
 		isBusy := Reason(failed.err) == "TooManyRequests" || Reason(failed.err) == "TooManyConnections"
-		isSafe := isRepeatable || hasOthers && failed.isUnsent || isBusy && !isUpload ||
+		isUnanswered := Reason(failed.err) == "" || Reason(failed.err) == "BadAnswer"
+		isSafe := isRepeatable || passesSilence && isUnanswered || hasOthers && failed.isUnsent || isBusy && !isUpload ||
 			r.body == nil && isPassing(failed)
 		givesUp := slices.Contains(r.givesUpOn, Reason(failed.err)) && !mayBeApplied
 		if !failed.isTransient || !isSafe || givesUp {

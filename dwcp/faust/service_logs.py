@@ -15,10 +15,12 @@ from connectors.kafka.consumer.topic_identity import TopicIdentity
 from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from dwcp.faust.consumer import CHECK_S, Consumer
-from schemas.errors import LogError, OffsetOutOfRangeError
+from schemas.errors import LogError, OffsetOutOfRangeError, UnknownSchemaError
+from streams.service_logs.buffered_reader import BufferedReader
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import RecordsDeletedError
 from streams.service_logs.reader import Accepted, LogReader, StoredSnapshot, chunk_of
+from streams.service_logs.records import parse
 
 log = logging.getLogger(__name__)
 
@@ -54,14 +56,14 @@ class LogFollower:
                 if not self._delivering:
                     await self._resume(handled | {topic: message.offset})
                 async for record in self._records(topic, message.offset):
-                    if accepted := self._apply(topic, record):
+                    if accepted := await self._apply(topic, record):
                         yield accepted
                 self._generation = message.generation_id
                 self._delivering.add(topic)
             except LogError as error:  # if this raised, Faust would skip the message
                 log.warning("Waiting for the earlier records of %s: %s", topic, error)
                 await asyncio.sleep(CHECK_S)
-        if accepted := self._apply(topic, message):
+        if accepted := await self._apply(topic, message):
             yield accepted
         self._report_missing_topic()
 
@@ -77,7 +79,7 @@ class LogFollower:
         self._ends = {name: (await self._kafka.end_offsets(name))[0] for name in handled}
         for name, offset in handled.items():
             async for record in self._records(name, offset):
-                self._apply(name, record)
+                await self._apply(name, record)
 
     async def _records(self, topic: str, end: int) -> AsyncIterator[LogRecord]:
         first = max(self._position(topic), (await self._kafka.start_offsets(topic))[0])
@@ -85,11 +87,21 @@ class LogFollower:
             yield record
         self._positions[topic] = end
 
-    def _apply(self, topic: str, record: LogRecord) -> Accepted | None:
+    async def _apply(self, topic: str, record: LogRecord) -> Accepted | None:
         unread = {name for name, end in self._ends.items() if self._position(name) < end}
-        accepted = self._reader.apply(
-            record.value, record.offset, topic, may_be_ahead=bool(unread - {topic})
-        )
+        is_unsure = bool(unread - {topic})
+        try:
+            accepted = self._reader.apply(
+                record.value, record.offset, topic, may_be_ahead=is_unsure
+            )
+        except UnknownSchemaError:
+            # The worker ends here at every start, until a takeover has stranded the record.
+            epochs = [
+                await _last_whole_epoch(self._kafka, name, self._buffer_bytes_max)
+                for name in self._ends
+            ]
+            self._reader.coming_epoch = max(epochs)
+            accepted = self._reader.apply(record.value, record.offset, topic)
         self._positions[topic] = record.offset + 1
         return accepted
 
@@ -111,6 +123,15 @@ class LogFollower:
             )
         elif len(self._topics) == 1:
             log.warning("%s continues in another topic after a takeover: %s", topics, remedy)
+
+
+async def _last_whole_epoch(kafka: Log, topic: str, buffer_bytes_max: int) -> Epoch:
+    reader = BufferedReader(buffer_bytes_max)
+    start = (await kafka.start_offsets(topic))[0]
+    end = (await kafka.end_offsets(topic))[0]
+    async for _, record in records_until(kafka, topic, {0: start}, {0: end}):
+        reader.apply(parse(record.value), record.offset)
+    return reader.rules.history.epoch
 
 
 async def snapshot_chunks(kafka: Log, snapshot: StoredSnapshot) -> AsyncIterator[bytes]:

@@ -8,7 +8,7 @@ from schemas.errors import ConfigError
 from streams.service_logs.records import Append, Chunk, Parsed, Part
 from streams.service_logs.topic_reader import Gap, TopicReader
 
-_OVERHEAD_BYTES: Final = 300  # of Python's objects, for a record or an entry
+OVERHEAD_BYTES: Final = 300  # of Python's objects, for a record or an entry
 
 
 class Entry(NamedTuple):
@@ -59,6 +59,8 @@ class BufferedReader:
             return [*again, (offset, record)]
         if self.rules.latest is not before:
             self._clear()
+        if self.rules.latest.halt is not None:
+            return []
         if self.rules.latest is not self.rules.history:
             self._buffer_bytes += _size_bytes(record)
         if isinstance(self.rules.latest, Gap):
@@ -66,6 +68,8 @@ class BufferedReader:
         elif added:
             kept_count = bisect_left(self._entries, added[0]["index"], key=lambda held: held.index)
             self._entries[kept_count:] = [Entry(**entry) for entry in added]
+        elif not self.rules.latest.index.entry_count:  # a snapshot has replaced them
+            self._entries = []
         return []
 
     def _clear(self) -> None:
@@ -77,9 +81,9 @@ class BufferedReader:
 def _size_bytes(record: Parsed) -> int:
     match record.body:
         case Append(batch):
-            content_bytes = sum(_OVERHEAD_BYTES + len(entry["data"]) for entry in batch["entries"])
+            content_bytes = sum(OVERHEAD_BYTES + len(entry["data"]) for entry in batch["entries"])
         case Part(data=data):
             content_bytes = len(data)
         case _:
             content_bytes = 0
-    return _OVERHEAD_BYTES + content_bytes
+    return OVERHEAD_BYTES + content_bytes

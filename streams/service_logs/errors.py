@@ -41,6 +41,15 @@ class IncompleteUploadError(AppendRefusedError):
     is_retryable = True
 
 
+class LogIncompleteError(AppendRefusedError):
+    """A record of an unknown schema has stopped the log."""
+
+    @property
+    def reason(self) -> str:
+        """The reason that such a record has in any other topic."""
+        return "UnknownSchema"
+
+
 class NotOriginError(AppendRefusedError):
     """Another region writes the log, or a takeover is unfinished."""
 
@@ -80,6 +89,10 @@ class LogGoneError(DwcpError):
 
 class EntriesGoneError(LogGoneError):
     """A snapshot has replaced the entries."""
+
+
+class EntriesMissingError(LogGoneError):
+    """The log's first append began after the entries."""
 
 
 class RecordsDeletedError(LogGoneError):

@@ -10,12 +10,16 @@ those verdicts, so that such a reader replays the records instead of judging the
 
 A trim in a later epoch retires a history. It loses its own snapshot, and the entries that the later
 snapshot includes. What is left can be read, but no longer stands for the log.
+
+An empty snapshot may be a slip. The history keeps what it covers until a snapshot with content
+follows, or a checkpoint names it. Nodes write that checkpoint only if the sender gave a checksum.
 """
 
 import re
 from array import array
 from bisect import bisect_left, bisect_right
 from dataclasses import dataclass
+from itertools import pairwise
 from typing import NamedTuple
 
 from schemas.errors import InvalidChangeError, MalformedEventError
@@ -29,6 +33,7 @@ from streams.service_logs.epochs import (
     with_overwrite,
 )
 from streams.service_logs.errors import AppendRefusedError, NotOptedInError, NotOriginError
+from streams.service_logs.halts import Halt
 from streams.service_logs.index import ENTRIES_MAX, LogIndex, Point
 from streams.service_logs.records import (
     Append,
@@ -54,6 +59,16 @@ class Cut(NamedTuple):
 
     offset: int
     floor: Point
+
+
+@dataclass(frozen=True, slots=True)
+class Stretch:
+    """Entries that no gap interrupts, and the snapshot at `sealed` that they continue, if any."""
+
+    index: LogIndex
+    snapshot: Snapshot | None
+    sealed: Point | None
+    chunk_offsets: list[int]
 
 
 @dataclass(frozen=True, slots=True)
@@ -91,6 +106,9 @@ class History:
         is_retired: Whether only a remnant is left.
         overwrites: Its own and its ancestors'.
         fenced_by: The later epoch that has ended it.
+        halt: The record of an unknown schema that has ended it.
+        covered: What empty snapshots cover, the oldest first. The last shares `index`, unless the
+            newest snapshot bridges a gap.
         chunk_offsets: Of the snapshot's chunks.
         part_offsets: Of the parts of each large batch, by the offset of its last one.
         cut: Of the newest checkpoint.
@@ -105,6 +123,8 @@ class History:
         self.is_retired = False
         self.overwrites = replay.checkpoint.overwrites if replay else ()
         self.fenced_by: Epoch | None = None
+        self.halt: Halt | None = None
+        self.covered: list[Stretch] = []
         self.snapshot: Snapshot | None = None
         self.chunk_offsets: list[int] = []
         self.part_offsets: dict[int, list[int]] = {}
@@ -145,6 +165,25 @@ class History:
     def unstamped_count(self) -> int:
         """How many records follow the last one at which the topic could be cut."""
         return len(self._offsets) - 1 - self._has_true_stamp.rfind(1)
+
+    @property
+    def newest(self) -> Stretch:
+        """The present entries with the newest snapshot."""
+        return Stretch(self.index, self.snapshot, self.index.sealed, self.chunk_offsets)
+
+    @property
+    def basis(self) -> Stretch:
+        """What to restore from: `newest`, unless the entries make an empty snapshot needless."""
+        if self._covers_present_entries():
+            earlier = self.covered[-1]
+            if earlier.snapshot or self.index.floor.term is None:
+                return earlier
+        return self.newest
+
+    def bridged(self) -> list[tuple[LogIndex, int]]:
+        """Return the entries that empty snapshots have replaced, and the index of each."""
+        indexes = [*(stretch.index for stretch in self.covered), self.index]
+        return [(old, new.floor.index) for old, new in pairwise(indexes) if old is not new]
 
     def apply(self, record: Parsed, offset: int) -> list[Record]:
         """Take the next record, and return the entries that it adds; raises one of `REFUSALS`."""
@@ -204,6 +243,7 @@ class History:
     def retire(self, remnant: Remnant) -> None:
         """Keep only a remnant, and what has arrived since."""
         self.is_retired = True
+        self.covered = []
         self.snapshot = None
         self.chunk_offsets = []
         self.cut = remnant.cut
@@ -215,6 +255,8 @@ class History:
     def forget(self, cut: Cut) -> None:
         """Free the memory of all before `cut` or `trim`."""
         self.index.forget(cut.floor)
+        for stretch in self.covered:
+            stretch.index.forget(cut.floor)
         count = bisect_left(self._offsets, cut.offset)
         del self._offsets[:count], self._has_true_stamp[:count], self._is_refused[:count]
         self._first_position += count
@@ -227,7 +269,10 @@ class History:
         first = shared + 1
         if not self.index.is_gone(first):
             first = self.index.index_after(shared) or first
-        return range(first, self.index.last_index + 1)
+        last = self.index.last_index
+        if self.halt is not None:  # the unknown record counts as one entry at least
+            last = max(last + 1, self.halt.last_index)
+        return range(first, last + 1)
 
     def _last_shared_index(self, successor: "History") -> int:
         shared = self.index.last_shared_index(successor.index)
@@ -321,14 +366,30 @@ class History:
     def _store(self, snapshot: Snapshot) -> None:
         upload = self._uploads.finish(snapshot.upload, snapshot.size_bytes)
         if self.replay is None:
-            if not self.index.keeps_entries(snapshot.index, snapshot.term):
+            keeps_entries = self.index.keeps_entries(snapshot.index, snapshot.term)
+            self._note_covered(snapshot)
+            if not keeps_entries:
                 self._note_overwrite(snapshot.index, self.index.end)
+                if self.covered:
+                    self.index = LogIndex(leader_term=self.index.leader_term)
             self.index.seal(snapshot.index, snapshot.term, snapshot.sha256)
         elif snapshot != self.replay.checkpoint.snapshot:
             return
         self.snapshot = snapshot
         self.chunk_offsets = upload.offsets
         self._uploads.abort_before(upload.offsets[0])
+
+    def _note_covered(self, snapshot: Snapshot) -> None:
+        is_inherited_start = self.snapshot is None and self.index.sealed is not None
+        if snapshot.size_bytes or is_inherited_start:
+            self.covered = []
+        elif not self._covers_present_entries():
+            self.covered.append(self.newest)
+        elif self.covered[-1] is not self.basis:  # the last snapshot precedes the first entry
+            self.covered[-1] = self.newest
+
+    def _covers_present_entries(self) -> bool:
+        return bool(self.covered) and self.covered[-1].index is self.index
 
     def _note_overwrite(self, index: int, end: Point) -> None:
         if end.term is not None and index <= end.index:
@@ -345,6 +406,8 @@ class History:
 
     def _note_checkpoint(self, checkpoint: Checkpoint) -> None:
         """Each reader checks the cut against the snapshot and entries that it holds itself."""
+        if checkpoint.snapshot == self.snapshot:
+            self.covered = []
         sealed = self.index.sealed
         if self.snapshot is None or sealed is None or sealed.index < checkpoint.floor.index:
             return

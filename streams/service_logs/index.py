@@ -179,6 +179,10 @@ class LogIndex:
         place = bisect_left(self._offsets, offset)
         return self._indexes[place] if place < len(self._indexes) else None
 
+    def count_between(self, first: int, last: int) -> int:
+        """Return how many entries are held from one index up to another."""
+        return max(0, bisect_right(self._indexes, last) - bisect_left(self._indexes, first))
+
     def locate(self, from_index: int, limit: int) -> "tuple[array[int], array[int]]":
         """Return the indexes of up to `limit` entries, and the offsets of their records."""
         first = bisect_left(self._indexes, from_index)

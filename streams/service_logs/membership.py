@@ -38,7 +38,8 @@ class Membership(Message):
 
     def epoch_of(self, origin: str, history: History) -> Epoch:
         """Return a history's epoch, also in a copy that the opt-in has not reached yet."""
-        if not history.epoch and not history.index.is_empty and origin in self.residency:
+        has_begun = history.halt is not None or not history.index.is_empty
+        if not history.epoch and has_begun and origin in self.residency:
             return Epoch(1, origin)
         return history.epoch
 
@@ -54,6 +55,8 @@ class Copy(Message):
     snapshot_index: int | None
     leader_term: int
     has_opt_in: bool
+    has_empty_snapshot: bool = False
+    is_incomplete: bool = False
 
     @property
     def is_original(self) -> bool:
@@ -67,7 +70,8 @@ class Copy(Message):
     def has_content_of(self, other: "Copy") -> bool:
         """Tell whether the records between the two positions have changed nothing."""
         is_same_log = self.lineage == other.lineage and self.checksum == other.checksum
-        return is_same_log and self.snapshot_index == other.snapshot_index
+        is_replaced = self.has_empty_snapshot != other.has_empty_snapshot
+        return is_same_log and self.snapshot_index == other.snapshot_index and not is_replaced
 
     @property
     def reach(self) -> tuple[int, ...]:
@@ -130,6 +134,10 @@ class Survey(Message):
         epochs = {copy.lineage.epoch for copy in self.copies}
         return sorted(filter(best.lineage.conflicts_with, epochs))
 
+    def is_incomplete(self, best: Copy) -> bool:
+        """Tell whether a record of an unknown schema has halted the best copy's epoch anywhere."""
+        return any(copy.is_incomplete and copy.lineage == best.lineage for copy in self.copies)
+
     def check_lossless(self, best: Copy, origin: str) -> None:
         """Raise ForceNeededError unless the best copy has every confirmed entry.
 
@@ -140,6 +148,11 @@ class Survey(Message):
             raise ForceNeededError(
                 f"{region} does not answer ({self.unreachable[region]}), and may hold or still "
                 f"confirm entries: wait for it, or {remedy}"
+            )
+        if self.is_incomplete(best):
+            raise ForceNeededError(
+                f"a record of an unknown schema follows entry {best.last_index}, and may hold "
+                f"entries: upgrade if a later release wrote it, or {remedy}"
             )
         if conflicts := self.conflicts(best):
             raise ForceNeededError(

@@ -9,14 +9,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final, NamedTuple
 
-from schemas.errors import MalformedEventError
+from schemas.errors import MalformedEventError, UnknownSchemaError
 from schemas.registry import Record, decode_event
 from streams.service_logs.buffered_reader import BufferedReader, Entry
+from streams.service_logs.empty_start import EmptyStart
 from streams.service_logs.epochs import Epoch, Lineage
 from streams.service_logs.errors import SecondLogError
 from streams.service_logs.history import History
 from streams.service_logs.index import LogIndex, check_batch
-from streams.service_logs.records import BATCH, Chunk, Snapshot, parse
+from streams.service_logs.records import BATCH, Chunk, Parsed, Snapshot, parse
 
 __all__ = ["EVENT", "Accepted", "Entry", "LogReader", "StoredSnapshot", "batch_of", "chunk_of"]
 
@@ -62,14 +63,20 @@ class LogReader:
     between the topics, it follows the whole history with the highest epoch.
 
     Args:
-        buffer_bytes_max: For the entries of one topic that wait until their history is whole.
+        buffer_bytes_max: For the entries of one topic that wait until their history is whole,
+            and for those that follow an empty snapshot until it is replaced.
 
     Attributes:
         next_offset: After the last record taken.
+        coming_epoch: Set it to a takeover whose whole history is known to be in the topics. An
+            unknown schema in an earlier epoch is then no error.
     """
 
     def __init__(self, *, buffer_bytes_max: int = BUFFER_BYTES_MAX) -> None:
         self.next_offset = 0
+        self.coming_epoch = Epoch()
+        self._buffer_bytes_max = buffer_bytes_max
+        self._empty_start: EmptyStart | None = None
         self._history = History(Lineage(), LogIndex())
         self._topics = defaultdict[str, BufferedReader](partial(BufferedReader, buffer_bytes_max))
 
@@ -107,30 +114,53 @@ class LogReader:
                 that this reader has not had. A takeover then starts over.
 
         Raises:
-            UnknownSchemaError: A later release wrote it. The entries after it cannot be judged.
+            UnknownSchemaError: This record, or an earlier one of its epoch, cannot be judged. A
+                caller that reads on gets entries again after a forced takeover.
             SecondLogError: Two topics hold unrelated logs.
             ConfigError: The buffer is full.
         """
         reader = self._topics[topic]
-        if offset < reader.rules.next_offset:
-            return None
-        record = parse(value)
+        accepted = None
+        if offset >= reader.rules.next_offset:
+            accepted = self._take(parse(value), offset, topic, may_be_ahead=may_be_ahead)
+        latest = reader.rules.latest
+        if latest.halt is not None and offset >= latest.halt.offset:
+            known = max(self.epoch, self.coming_epoch)
+            is_stranded = known.number > latest.stamp.epoch or (
+                isinstance(latest, History) and known > latest.epoch
+            )
+            if not is_stranded:
+                raise UnknownSchemaError(str(latest.halt.error(topic)))
+        if accepted and self._empty_start:
+            self._empty_start.add(accepted.entries)
+        return accepted
+
+    def _take(
+        self, record: Parsed, offset: int, topic: str, *, may_be_ahead: bool
+    ) -> Accepted | None:
+        reader = self._topics[topic]
         held = range(self.index.first_index, self.index.last_index + 1)
         end = self.index.end if isinstance(record.body, Snapshot) else None
+        may_have_slipped = bool(self._history.covered)
         entries = reader.apply(record, offset)
         self.next_offset = offset + 1
         history = reader.rules.history
         accepted = None
         if history is self._history:
+            snapshot = history.snapshot
             if end and end.checksum != self.index.end.checksum:  # it has replaced the entries
                 accepted = self._start_over([], held, topic)
+            elif (start := self._empty_start) and snapshot and snapshot.size_bytes:
+                if may_have_slipped or snapshot.index == start.index:
+                    accepted = self._start_over(start.entries_after(snapshot.index), held, topic)
+                self._empty_start = None
             elif entries:
                 accepted = Accepted(entries, range(max(entries[0].index, held.start), held.stop))
         elif self._is_successor(history, topic):
             shared = _last_shared_index(self.index, history.index)
             is_unsure = may_be_ahead or self.index.is_empty  # the old topic may have been deleted
             self._history = history
-            if shared is None or (is_unsure and history.lineage.ancestors):
+            if shared is None or self._empty_start or (is_unsure and history.lineage.ancestors):
                 accepted = self._start_over(entries, held, topic)
             else:
                 accepted = _after(shared, entries, held)
@@ -149,13 +179,17 @@ class LogReader:
 
     def _start_over(self, entries: list[Entry], held: range, topic: str) -> Accepted:
         snapshot = None
-        if (stored := self._history.snapshot) and self.index.sealed:
-            offsets = tuple(self._history.chunk_offsets)
+        basis = self._history.basis
+        self._empty_start = None
+        if (stored := basis.snapshot) and basis.sealed:
+            if not stored.size_bytes:
+                self._empty_start = EmptyStart(stored.index, self._buffer_bytes_max)
+            offsets = tuple(basis.chunk_offsets)
             snapshot = StoredSnapshot(
                 stored.index, stored.term, stored.size_bytes, stored.sha256, topic, offsets
             )
             entries = [entry for entry in entries if entry.index > stored.index]
-            self.index.forget(self.index.sealed)  # the consumer cannot drop a part of a snapshot
+            self.index.forget(basis.sealed)  # the consumer cannot drop a part of a snapshot
         accepted = Accepted(entries, held)
         accepted.starts_over = True
         accepted.snapshot = snapshot

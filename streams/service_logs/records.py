@@ -10,8 +10,16 @@ from typing import Final, NamedTuple
 
 from pydantic import TypeAdapter, ValidationError
 
-from schemas.errors import InvalidChangeError, MalformedEventError
-from schemas.registry import Record, decode_bare, decode_event, encode_bare, encode_event
+from schemas.errors import InvalidChangeError, MalformedEventError, UnknownSchemaError
+from schemas.registry import (
+    HEADER_BYTES,
+    MAGIC,
+    Record,
+    decode_bare,
+    decode_event,
+    encode_bare,
+    encode_event,
+)
 from streams.service_logs.epochs import Epoch, Lineage, Overwrite
 from streams.service_logs.index import Point, check_batch
 
@@ -125,6 +133,13 @@ class Unreadable:
     reason: str
 
 
+@dataclass(frozen=True, slots=True)
+class Unknown:
+    """A record whose schema this release lacks. It may hold entries, so nobody may skip it."""
+
+    schema: str
+
+
 Body = Append | Part | Chunk | Snapshot | OptIn | Begin | Open | Fence | Checkpoint | Mark
 _FIELDS: Final[dict[type[Body], str]] = {
     Part: "part",
@@ -149,23 +164,22 @@ class Stamp(NamedTuple):
 class Parsed(NamedTuple):
     """A record, and how far its writer had read. Stock producers write no stamp."""
 
-    body: Body | Unreadable
+    body: Body | Unreadable | Unknown
     stamp: Stamp | None = None
 
 
 def parse(value: bytes | None) -> Parsed:
-    """Decode and check a record.
-
-    Raises:
-        UnknownSchemaError: A later release wrote it. The records after it cannot be judged.
-    """
+    """Decode and check a record."""
+    value = value or b""
     try:
-        name, event = decode_event(value or b"")
+        name, event = decode_event(value)
         if name == NODE_RECORD:
             return Parsed(_body_of(event), Stamp(event["epoch"], event["position"]))
         if name in (BATCH, SPARSE_BATCH):
             check_batch(event)
             return Parsed(Append(event))
+    except UnknownSchemaError:
+        return Parsed(Unknown(value[len(MAGIC) : HEADER_BYTES].hex()))
     except InvalidChangeError as error:
         return Parsed(Unreadable(str(error)))
     except MalformedEventError:

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from typing_extensions import TypedDict
 
 from connectors.log import KEPT_AS_SHIPPED, TopicInfo
-from streams.service_logs.history import History
+from streams.service_logs.history import History, Stretch
 
 
 class LogSnapshot(TypedDict):
@@ -32,6 +32,23 @@ class StrandedTail(TypedDict):
     last_index: int
 
 
+class CoveredLog(TypedDict):
+    """What an empty snapshot covers and can still be read: a snapshot, and entries after it."""
+
+    snapshot: LogSnapshot | None
+    first_index: int
+    has_gap: bool
+    """Whether only an empty snapshot leads to the log's end"""
+
+
+class UnknownRecord(TypedDict):
+    """A record whose schema the node lacks."""
+
+    topic: str
+    offset: int
+    schema: str
+
+
 class LogSummary(TypedDict):
     """A log in this region. Equal logs have equal checksums."""
 
@@ -50,6 +67,9 @@ class LogSummary(TypedDict):
     superseded_by: LogEpoch | None
     """A later takeover, whose history this is not"""
     stranded: StrandedTail | None
+    covered: CoveredLog | None
+    incomplete: UnknownRecord | None
+    """The log is shown only up to this record"""
 
 
 class RegionLag(TypedDict):
@@ -77,7 +97,7 @@ class LogStatus(TypedDict):
     regions: dict[str, RegionLag]
 
 
-def snapshot_of(history: History) -> LogSnapshot | None:
+def snapshot_of(history: History | Stretch) -> LogSnapshot | None:
     """Describe a history's snapshot, if it has one."""
     if (snapshot := history.snapshot) is None:
         return None
@@ -86,10 +106,30 @@ def snapshot_of(history: History) -> LogSnapshot | None:
     )
 
 
+def covered_of(history: History) -> CoveredLog | None:
+    """Describe what a history keeps because its snapshot may be a slip."""
+    if not history.covered:
+        return None
+    oldest = history.covered[0]
+    return CoveredLog(
+        snapshot=snapshot_of(oldest),
+        first_index=oldest.index.first_index,
+        has_gap=oldest is not history.basis,
+    )
+
+
+def unknown_record(history: History, topic: str) -> UnknownRecord | None:
+    """Describe the record that has halted a history, if one has."""
+    if (halt := history.halt) is None:
+        return None
+    return UnknownRecord(topic=topic, offset=halt.offset, schema=halt.schema)
+
+
 def stranded_tail(own_histories: Iterable[History], present: History) -> StrandedTail | None:
     """Return the tail of the first history that has entries which the present one lacks."""
     for history in own_histories:
-        if history.epoch and history.epoch < present.epoch and (tail := history.stranded(present)):
+        is_earlier = (history.epoch or history.halt) and history.epoch < present.epoch
+        if is_earlier and (tail := history.stranded(present)):
             epoch = history.epoch.number
             return StrandedTail(epoch=epoch, first_index=tail[0], last_index=tail[-1])
     return None

@@ -2,6 +2,8 @@
 
 A topic holds one history for each time that its region was the origin. A history replaces the one
 before it only when it is whole, so a copy that is catching up never holds less than it confirmed.
+
+A record of an unknown schema halts its epoch. Reading goes on with the next epoch in the topic.
 """
 
 from array import array
@@ -10,9 +12,10 @@ from dataclasses import dataclass, field
 from schemas.errors import DwcpError
 from schemas.registry import Record
 from streams.service_logs.epochs import Lineage
+from streams.service_logs.halts import Halt
 from streams.service_logs.history import REFUSALS, History, Remnant, Replay
 from streams.service_logs.index import LogIndex
-from streams.service_logs.records import Begin, Checkpoint, Parsed, Stamp
+from streams.service_logs.records import Append, Begin, Checkpoint, Fence, Parsed, Stamp, Unknown
 
 
 @dataclass(slots=True)
@@ -21,6 +24,7 @@ class Gap:
 
     start: Stamp
     offsets: "array[int]" = field(default_factory=lambda: array("q"))
+    halt: Halt | None = None
 
     @property
     def stamp(self) -> Stamp:
@@ -56,10 +60,16 @@ class TopicReader:
         self.next_offset = offset + 1
         self.refusal = None
         body = record.body
+        if isinstance(body, Unknown) and self.latest.halt is None:
+            self.latest.halt = Halt(offset, body.schema)
+        is_of_later_epoch = record.stamp and record.stamp.epoch > self.latest.stamp.epoch
         if isinstance(body, Begin) and body.lineage.epoch.number > self.latest.stamp.epoch:
             self.history.fence(body.lineage.epoch)
             self.latest = History(body.lineage, LogIndex(body.floor, body.leader_term))
             self.latest.overwrites = body.overwrites
+        elif self.latest.halt is not None and not is_of_later_epoch:
+            self._strand(self.latest.halt, record)
+            return []
         elif record.stamp is not None and record.stamp > self.latest.stamp:
             self.latest = Gap(record.stamp)
         if isinstance(self.latest, Gap):
@@ -74,6 +84,15 @@ class TopicReader:
             if is_its_own and history.first_needed_offset <= remnant.offset:
                 history.retire(remnant)
 
+    def _strand(self, halt: Halt, record: Parsed) -> None:
+        if isinstance(record.body, Fence):
+            if isinstance(self.latest, History):
+                self.latest.fence(record.body.epoch)
+            return
+        if isinstance(record.body, Append):
+            halt.last_index = max(halt.last_index, record.body.batch["entries"][-1]["index"])
+        self.refusal = halt.error()
+
     def _extend(self, history: History, record: Parsed, offset: int) -> list[Record]:
         was_replaying = history.replay is not None
         entries = []
@@ -83,7 +102,7 @@ class TopicReader:
             self.refusal = error
             self.ignored_records += not was_replaying
         if history.is_whole and history is not self.history:
-            if self.history.epoch and self.history.epoch < history.epoch:
+            if (self.history.epoch or self.history.halt) and self.history.epoch < history.epoch:
                 self.earlier = self.history
             self.history = history
         elif was_replaying and history.replay is None:  # the records do not fit the checkpoint

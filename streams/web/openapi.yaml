@@ -349,10 +349,11 @@ paths:
         "200": {json: [LogPage]}
         "400": {json: [Error], description: "`InvalidChange`"}
         "404": {json: [Error], description: "`NotFound`"}
-        "410": {json: [EntriesGoneError, Error]}
+        "409": {json: [LogMismatchError, Error], description: "`UnknownSchema`: no entry can follow"}
+        "410": {json: [EntriesGoneError, LogMismatchError, Error]}
     post:
       summary: Append entries, and wait for none, one, a majority or all of the target regions
-      parameters: [{name: log, in: path, required: true, schema: {type: string}}]
+      parameters: [{name: log, in: path, required: true, schema: {type: string}}, {$ref: "#/components/parameters/dry_run"}]
       requestBody: {content: {application/json: {schema: {type: object}, example: {entries: [{term: 1, index: 1, data: aGk=}], regions: [us-east], wait: all}}}}
       responses:
         "200": {json: [Appended, AppendDryRun]}
@@ -366,6 +367,7 @@ paths:
         - {name: log, in: path, required: true, schema: {type: string}}
         - {name: origin, in: query, description: The region that writes it, schema: {type: string}}
         - {name: epoch, in: query, description: An earlier epoch of that origin, schema: {type: integer}}
+        - {name: index, in: query, description: Of an earlier snapshot that an empty one covers, schema: {type: integer}}
       responses:
         "200":
           description: Its bytes
@@ -384,6 +386,8 @@ paths:
         - {name: index, in: query, required: true, description: Of the last entry that it includes, schema: {type: integer}}
         - {name: term, in: query, required: true, description: Of that entry, schema: {type: integer}}
         - {name: epoch, in: query, description: Refuse it in any other epoch, schema: {type: integer}}
+        - {name: sha256, in: query, description: Refuse other bytes; an empty snapshot trims only with it, schema: {type: string}}
+        - {name: DWCP-Snapshot-SHA256, in: header, description: In place of sha256, schema: {type: string}}
         - {name: trim, in: query, description: Delete the entries up to it in all regions, schema: {type: boolean}}
         - {name: wait, in: query, schema: {type: string, enum: [none, one, majority, all]}}
         - {name: wait_s, in: query, schema: {type: number, default: 10, maximum: 50}}

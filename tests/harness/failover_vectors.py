@@ -5,6 +5,7 @@ import random
 from dataclasses import replace
 from unittest.mock import patch
 
+from schemas.errors import UnknownSchemaError
 from schemas.registry import encode_event
 from streams.service_logs import records
 from streams.service_logs.epochs import Ancestor, Epoch, Lineage
@@ -12,7 +13,7 @@ from streams.service_logs.errors import SecondLogError
 from streams.service_logs.reader import LogReader
 from streams.service_logs.records import Append, Chunk, Fence, Part, Snapshot, encode
 from streams.service_logs.topic_reader import TopicReader
-from tests.harness.log_topics import LogTopic
+from tests.harness.log_topics import UNKNOWN_RECORD, LogTopic
 from tests.harness.repository import ROOT
 
 PATH = ROOT / "clients" / "go" / "testdata" / "log-failover-vectors.json"
@@ -39,6 +40,13 @@ def examples():
     before = consumed(east)
     east.take_over(west)
     logs["takeover, bridge and way back"] = before + consumed(west) + consumed(east, len(before))
+    west.empty_snapshot(12)
+    west.append(13)
+    west.snapshot(12)
+    logs["replaced empty snapshot"] = consumed(west)
+    west.values += [UNKNOWN_RECORD, west.values[-1]]
+    west.take_over(east)
+    logs["unknown schema and forced takeover"] = consumed(west)
     return logs | {"racing writers": random_log(1, step_count=12)}
 
 
@@ -68,6 +76,8 @@ class UnrulyTopic:
         value = body if isinstance(body, bytes) else encode(body, self._reader.latest.stamp)
         if self._chance.random() < 0.01:
             value = value[:-1]
+        elif self._chance.random() < 0.003:
+            value = UNKNOWN_RECORD
         self._reader.apply(records.parse(value), len(self.values))
         self.values.append(value)
         if trim := self._reader.history.trim:
@@ -105,6 +115,10 @@ class UnrulyTopic:
 
     def _upload(self, index, term):
         upload = self._chance.getrandbits(20)
+        if self._chance.random() < 0.4:
+            yield Chunk.of(upload, 0, b"")
+            yield Snapshot(upload, index, term, 0, "")
+            return
         yield Chunk.of(upload, 0, b"a")
         yield replace(Chunk.of(upload, 1, b"b"), data=self._chance.choice([b"b"] * 20 + [b"c"]))
         yield Snapshot(upload, index, term, 2, "")
@@ -126,6 +140,8 @@ class UnrulyTopic:
         yield from self._batch(self._reader.latest)
         if floor.term is not None:
             yield from self._upload(floor.index, floor.term)
+        if self._chance.random() < 0.5:
+            yield from self._snapshot(self._reader.latest)
         yield records.Open(self._reader.latest.index.end)
 
 
@@ -150,7 +166,7 @@ def outcome(reader, topic, offset, value):
     held, _ = reader.index.locate(0, 10_000)
     try:
         accepted = reader.apply(value, offset, topic)
-    except SecondLogError:
+    except (SecondLogError, UnknownSchemaError):
         return "error"
     words = [f"{reader.ignored_records} ignored"]
     if reader.superseded_by:

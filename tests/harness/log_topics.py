@@ -7,6 +7,8 @@ from streams.service_logs.epochs import Ancestor, Epoch
 from streams.service_logs.records import Append, Begin, Chunk, Open, OptIn, Snapshot, encode, parse
 from streams.service_logs.topic_reader import TopicReader
 
+UNKNOWN_RECORD = b"\xc3\x01" + bytes(9)
+
 
 class LogTopic:
     """One region's topic. `state` has the data of all entries by index; a snapshot is its JSON."""
@@ -43,6 +45,11 @@ class LogTopic:
         self.store(self.history.checkpoint(trims=trims))
         if trims:
             self.start_offset = self.history.trim.offset
+
+    def empty_snapshot(self, index):
+        upload = len(self.values)
+        self.store(Chunk.of(upload, 0, b""))
+        self.store(Snapshot(upload, index, 1, 0, hashlib.sha256().hexdigest()))
 
     def take_over(self, source):
         taken = source.history
@@ -96,5 +103,5 @@ def update(state, accepted, chunks):
     for index in dropped:
         state.pop(index, None)
     if accepted.snapshot:
-        state.update(json.loads(b"".join(chunks)))
+        state.update(json.loads(b"".join(chunks) or "[]"))
     state.update({entry.index: entry.data.decode() for entry in entries})

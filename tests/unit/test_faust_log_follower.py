@@ -8,10 +8,10 @@ import pytest
 from connectors.log import RecordRange
 from dwcp.faust import service_logs
 from dwcp.faust.service_logs import LogFollower, snapshot_chunks
-from schemas.errors import LogError
+from schemas.errors import LogError, UnknownSchemaError
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.records import Fence
-from tests.harness.log_topics import LogTopic, random_step, update
+from tests.harness.log_topics import UNKNOWN_RECORD, LogTopic, random_step, update
 
 
 class Group:
@@ -120,3 +120,21 @@ async def test_an_agent_that_lacks_the_next_topic_is_told(east, caplog):
     east.store(Fence(Epoch(2, "west")))
     await Group([east]).deliver("east.dwcp.wal.r")
     assert [record.levelname for record in caplog.records] == ["WARNING", "ERROR"]
+
+
+@pytest.mark.parametrize("heir", ["east", "west"])
+async def test_an_agent_passes_an_unknown_schema_only_after_a_takeover(east, heir):
+    topics = {"east": east, "west": LogTopic("west")}
+    group = Group(topics.values())
+    east.values.append(UNKNOWN_RECORD)
+    with pytest.raises(UnknownSchemaError):
+        await group.deliver("east.dwcp.wal.r")
+    topics[heir].take_over(east)
+
+    for index in (3, 4):
+        topics[heir].append(index)
+        group.commit()
+        group.restart()
+        for name in group.topics:
+            await group.deliver(name)
+        assert group.state == topics[heir].state

@@ -5,12 +5,12 @@ import tracemalloc
 
 import pytest
 
-from schemas.errors import ConfigError
+from schemas.errors import ConfigError, UnknownSchemaError
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import SecondLogError
 from streams.service_logs.reader import LogReader, chunk_of
 from streams.service_logs.records import PIECE_BYTES, Chunk, Fence, Stamp, encode
-from tests.harness.log_topics import LogTopic, random_step, update
+from tests.harness.log_topics import UNKNOWN_RECORD, LogTopic, random_step, update
 from tests.harness.log_vectors import batch
 
 
@@ -111,3 +111,29 @@ def test_consumers_at_any_pace_end_with_the_state_of_the_last_origin(east, seed)
         for topic in topics:
             consumer.read(topic)
         assert consumer.state == origin.state
+
+
+def test_no_entry_follows_an_unknown_schema_until_a_takeover(east):
+    consumer = Consumer()
+    west = LogTopic("west")
+    west.take_over(east)
+    east.values += [UNKNOWN_RECORD, batch(6, "1"), batch(7, "1")]
+    for _ in range(2):
+        with pytest.raises(UnknownSchemaError):
+            consumer.read(east)
+
+    west.append(6)
+    consumer.read(west)
+
+    assert consumer.read(east) == []
+    assert consumer.state == west.state
+
+
+def test_a_replacement_that_needs_more_than_the_buffer_is_an_error(east):
+    east.empty_snapshot(9)
+    east.append(*range(10, 60))
+    consumer = Consumer(buffer_bytes_max=5_000)
+    consumer.read(east)
+    east.snapshot(9, trims=False)
+    with pytest.raises(ConfigError, match="buffer_bytes_max"):
+        consumer.read(east)

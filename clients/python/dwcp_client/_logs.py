@@ -69,7 +69,10 @@ class Logs:
             "failover": failover or None,  # older nodes refuse the field
         }
         given = {name: value for name, value in body.items() if value is not None}
-        return await self._nodes.ask(Request(_path(log), given, wait_s=wait_s))
+        if wait == "none" and len(self._nodes.urls) > 1:
+            wait_s = 0  # so that a silent node is noticed sooner
+        request = Request(_path(log), given, passes_silent_node=True, wait_s=wait_s)
+        return await self._nodes.ask(request)
 
     async def read_log(
         self, log: str, from_index: int = 0, *, origin: str = ""
@@ -80,7 +83,9 @@ class Logs:
 
         Raises:
             DwcpError: `NotFound`; `EntriesGone`: load the snapshot, and read on after it;
-                `Overwritten`: a later term or a takeover replaced entries already yielded.
+                `Overwritten`: a later term or a takeover replaced entries already yielded;
+                `EntriesMissing`: the log begins later; `UnknownSchema`: a record that the node
+                cannot read follows the entries yielded.
         """
         cursor = _Cursor(from_index, origin)
         while True:
@@ -88,7 +93,12 @@ class Logs:
             for entry in cursor.advance(page):
                 yield entry
             if page["next_index"] > page["last_index"]:
-                return
+                break
+        if record := page.get("incomplete"):
+            text = f"{record['topic']} has an unknown schema at offset {record['offset']}"
+            error = DwcpError("UnknownSchema", f"the log is incomplete: {text}", HTTPStatus.OK)
+            error.details = page
+            raise error
 
     async def follow_log(
         self, log: str, from_index: int = 0, *, origin: str = ""
@@ -115,6 +125,7 @@ class Logs:
         term: int,
         epoch: int | None = None,
         trim: bool = False,
+        sha256: str | None = None,
         wait: Wait = "none",
         wait_s: float = 10.0,
     ) -> dict[str, Any]:
@@ -127,11 +138,13 @@ class Logs:
             term: Of that entry.
             epoch: As in `append_log`.
             trim: Let every region delete the entries that it includes.
+            sha256: In hex; the node refuses other bytes. An empty snapshot trims only with it, so
+                take it from the state, not from a file that may have been left empty.
             wait: How many targets must hold it before this returns.
             wait_s: For how long at most.
 
         Returns:
-            As `append_log`, and `trim_error` if Kafka refused to delete records.
+            As `append_log`, and `trim_error` if the entries were not deleted.
 
         Raises:
             DwcpError: As `append_log`; `StaleSnapshot`; `BadAnswer`: other bytes were stored.
@@ -146,7 +159,10 @@ class Logs:
         }
         if trim:
             params["trim"] = "true"
-        request = Request(f"{_path(log)}/snapshot", upload, params, wait_s=wait_s)
+        # Older nodes ignore the header, and would refuse the parameter.
+        headers = {} if sha256 is None else {"DWCP-Snapshot-SHA256": sha256}
+        path = f"{_path(log)}/snapshot"
+        request = Request(path, upload, params, headers, passes_silent_node=True, wait_s=wait_s)
         answer = await self._nodes.ask(request)
         stored = answer["snapshot"]
         if stored["index"] == index and upload.sha256 not in (None, stored["sha256"]):
@@ -154,13 +170,18 @@ class Logs:
             raise DwcpError("BadAnswer", text, HTTPStatus.OK)
         return answer
 
-    async def get_log_snapshot(self, log: str, file: IO[bytes]) -> LogSnapshot:
+    async def get_log_snapshot(
+        self, log: str, file: IO[bytes], *, index: int | None = None
+    ) -> LogSnapshot:
         """Stream a log's newest snapshot into a file, and verify it. After an error, discard that.
+
+        `index` chooses the earlier snapshot that `describe_log` lists as `covered`.
 
         Raises:
             DwcpError: `NotFound`: there is none; `BadAnswer`: it does not match its SHA-256.
         """
-        async with self._nodes.stream(Request(f"{_path(log)}/snapshot")) as response:
+        request = Request(f"{_path(log)}/snapshot", params={"index": index})
+        async with self._nodes.stream(request) as response:
             return await download(response, file)
 
     async def promote_log(

@@ -64,6 +64,7 @@ class Request:
 
     Attributes:
         is_idempotent: Retry it even if a node may have applied it.
+        passes_silent_node: Send it to another node if one gives no answer. Any answer is final.
         gives_up_on: Reasons that end the retries, unless it may have been applied.
         waits_for_node: Retry it while no node can be connected to.
         is_stream: Its answer may go on for ever, but not in silence.
@@ -79,6 +80,7 @@ class Request:
     params: Mapping[str, Any] = field(default_factory=dict)
     headers: Mapping[str, str] = field(default_factory=dict)
     is_idempotent: bool = False
+    passes_silent_node: bool = False
     gives_up_on: Sequence[str] = ()
     waits_for_node: bool = True
     is_stream: bool = False
@@ -200,7 +202,8 @@ class Nodes:
         is_write, has_others = request.body is not None, len(self.urls) > 1
         is_repeatable = request.is_idempotent or (has_others and not is_write)
         can_switch = is_repeatable and (has_others or request.is_urgent) and self.retry_s > 0
-        answer_s = request.answer_s if can_switch else self.timeout_s
+        passes_silence = request.passes_silent_node and has_others and self.retry_s > 0
+        answer_s = request.answer_s if can_switch or passes_silence else self.timeout_s
         # Once: the caller may change its document while we wait.
         body = request.body
         content = body if isinstance(body, Upload | None) else json.dumps(body).encode()
@@ -222,8 +225,11 @@ class Nodes:
                     raise
                 node = self._first = (node + 1) % len(self.urls)
                 if isinstance(error.__cause__, TimeoutError):
+                    if passes_silence and answer_s == request.answer_s:
+                        backoff = Backoff(self.retry_s)  # the first wait may have used it up
                     answer_s *= 2  # all nodes may just be slow
                 tries_another = has_others and is_unsent(error)
+                tries_another |= passes_silence and error.reason == "Unreachable"
                 is_safe = is_repeatable or tries_another or _asks_for_retry(request, error)
                 if not is_safe or not await backoff.wait():
                     raise

@@ -6,23 +6,28 @@ import secrets
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from typing import Final
 
-from schemas.errors import OutcomeUnknownError, RecordTooLargeError
+from schemas.errors import InvalidChangeError, OutcomeUnknownError, RecordTooLargeError
 from schemas.registry import Record, encode_event
 from streams.service_logs import records
 from streams.service_logs.errors import (
     AppendRefusedError,
     EntryMismatchError,
+    LogFullError,
     NotOptedInError,
     NotOriginError,
 )
 from streams.service_logs.history import History
-from streams.service_logs.index import LogIndex
+from streams.service_logs.index import ENTRIES_MAX, LogIndex
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.records import BATCH_BYTES_MAX, PIECE_BYTES, Append, Body, Chunk, Snapshot
 
 PLAIN_BYTES_MAX: Final = 1_000_000  # of an append without failover, which has to fit one record
 ENTRY_OVERHEAD_BYTES: Final = 64  # also bounds the number of entries in a record
 SNAPSHOT_BYTES_MAX: Final = 1 << 30
+_KEPT_BEHIND_EMPTY: Final = (
+    "the snapshot is empty, so what it covers is kept: store the right one, or repeat the call "
+    "with sha256 if the state is empty"
+)
 
 
 async def append(stored: StoredLog, batch: Record) -> int:
@@ -86,7 +91,7 @@ def check_snapshot_size(size_bytes: int) -> None:
 
 
 async def store_snapshot(
-    stored: StoredLog, index: int, term: int, data: AsyncIterable[bytes]
+    stored: StoredLog, index: int, term: int, data: AsyncIterable[bytes], sha256: str | None
 ) -> None:
     """Make a snapshot durable, one chunk at a time, while appends go on. Raises as `append`."""
     await stored.refresh()
@@ -102,25 +107,42 @@ async def store_snapshot(
         size_bytes += len(piece)
         check_snapshot_size(size_bytes)
         digest.update(piece)
+        if size_bytes and existing is not None and not existing.size_bytes:
+            existing = None
         if existing is None:
             await write(stored, history, chunk)
+    if sha256 not in (None, digest.hexdigest()):
+        remedy = f"the {size_bytes:,} bytes that arrived have another: send the snapshot again"
+        raise InvalidChangeError("sha256", sha256, remedy)
+    if not size_bytes and sha256 is None:
+        _check_room(history, 0)
     existing = existing or _snapshot_at(history, index)  # another upload may have ended meanwhile
-    if existing is None:
+    if existing is None or (size_bytes and not existing.size_bytes):
         await write(stored, history, Snapshot(upload, index, term, size_bytes, digest.hexdigest()))
     elif existing.sha256 != digest.hexdigest():
         raise EntryMismatchError(f"the snapshot at {index} is stored with other bytes")
 
 
-async def write_checkpoint(stored: StoredLog, *, trims: bool) -> str:
-    """Let readers start at the snapshot, and trim if asked. Returns why nothing was trimmed."""
+async def write_checkpoint(
+    stored: StoredLog, index: int, sha256: str | None, *, trims: bool
+) -> str:
+    """Let readers start at the snapshot, and trim if asked. Returns why nothing was trimmed.
+
+    Another upload may have followed that at `index`, and `sha256` does not vouch for that one.
+    """
     async with stored.writing:
         history = stored.history
+        own = _snapshot_at(history, index)
+        is_vouched_for = own is not None and own.sha256 == sha256
+        if history.snapshot and not history.snapshot.size_bytes and not is_vouched_for:
+            is_trimmed = history.trim is not None and history.trim.floor == history.index.sealed
+            return _KEPT_BEHIND_EMPTY if trims and not is_trimmed else ""
         checkpoint = history.checkpoint(trims=trims)
         if checkpoint is None:
             text = "entries above the snapshot are older than the opt-in: a later snapshot trims"
             return text if trims else ""
         written = history.trim if trims else history.cut
-        if written is None or written.floor != checkpoint.floor:
+        if history.covered or written is None or written.floor != checkpoint.floor:
             await stored.write(history, [checkpoint])
     await stored.trim()
     return stored.trim_error
@@ -139,6 +161,7 @@ async def _new_entries(stored: StoredLog, batch: Record) -> list[Record]:
         if stored.is_following and (entries := _judge(stored.history, batch)):
             return entries
     await stored.refresh()
+    stored.check_complete()
     return _judge(stored.history, batch)
 
 
@@ -151,7 +174,19 @@ def _judge(history: History, batch: Record) -> list[Record]:
     if "previous_index" in batch and not history.epoch:
         raise NotOptedInError("previous_index")
     history.index.check_sealed(batch)
-    return history.index.new_entries(batch)
+    entries = history.index.new_entries(batch)
+    if entries and history.covered:
+        _check_room(history, len(entries))
+    return entries
+
+
+def _check_room(history: History, added_count: int) -> None:
+    """The entries that an empty snapshot covers stay in memory, so they count."""
+    held_count = history.index.entry_count + sum(old.entry_count for old, _ in history.bridged())
+    if held_count + added_count > ENTRIES_MAX:
+        raise LogFullError(
+            f"a log holds {ENTRIES_MAX:,} entries: store a snapshot with content, or with sha256"
+        )
 
 
 def _pinned(index: LogIndex, batch: Record, entries: list[Record]) -> Record:

@@ -23,8 +23,10 @@ from streams.service_logs.summary import (
     LogEpoch,
     LogSummary,
     StrandedTail,
+    covered_of,
     snapshot_of,
     stranded_tail,
+    unknown_record,
 )
 from streams.topics import SERVICE_LOGS, service_log_spec
 
@@ -172,6 +174,8 @@ class LogCatalog:
             snapshot=snapshot_of(history),
             superseded_by=LogEpoch(epoch=later.number, origin=later.origin) if later else None,
             stranded=self._stranded(stored.name),
+            covered=covered_of(history),
+            incomplete=unknown_record(history, stored.topic),
         )
 
     async def stop_idle_readers(self) -> None:

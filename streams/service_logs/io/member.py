@@ -132,4 +132,6 @@ class Member:
             snapshot_index=history.snapshot.index if history.snapshot else None,
             leader_term=history.index.leader_term,
             has_opt_in=bool(history.epoch),
+            has_empty_snapshot=history.snapshot is not None and not history.snapshot.size_bytes,
+            is_incomplete=history.halt is not None,
         )

@@ -56,12 +56,14 @@ class Origin:
     async def open(self, name: str, regions: Collection[str], *, opts_in: bool) -> StoredLog:
         """Return the topic to append to; raises LogConflictError if this region must not."""
         stored = await self._own(name)
-        if opts_in and not (stored and stored.history.epoch):
+        if opts_in and not (stored and (stored.history.epoch or stored.history.halt)):
             stored = await self._opt_in(name, regions)
         self._check_origin(name)
         if not self._settings.targets(name):
             await self._settings.make_explicit([name])
         stored = stored or await self._catalog.create(name)
+        is_empty = stored.history.index.is_empty
+        await self._settings.renew_targets(name, regions, stored.topic_id, is_empty=is_empty)
         epoch = stored.history.epoch
         if epoch and not self._settings.membership(name).members.issuperset(regions):
             await self._ask_all(name, regions, Membership())
@@ -74,7 +76,7 @@ class Origin:
         if stored is not None:
             await stored.refresh()
         epoch = stored.history.epoch if stored else Epoch()
-        if opts_in and not epoch:
+        if opts_in and not epoch and not (stored and stored.history.halt):
             return await self._check_opt_in(name, {*regions, *self._settings.targets(name)})
         self._check_origin(name)
         if epoch and not self._settings.membership(name).members.issuperset(regions):
@@ -90,6 +92,14 @@ class Origin:
         if stored is None or not stored.history.epoch:
             raise NotOptedInError(feature)
         return stored
+
+    async def opt_in_halted(self, name: str, *, is_dry_run: bool) -> Epoch:
+        """Give a halted log its first epoch, without a record, so that it can be taken over."""
+        regions = self._settings.targets(name)
+        epoch = await self._check_opt_in(name, regions)
+        if not is_dry_run:
+            await self._enlist(name, epoch, regions)
+        return epoch
 
     async def _own(self, name: str) -> StoredLog | None:
         """Kafka is asked only if the standing reader does not show a log that may be written."""
@@ -123,6 +133,8 @@ class Origin:
     def _check_origin(self, name: str) -> None:
         if epoch := self._other_epoch(name):
             raise self._not_origin(name, epoch)
+        if own := self._catalog.own(name):
+            own.check_complete()
 
     def _not_origin(self, name: str, epoch: Epoch) -> NotOriginError:
         promote = f"POST /logs/{name}/promote"

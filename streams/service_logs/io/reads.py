@@ -12,7 +12,8 @@ from typing import Final
 
 from schemas.errors import LogUnavailableError, OffsetOutOfRangeError
 from schemas.registry import Record
-from streams.service_logs.history import History
+from streams.service_logs.history import History, Stretch
+from streams.service_logs.index import LogIndex
 from streams.service_logs.io.stored_log import STALL_S, StoredLog
 from streams.service_logs.records import Append, Chunk, Part, join, parse
 
@@ -21,12 +22,12 @@ SKIPPED_MAX: Final = 100  # records that are read in vain rather than start anot
 
 
 async def read_page(
-    stored: StoredLog, history: History, from_index: int, limit: int
+    stored: StoredLog, history: History, index: LogIndex, from_index: int, limit: int
 ) -> list[Record]:
     """Return up to `limit` entries, of about `PAGE_BYTES` at most."""
     page: list[Record] = []
     size_bytes = 0
-    async with aclosing(read_entries(stored, history, from_index, limit)) as batches:
+    async with aclosing(read_entries(stored, history, index, from_index, limit)) as batches:
         async for entries in batches:
             page += entries
             size_bytes += sum(len(entry["data"]) for entry in entries)
@@ -36,16 +37,16 @@ async def read_page(
 
 
 def read_entries(
-    stored: StoredLog, history: History, from_index: int, limit: int
+    stored: StoredLog, history: History, index: LogIndex, from_index: int, limit: int
 ) -> AsyncGenerator[list[Record], None]:
-    """Yield up to `limit` entries, those of one append at a time."""
-    indexes, offsets = history.index.locate(from_index, limit)
+    """Yield up to `limit` entries of one of a history's indexes, one append's at a time."""
+    indexes, offsets = index.locate(from_index, limit)
     return _entries(stored, indexes, offsets, history.part_offsets)
 
 
-def read_chunks(stored: StoredLog, history: History) -> AsyncGenerator[Chunk, None]:
+def read_chunks(stored: StoredLog, stretch: Stretch) -> AsyncGenerator[Chunk, None]:
     """Yield the chunks of the snapshot."""
-    return _chunks(stored, history.chunk_offsets)
+    return _chunks(stored, stretch.chunk_offsets)
 
 
 async def _entries(

@@ -137,7 +137,7 @@ class Replica:
             self._note(progress, reply["reason"])
         if reply["has_rule"] and not is_subscribed:
             with contextlib.suppress(LogError):  # it would only be asked again
-                await settings.note_subscribed(name, self.region)
+                await settings.note_subscribed(name, self.region, self._stored.topic_id)
 
     async def _watch(self, tunnel: Tunnel) -> None:
         self._send_notice(tunnel)

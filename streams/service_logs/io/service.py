@@ -37,7 +37,7 @@ class ServiceLogs:
         self.member = Member(self.catalog, queries, directory)
         self.replicas = Replicas(self.member)
         self.origin = Origin(self.member, self.replicas)
-        self.takeover = Takeover(self.member, tunnels)
+        self.takeover = Takeover(self.member, self.origin, tunnels)
         self.target = Target(self.member, mirror, accepts=accepts)
         self._upkeep = Upkeep(self.member, self.target)
         self.status = StatusRows(self.catalog, self.replicas, self._upkeep).rows

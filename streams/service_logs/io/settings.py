@@ -14,7 +14,9 @@ from streams.service_logs.membership import Membership
 from streams.settings_topic import SettingsView
 from streams.topics import SERVICE_LOGS
 
-TARGETS: Final = "service-log/"  # `<log>/<region>`: whether it has added its mirror rule
+# `<log>/<region>`: false, or the id of the topic for which it has added its mirror rule.
+# Releases up to 0.5.0 store true in place of the id.
+TARGETS: Final = "service-log/"
 EPOCHS: Final = "service-log-epoch/"  # `<log>/<number>/<origin>`
 MEMBERS: Final = "service-log-member/"  # `<log>/<region>`
 EXPLICIT: Final = "service-log-explicit/"  # `<log>`: only appends over HTTP choose its targets
@@ -34,7 +36,7 @@ class LogSettings:
         self._region = region
         self._residency = residency
         self._on_change = on_change
-        self._subscribed: defaultdict[str, dict[str, bool]] = defaultdict(dict)
+        self._subscribed: defaultdict[str, dict[str, bool | str]] = defaultdict(dict)
         self.view.subscribe(TARGETS, self._on_target)
         self.view.subscribe(EPOCHS, self._on_epoch)
         self.view.subscribe(MEMBERS, self._on_member)
@@ -60,16 +62,30 @@ class LogSettings:
 
     def is_subscribed(self, name: str, region: str) -> bool:
         """Tell whether a target has once added its mirror rule."""
-        return self._subscribed.get(name, {}).get(region, False)
+        return bool(self._subscribed.get(name, {}).get(region))
 
     async def add_targets(self, name: str, regions: Iterable[str]) -> None:
         """Record that these regions are to get a log."""
         added = sorted(set(regions) - self.targets(name))
         await self.view.save({f"{TARGETS}{name}/{region}": False for region in added})
 
-    async def note_subscribed(self, name: str, region: str) -> None:
+    async def renew_targets(
+        self, name: str, regions: Iterable[str], topic_id: str | None, *, is_empty: bool
+    ) -> None:
+        """Ask regions for a mirror rule again if theirs was for a deleted log of this name."""
+
+        def is_outdated(region: str) -> bool:
+            subscribed = self._subscribed.get(name, {}).get(region, False)
+            if isinstance(subscribed, str):
+                return topic_id not in (None, subscribed)
+            return subscribed and is_empty
+
+        outdated = sorted(filter(is_outdated, regions))
+        await self.view.save({f"{TARGETS}{name}/{region}": False for region in outdated})
+
+    async def note_subscribed(self, name: str, region: str, topic_id: str | None) -> None:
         """Record that a target has its rule, so that its operator may remove it for good."""
-        await self.view.save({f"{TARGETS}{name}/{region}": True})
+        await self.view.save({f"{TARGETS}{name}/{region}": topic_id or True})
 
     async def make_explicit(self, names: Iterable[str]) -> None:
         """Keep logs from getting all regions as targets, as one written through Kafka does."""
@@ -94,9 +110,9 @@ class LogSettings:
         allowed = self._residency.allowed_regions(SERVICE_LOGS + name)
         return None if allowed is None else allowed | {self._region}
 
-    def _on_target(self, key: str, is_subscribed: Any) -> None:
+    def _on_target(self, key: str, subscribed: Any) -> None:
         name, region = key.split("/")
-        self._subscribed[name][region] = bool(is_subscribed)
+        self._subscribed[name][region] = subscribed or False
 
     def _on_epoch(self, key: str, _: Any) -> None:
         name, number, origin = key.split("/")

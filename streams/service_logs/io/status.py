@@ -35,7 +35,8 @@ class StatusRows:
             origins = " and ".join(sorted(logs))
             for _, topics in sorted(logs.items()):
                 row = self._row(topics)
-                if len(logs) > 1:
+                # Only a log with failover needs its name in every region.
+                if len(logs) > 1 and self._catalog.settings.membership(name).epoch:
                     text = f"{origins} each write a log of this name: delete or rename one"
                     row["troubles"].append(text)
                 rows.append(row)
@@ -132,11 +133,14 @@ class StatusRows:
             yield str(stored.records_deleted())
         elif is_in_gap and not self._is_superseded(stored):
             yield f"{stored.topic} lacks records that its origin trimmed, and waits for a snapshot"
+        halt = stored.reader.latest.halt
+        if halt is not None and not self._is_superseded(stored):
+            yield str(halt.error(stored.topic))
         if stored.trim_error:
             yield stored.trim_error
         # Kafka has acknowledged the record, so this is all that its producer ever hears.
         refusal = stored.reader.refusal
-        is_shown = is_own and refusal and not isinstance(refusal, StaleTermError)
+        is_shown = is_own and refusal and not halt and not isinstance(refusal, StaleTermError)
         if is_shown and now_s() - stored.last_record_s < REFUSAL_SHOWN_S:
             yield f"the last record of {stored.topic} was ignored: {refusal}"
         topic = self._upkeep.topics.get(stored.topic)

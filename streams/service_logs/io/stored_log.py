@@ -82,6 +82,11 @@ class StoredLog:
         return self.reader.history
 
     @property
+    def topic_id(self) -> str | None:
+        """Kafka's id of the topic that was read; None while it has to be checked."""
+        return self._topic_id
+
+    @property
     def is_trim_due(self) -> bool:
         """Whether the service has asked for a trim that is not done."""
         return self.history.trim not in (None, self._trimmed)
@@ -106,7 +111,7 @@ class StoredLog:
             await asyncio.wait([self._task])
 
     async def refresh(self) -> None:
-        """Index all records that are committed now; raises LogError or UnknownSchemaError."""
+        """Index all records that are committed now; raises LogError."""
         read_to = self.reader.next_offset
         end = (await self.log.end_offsets(self.topic, [0]))[0]
         if end < read_to:
@@ -117,6 +122,11 @@ class StoredLog:
         """Raise RecordsDeletedError if the records at the topic's end cannot be judged."""
         if isinstance(self.reader.latest, Gap):
             raise self.records_deleted()
+
+    def check_complete(self) -> None:
+        """Raise LogIncompleteError if a record of an unknown schema has halted the history."""
+        if (halt := self.history.halt) is not None:
+            raise halt.error(self.topic)
 
     def records_deleted(self) -> RecordsDeletedError:
         """Return the error for a topic that has lost records."""

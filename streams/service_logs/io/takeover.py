@@ -30,6 +30,7 @@ from streams.service_logs.history import History
 from streams.service_logs.io import appends, transfer
 from streams.service_logs.io.catalog import topic_of
 from streams.service_logs.io.member import Member
+from streams.service_logs.io.origin import Origin
 from streams.service_logs.io.regions import Tunnels
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Copy, Membership, Survey
@@ -47,7 +48,8 @@ class Promotion(NamedTuple):
 class Takeover:
     """A node that has no links has no `tunnels`."""
 
-    def __init__(self, member: Member, tunnels: Tunnels | None) -> None:
+    def __init__(self, member: Member, origin: Origin, tunnels: Tunnels | None) -> None:
+        self._origin = origin
         self._member = member
         self._tunnels = tunnels
         self._catalog = member.catalog
@@ -60,6 +62,16 @@ class Takeover:
         topic_of(name)
         async with self._locks.setdefault(name, asyncio.Lock()):
             await self._settings.catch_up()
+            if halted := await self._halted_without_failover(name):
+                if not is_forced:
+                    raise ForceNeededError(
+                        f"{halted.topic} has a record of an unknown schema: send "
+                        '{"force": true} to opt in to failover, and continue without it'
+                    )
+                first = await self._origin.opt_in_halted(name, is_dry_run=is_dry_run)
+                if is_dry_run:
+                    epoch = Epoch(first.number + 1, self._region)
+                    return Promotion(epoch, self._member.copy_of(halted), {})
             # A region that has lost its Kafka does not know the members.
             regions = self._settings.membership(name).members or self._member.directory.others()
             survey = await self._member.survey(name, regions, Membership())
@@ -69,6 +81,15 @@ class Takeover:
             await self._settings.merge(name, survey.membership, self._region)
             stored = await self._catalog.create(name)
             return await self._carry_out(stored, plan, is_forced=is_forced)
+
+    async def _halted_without_failover(self, name: str) -> StoredLog | None:
+        if self._settings.membership(name).epoch:
+            return None
+        await self._catalog.list_topics()
+        if (own := self._catalog.own(name)) is None:
+            return None
+        await own.refresh()
+        return own if own.history.halt and not own.history.epoch else None
 
     def _plan(self, name: str, survey: Survey, *, is_forced: bool) -> Promotion:
         best = self._best(name, survey)
@@ -81,6 +102,7 @@ class Takeover:
             and own.history.position >= best.position
             and not self._member.copy_of(own).is_behind(best)
             and not survey.conflicts(best)
+            and not survey.is_incomplete(best)
         )
         if not is_forced:
             ancestors = best.lineage.ancestors

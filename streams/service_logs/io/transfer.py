@@ -4,22 +4,27 @@ import asyncio
 import contextlib
 from collections.abc import AsyncGenerator, Iterator
 from dataclasses import replace
+from itertools import pairwise
 from typing import Final
 
 from schemas.errors import LinkClosedError, ResidencyError
 from schemas.registry import Record
 from streams.mirror.protocol.tunnel import Tunnel
 from streams.service_logs.errors import LogNotFoundError, RegionUnreachableError
+from streams.service_logs.history import History, Stretch
+from streams.service_logs.index import LogIndex
 from streams.service_logs.io.appends import bodies_of, entry_bytes_max
 from streams.service_logs.io.catalog import LogCatalog, topic_of
 from streams.service_logs.io.reads import read_chunks, read_entries
 from streams.service_logs.io.regions import TRANSFER, Tunnels
+from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.records import (
     PIECE_BYTES,
     Begin,
     Body,
     Open,
     Stamp,
+    Unknown,
     Unreadable,
     encode,
     parse,
@@ -29,6 +34,7 @@ WINDOW: Final = 2  # records; tunnels share the connection that carries heartbea
 STALL_S: Final = 60.0
 
 Exported = AsyncGenerator[tuple[Body, Stamp], None]
+_Bodies = AsyncGenerator[Body, None]
 
 
 async def export(catalog: LogCatalog, name: str) -> Exported:
@@ -42,29 +48,60 @@ async def export(catalog: LogCatalog, name: str) -> Exported:
     if stored is None:
         raise LogNotFoundError(f"{catalog.region} no longer holds {name!r}")
     history = stored.history
-    index = history.index
     stamp = history.stamp
-    snapshot = history.snapshot
-    end = Open(index.end)
+    end = Open(history.index.end)
     lineage = replace(history.lineage, epoch=catalog.epoch_of(stored))
-    begin = Begin(lineage, index.inherited_floor, index.leader_term, history.overwrites)
-    appended = read_entries(stored, history, begin.floor.index + 1, index.entry_count)
-    chunks = read_chunks(stored, history)
-    async with contextlib.aclosing(appended), contextlib.aclosing(chunks):
-        yield end, stamp
-        yield begin, stamp
-        batch = {"log": name, "leader_term": begin.leader_term, "previous_term": None}
-        previous_index = begin.floor.index
+    stretches = [*history.covered, history.newest]
+    if any(each.index.inherited_floor != each.index.floor for each in stretches):
+        stretches = [history.newest]  # the covered entries do not fit a log
+    oldest = stretches[0].index
+    begin = Begin(lineage, oldest.inherited_floor, oldest.leader_term, history.overwrites)
+    sections = list(_sections(stored, history, stretches))  # before the history can change
+    yield end, stamp
+    yield begin, stamp
+    for section in sections:
+        async with contextlib.aclosing(section):
+            async for body in section:
+                yield body, stamp
+    yield end, stamp
+
+
+def _sections(stored: StoredLog, history: History, stretches: list[Stretch]) -> Iterator[_Bodies]:
+    """Yield entries and snapshots in an order that leaves the same stretches."""
+    bridges = dict(history.bridged())
+
+    def entries_of(index: LogIndex) -> _Bodies:
+        first = index.inherited_floor.index + 1
+        count = index.count_between(first, bridges.get(index, index.last_index))
+        appended = read_entries(stored, history, index, first, count)
+        return _batches(stored.name, index.leader_term, first - 1, appended)
+
+    yield entries_of(stretches[0].index)
+    yield _snapshot(stored, stretches[0])
+    for earlier, stretch in pairwise(stretches):
+        yield _snapshot(stored, stretch)
+        if stretch.index is not earlier.index:
+            yield entries_of(stretch.index)
+
+
+async def _batches(
+    name: str, leader_term: int, previous_index: int, appended: AsyncGenerator[list[Record], None]
+) -> _Bodies:
+    batch = {"log": name, "leader_term": leader_term, "previous_term": None}
+    async with contextlib.aclosing(appended):
         async for entries in _regrouped(appended):
             inherited = {**batch, "previous_index": previous_index, "entries": entries}
             for body in bodies_of(inherited, is_inherited=True):
-                yield body, stamp
+                yield body
             previous_index = entries[-1]["index"]
-        async for chunk in chunks:
-            yield chunk, stamp
-    if snapshot is not None:
-        yield snapshot, stamp
-    yield end, stamp
+
+
+async def _snapshot(stored: StoredLog, stretch: Stretch) -> _Bodies:
+    if stretch.snapshot is not None:
+        async with contextlib.aclosing(read_chunks(stored, stretch)) as chunks:
+            async for chunk in chunks:
+                yield chunk
+        yield stretch.snapshot
 
 
 async def serve(catalog: LogCatalog, tunnel: Tunnel) -> None:
@@ -93,8 +130,8 @@ async def fetch(tunnels: Tunnels, region: str, name: str) -> Exported:
                 value = await tunnel.receive()
             tunnel.send(b"")
             body, stamp = parse(value)
-            if isinstance(body, Unreadable) or stamp is None:
-                raise LinkClosedError("one of its records is damaged")
+            if isinstance(body, Unreadable | Unknown) or stamp is None:
+                raise LinkClosedError("one of its records is damaged, or of a later release")
             yield body, stamp
 
 

@@ -140,7 +140,7 @@ class Upkeep:
     async def _mark(self, stored: StoredLog) -> None:
         history = stored.history
         is_written = history.epoch and not history.fenced_by and history is stored.reader.latest
-        if is_written and history.unstamped_count >= UNSTAMPED_MAX:
+        if is_written and not history.halt and history.unstamped_count >= UNSTAMPED_MAX:
             await appends.write(stored, history, Mark())
 
     async def _note_upgrade(self) -> None:
@@ -158,6 +158,9 @@ class Upkeep:
 
     async def _add_default_targets(self, stored: StoredLog) -> None:
         """A log that is written only through Kafka goes wherever it may."""
+        if stored.name not in self._settings.explicit:
+            former = self._settings.targets(stored.name)
+            await self._settings.renew_targets(stored.name, former, stored.topic_id, is_empty=False)
         if stored.history.index.is_empty or not self._lacks_targets(stored):
             return
         await self._settings.catch_up()

@@ -27,9 +27,17 @@ class LogEntry(TypedDict):
     data: str
 
 
+class MissingEntries(TypedDict):
+    """Indexes that were asked for, and lie before the log's first append."""
+
+    first_index: int
+    last_index: int
+
+
 class LogPage(LogSummary):
     """Entries in order. More follow while `next_index` is at most `last_index`."""
 
+    missing: MissingEntries | None
     entries: list[LogEntry]
     previous_term: int | None
     previous_checksum: str | None

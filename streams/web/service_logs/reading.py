@@ -9,14 +9,22 @@ from typing import Final
 from aiohttp import web
 
 from schemas.errors import DwcpError, LogUnavailableError
-from streams.service_logs.errors import EntriesGoneError, LogNotFoundError
-from streams.service_logs.history import History
-from streams.service_logs.index import checksum_after
+from streams.service_logs.errors import EntriesGoneError, EntriesMissingError, LogNotFoundError
+from streams.service_logs.history import History, Stretch
+from streams.service_logs.index import LogIndex, checksum_after
 from streams.service_logs.io.reads import read_chunks, read_page
 from streams.service_logs.io.service import ServiceLogs
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Membership
-from streams.web.answers.logs import LogEntry, LogName, LogPage, LogReplica, LogReplicas, Logs
+from streams.web.answers.logs import (
+    LogEntry,
+    LogName,
+    LogPage,
+    LogReplica,
+    LogReplicas,
+    Logs,
+    MissingEntries,
+)
 from streams.web.server.bounds import BODY_S
 from streams.web.server.fields import INTEGER_MAX, known_fields
 from streams.web.server.log_queues import outside_queue, queue_again
@@ -50,11 +58,13 @@ class LogReads:
         limit = whole_number(request, "limit", PAGE_ENTRIES, PAGE_ENTRIES_MAX)
         wait_s = requests.wait_s_in_query(request, 0)
         stored, history = await self._find(request)
-        if wait_s and (history.index.is_empty or from_index > history.index.last_index):
+        if wait_s and _is_beyond(history, from_index) and not self._is_halted(stored, history):
             async with outside_queue():
                 await self._wait_for_news(stored, from_index, wait_s)
             await queue_again()  # one large entry wakes all followers
             stored, history = await self._find(request)
+        if wait_s and _is_beyond(history, from_index) and self._is_halted(stored, history):
+            stored.check_complete()
         floor = history.index.floor
         try:
             return await self._answer(stored, history, from_index, limit)
@@ -63,24 +73,51 @@ class LogReads:
                 raise
         return await self._answer(stored, history, from_index, limit)  # a trim came in between
 
+    def _is_halted(self, stored: StoredLog, history: History) -> bool:
+        """Tell whether a follower would wait in vain, because no takeover is under way."""
+        return history.halt is not None and not self._catalog.successor(stored.name, history)
+
     async def _answer(
         self, stored: StoredLog, history: History, from_index: int, limit: int
     ) -> web.Response:
         if from_index and history.index.is_gone(from_index):
+            for index, bridge_index in history.bridged():
+                count = index.count_between(from_index, bridge_index - 1)
+                if count and not index.is_gone(from_index):
+                    return await self._entries(
+                        stored, history, index, from_index, min(limit, count)
+                    )
             snapshot_index = (history.snapshot or history.index.floor).index
             error = EntriesGoneError(
                 f"entry {from_index} is gone: load GET /logs/{stored.name}/snapshot, "
                 f"and read from {snapshot_index + 1}"
             )
+            if history.covered:
+                error = EntriesGoneError(f'{error}. That snapshot is empty: see "covered"')
             fields = {**self._catalog.summary(stored, history), "snapshot_index": snapshot_index}
             return requests.failure(410, error, fields)
-        return web.json_response(await self._page(stored, history, from_index, limit))
+        return await self._entries(stored, history, history.index, from_index, limit)
+
+    async def _entries(
+        self, stored: StoredLog, history: History, index: LogIndex, from_index: int, limit: int
+    ) -> web.Response:
+        # Readers say 0 or 1 for the start. Without failover, any lower index has always meant it.
+        if history.epoch and 1 < from_index <= index.floor.index:
+            error = EntriesMissingError(
+                f"entries {from_index} to {index.floor.index} were never appended: "
+                f"read from {index.first_index}"
+            )
+            return requests.failure(410, error, self._catalog.summary(stored, history))
+        return web.json_response(await self._page(stored, history, index, from_index, limit))
 
     async def snapshot(self, request: web.Request) -> web.StreamResponse:
-        """Stream the newest snapshot."""
-        known_fields("query", dict(request.query), ("origin", "epoch"))
+        """Stream the newest snapshot, or one that an empty snapshot covers."""
+        known_fields("query", dict(request.query), ("origin", "epoch", "index"))
         stored, history = await self._find(request)
-        if (snapshot := history.snapshot) is None:
+        stretch = history.newest
+        if "index" in request.query:
+            stretch = _with_snapshot_at(history, whole_number(request, "index", 0, INTEGER_MAX))
+        if (snapshot := stretch.snapshot) is None:
             raise LogNotFoundError(f"{stored.name!r} has no snapshot in {self._catalog.region}")
         response = web.StreamResponse(
             headers={
@@ -95,7 +132,7 @@ class LogReads:
         if request.method == "HEAD":
             return response
         try:
-            async with contextlib.aclosing(read_chunks(stored, history)) as chunks:
+            async with contextlib.aclosing(read_chunks(stored, stretch)) as chunks:
                 async for chunk in chunks:
                     await response.prepare(request)
                     async with asyncio.timeout(BODY_S):
@@ -170,22 +207,25 @@ class LogReads:
             index = stored.history.index
             has_entry = not index.is_empty and index.last_index >= from_index
             latest = self._catalog.latest(stored.name)
-            return has_entry, index.checksum_up_to(from_index - 1), latest
+            return has_entry, index.checksum_up_to(from_index - 1), latest, stored.history.halt
 
         before = state()
         await stored.changes.wait_until(lambda: state() != before, wait_s)
 
     async def _page(
-        self, stored: StoredLog, history: History, from_index: int, limit: int
+        self, stored: StoredLog, history: History, index: LogIndex, from_index: int, limit: int
     ) -> LogPage:
         """All but the entries' data is taken before the first wait, so that it fits together."""
-        index = history.index
         summary = self._catalog.summary(stored, history)
         first = max(from_index, index.floor.index + 1)
         previous = index.point_up_to(first - 1) if first - 1 <= index.last_index else None
-        entries = await read_page(stored, history, first, limit)
+        missing = None
+        if 0 < from_index < first:
+            missing = MissingEntries(first_index=from_index, last_index=first - 1)
+        entries = await read_page(stored, history, index, first, limit)
         return LogPage(
             **summary,
+            missing=missing,
             entries=[
                 LogEntry(
                     term=e["term"], index=e["index"], data=base64.b64encode(e["data"]).decode()
@@ -197,3 +237,14 @@ class LogReads:
             next_checksum=checksum_after(previous, entries).hex() if previous else None,
             next_index=entries[-1]["index"] + 1 if entries else first,
         )
+
+
+def _is_beyond(history: History, index: int) -> bool:
+    return history.index.is_empty or index > history.index.last_index
+
+
+def _with_snapshot_at(history: History, index: int) -> Stretch:
+    for stretch in (*history.covered, history.newest):
+        if stretch.snapshot is not None and stretch.snapshot.index == index:
+            return stretch
+    raise LogNotFoundError(f"no snapshot at {index} is kept: leave index out for the newest")

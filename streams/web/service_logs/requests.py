@@ -1,5 +1,6 @@
 """Checks what a request about a service log brings; each check raises InvalidChangeError."""
 
+import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
@@ -76,6 +77,16 @@ def regions_of(body: dict[str, Any]) -> list[str] | None:
     if regions is not None and not isinstance(regions, list):
         raise InvalidChangeError("regions", regions, "give a list of names")
     return regions
+
+
+def stated_sha256(request: web.Request) -> str | None:
+    """Return the checksum that the sender of a snapshot gives, in the URL or a header."""
+    sha256 = request.query.get("sha256", request.headers.get("DWCP-Snapshot-SHA256"))
+    if sha256 is None:
+        return None
+    if not re.fullmatch("[0-9a-fA-F]{64}", sha256):
+        raise InvalidChangeError("sha256", sha256, "give the snapshot's SHA-256 as 64 hex digits")
+    return sha256.lower()
 
 
 def check_whole_body(request: web.Request) -> None:

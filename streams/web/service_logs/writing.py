@@ -104,7 +104,7 @@ class LogWrites:
     async def snapshot(self, request: web.Request) -> web.Response:
         """Store the body as the log's snapshot, trim if asked, and wait as an append does."""
         name = request.match_info["log"]
-        parameters = ("index", "term", "wait", "wait_s", "trim", "epoch")
+        parameters = ("index", "term", "wait", "wait_s", "trim", "epoch", "sha256")
         query = known_fields("query", dict(request.query), parameters)
         for field in ("index", "term"):
             if field not in query:
@@ -113,6 +113,7 @@ class LogWrites:
         term = whole_number(request, "term", 0, INTEGER_MAX)
         trim = query.get("trim", "false")
         trims = requests.flag("trim", _FLAGS.get(trim, trim))
+        sha256 = requests.stated_sha256(request)
         requests.check_whole_body(request)
         appends.check_snapshot_size(request.content_length or 0)
         stored = await self._logs.origin.open_with_failover(name, "a snapshot")
@@ -122,8 +123,8 @@ class LogWrites:
         regions = await self._logs.origin.choose(name, None if has_targets else [])
         wait_s = requests.wait_s_in_query(request, WAIT_S)
         wait = requests.wait_of(query.get("wait", "none"), wait_s, regions)
-        await appends.store_snapshot(stored, index, term, _body(request))
-        trim_error = await appends.write_checkpoint(stored, trims=trims)
+        await appends.store_snapshot(stored, index, term, _body(request), sha256)
+        trim_error = await appends.write_checkpoint(stored, index, sha256, trims=trims)
         result = {**self._catalog.summary(stored), "appended": 0, "trim_error": trim_error}
         return await self._confirmed(stored, Progress.of(stored.history, index), wait, result)
 

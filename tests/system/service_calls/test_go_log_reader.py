@@ -12,7 +12,9 @@ def test_go_has_the_present_vectors():
 
 def test_go_agrees_on_random_topics(tmp_path):
     path = tmp_path / "vectors.json"
-    path.write_text(text({f"seed {seed}": random_log(seed) for seed in range(25)}))
+    logs = {f"seed {seed}": random_log(seed) for seed in range(25)}
+    logs["snapshot overwrites inherited entries"] = random_log(131, step_count=60)
+    path.write_text(text(logs))
     command = ["go", "test", "-count=1", "-run=LogReader"]
     variables = os.environ | {"FAILOVER_VECTORS": str(path)}
     subprocess.run(command, cwd=PATH.parents[1], env=variables, check=True)

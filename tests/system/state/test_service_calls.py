@@ -70,6 +70,18 @@ def go(regions, folder, *words, **options):
     return subprocess.Popen(command, cwd=folder, env=os.environ | variables, text=True, **options)
 
 
+async def test_one_log_name_in_two_regions_does_not_degrade_health(regions):
+    """Passes on 0.4.0 too."""
+    async with client(regions["east"]) as east, client(regions["west"]) as west:
+        for name, writer in {"east": east, "west": west}.items():
+            await writer.append_log("namesake", [(1, 1, name.encode())], wait="all", wait_s=50)
+        for name in ("east", "west"):
+            assert (await anext(east.read_log("namesake", origin=name))).data == name.encode()
+
+    for region in regions.values():
+        await shows(region, "/status", lambda status: "namesake" not in str(status["modules"]))
+
+
 async def test_50_concurrent_requests_never_overdraw_an_offer(regions):
     async with client(regions["east"]) as east, client(regions["west"]) as west:
         await west.offer("gpu", 20)

@@ -127,3 +127,17 @@ async def test_a_slow_upload_does_not_replace_another_snapshot_of_its_index(opte
     second = await a.store_snapshot(entries(1, 10), padding=5_000_000)
 
     assert ((await first).status, second.reason) == (200, "EntryMismatch")
+
+
+async def test_a_reader_is_told_of_entries_before_the_first(world):
+    a, b, _ = world
+    (await a.append(entries(101, 102), wait="all")).ok()
+    assert (await b.read(51))["missing"] == {"first_index": 51, "last_index": 100}
+    (await a.append(failover=True, wait="all")).ok()
+
+    for origin in (a, b):
+        (await origin.promote()).ok()
+        refusal = await b.read(51)
+        assert (refusal.status, refusal.reason) == (410, "EntriesMissing")
+        for start in (0, 1, 101):
+            assert (await b.read(start)).entries == entries(101, 102)

@@ -4,13 +4,16 @@ import asyncio
 import json
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+from dwcp_client import Client, DwcpError
 
 from connectors.log import NewRecord, TopicSpec
 from schemas.errors import LogUnavailableError
 from streams.ownership.assignment import MIRROR_SHARES, Assignment
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.records import OptIn, Stamp, encode
-from tests.harness.simulated.service_logs.calls import TOPIC, entries
+from tests.harness.simulated.service_logs.calls import LOG, TOPIC, entries
 from tests.harness.waiting import until
 
 FOR_EVER = {"retention.ms": "-1", "retention.bytes": "-1"}
@@ -108,7 +111,9 @@ async def test_a_second_log_is_shown_and_cannot_opt_in(world):
 
     (await b.append(entries(11, 12), wait="all")).ok()
 
-    await until(lambda: a.troubles() and b.troubles(), 60, "the troubles")
+    await asyncio.sleep(20)
+    assert [row["origin"] for row in a.nodes[0].logs.status()] == ["a", "b"]
+    assert not any(region.troubles() for region in world)
     assert (await b.read()).entries == entries(11, 12)
     assert (await a.append(failover=True)).reason == "SecondLog"
 
@@ -223,3 +228,46 @@ async def test_errors_name_the_cause(opted_in):
 
     assert "10,000,000" in too_large["error"]["message"]
     assert cut_off["pending"]["b"].endswith("a has no link from b")
+
+
+@pytest.mark.parametrize("pause_s", [0, 20])
+async def test_a_name_that_is_used_again_is_replicated_again(world, pause_s):
+    a, b, c = world
+    (await a.append(entries(1, 3), wait="all")).ok()
+    await asyncio.sleep(5)
+    for target in (b, c):
+        await target.nodes[0].mirror.rule_store.remove("a", TOPIC)
+        await asyncio.sleep(2)
+        target.cluster.delete(f"a.{TOPIC}")
+    (await a.append(entries(4, 4), regions=["b"])).ok()
+    await asyncio.sleep(20)
+    assert not b.records(a)
+    a.cluster.delete(TOPIC)
+    await asyncio.sleep(pause_s)
+
+    (await a.append(entries(1, 2, term=2), regions=["b"])).ok()
+
+    await asyncio.sleep(10)
+    assert (await b.read()).ok().entries == entries(1, 2, term=2)
+    assert not c.records(a)
+    (await a.append(regions=["c"])).ok()
+    await c.comes_to_hold(entries(1, 2, term=2))
+
+
+@pytest.mark.parametrize("options", [{}, {"wait": "all", "wait_s": 50}])
+async def test_a_client_repeats_an_append_after_silence_but_not_after_an_answer(opted_in, options):
+    a, *_ = opted_in
+
+    async def stall(_):
+        await asyncio.sleep(3_600)
+
+    app = web.Application()
+    app.router.add_post(f"/logs/{LOG}", stall)
+    async with (
+        TestServer(app) as silent,
+        Client([str(silent.make_url("")), a.nodes[0].url]) as client,
+    ):
+        assert (await client.append_log(LOG, entries(11, 11), **options))["appended"] == 1
+        await opted_in.cut(a)
+        with pytest.raises(DwcpError, match="confirmed by only"):
+            await asyncio.wait_for(client.append_log(LOG, failover=True, wait="all", wait_s=1), 2)

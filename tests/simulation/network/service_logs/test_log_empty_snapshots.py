@@ -1,0 +1,148 @@
+"""An empty snapshot may be a slip, so it deletes nothing unless its sender vouches for it."""
+
+import asyncio
+import hashlib
+import io
+import json
+
+import pytest
+from dwcp_client import Client
+
+from streams.service_logs.reader import LogReader, chunk_of
+from tests.harness.simulated.service_logs.calls import LOG, Answer, entries
+
+EMPTY_SHA256 = hashlib.sha256().hexdigest()
+
+
+async def slip(region, index, term=1, **query):
+    query = {"index": index, "term": term, "trim": "true", "wait": "all", **query}
+    return await region.call("PUT", "/snapshot", b"", **query)
+
+
+def consume(*topics):
+    """Return the state of a consumer that reads these lists of values from Kafka."""
+    reader = LogReader()
+    state = []
+    for number, values in enumerate(topics):
+        for offset, value in enumerate(values):
+            if accepted := reader.apply(value, offset, str(number)):
+                if accepted.starts_over:
+                    offsets = accepted.snapshot.offsets if accepted.snapshot else ()
+                    data = b"".join(chunk_of(values[at]) for at in offsets)
+                    state = Answer(200, json.loads(data)).entries if data else []
+                state += accepted.entries
+    return state
+
+
+@pytest.mark.parametrize("index", [10, 20], ids=["at the end", "over a gap"])
+async def test_what_it_covers_stays_until_it_is_replaced(opted_in, index):
+    a, b, _ = opted_in
+    (await a.store_snapshot(entries(1, 4), trim="true", wait="all")).ok()
+
+    stored = (await slip(a, index)).ok()
+
+    assert stored["snapshot"]["bytes"] == 0
+    assert "sha256" in stored["trim_error"]
+    (await a.append(entries(index + 1, index + 2))).ok()
+    for origin in (a, b, a):
+        (await origin.promote()).ok()
+        (await origin.append(failover=True, wait="all")).ok()
+        for region in opted_in:
+            await region.restart()
+            page = (await region.read(5)).ok()
+            assert page.entries[:6] == entries(5, 10)
+            earlier = page["covered"]["snapshot"]["index"]
+            assert (await region.call("GET", "/snapshot", index=earlier)).entries == entries(1, 4)
+
+    (await a.store_snapshot(entries(1, index), trim="true", wait="all")).ok()
+    for region in opted_in:
+        await region.comes_to_hold(entries(1, index + 2))
+        gone = await region.read(5)
+        assert (gone.reason, gone["covered"]) == ("EntriesGone", None)
+
+
+async def test_a_takeover_keeps_what_several_slips_cover(opted_in):
+    a, b, _ = opted_in
+    (await slip(a, 3)).ok()
+    (await slip(a, 8, term=2)).ok()
+    (await a.append(entries(9, 12, term=3))).ok()
+    (await slip(a, 20, term=3)).ok()
+    (await a.append(entries(21, 22, term=4))).ok()
+    before = (await slip(a, 21, term=4)).ok()
+    a.lose_kafka()
+
+    after = (await b.promote()).ok()
+
+    assert (after["checksum"], after["leader_term"]) == (before["checksum"], 4)
+    assert (await b.read(1)).entries == entries(1, 7)
+    assert (await b.read(9)).entries == entries(9, 12, term=3)
+    assert (await b.read(13)).reason == "EntriesGone"
+    assert (await b.read(21)).entries == entries(21, 22, term=4)
+
+
+async def test_a_takeover_prefers_the_copy_with_the_replacement(opted_in):
+    a, _, c = opted_in
+    (await slip(a, 20)).ok()
+    await opted_in.cut(c)
+    (await a.store_snapshot(entries(1, 20), wait="one")).ok()
+    a.stop()
+    opted_in.cuts.clear()
+    await c.start()
+
+    (await c.promote()).ok()
+
+    await c.comes_to_hold(entries(1, 20))
+    assert consume(c.records(a), c.records(c)) == entries(1, 20)
+
+
+async def test_only_a_checksum_from_the_caller_lets_it_trim(opted_in):
+    a, b, _ = opted_in
+    options = {"index": 10, "term": 1, "trim": True, "wait": "all"}
+    (await a.store_snapshot(entries(1, 4))).ok()
+    async with Client(a.nodes[0].url) as client:
+        for _ in range(2):
+            await client.put_log_snapshot(LOG, b"", **options)
+        assert (await b.read(1)).ok().entries == entries(1, 10)
+        assert (await client.get_log_snapshot(LOG, io.BytesIO(), index=4)).index == 4
+
+        await client.put_log_snapshot(LOG, b"", sha256=EMPTY_SHA256, **options)
+
+    assert (await b.read(1)).reason == "EntriesGone"
+    (await a.store_snapshot(entries(1, 10), trim="true", wait="all")).ok()
+    assert (await slip(a, 10)).reason == "EntryMismatch"
+    await b.restart()
+    await b.comes_to_hold(entries(1, 10))
+
+
+@pytest.mark.parametrize("sha256", ["", "abc", "0" * 64])
+async def test_a_wrong_checksum_stores_no_snapshot(opted_in, sha256):
+    a, *_ = opted_in
+    assert (await slip(a, 10, sha256=sha256)).status == 400
+    assert (await a.read())["snapshot"] is None
+
+
+async def test_another_uploads_trim_does_not_apply_to_a_slip(opted_in):
+    a, *_ = opted_in
+    await asyncio.gather(a.store_snapshot(entries(1, 4), trim="true"), slip(a, 10))
+    assert (await a.read(5)).ok().entries == entries(5, 10)
+
+
+@pytest.mark.parametrize("index", [20, 21])
+async def test_a_consumer_that_loaded_it_gets_the_next_snapshot(opted_in, index):
+    a, *_ = opted_in
+    (await slip(a, 20)).ok()
+    (await a.append(entries(21, 23))).ok()
+
+    (await a.store_snapshot(entries(1, index))).ok()
+
+    assert consume(a.records(a)) == entries(1, 23)
+
+
+async def test_a_new_consumer_starts_from_what_it_covers(opted_in):
+    a, b, _ = opted_in
+    (await a.store_snapshot(entries(1, 4), trim="true")).ok()
+    (await slip(a, 8)).ok()
+
+    (await b.promote()).ok()
+
+    assert consume(b.records(b)) == entries(1, 10)

@@ -1,0 +1,101 @@
+"""A record of an unknown schema stops a log, and a forced promotion continues it."""
+
+import asyncio
+
+import pytest
+from dwcp_client import Client, DwcpError
+
+from connectors.log import NewRecord, TopicSpec
+from tests.harness.log_topics import UNKNOWN_RECORD
+from tests.harness.simulated.service_logs.calls import LOG, TOPIC, entries
+from tests.harness.waiting import until
+
+
+async def produce_unknown(region):
+    region.cluster.append(TOPIC, 0, NewRecord(None, UNKNOWN_RECORD))
+    region.produce(entries(11, 13))
+    await asyncio.sleep(3)
+
+
+@pytest.mark.parametrize(("failover", "heir"), [(True, "a"), (True, "b"), (False, "a")])
+async def test_only_a_forced_promotion_continues_the_history_before_it(world, failover, heir):
+    a, *_ = world
+    heir = world.regions[heir]
+    (await a.append(entries(1, 10), failover=failover, wait="all")).ok()
+
+    await produce_unknown(a)
+
+    for region in world:
+        await region.restart()
+        page = (await region.read(1)).ok()
+        assert page.entries == entries(1, 10)
+        assert page["incomplete"]["topic"] == page["topic"]
+        assert "unknown schema" in region.troubles()
+    for fields in ({}, {"failover": True}):
+        assert (await a.append(entries(11, 11), **fields)).reason == "UnknownSchema"
+    assert (await a.store_snapshot(entries(1, 20), trim="true")).reason == "UnknownSchema"
+    assert (await heir.promote()).reason == "ForceNeeded"
+    plan = (await heir.call("POST", "/promote", b'{"force": true}', dry_run="true")).ok()
+    assert (plan["epoch"], plan["last_index"]) == (2, 10)
+    assert bool(a.nodes[0].logs.catalog.settings.memberships) == failover
+
+    for _ in range(2):
+        promoted = (await heir.promote(force=True)).ok()
+        assert (promoted["epoch"], promoted["incomplete"]) == (2, None)
+
+    (await heir.append(entries(11, 11, term=2), wait="all")).ok()
+    for region in world:
+        await region.restart()
+        await region.comes_to_hold(entries(1, 10) + entries(11, 11, term=2))
+    await until(lambda: not any(region.troubles() for region in world), 60, "good health")
+    tail = (await a.read())["stranded"]
+    assert (tail["first_index"], tail["last_index"]) == (11, 13)
+    left = (await a.read(11, origin="a", epoch=tail["epoch"])).ok()
+    assert a.records(a)[left["incomplete"]["offset"]] == UNKNOWN_RECORD
+
+
+async def test_the_rest_outlasts_the_new_origins_trim(opted_in):
+    a, b, _ = opted_in
+    await produce_unknown(a)
+    a.stop()
+    assert (await b.promote()).reason == "ForceNeeded"
+    (await b.promote(force=True)).ok()
+    await a.start()
+
+    (await b.store_snapshot(entries(1, 10), trim="true", wait="all")).ok()
+
+    await asyncio.sleep(15)
+    await a.restart()
+    assert all(UNKNOWN_RECORD in region.records(a) for region in opted_in)
+    assert (await a.read())["stranded"]["last_index"] == 13
+    assert (await a.append(entries(11, 11))).reason == "NotOrigin"
+    (await a.promote()).ok()
+
+
+async def test_a_log_that_begins_with_it_can_go_on(world):
+    a, b, _ = world
+    a.cluster.create(TopicSpec(TOPIC, 1))
+    await produce_unknown(a)
+
+    (await a.promote(force=True)).ok()
+
+    (await a.append(entries(1, 2), wait="all")).ok()
+    await b.comes_to_hold(entries(1, 2))
+
+
+async def test_clients_yield_the_history_and_then_raise(opted_in):
+    a, b, _ = opted_in
+
+    async def until_error(reading):
+        seen = [await anext(reading) for _ in range(10)]
+        with pytest.raises(DwcpError) as raised:
+            await anext(reading)
+        return seen, raised.value.reason
+
+    async with Client(b.nodes[0].url) as client:
+        following = asyncio.create_task(until_error(client.follow_log(LOG)))
+        await asyncio.sleep(1)
+        await produce_unknown(a)
+
+        assert following.result() == (entries(1, 10), "UnknownSchema")
+        assert await until_error(client.read_log(LOG)) == following.result()
