@@ -11,7 +11,7 @@ from tests.harness.repository import ROOT
 
 
 async def run_raft_tests(urls, isolate, **faults):
-    """`isolate` takes all regions that are cut off from now on, and each other fault one region."""
+    """`isolate` takes all regions that are cut off from now on; other faults a region or log."""
     isolated = set()
 
     async def cause(request):

@@ -229,3 +229,61 @@ func TestEntriesBelowALoadedSnapshotAreNotShipped(t *testing.T) {
 		check(t, err)
 	}
 }
+
+func TestALostTopicIsNoTakeover(t *testing.T) {
+	t.Parallel()
+	east := bootstrap(t, "east")
+	east.write(3, 10)
+	if !fault(t, "delete", logOf(t)) {
+		t.Skip("the harness cannot delete east's topic")
+	}
+
+	index := east.commit(3, 10)
+
+	eventually(t, "the refusal", func() bool { return dwcp.Reason(east.confirm(index, time.Second)) == "NotOrigin" })
+	for _, v := range east.voters {
+		check(t, context.Cause(v.shipping))
+	}
+	east.stop()
+	east.config.Epoch = must(client("east").Promote(t.Context(), logOf(t), dwcp.PromoteOptions{DryRun: true})).Epoch
+	east.start()
+	east.commit(3, 10)
+	promote(t, "east")
+	confirmed := east.write(1, 10)
+	takeOver(t, "west").expect(confirmed)
+	east.expectSuperseded()
+}
+
+func TestARehearsalLeavesTheLogAlone(t *testing.T) {
+	t.Parallel()
+	east := bootstrap(t, "east")
+	for _, region := range []string{"west", "east"} {
+		confirmed := east.write(3, 10)
+		must(client("east").ReplicateLog(t.Context(), logOf(t), nil, dwcp.LogOptions{Failover: true, Wait: dwcp.WaitAll}))
+		trial := newCluster(t, region)
+		for _, v := range trial.voters {
+			check(t, Rehearse(t.Context(), trial.config, newService(), v.stores, v.transport, trial.members))
+		}
+		trial.start()
+		trial.expect(confirmed)
+		expectError(t, trial.confirm(trial.commit(3, 10), patience), ErrRehearsal)
+		trial.compact()
+		check(t, context.Cause(trial.leader().shipping))
+	}
+	follow(t, "south").expect(t, east.write(3, 10))
+}
+
+func TestRestorePassesAnEmptySnapshot(t *testing.T) {
+	t.Parallel()
+	east := bootstrap(t, "east")
+	east.write(3, 10)
+	east.compact()
+	awaitLog(t, "east", "the trim", func(log dwcp.LogSummary) bool { return log.FirstIndex > log.LastIndex })
+	confirmed := east.write(3, 10)
+	log := must(client("east").DescribeLog(t.Context(), logOf(t)))
+	slip := dwcp.SnapshotOptions{Index: log.LastIndex, Term: log.LastTerm, Trim: true}
+
+	must(client("east").StoreSnapshot(t.Context(), logOf(t), strings.NewReader(""), slip))
+
+	takeOver(t, "west").expect(confirmed)
+}

@@ -25,6 +25,9 @@ const (
 	// A cluster that is restored in epoch 2 counts its terms from 2,000,000,000. So Raft itself
 	// stores the epoch and tells new voters, and no election of an older cluster catches up.
 	termsPerEpoch = 1_000_000_000
+
+	// No log reaches this epoch, so no node would take a write from a rehearsal.
+	rehearsalEpoch = 1_000_000
 )
 
 var (
@@ -32,6 +35,8 @@ var (
 	ErrSuperseded = errors.New("dwcpraft: the log was taken over: stop this cluster")
 	// ErrDiverged means that another cluster has written the log.
 	ErrDiverged = errors.New("dwcpraft: the log has entries that this cluster lacks: use Restore, or another log")
+	// ErrRehearsal is what [Raft.Confirm] returns in a cluster that [Rehearse] has made.
+	ErrRehearsal = errors.New("dwcpraft: this cluster is a rehearsal, and ships nothing")
 )
 
 // Config needs Client and Log.
@@ -41,6 +46,10 @@ type Config struct {
 	Regions []string     // targets; nil means those named before, or else all
 	Wait    dwcp.Wait    // how many of them [Raft.Confirm] waits for; default: one
 	Logger  *slog.Logger // for failures that are retried; default: slog's
+
+	// Epoch lets a cluster keep its stores after a Promote in its own region has repaired the log.
+	// Give that takeover's epoch, and restore no other cluster in it.
+	Epoch uint64
 }
 
 // Stores are those of one Raft server.
@@ -113,6 +122,13 @@ func (c Config) describe(ctx context.Context) (dwcp.LogSummary, error) {
 	return c.Client.DescribeLog(ctx, c.Log)
 }
 
+func (c Config) region(ctx context.Context) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	federation, err := c.Client.Federation(ctx)
+	return federation.Region, err
+}
+
 // Ship copies commands and snapshots whenever this server leads. Run it once on every server.
 // It returns [ErrSuperseded], [ErrDiverged], [raft.ErrRaftShutdown] or the error of ctx, and
 // retries after all others.
@@ -143,6 +159,8 @@ func (r *Raft) Confirm(ctx context.Context, index uint64) error {
 		switch {
 		case index <= now.confirmed:
 			return nil
+		case r.isRehearsal():
+			return ErrRehearsal
 		case now.hasEnded:
 			return now.failure
 		case r.State() != raft.Leader:
@@ -154,7 +172,9 @@ func (r *Raft) Confirm(ctx context.Context, index uint64) error {
 	}
 }
 
-func (r *Raft) epoch() uint64 { return max(1, r.CurrentTerm()/termsPerEpoch) }
+func (r *Raft) epoch() uint64 { return max(1, r.config.Epoch, r.CurrentTerm()/termsPerEpoch) }
+
+func (r *Raft) isRehearsal() bool { return r.epoch() >= rehearsalEpoch }
 
 func (r *Raft) observe() (progress, <-chan struct{}) {
 	r.mutex.Lock()

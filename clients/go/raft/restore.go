@@ -1,10 +1,12 @@
 package dwcpraft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 
 	"example.com/dwcp"
 	"github.com/hashicorp/raft"
@@ -21,6 +23,16 @@ var errLogChanged = errors.New("dwcpraft: the log changed during the restore: re
 // It replays the log into an empty FSM and stores that as Raft's snapshot. As with
 // [raft.RecoverCluster], discard this FSM and give [NewRaft] a new one.
 func Restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, transport raft.Transport, members raft.Configuration) error {
+	return restore(ctx, config, fsm, stores, transport, members, false)
+}
+
+// Rehearse is [Restore] for a trial cluster. It needs no Promote, and reads the copy in any region.
+// The cluster never ships, also after a restart, so it cannot disturb the one that writes the log.
+func Rehearse(ctx context.Context, config Config, fsm raft.FSM, stores Stores, transport raft.Transport, members raft.Configuration) error {
+	return restore(ctx, config, fsm, stores, transport, members, true)
+}
+
+func restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, transport raft.Transport, members raft.Configuration, isRehearsal bool) error {
 	if err := config.check(); err != nil {
 		return err
 	}
@@ -32,8 +44,18 @@ func Restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, tr
 	} else if hasState {
 		return fmt.Errorf("dwcpraft: Restore needs empty stores: %w", raft.ErrCantBootstrap)
 	}
-	log, err := describeOwnLog(ctx, config)
+	log, err := config.describe(ctx)
 	if err != nil {
+		return err
+	}
+	if record := log.Incomplete; record != nil {
+		const remedy = "upgrade the nodes, or call Promote with Force"
+		return fmt.Errorf("dwcpraft: %s has an %w at offset %d: %s", record.Topic, dwcp.ErrUnknownSchema, record.Offset, remedy)
+	}
+	epoch := log.Epoch
+	if isRehearsal {
+		epoch = rehearsalEpoch
+	} else if err := checkOrigin(ctx, config, log); err != nil {
 		return err
 	}
 	if err := replay(ctx, config, log, fsm); err != nil {
@@ -45,7 +67,7 @@ func Restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, tr
 	}
 	defer snapshot.Release()
 	// The term goes first: a snapshot alone would start a cluster in the wrong epoch.
-	if err := stores.Stable.SetUint64([]byte(currentTermKey), max(log.Epoch*termsPerEpoch, log.LeaderTerm)); err != nil {
+	if err := stores.Stable.SetUint64([]byte(currentTermKey), max(epoch*termsPerEpoch, log.LeaderTerm)); err != nil {
 		return err
 	}
 	index := max(1, log.LastIndex) // even an empty cluster has its configuration at 1
@@ -59,26 +81,28 @@ func Restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, tr
 	return sink.Close()
 }
 
-func describeOwnLog(ctx context.Context, config Config) (dwcp.LogSummary, error) {
-	federation, err := config.Client.Federation(ctx)
-	if err != nil {
-		return dwcp.LogSummary{}, err
+func checkOrigin(ctx context.Context, config Config, log dwcp.LogSummary) error {
+	region, err := config.region(ctx)
+	if err == nil && (log.Origin != region || log.SupersededBy != nil) {
+		err = fmt.Errorf("dwcpraft: %s is not the origin of %q: call Promote first, or Rehearse", region, config.Log)
 	}
-	log, err := config.describe(ctx)
-	if err == nil && (log.Origin != federation.Region || log.SupersededBy != nil) {
-		err = fmt.Errorf("dwcpraft: %s is not the origin of %q: call Promote first", federation.Region, config.Log)
-	}
-	return log, err
+	return err
 }
 
 // replay brings an FSM to the log's LastIndex. Servers that were restored earlier may be adding to it.
 func replay(ctx context.Context, config Config, log dwcp.LogSummary, fsm raft.FSM) error {
 	next := uint64(1)
-	if log.Snapshot != nil {
-		if err := loadSnapshot(ctx, config, *log.Snapshot, fsm); err != nil {
+	start := log.Snapshot
+	if covered := log.Covered; covered != nil && !covered.HasGap {
+		start = covered.Snapshot // the entries give the state, even if the empty snapshot is a slip
+	} else if covered != nil {
+		cmp.Or(config.Logger, slog.Default()).Warn("restoring from an empty snapshot", "log", config.Log)
+	}
+	if start != nil {
+		if err := loadSnapshot(ctx, config, *start, fsm); err != nil {
 			return err
 		}
-		next = log.Snapshot.Index + 1
+		next = start.Index + 1
 	}
 	for next <= log.LastIndex {
 		page, err := config.Client.ReadLog(ctx, "", config.Log, next)
@@ -100,6 +124,10 @@ func replay(ctx context.Context, config Config, log dwcp.LogSummary, fsm raft.FS
 
 func loadSnapshot(ctx context.Context, config Config, expected dwcp.LogSnapshot, fsm raft.FSM) error {
 	snapshot, err := config.Client.OpenSnapshot(ctx, config.Log)
+	if err == nil && snapshot.Bytes == 0 && snapshot.LogSnapshot != expected { // it covers the expected one
+		snapshot.Close()
+		snapshot, err = config.Client.OpenSnapshotAt(ctx, config.Log, expected.Index)
+	}
 	if err != nil {
 		return err
 	}

@@ -24,6 +24,7 @@ type shipper struct {
 	server    *Raft
 	isAligned bool // `shipped` is known to fit the end of the log
 	lookedAt  time.Time
+	region    string // the cluster's own, once it is known
 }
 
 func (s *shipper) run(ctx context.Context) error {
@@ -31,8 +32,8 @@ func (s *shipper) run(ctx context.Context) error {
 	for {
 		before := s.shipped
 		err := s.step(ctx)
-		if dwcp.Reason(err) == "NotOrigin" {
-			err = fmt.Errorf("%w: %w", ErrSuperseded, err)
+		if dwcp.Reason(err) == "NotOrigin" { // also the answer if the log's topic is lost
+			err = errors.Join(s.lookForTakeover(ctx), err)
 		}
 		s.hasEnded = ctx.Err() != nil || isFinal(err)
 		s.failure = cmp.Or(context.Cause(ctx), err, s.failure)
@@ -63,6 +64,8 @@ func (s *shipper) step(ctx context.Context) error {
 	switch {
 	case state == raft.Shutdown: // as after its removal from the cluster
 		return raft.ErrRaftShutdown
+	case s.server.isRehearsal():
+		return nil
 	case state == raft.Leader && !s.isAligned:
 		return s.align(ctx)
 	case state == raft.Leader && s.confirmed < s.server.CommitIndex():
@@ -71,19 +74,6 @@ func (s *shipper) step(ctx context.Context) error {
 		return s.lookForTakeover(ctx)
 	}
 	return nil
-}
-
-func (s *shipper) lookForTakeover(ctx context.Context) error {
-	s.lookedAt = time.Now()
-	log, err := s.server.config.describe(ctx)
-	if dwcp.Reason(err) == "NotFound" {
-		return nil
-	}
-	latest := cmp.Or(log.SupersededBy, &dwcp.LogEpoch{Epoch: log.Epoch, Origin: log.Origin})
-	if log.SupersededBy != nil || log.Epoch > s.server.epoch() || log.Stranded != nil && log.Stranded.Epoch == s.server.epoch() {
-		return fmt.Errorf("%w: %s began epoch %d", ErrSuperseded, latest.Origin, latest.Epoch)
-	}
-	return err
 }
 
 // align finds where to continue: another leader, or a call without an answer, may have added entries.

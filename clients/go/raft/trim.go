@@ -49,7 +49,7 @@ func (r *Raft) trim(ctx context.Context, storedIndex uint64) (uint64, error) {
 // upload does nothing if the log has a snapshot that is as new. Another server's may have other bytes.
 func (r *Raft) upload(ctx context.Context, snapshot raft.SnapshotMeta) error {
 	log, err := r.config.describe(ctx)
-	if err != nil || log.Snapshot != nil && log.Snapshot.Index >= snapshot.Index {
+	if err != nil || log.Snapshot != nil && !replaces(snapshot, *log.Snapshot) {
 		return err
 	}
 	meta, data, err := r.source.SnapshotStore.Open(snapshot.ID)
@@ -63,4 +63,8 @@ func (r *Raft) upload(ctx context.Context, snapshot raft.SnapshotMeta) error {
 		r.config.Logger.Warn("the log keeps growing", "error", result.TrimError)
 	}
 	return err
+}
+
+func replaces(ours raft.SnapshotMeta, stored dwcp.LogSnapshot) bool {
+	return ours.Index > stored.Index || ours.Index == stored.Index && ours.Size > 0 && stored.Bytes == 0
 }

@@ -10,4 +10,8 @@ async def test_go_raft_adapter(world):
             await world.cut(region)
         await world.heal(without=isolated)
 
-    await run_raft_tests({region.name: region.url for region in world.regions}, isolate)
+    async def delete(log):
+        world.east.cluster.delete(f"dwcp.wal.{log}")
+
+    urls = {region.name: region.url for region in world.regions}
+    await run_raft_tests(urls, isolate, delete=delete)
