@@ -109,7 +109,10 @@ async def _end_undecided(
     async with KafkaLog(client) as log:
         undecided = await read_undecided(log, transactional_id)
         if not undecided:
-            remedy = "it has no undecided transaction that this login may read: see `dwcp status`"
+            remedy = (
+                "Kafka lists no undecided transaction of it that this login may read. Before "
+                "Kafka 3.0 it lists none: see docs/state/log-trouble.md"
+            )
             raise ConfigError("--transactional-id", transactional_id, remedy)
         path = _save(undecided)
         await end_undecided(log, undecided, outcome)

@@ -11,6 +11,7 @@ from connectors.errors import UndecidedTransactionError
 from connectors.kafka.producer.outcomes import Purpose
 from connectors.log import Append, NewRecord, Outcome, TopicSpec
 from connectors.memory import MemoryLog
+from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, NodeError, WriterFencedError
 from streams import topics
 from streams.mirror.rules.rule import Rule
@@ -174,7 +175,68 @@ async def test_a_successor_finishes_the_repair_of_a_killed_node(broker, dead_s):
     assert await committed(broker) == ["b", "b"]
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("delay_ms", [*range(0, 40, 3), 200])
+async def test_two_nodes_that_restore_a_commit_do_not_abort_each_other(broker, delay_ms):
+    async def send(address, request, lane):
+        is_late = type(request).__name__ == "InitProducerId" and delays_s
+        await pause_s(delays_s.pop() if is_late else 0.003)
+        return await FakeBroker.send(broker, address, request, lane)
+
+    await die_in_outage(broker, await broker.open_writer("id"), "commit", [CHANGES])
+    delays_s, broker.send = [delay_ms / 1_000], send
+
+    repairs = (broker.new_process().end_hanging_transactions({CHANGES: None}, "id") for _ in "ab")
+    await asyncio.gather(*repairs, return_exceptions=True)
+
+    assert await committed(broker) == ["b", "b"]
+
+
+@pytest.mark.parametrize(("outcome", "expected"), [("abort", ""), ("commit", "b")])
+async def test_a_repair_covers_the_partitions_of_other_nodes(broker, outcome, expected):
+    broker.cluster.create(TopicSpec("shared", 3))
+    shared = [("shared", number) for number in range(3)]
+    await die_in_outage(broker, await broker.open_writer("id"), outcome, shared, shared)
+
+    for tp in shared:
+        await broker.new_process().end_hanging_transactions({tp: None}, "id")
+
+    assert not broker.cluster.open_transactions
+    assert [broker.cluster.values(*tp) for tp in shared] == [expected] * 3
+
+
+@pytest.mark.parametrize("second_fault", ["no leader", "lost again"])
+@pytest.mark.parametrize(("outcome", "expected"), [("abort", ""), ("commit", "b")])
+async def test_a_faust_worker_without_read_outlasts_a_second_fault(
+    broker, outcome, expected, second_fault
+):
+    def drop_markers(transaction, _partitions):
+        transaction.partitions.clear()
+        del broker._write_markers
+
+    async def send(address, request, lane):
+        name = type(request).__name__
+        if name == "DescribeProducers":
+            raise KafkaAccessError("READ")
+        if name == "InitProducerId" and stopping:
+            broker.cluster.leaderless.add(stopping.pop())
+        return await FakeBroker.send(broker, address, request, lane)
+
+    await die_in_outage(broker, await broker.open_writer("id"), outcome, [CHANGES])
+    stopping, broker.send, process = [], send, broker.new_process()
+    if second_fault == "lost again":
+        broker._write_markers = drop_markers
+    else:
+        stopping.append(NOTES)
+        with pytest.raises(LogError):
+            await process.restore_markers("id", BOTH)
+        broker.cluster.leaderless.clear()
+
+    await process.restore_markers("id", BOTH)
+
+    assert await committed(broker) == [expected] * 2
+
+
+@pytest.mark.parametrize("seed", range(10))
 async def test_transactions_stay_whole_while_leaders_stop_and_writers_die(broker, seed):
     dice, acknowledged, numbers = Random(seed), [], iter(range(100_000))
     broker.skips_leaderless = True

@@ -148,6 +148,7 @@ async def test_all_that_waits_takes_one_transaction(broker, node):
 
 async def test_a_lone_append_needs_no_question_about_its_owner(broker, node):
     await node.write(2, "c")
+    await pause_s(0.1)
 
     assert broker.requests == dict.fromkeys(
         ("ListOffsets", "AddPartitionsToTxn", "Produce", "EndTxn"), 1

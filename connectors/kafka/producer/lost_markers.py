@@ -14,7 +14,7 @@ import contextlib
 import weakref
 from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aiokafka.client import CoordinationType
 
@@ -35,10 +35,13 @@ from connectors.kafka.producer.outcomes import (
     Purpose,
     TransactionState,
 )
-from connectors.kafka.producer.transactions import ONGOING_S, Transactions
+from connectors.kafka.producer.transactions import Transactions
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.log import OpenTransaction, Outcome, TopicPartition, Undecided
 from schemas.access_errors import KafkaAccessError
+from schemas.errors import LogError
+
+ONGOING_S: Final = 0.5  # for an open transaction to end by itself
 
 CommittedEnds = Mapping[TopicPartition, int | None]
 
@@ -98,7 +101,7 @@ class LostMarkers:
         """See `Log.end_hanging_transactions`."""
         ours: list[OpenTransaction] = []
         for producer in await self._producers(ends, id_prefix):
-            await self._end(producer)
+            await self._end(await self._with_siblings(producer, ends))
             ours += producer.transactions
         left = sorted(await self._still_open(ours), key=lambda t: t.first_offset, reverse=True)
         return {transaction.tp: transaction.first_offset for transaction in left}
@@ -153,11 +156,24 @@ class LostMarkers:
         is_commit = last is not None and last.state is TransactionState.COMPLETE_COMMIT
         purpose = Purpose.COMMIT_MARKERS if is_commit else Purpose.OTHER
         async with self._id_locks[name], self._fencing(name, purpose) as producer:
+            described = self._described_outcome(name, last)
+            self._repeated[name] = (producer, described)  # the coordinator has forgotten it now
             held = await held_back(self._cluster, partitions)  # the fenced owner may have written
-            outcome = await self._last_outcome(producer, last, held, has_committed=has_committed)
-            self._repeated[name] = (producer, outcome)
+            hanging = None
+            with contextlib.suppress(KafkaAccessError):
+                hanging = await producer.hanging(held)
+            outcome = self._outcomes.of(hanging[0]) if hanging else described
+            if outcome is Outcome.UNKNOWN and not has_committed:
+                outcome = Outcome.ABORT
             if outcome is not Outcome.UNKNOWN:
+                self._repeated[name] = (producer, outcome)
                 await self._write_unseen(producer, held, outcome, group)
+                still_open = await self._still_open(hanging or ())
+                await producer.end_hanging(dict.fromkeys(still_open, outcome))
+            elif hanging:
+                raise Undecided(name, hanging[0]).error()
+            elif hanging is None and last is not None:
+                await self._await_ends(held)
 
     async def _write_unseen(
         self,
@@ -166,45 +182,21 @@ class LostMarkers:
         outcome: Outcome,
         group: str,
     ) -> None:
-        """Write markers until nothing has happened meanwhile that could have lost them."""
-
-        async def disruptions() -> tuple[int, list[int]]:
-            bounds = all_or_raise(await partition_offsets(self._cluster, partitions))
-            leader_epochs = [bounds[tp].leader_epoch for tp in partitions]
-            return producer.cluster.connections.break_count, leader_epochs
-
-        before = None
-        while before != (current := await disruptions()):
-            before = current
+        """Write markers until each partition has grown, under one leader and connection."""
+        connections = producer.cluster.connections
+        while True:
+            break_count = connections.break_count
+            before = all_or_raise(await partition_offsets(self._cluster, partitions))
             await producer.write_markers(partitions, outcome, group)
             await self._last_description(producer.name)
-
-    async def _last_outcome(
-        self,
-        producer: Transactions,
-        last: Description | None,
-        held: Mapping[TopicPartition, range],
-        *,
-        has_committed: bool,
-    ) -> Outcome:
-        """`last` was asked for before `producer` was started. UNKNOWN if no records need it."""
-        try:
-            hanging = await producer.hanging(held)
-        except KafkaAccessError:
-            hanging = None
-        if hanging:
-            outcome = self._outcomes.of(hanging[0])
-        else:
-            outcome = self._described_outcome(producer.name, last)
-        if outcome is not Outcome.UNKNOWN:
-            return outcome
-        if not has_committed:
-            return Outcome.ABORT
-        if hanging:
-            raise Undecided(producer.name, hanging[0]).error()
-        if hanging is None and last is not None:
-            await self._await_ends(held)
-        return outcome
+            await asyncio.sleep(RETRY_S if partitions else 0)
+            after = all_or_raise(await partition_offsets(self._cluster, partitions))
+            if break_count == connections.break_count and all(
+                after[tp].leader_epoch == bounds.leader_epoch
+                and after[tp].high_watermark > bounds.high_watermark
+                for tp, bounds in before.items()
+            ):
+                return
 
     def _described_outcome(self, name: str, last: Description | None) -> Outcome:
         if last is None:
@@ -279,6 +271,25 @@ class LostMarkers:
             else:
                 outcomes[transaction] = await self._judge(transaction, ends[transaction.tp])
         return _Producer(name, transactions, outcomes)
+
+    async def _with_siblings(self, producer: _Producer, ends: CommittedEnds) -> _Producer:
+        """Add what hangs in its topics' other partitions: a repair erases the proof for those."""
+        outcomes = dict(producer.outcomes)
+        producer_id = producer.transactions[0].producer_id
+        topics = {t.tp[0] for t in outcomes if ends[t.tp] is None}
+        if producer.writer is not None or not topics:
+            return producer
+        metadata = await self._cluster.refresh(topics)
+        others = {(topic, number) for topic in topics for number in metadata[topic].partitions}
+        reachable = [
+            tp for tp in others - ends.keys() if not isinstance(self._cluster.leader(tp), LogError)
+        ]
+        with contextlib.suppress(LogError):
+            transactions = await open_transactions(self._cluster, reachable)
+            if siblings := [t for t in transactions if t.producer_id == producer_id]:
+                described = await self._described(producer.name, siblings, dict.fromkeys(others))
+                outcomes |= described.outcomes
+        return producer._replace(outcomes=outcomes)
 
     async def _end(self, producer: _Producer) -> None:
         """Write the markers of the transactions whose outcomes are known."""

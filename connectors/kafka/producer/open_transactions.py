@@ -49,6 +49,13 @@ async def open_transactions(
     cluster: Cluster, partitions: Collection[TopicPartition]
 ) -> list[OpenTransaction]:
     """Return those of all producers; raises `LogError`. If there are any, it needs READ."""
+    return await _open_within(cluster, await held_back(cluster, partitions))
+
+
+async def _open_within(
+    cluster: Cluster, hidden: Mapping[TopicPartition, range]
+) -> list[OpenTransaction]:
+    """Return at least the open transactions that begin within these offsets."""
 
     async def ask(
         address: Address, leaders: Leaders
@@ -70,7 +77,6 @@ async def open_transactions(
                 results[tp] = leader_error(tp, broker_error(code)) if code else transactions
         return results
 
-    hidden = await held_back(cluster, partitions)
     by_partition: dict[TopicPartition, list[OpenTransaction]] = all_or_raise(
         await ask_leaders(cluster, hidden, ask)
     )
@@ -100,9 +106,9 @@ async def missing_markers(
             elif stable < waiting[tp]:
                 behind_others.append(tp)
         with contextlib.suppress(LogError):  # without READ, the others' transactions must end
-            starts = {
-                (t.tp, t.first_offset) for t in await open_transactions(cluster, behind_others)
-            }
+            hidden = await held_back(cluster, behind_others)
+            ours = {tp: range(waiting[tp], offsets.stop) for tp, offsets in hidden.items()}
+            starts = {(t.tp, t.first_offset) for t in await _open_within(cluster, ours)}
             for tp in behind_others:
                 if (tp, waiting[tp]) not in starts:
                     del waiting[tp]

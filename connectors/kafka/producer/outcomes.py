@@ -87,6 +87,11 @@ class Description(NamedTuple):
     purpose: Purpose
 
     @property
+    def is_about_to_restore(self) -> bool:
+        """Whether the id was taken to restore a commit marker, which has not begun yet."""
+        return self.state is TransactionState.EMPTY and self.purpose is Purpose.COMMIT_MARKERS
+
+    @property
     def is_restoring_commit(self) -> bool:
         """Whether an empty transaction is open, whose abort would lose committed records."""
         return self.state is TransactionState.ONGOING and self.purpose is Purpose.COMMIT_MARKERS

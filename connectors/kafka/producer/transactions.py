@@ -35,6 +35,7 @@ from aiokafka.protocol.transaction import AddOffsetsToTxnRequest
 from connectors.errors import NoTransactionsError
 from connectors.kafka.cluster import RETRY_S, Cluster
 from connectors.kafka.connections import FAILURES, Address, Lane, shared_task
+from connectors.kafka.consumer.offsets import last_stable_offsets
 from connectors.kafka.errors import is_transient
 from connectors.kafka.producer.idempotence import IdempotentProducer
 from connectors.kafka.producer.open_transactions import (
@@ -43,7 +44,7 @@ from connectors.kafka.producer.open_transactions import (
     missing_markers,
     open_transactions,
 )
-from connectors.kafka.producer.outcomes import Outcomes, Purpose, TransactionState
+from connectors.kafka.producer.outcomes import Outcomes, Purpose
 from connectors.kafka.producer.producer_errors import partition_error, raise_for_producer
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from connectors.kafka.protocol.requests import AddPartitionsToTxn, EndTxn, InitProducerId, by_topic
@@ -53,12 +54,14 @@ from schemas.errors import LogError, LogUnavailableError
 
 log = structlog.get_logger(__name__)
 
-ONGOING_S: Final = 0.5  # for a running producer to end its transaction
+RIVAL_S: Final = 0.25  # for another node's InitProducerId that is already on its way
+RESTORING_S: Final = 2.0  # for another node to restore a commit, once it has taken the id
 BLOCKED_S: Final = 2.0  # for an id's last transaction to end, if there is a spare id
 CLOSE_S: Final = 3.0  # for an empty transaction to commit
 IN_FLIGHT_MAX: Final = 5  # batches of a partition: a broker recognizes no older duplicate
 ROUND_SHARE: Final = 0.05  # of the transaction timeout, for all requests that are in flight at once
 TIMEOUT_MAX_MS: Final = 900_000  # Kafka's default transaction.max.timeout.ms
+LOOK_S: Final = 0.02  # after EndTxn was sent; see `_look_for_markers`
 WAKE_S: Final = (0.025, 0.07)  # after EndTxn was sent; see `_wake_followers`
 
 
@@ -89,6 +92,7 @@ class Transactions(IdempotentProducer):
         self._has_empty_commit = False  # perhaps open; its abort could lose committed records
         self._purpose = Purpose.RECORDS
         self._unmarked: dict[TopicPartition, int] = {}  # where its last commit's records begin
+        self._looking: asyncio.Future[None] | None = None
         self._committed_ends: dict[TopicPartition, int] = {}
         self._checked: set[TopicPartition] = set()
         self._checked_at_break = 0  # `Connections.break_count` when `_checked` was last emptied
@@ -161,13 +165,15 @@ class Transactions(IdempotentProducer):
                 no writes. Whether the transaction is committed is unknown then.
         """
         if commit:
-            sent_s = asyncio.get_running_loop().time()
+            loop = asyncio.get_running_loop()
+            sent_s = loop.time()
+            self._unmarked = {tp: sent[0].header.base_offset for tp, sent in self.receipts.items()}
+            self._wake_timers.append(loop.call_later(LOOK_S, self._look_for_markers))
             self._outcomes.note_committing(*self._identity)
             await self._end(commit=True)
             self.committed_s = sent_s
             self._outcomes.note_committed(*self._identity)
             for tp, receipts in self.receipts.items():
-                self._unmarked[tp] = receipts[0].header.base_offset
                 self._committed_ends[tp] = receipts[-1].header.next_offset
         else:  # unlike EndTxn, this leaves a trace in the epochs
             request = InitProducerId(self.name, self._granted_ms, *self._identity, {})
@@ -179,6 +185,8 @@ class Transactions(IdempotentProducer):
         Raises:
             UndecidedTransactionError: Nothing proves how one of them ended.
         """
+        if self._looking is not None:
+            await self._looking
         doubtful = await missing_markers(self.cluster, self._unmarked)
         self._unmarked = {}
         self._needs_new_epoch |= bool(doubtful)
@@ -227,6 +235,8 @@ class Transactions(IdempotentProducer):
         self._stop_waking()
         for task in self._waking:
             task.cancel()
+        if self._looking is not None:
+            self._looking.cancel()
         try:
             if self._has_empty_commit and self._coordinator is not None:
                 await self._try_commit(self._coordinator)
@@ -236,6 +246,9 @@ class Transactions(IdempotentProducer):
     async def _restore(self, transactions: Collection[OpenTransaction], outcome: Outcome) -> None:
         partitions = {transaction.tp for transaction in transactions}
         self._watched = {*self._watched, *partitions} if self._watched else ()
+        if outcome is Outcome.COMMIT:  # a rival must fence us before we begin, and not abort us
+            await self._add((), Purpose.COMMIT_MARKERS)
+            await asyncio.sleep(RIVAL_S)
         while tps := [t.tp for t in await self.hanging(partitions) if t in transactions]:
             await self.write_markers(tps, outcome)
             log.warning(
@@ -274,6 +287,16 @@ class Transactions(IdempotentProducer):
             self._wake_timers += (loop.call_later(s, self._wake_followers) for s in WAKE_S)
         await self._coordinate(EndTxn(self.name, *self._identity, commit))
         self._has_empty_commit = False
+
+    def _look_for_markers(self) -> None:
+        """Ask ahead of the next transaction, which then needs no further round trip."""
+
+        async def look(unmarked: dict[TopicPartition, int]) -> None:
+            for tp, stable in (await last_stable_offsets(self.cluster, [*unmarked])).items():
+                if isinstance(stable, int) and stable > unmarked[tp]:
+                    del unmarked[tp]
+
+        self._looking = shared_task(look(self._unmarked))
 
     def _wake_followers(self) -> None:
         """Send the coordinator a request whose answer does not matter.
@@ -367,11 +390,14 @@ class Transactions(IdempotentProducer):
 
     async def _prepare_takeover(self, coordinator: Address) -> None:
         """Taking an id aborts its open transaction, and makes Kafka forget how the last ended."""
-        last = await finish_restoring(self.cluster, coordinator, self.name)
-        self._outcomes.note_description(last)
-        if last and last.state is TransactionState.EMPTY and last.purpose is Purpose.COMMIT_MARKERS:
-            await asyncio.sleep(ONGOING_S)  # another node is about to restore a commit
-            await finish_restoring(self.cluster, coordinator, self.name)
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + RESTORING_S
+        while last := await finish_restoring(self.cluster, coordinator, self.name):
+            self._outcomes.note_description(last)
+            is_ours = (last.producer_id, last.epoch) == self._identity
+            if is_ours or not last.is_about_to_restore or loop.time() > deadline_s:
+                return
+            await asyncio.sleep(RETRY_S)
 
     async def _send(self, address: Address, request: Any, lane: Lane) -> Any:
         try:

@@ -53,6 +53,7 @@ log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 2.0  # longer than a zombie needs to hear from the group that it is out
 TROUBLE_S: Final = 10.0  # between checks whether an operator has decided
+UNDECIDED_S: Final = 1.0  # for the question whether a shared transaction needs an operator
 CLOSE_S: Final = 10.0
 RECOVERIES_MAX: Final = 2  # at once: each has all chunks of its snapshot in memory
 
@@ -299,10 +300,12 @@ class PartitionManager:
     async def _check_shared_transactions(self, number: int) -> None:
         """A recovery would wait for an undecided one, and keep the node from becoming ready."""
         id_prefix = shared_id_prefix(self.view.region)
-        try:
-            undecided = await self.context.log.undecided_transactions([(STATE, number)], id_prefix)
-        except LogError:  # it asks every broker, and the partition may not need the one that failed
-            return
+        undecided = []
+        # It asks every broker, and the partition may not need one that has failed.
+        with contextlib.suppress(LogError, TimeoutError):
+            async with asyncio.timeout(UNDECIDED_S):
+                partitions = [(STATE, number)]
+                undecided = await self.context.log.undecided_transactions(partitions, id_prefix)
         if undecided:
             raise undecided[0].error()
 
