@@ -166,8 +166,8 @@ async def test_a_lost_marker_is_replaced_before_the_opposite_one_can_take_its_pl
     failed = await log.open_writer(f"marker-{retried}")
     with pytest.raises(LogError, match="no checkpoint"):
         await failed.append_some([Append(retried, 0, (), [first])], [], give_up)
+    await failed.transactional.end(commit=False)
     await failed.close()
-    await (await log.open_writer(f"marker-{retried}")).close()
     await until(has_markers, 30, "the markers")
     await site.stop()
     for topic in (*topics, retried):
