@@ -19,6 +19,7 @@ DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
 RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
 PREVIEWS: Final = "previews"  # takes copies of amendments ahead of their changes
 WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
+MOVE_LOOKUPS: Final = "move-lookups"  # says whether it is the target of a guest's move
 MOVE_TUNNELS: Final = "move-tunnels"  # takes guests in a tunnel, units in parts, and holes
 PROBES: Final = "probes"  # counts and drops what a probe's connections bring
 BEHAVIOURS: Final[tuple[str, ...]] = (
@@ -26,6 +27,7 @@ BEHAVIOURS: Final[tuple[str, ...]] = (
     DEFLATED_HEARTBEATS,
     GOSSIP,
     MIRROR_WINDOW_RESTART,
+    MOVE_LOOKUPS,
     MOVE_TUNNELS,
     PREVIEWS,
     PROBES,

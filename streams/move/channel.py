@@ -8,7 +8,7 @@ from streams.move.link.session import MoveLink
 from streams.move.mover import Mover
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
-from transport.messages import MOVE_TUNNELS
+from transport.messages import MOVE_LOOKUPS, MOVE_TUNNELS
 from transport.session.control import MOVE_FLOW
 
 
@@ -28,6 +28,7 @@ class ImageSender(Channel):
         self._link = self._mover.open_link(self._port.peer, self._port.peer_node, submit)
         self._link.transfer_s = self._port.status.control.transfer_s
         self._link.room_bytes = partial(self._port.room_bytes, MOVE_FLOW)
+        self._link.has_lookups = MOVE_LOOKUPS in self._port.session.capabilities
         self._link.has_tunnels = MOVE_TUNNELS in self._port.session.capabilities
 
     def on_message(self, _kind: FrameType, record: Record) -> None:

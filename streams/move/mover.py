@@ -1,7 +1,7 @@
 """All moves of a node: takes orders, runs them side by side, and remembers how they ended.
 
-A move waits only for what it needs: its link, an earlier move of the same guest or to the same
-path, and a place at its target node.
+A move waits only for what it needs: its link, the earlier moves that it depends on, and room at
+its target node.
 """
 
 import asyncio
@@ -28,6 +28,7 @@ from streams.move.link.sessions import Sessions
 from streams.move.model.phases import Phase
 from streams.move.receiver import MoveReceiver
 from streams.move.source.departure import Departure
+from streams.move.source.ordering import Line, Place
 from streams.move.status import MoveOptions, MoveOrder, MoveStatus
 from streams.move.target.arrivals import Arrivals
 
@@ -53,6 +54,7 @@ class Mover:
         self._halves = Halves(folder)
         self._arrivals = Arrivals(folder)
         self._sessions = Sessions()
+        self._line = Line()
         self._moves: dict[str, MoveStatus] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sending: dict[str, SendingMove] = {}
@@ -183,24 +185,28 @@ class Mover:
         return self._turns.setdefault(needed, asyncio.Semaphore(places))
 
     @contextlib.asynccontextmanager
-    async def _admitted(self, move: MoveStatus) -> AsyncIterator[None]:
-        """Wait for the target. A move holds nothing until that is connected."""
-        link = await self._sessions.reach(move)
+    async def _admitted(self, move: MoveStatus, path: Path) -> AsyncIterator[None]:
+        """Wait for the target, and for the move's turn."""
+        assert self._folder is not None, "a path in that folder"
         if move.options.dry_run:
+            link = await self._sessions.reach(move)
             if not link.has_tunnels:
                 raise MoveError(f"{link.node} is too old for a dry run: upgrade that node")
             yield
             return
-        node = move.order.to, link.node
-        places = PARALLEL_MAX if link.has_tunnels else 1  # an older node refuses a ninth image
-        async with self._turn((node, Path(move.order.destination))), self._turn(node, places):
-            self._began_s[move.id] = time.monotonic()
-            yield
+        place = Place(move.order, path, self._folder.resolve() / move.order.destination)
+        with self._line.joined(place):
+            await place.describe()
+            link = await self._sessions.reach(move)
+            await self._line.wait_for_earlier(place, link)
+            async with self._turn((move.order.to, link.node), PARALLEL_MAX):
+                self._began_s[move.id] = time.monotonic()
+                yield
 
     async def _move_image(self, move: MoveStatus, path: Path) -> None:
         with contextlib.closing(SourceImage(path)) as image:  # a wrong name fails at once
             move.size_bytes = image.size_bytes
-        async with self._admitted(move):
+        async with self._admitted(move, path):
             with contextlib.closing(SourceImage(path)) as image:
                 sending = self._sending[move.id] = SendingMove(move, image)
                 if move.options.dry_run:
@@ -214,7 +220,7 @@ class Mover:
         guest = Departure(move, self._folder, self._sessions, note)
         if move.options.dry_run and self._turn(guest.path).locked():
             raise MoveError("the guest is moving already")
-        admitted = self._admitted(move) if note is None else contextlib.nullcontext()
+        admitted = self._admitted(move, guest.path) if note is None else contextlib.nullcontext()
         async with admitted, self._turn(guest.path):
             if guest.path in self._undoing:
                 raise MoveError("the guest's last move is still being undone: free its monitor")

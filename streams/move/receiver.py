@@ -53,6 +53,8 @@ class MoveReceiver:
                 self._arrivals.attach(unit, self, partial(self._answer, move))
             case "message":
                 self._arrivals.put(unit)
+            case "lookup":
+                self._answer(move, is_done=self._arrivals.has_move(unit["text"]))
             case "withdraw":
                 self._arrivals.withdraw(move, partial(self._answer, move))
             case "begin" | "check" | "disk" | "guest" | "go" if incoming is None:

@@ -31,7 +31,9 @@ def released_mover(release):
     ):
         for name in [name for name in sys.modules if name.startswith("streams.move")]:
             del sys.modules[name]
-        return importlib.import_module("streams.move.io.mover").Mover
+        has_io = (release.root / "streams/move/io").exists()
+        name = "streams.move.io.mover" if has_io else "streams.move.mover"
+        return importlib.import_module(name).Mover
 
 
 def blank(path, start=b""):
@@ -103,9 +105,16 @@ class BareGuest:
     async def settings(self):
         """Return what a move must leave as it found it."""
         subjects = ("jobs", "block-exports", "migrate-capabilities", "migrate-parameters")
-        nodes = {node["node-name"] for node in await self.ask("query-named-block-nodes")}
-        disks = [device["inserted"] | {"image": None} for device in await self.ask("query-block")]
+        nodes = {
+            node["node-name"]: node.get("dirty-bitmaps")
+            for node in await self.ask("query-named-block-nodes")
+        }
+        changing = {"image": None, "active": None}
+        disks = [device["inserted"] | changing for device in await self.ask("query-block")]
         return [nodes, disks, *[await self.ask(f"query-{subject}") for subject in subjects]]
+
+    async def serve_nbd(self, socket):
+        await self.ask("nbd-server-start", addr={"type": "unix", "data": {"path": str(socket)}})
 
     async def write(self, offset, byte, length=512):
         """Fill a part of its first disk."""

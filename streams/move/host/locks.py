@@ -66,6 +66,12 @@ def require_unused(descriptor: int, path: Path, owner: int | None = None) -> Non
         raise MoveError(f"{path} is in use by {user}: end that, or use another file")
 
 
+def require_sole_qemu(path: Path, owner: int) -> None:
+    """Like `require_unused`, for an image whose locks `owner` holds itself."""
+    if others := qemus_using(path.stat()) - {owner}:
+        raise MoveError(f"{path} is in use by QEMU process {min(others)}: use another file")
+
+
 def claim(descriptor: int, path: Path, owner: int | None = None) -> None:
     """Lock an image as a writing QEMU does, until it is closed; see `require_unused`."""
     lock_byte(descriptor, _WRITES)

@@ -43,6 +43,7 @@ _IN_ONE_CHUNK: Final = 1 << 2
 _LAST_CHUNK: Final = 1
 _CHUNK_ERROR: Final = 1 << 15
 _READS_AS_ZERO: Final = 1 << 1
+_DIRTY: Final = 1
 _OFFSET_BYTES: Final = 8
 
 _STATUS_BYTES_MAX: Final = 1 << 30
@@ -86,7 +87,11 @@ async def serve(listener: socket.socket, sink: Sink) -> None:
         while True:
             _, _, command, cookie, offset, length = await _read(reader, _REQUEST)
             error = 0
+            content = b""
             match command:
+                case _Command.READ if length <= _BUFFER_BYTES:
+                    # A newer mirror reads a small target, and skips zeros if it finds only those.
+                    content = b"\xff" * length
                 case _Command.WRITE:
                     await sink.write(offset, await reader.readexactly(length))
                 case _Command.WRITE_ZEROES:
@@ -95,7 +100,7 @@ async def serve(listener: socket.socket, sink: Sink) -> None:
                     return
                 case _:
                     error = errno.EINVAL
-            _write(writer, _SIMPLE_REPLY.pack(_SIMPLE_REPLY_MAGIC, error, cookie))
+            _write(writer, _SIMPLE_REPLY.pack(_SIMPLE_REPLY_MAGIC, error, cookie) + content)
 
 
 async def _greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, size: int) -> None:
@@ -111,7 +116,7 @@ async def _greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter, siz
 
 
 class Client:
-    """A connection to an export of the waiting QEMU. It makes one request at a time.
+    """A connection to an export of a QEMU. It makes one request at a time.
 
     Its methods raise `MoveError`.
     """
@@ -119,11 +124,14 @@ class Client:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
+        self._has_bitmap = False
         self.size_bytes = 0
 
-    async def negotiate(self, export: bytes) -> None:
-        """Choose the export."""
-        query = _counted(export) + _WORD.pack(1) + _counted(b"base:allocation")
+    async def negotiate(self, export: bytes, bitmap: str | None) -> None:
+        """Choose the export, and the dirty bitmap that `status` reads, if any."""
+        self._has_bitmap = bitmap is not None
+        context = f"qemu:dirty-bitmap:{bitmap}" if self._has_bitmap else "base:allocation"
+        query = _counted(export) + _WORD.pack(1) + _counted(context.encode())
         async with _answering():
             await _read(self._reader, _GREETING)
             _write(self._writer, _WORD.pack(_FIXED_WITHOUT_PADDING))
@@ -151,12 +159,18 @@ class Client:
 
     async def data_ranges(self, offset: int, end: int) -> AsyncIterator[range]:
         """Yield the parts that are not known to read as zeros."""
+        async for part, has_data in self.status(offset, end):
+            if has_data:
+                yield part
+
+    async def status(self, offset: int, end: int) -> AsyncIterator[tuple[range, bool]]:
+        """Yield each part, and whether it is dirty or, without a bitmap, may hold data."""
         while offset < end:
             asked = min(end - offset, _STATUS_BYTES_MAX)
             chunk = await self._request(_Command.BLOCK_STATUS, offset, asked)
             for length, state in _DESCRIPTOR.iter_unpack(chunk[_WORD.size :]):
-                if not state & _READS_AS_ZERO:
-                    yield range(offset, min(offset + length, end))
+                is_marked = state & _DIRTY if self._has_bitmap else not state & _READS_AS_ZERO
+                yield range(offset, min(offset + length, end)), bool(is_marked)
                 offset += length
 
     def _send_option(self, option: _Option, body: bytes) -> None:
@@ -168,7 +182,7 @@ class Client:
             _, _, kind, length = await _read(self._reader, _OPTION_REPLY)
             text = await self._reader.readexactly(length)
             if kind & _OPTION_ERROR:
-                raise MoveError(f"the waiting QEMU refused NBD's {option.name}: {text!r}")
+                raise MoveError(f"QEMU refused NBD's {option.name}: {text!r}")
             if kind == _ACK:
                 return
 
@@ -180,7 +194,7 @@ class Client:
             _write(self._writer, header + content)
             error, payload = await self._reply()
         if error:
-            raise MoveError(f"a disk of the waiting QEMU failed: {os.strerror(error)}")
+            raise MoveError(f"a disk of QEMU failed: {os.strerror(error)}")
         return payload
 
     async def _reply(self) -> tuple[int, bytes]:
@@ -201,12 +215,12 @@ class Client:
 
 
 @contextlib.asynccontextmanager
-async def connect(path: Path, export: str) -> AsyncIterator[Client]:
+async def connect(path: Path, export: str, bitmap: str | None = None) -> AsyncIterator[Client]:
     """Open an export."""
     reader, writer = await asyncio.open_unix_connection(path, limit=_BUFFER_BYTES)
     try:
         client = Client(reader, writer)
-        await client.negotiate(export.encode())
+        await client.negotiate(export.encode(), bitmap)
         yield client
         _write(writer, _REQUEST.pack(_REQUEST_MAGIC, 0, _Command.DISCONNECT, 0, 0, 0))
         async with _answering():
@@ -218,10 +232,10 @@ async def connect(path: Path, export: str) -> AsyncIterator[Client]:
 @contextlib.asynccontextmanager
 async def _answering() -> AsyncIterator[None]:
     try:
-        async with qmp.deadline("a disk of the waiting QEMU did not answer", qmp.STREAM_SILENT_S):
+        async with qmp.deadline("a disk of QEMU did not answer", qmp.STREAM_SILENT_S):
             yield
     except (EOFError, ConnectionError) as error:
-        raise qmp.GuestGoneError("the waiting QEMU ended") from error
+        raise qmp.GuestGoneError("QEMU ended") from error
 
 
 async def _read(reader: asyncio.StreamReader, layout: struct.Struct) -> tuple[int, ...]:

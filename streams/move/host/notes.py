@@ -24,10 +24,12 @@ class Note(BaseModel):
     """One guest's move. The defaults stand for a note of a release before 0.5.0.
 
     Attributes:
-        node: The one that was asked. No other knows whether the guest runs there.
+        node: The one that was asked. No other knows whether the guest runs there. 0.5.0 noted it
+            without its suffix.
         is_given: The guest is the target's.
         has_migrated: QEMU may have been told to migrate.
         has_mirrors: It may have been told to copy disks.
+        has_views: It may have been told to track and export disks that are not copied.
         was_running: The guest is to run, wherever it ends up.
         had_auto_converge: That migration capability before the move.
         had_pause_before_switchover: Likewise; None if the move does not touch it.
@@ -46,6 +48,7 @@ class Note(BaseModel):
     was_running: bool = True
     had_auto_converge: bool = False
     has_mirrors: bool = False
+    has_views: bool = False
     had_pause_before_switchover: bool | None = None
     downtime_limit_ms: int | None = None
     limits: dict[str, Limits] = {}
@@ -55,8 +58,8 @@ class Note(BaseModel):
 
     @property
     def target(self) -> MoveOrder:
-        """The order, bound to that node."""
-        return self.order._replace(node=self.order.node or self.node)
+        """The order, bound to the fullest name of that node."""
+        return self.order._replace(node=max(self.order.node, self.node, key=len))
 
 
 def read_notes(folder: Path) -> Iterator[tuple[str, Note]]:

@@ -1,7 +1,8 @@
-"""Reads the header of a qcow2 image."""
+"""Reads the header of a qcow2 image, and writes an empty one."""
 
 import os
 import struct
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -11,6 +12,12 @@ _NAME_BYTES_MAX: Final = 1_023
 _L1_ENTRY_BYTES: Final = 8
 _L1_BYTES_MAX: Final = 32 << 20
 _CHAIN_MAX: Final = 64
+# Magic, version, cluster bits, size, L1 entries and offset, refcount table's offset and clusters.
+_EMPTY_HEADER: Final = struct.Struct(">4sI12xIQ4xIQQI")
+_EMPTY_VERSION: Final = 2
+_CLUSTER_BITS: Final = 16
+_CLUSTER_BYTES: Final = 1 << _CLUSTER_BITS
+_BYTES_PER_L1_ENTRY: Final = 512 << 20
 
 
 class _Header(NamedTuple):
@@ -28,6 +35,19 @@ def backing_file(descriptor: int) -> str | None:
     size = min(header.backing_file_size, _NAME_BYTES_MAX)
     name = os.pread(descriptor, size, header.backing_file_offset)
     return name.decode(errors="replace") or None
+
+
+def backing_chain(path: Path) -> Iterator[str]:
+    """Yield the backing files below an image, each as the one above names it."""
+    for _ in range(_CHAIN_MAX):
+        if not path.is_file():
+            return
+        with path.open("rb") as image:
+            name = backing_file(image.fileno())
+        if name is None or "\0" in name:
+            return
+        yield name
+        path = path.parent / name
 
 
 def missing_backing_file(path: Path) -> str | None:
@@ -53,6 +73,19 @@ def is_unwritten(descriptor: int) -> bool:
         return False
     size = min(header.l1_size * _L1_ENTRY_BYTES, _L1_BYTES_MAX)
     return not os.pread(descriptor, size, header.l1_table_offset).strip(b"\0")
+
+
+def write_empty(path: Path, size_bytes: int) -> None:
+    """Write an image without data. It has no reference counts, so it may only be read."""
+    l1_entries = size_bytes // _BYTES_PER_L1_ENTRY + 1
+    l1_offset = 2 * _CLUSTER_BYTES
+    header = _EMPTY_HEADER.pack(
+        _MAGIC, _EMPTY_VERSION, _CLUSTER_BITS, size_bytes, l1_entries, l1_offset, _CLUSTER_BYTES, 1
+    )
+    path.unlink(missing_ok=True)
+    with path.open("xb") as image:
+        image.write(header)
+        image.truncate(l1_offset + l1_entries * _L1_ENTRY_BYTES)
 
 
 def _header(descriptor: int) -> _Header | None:

@@ -81,16 +81,17 @@ class Migration(NamedTuple):
         """Tell whether this completed migration had the guest paused at that moment."""
         end = self.moment
         is_within = end.total_ms - self.downtime_ms <= moment.total_ms <= end.total_ms
-        return is_within and (end.setup_ms, end.passes) == (moment.setup_ms, moment.passes + 1)
+        is_last_pass = end.passes - moment.passes in (0, 1)  # QEMU 11 counts none in the pause
+        return is_within and is_last_pass and end.setup_ms == moment.setup_ms
 
     def failure(self) -> MoveError:
         """Return QEMU's reason why it did not complete."""
         return MoveError(f"QEMU's migration ended: {self.error or self.status}")
 
 
-def own_name(move_id: str, number: int) -> str:
+def own_name(move_id: str, part: int | str) -> str:
     """Return a name for something that a move adds to a QEMU."""
-    return f"dwcp-{move_id}-{number}"
+    return f"dwcp-{move_id}-{part}"
 
 
 def is_own(name: str, move_id: str) -> bool:
@@ -245,14 +246,27 @@ class Monitor:
     async def activate_disks(self) -> None:
         """Make a paused guest take its disks after a migration, as `cont` would.
 
-        Until then QEMU holds no image lock, and another migration aborts it. QEMU 7.2 has no
-        command for this, but activates a node that it is asked to export. It then refuses the
-        export, whose name is too long.
+        Until then QEMU holds no image lock, and another migration aborts it.
+        """
+        for node in await self.ask("query-named-block-nodes"):
+            await self.activate(node["node-name"])
+
+    async def activate(self, node: str) -> None:
+        """Activate a node, and those below it.
+
+        QEMU 7.2 has no command for this, but activates a node that it is asked to export. It then
+        refuses the export, whose name is too long.
         """
         export = {"type": "nbd", "id": "dwcp", "name": "-" * (_NBD_NAME_BYTES_MAX + 1)}
-        for node in await self.ask("query-named-block-nodes"):
-            with contextlib.suppress(CommandError):
-                await self.ask("block-export-add", **export, **{"node-name": node["node-name"]})
+        with contextlib.suppress(CommandError):
+            await self.ask("block-export-add", **export, **{"node-name": node})
+
+    async def node_bytes(self, node: str) -> int:
+        """Return the size of a node, or raise `CommandError`."""
+        for found in await self.ask("query-named-block-nodes"):
+            if found["node-name"] == node:
+                return int(found["image"]["virtual-size"])
+        raise CommandError(f"QEMU no longer has the node {node}")
 
 
 @contextlib.asynccontextmanager

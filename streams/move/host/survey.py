@@ -17,11 +17,13 @@ import xxhash
 
 from schemas.errors import MoveError
 from streams.move.host import locks, qcow2
+from streams.move.host.cpu import describe_cpu
 from streams.move.host.qmp import Monitor
 from streams.move.host.tasks import in_thread
-from streams.move.model.disks import FileFacts, Image, Survey, parse_disks
+from streams.move.model.disks import FileFacts, Image, Survey, parse_disks, parse_storages
 from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES
 
+_THREADED_EXPORTS_FROM: Final = 9
 _MARKS_MAX: Final = 4_096
 _BLANK_EXTENTS: Final = 64  # a disk that begins with so many extents of zeros counts as empty
 _LOCAL_FILE_SYSTEMS: Final = frozenset(
@@ -33,7 +35,9 @@ _SAMPLED_PAGES: Final = (*range(64), *(step << power for power in range(5, 28) f
 
 async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None) -> Survey:
     """Describe a QEMU. Raises `MoveError` if a disk's name no longer leads to its file."""
-    disks = parse_disks(await qemu.ask("query-block"))
+    nodes = await qemu.ask("query-named-block-nodes")
+    storages = parse_storages(await qemu.ask("query-blockstats"), nodes)
+    disks = parse_disks(await qemu.ask("query-block"), storages)
     memory = await qemu.ask("query-memory-size-summary")
     for disk in disks:
         for image in disk.images:
@@ -46,6 +50,9 @@ async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None
         machine=await qemu.ask("qom-get", path="/machine", property="type"),
         devices=await _device_types(qemu),
         disks=disks,
+        cpu=await describe_cpu(qemu),
+        migrates_bitmaps=await qemu.has_capability("dirty-bitmaps"),
+        has_fragile_exports=await _has_fragile_exports(qemu),
     )
 
 
@@ -90,10 +97,20 @@ async def digest(name: str) -> bytes:
     return total.digest()
 
 
+def serves_one_host(folder: Path) -> bool:
+    """Tell whether no other host can see a folder."""
+    return _is_local(folder.resolve())
+
+
 def is_blank(descriptor: int) -> bool:
     """Tell whether an image is as `truncate` or `qemu-img create` left it."""
     extents = islice(_allocated_extents(descriptor), _BLANK_EXTENTS)
     return qcow2.is_unwritten(descriptor) or not any(content for _, content in extents)
+
+
+async def _has_fragile_exports(qemu: Monitor) -> bool:
+    version = (await qemu.ask("query-version"))["qemu"]["major"]
+    return version < _THREADED_EXPORTS_FROM and bool(await qemu.ask("query-iothreads"))
 
 
 async def _device_types(qemu: Monitor) -> list[str]:

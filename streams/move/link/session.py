@@ -40,6 +40,7 @@ class MoveLink:
         transfer_s: Forecasts how long so many more bytes take, while the link is the limit.
         room_bytes: Tells how much the session should be given now.
         has_tunnels: The session has the capability `move-tunnels`.
+        has_lookups: Likewise for `move-lookups`.
     """
 
     def __init__(self, node: str, submit: Callable[[bytes], None]) -> None:
@@ -47,6 +48,7 @@ class MoveLink:
         self.transfer_s: Callable[[float], float | None] = lambda _: None
         self.room_bytes: Callable[[], int] = lambda: MOVE_UNIT_BYTES_MAX
         self.has_tunnels = True
+        self.has_lookups = True
         self.outbox = Outbox()
         self._refill: asyncio.TimerHandle | None = None
         self._submit = submit

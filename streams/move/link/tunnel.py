@@ -42,6 +42,7 @@ PENDING_BYTES_MAX: Final = 32 << 20  # before compression
 _PENDING_MAX: Final = 4_096
 _OVERFLOW_BYTES_MAX: Final = 96 << 20  # also what the mirror jobs of four disks have in flight
 _OVERFLOW_AFTER_S: Final = 1.0
+_SAMPLE_SILENT_S: Final = 20.0
 _INLINE_BYTES_MAX: Final = 32 << 10  # for less, a thread costs more than the compression
 _HISTORY_LOG: Final = 26  # a page that was sent within these 64 MiB costs only its changes
 _COMPRESSION: Final[dict[int, int]] = {
@@ -59,6 +60,12 @@ class _Pending:
     reply: asyncio.Future[bytes]
     sent_s: float
     confirmed_before_bytes: int
+
+
+def _silent_s(verb: Verb) -> float:
+    if verb is Verb.SAMPLE:
+        return _SAMPLE_SILENT_S
+    return SILENT_S if verb in (Verb.MEMORY, Verb.END) else DISK_SILENT_S
 
 
 class Tunnel:
@@ -96,7 +103,7 @@ class Tunnel:
             pending = _Pending(
                 body=body,
                 work_bytes=message.length if message.verb is Verb.PATCH else len(message.body),
-                timeout_s=SILENT_S if message.verb in (Verb.MEMORY, Verb.END) else DISK_SILENT_S,
+                timeout_s=_silent_s(message.verb),
                 reply=asyncio.Future(),
                 sent_s=time.monotonic(),
                 confirmed_before_bytes=self._confirmed_bytes,

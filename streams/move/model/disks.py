@@ -5,6 +5,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from enum import Enum, auto
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
 from pydantic import BaseModel
@@ -17,6 +18,7 @@ SHARE_OR_UPGRADE: Final = (
 )
 _RAW: Final = ("raw", "file")  # the second where QEMU was given no format
 _FILE_DRIVERS: Final = ("file", "host_device", "host_cdrom")
+_NETWORK_DRIVERS: Final = ("gluster", "http", "https", "iscsi", "iser", "nbd", "nfs", "rbd", "ssh")
 _PROTOCOL: Final = re.compile(r"[^/:]+:")
 _HOST_BOUND: Final = re.compile(r"\b(unix|localhost|127(\.\d+){3})\b|[\[\"]::1[\]\"]")
 _FLASH: Final = re.compile(r"/machine/\w+\.flash\d")
@@ -45,6 +47,21 @@ class FileFacts(BaseModel):
     sample: list[int] | None = None
 
 
+class Storage(BaseModel):
+    """The node through which QEMU reads and writes an image's bytes, below its format."""
+
+    node: str
+    driver: str
+
+    @property
+    def may_cache(self) -> bool:
+        """Whether a waiting QEMU that reads it too early may keep stale blocks or a stale size."""
+        return self.driver != "nbd"
+
+
+StorageChains = Mapping[str, Sequence[Storage | None]]  # by top node, from the top image down
+
+
 class Image(BaseModel):
     """A disk's top image, or one that it depends on.
 
@@ -54,6 +71,7 @@ class Image(BaseModel):
         facts: None for a network disk, and for a file that the node cannot see.
         may_differ: It is the top image of a read-only disk, and holds data. Seed images are often
             made anew on each host.
+        storage: None for an unknown driver, and from a node of 0.5.0.
     """
 
     name: str
@@ -64,6 +82,7 @@ class Image(BaseModel):
     in_folder: str | None = None
     facts: FileFacts | None = None
     may_differ: bool = False
+    storage: Storage | None = None
 
     @property
     def is_raw(self) -> bool:
@@ -85,6 +104,7 @@ class Disk(BaseModel):
     images: list[Image]
     node: str
     has_snapshots: bool
+    persistent_bitmaps: list[str] = []
 
     @property
     def written_images(self) -> list[Image]:
@@ -105,19 +125,48 @@ class Disk(BaseModel):
         return _FLASH.fullmatch(self.qdev) is not None
 
 
+class Cpu(BaseModel):
+    """A guest's CPU. `words` has the feature bits of x86, by CPUID leaf and register."""
+
+    path: str
+    model: str
+    words: dict[str, int] = {}
+
+    @property
+    def follows_host(self) -> bool:
+        """Whether equal options give other features on other hardware."""
+        return self.model.startswith(("host-", "max-"))
+
+    def covers(self, other: "Cpu") -> bool:
+        """Tell whether this CPU has every feature bit of another."""
+        return not any(bits & ~self.words.get(word, 0) for word, bits in other.words.items())
+
+
 class Survey(BaseModel):
-    """One end's QEMU. `host` changes with each boot of the kernel."""
+    """One end's QEMU. `host` changes with each boot of the kernel.
+
+    Attributes:
+        has_fragile_exports: It has I/O threads, and may abort when a client leaves an NBD export
+            of a disk that one of them serves.
+    """
 
     host: str
     memory_bytes: int | None
     machine: str
     devices: list[str]
     disks: list[Disk]
+    cpu: Cpu | None = None
+    migrates_bitmaps: bool = False
+    has_fragile_exports: bool = False
 
     @property
     def images(self) -> list[Image]:
         """Those of all disks."""
         return [image for disk in self.disks for image in disk.images]
+
+    def may_export_paused(self, disk: Disk) -> bool:
+        """Tell whether an export is safe in a pause, for which virtio-blk leaves its thread."""
+        return not self.has_fragile_exports or disk.qdev.endswith("/virtio-backend")
 
     def disk_to_write(self, name: str) -> Disk:
         """Return the disk with this top image. Raises `MoveError` unless a move may write it."""
@@ -139,7 +188,7 @@ class Action(Enum):
     NONE = auto()  # shared
     COPY = auto()
     COMPARE = auto()  # must be equal already
-    TRUST = auto()  # a node cannot read it
+    SAMPLE = auto()  # must be shared, but only QEMU can read it
     WARN = auto()  # read-only, and of another size
 
 
@@ -152,16 +201,36 @@ class Step(NamedTuple):
     disk: Disk
 
 
-def parse_disks(devices: Sequence[Mapping[str, Any]]) -> list[Disk]:
+def parse_storages(
+    statistics: Sequence[Mapping[str, Any]], nodes: Sequence[Mapping[str, Any]]
+) -> StorageChains:
+    """Read the answers to `query-blockstats` and `query-named-block-nodes`."""
+    drivers = {node["node-name"]: node["drv"] for node in nodes}
+    inserted = [top for top in statistics if "node-name" in top]
+    return {top["node-name"]: [*_parse_chain(top, drivers)] for top in inserted}
+
+
+def parse_disks(
+    devices: Sequence[Mapping[str, Any]], storages: StorageChains = MappingProxyType({})
+) -> list[Disk]:
     """Read the answer to `query-block`. Drives without a medium are left out."""
     return [
         Disk(
             drive=device.get("device", ""),
             qdev=device.get("qdev", ""),
             size_bytes=medium["image"]["virtual-size"],
-            images=[*_parse_images(medium["image"], is_writable=not medium["ro"])],
+            images=[
+                *_parse_images(
+                    medium["image"],
+                    storages.get(medium["node-name"], ()),
+                    is_writable=not medium["ro"],
+                )
+            ],
             node=medium["node-name"],
             has_snapshots="snapshots" in medium["image"],
+            persistent_bitmaps=[
+                bitmap["name"] for bitmap in medium.get("dirty-bitmaps", ()) if bitmap["persistent"]
+            ],
         )
         for device in devices
         if (medium := device.get("inserted"))
@@ -220,7 +289,20 @@ def may_be_one_file(ours: FileFacts, theirs: FileFacts) -> bool:
     return is_as_recent and not (ours.is_local and theirs.is_local)
 
 
-def _parse_images(image: Mapping[str, Any], *, is_writable: bool) -> Iterator[Image]:
+def _parse_chain(top: Mapping[str, Any], drivers: Mapping[str, str]) -> Iterator[Storage | None]:
+    lowest = top
+    while "parent" in lowest:  # QEMU's word here for the node below
+        lowest = lowest["parent"]
+    node = lowest.get("node-name", "")
+    is_known = drivers.get(node) in (*_FILE_DRIVERS, *_NETWORK_DRIVERS)
+    yield Storage(node=node, driver=drivers[node]) if is_known else None
+    if "backing" in top:
+        yield from _parse_chain(top["backing"], drivers)
+
+
+def _parse_images(
+    image: Mapping[str, Any], storages: Sequence[Storage | None], *, is_writable: bool
+) -> Iterator[Image]:
     name = image["filename"]
     image_format = image["format"]
     if name.startswith("json:"):  # opened with options that a file name cannot express
@@ -236,6 +318,7 @@ def _parse_images(image: Mapping[str, Any], *, is_writable: bool) -> Iterator[Im
         is_network=_PROTOCOL.match(name) is not None,
         is_writable=is_writable,
         allocated_bytes=image.get("actual-size", 0),
+        storage=storages[0] if storages else None,
     )
     yield parsed
     details = image.get("format-specific", {}).get("data", {})
@@ -244,7 +327,7 @@ def _parse_images(image: Mapping[str, Any], *, is_writable: bool) -> Iterator[Im
         if data_file not in (None, name):
             yield parsed.model_copy(update={"name": data_file})
     if "backing-image" in image:
-        yield from _parse_images(image["backing-image"], is_writable=False)
+        yield from _parse_images(image["backing-image"], storages[1:], is_writable=False)
 
 
 def _partner(disk: Disk, others: Sequence[Disk]) -> Disk | None:
@@ -316,9 +399,9 @@ def _is_one_file(ours: Image, theirs: Image) -> bool:
 
 def _network_action(ours: Image, theirs: Image, *, is_same_host: bool) -> Action:
     if ours.name == theirs.name and (is_same_host or not _HOST_BOUND.search(ours.name)):
-        return Action.NONE
+        return Action.SAMPLE
     if not ours.is_writable and theirs.is_network:
-        return Action.TRUST
+        return Action.SAMPLE
     raise MoveError(
         f"{ours.name} may not be the target's {theirs.name}: "
         "give both QEMUs the same address, one that leads to the same server from both hosts"
@@ -340,4 +423,4 @@ def _file_action(ours: Image, theirs: Image) -> Action:
     is_emptier = theirs.allocated_bytes < ours.allocated_bytes * _ALLOCATED_SHARE_MIN
     if is_emptier or (ours.is_writable and ours.in_folder is not None):
         raise not_shared(ours, theirs)
-    return Action.TRUST
+    return Action.SAMPLE

@@ -8,6 +8,7 @@ check     As `begin`, but nothing is written                                `is_
 holes     From extent `index` on, `size_bytes` are zeros                    the next requests
 attach    A guest's tunnel uses this session; `size_bytes` replies came     the later replies
 message   `Message` number `index`, compressed; `size_bytes` as before      its reply
+lookup    Is the move `text` this node's? Needs `move-lookups`              `is_done` if so
 go        The guest is the target's: `Handover`                             `Resumed`
 withdraw  The guest stays at the source                                     `is_done`
 ========  ================================================================  ====================
@@ -17,9 +18,10 @@ import struct
 from enum import IntEnum
 from typing import Final, NamedTuple, TypeVar
 
-from pydantic import BaseModel, Field, ValidationError
+from pydantic import BaseModel, Field, NonNegativeInt, ValidationError
 
 from schemas.errors import MoveError
+from streams.move.model.sharing import SAMPLE_BLOCKS_MAX, Hashes
 
 M = TypeVar("M", bound=BaseModel)
 
@@ -44,6 +46,9 @@ class Verb(IntEnum):
     MEMORY = 11  # a part of QEMU's migration stream
     CLOSE = 12  # the disks are whole
     END = 13  # the reply says that QEMU has loaded the guest
+    # Before `END`, and only where the `Survey` has a `Storage` or a `Cpu`: 0.5.0 knows neither.
+    SAMPLE = 14  # `Sample`; `Sampled`
+    FEATURES = 15  # `Features`; those of them that the waiting QEMU's CPU has
 
 
 class Message(NamedTuple):
@@ -92,6 +97,27 @@ class Held(BaseModel):
     """The extents in which a disk of the target may have data: [first, end), ascending."""
 
     extents: list[tuple[int, int]]
+
+
+class Sample(BaseModel):
+    """Blocks of an image in the target's survey, and the size of the source's image."""
+
+    name: str
+    blocks: list[NonNegativeInt] = Field(max_length=SAMPLE_BLOCKS_MAX)
+    end_bytes: int
+
+
+class Sampled(BaseModel):
+    """The blocks that were read in time, or why QEMU let none be read."""
+
+    hashes: Hashes = {}
+    obstacle: str | None = None
+
+
+class Features(BaseModel):
+    """CPU features, as `-cpu` names them."""
+
+    names: list[str] = Field(max_length=4_096)
 
 
 class Handover(BaseModel):

@@ -13,6 +13,7 @@ from streams.move.host.tasks import in_thread
 from streams.move.link.tunnel import Tunnel
 from streams.move.model.disks import (
     Action,
+    Cpu,
     Disk,
     FileFacts,
     Image,
@@ -46,17 +47,22 @@ class Copy(NamedTuple):
 
 
 class Agreement:
-    """The disks of one move. Its methods raise `MoveError` if the guest cannot arrive."""
+    """The disks of one move. Its methods raise `MoveError` if the guest cannot arrive.
+
+    Attributes:
+        unproven: The images that must be shared, for which the hosts have no proof of that.
+    """
 
     def __init__(self, move: MoveStatus, tunnel: Tunnel) -> None:
         self.copies: list[Copy] = []
+        self.unproven: list[Step] = []
         self._move = move
         self._tunnel = tunnel
         self._compared: list[Step] = []
         self._their_images: dict[str, list[Image]] = {}  # by top image
 
-    async def reach(self, ours: Survey) -> None:
-        """Offer the guest, and have the target accept a plan. Nothing is written."""
+    async def reach(self, ours: Survey) -> Survey:
+        """Have the target accept a plan, and return its survey. Nothing is written."""
         offer = Offer(first_mark=_MARKS_FROM + secrets.randbelow(_MARKS_FROM))
         with contextlib.ExitStack() as marks:
             await in_thread(self._mark_files, ours.images, marks, offer.first_mark)
@@ -71,6 +77,9 @@ class Agreement:
             self._move.warnings.append(doubt)  # QEMU decides, as some devices have no state
         plan = Plan(copies=[_planned(copy) for copy in self.copies])
         await self._tunnel.ask(Message(Verb.PLAN, to_body(plan)))
+        if not ours.migrates_bitmaps:
+            self._warn_of_bitmaps()
+        return theirs
 
     async def compare_paused(self) -> None:
         """Make sure that the disks that were not copied have every write of the paused guest."""
@@ -94,7 +103,16 @@ class Agreement:
                 is_equal = here.name == there.name
             if not is_equal:
                 return True
+        warn_unchecked(self._move, ours[0], "the target's file seems to be equal")
         return False
+
+    def _warn_of_bitmaps(self) -> None:
+        for copy in self.copies:
+            if names := ", ".join(copy.disk.persistent_bitmaps):
+                self._move.warnings.append(
+                    f"the persistent bitmaps of {copy.disk.images[0].name} stay at the source "
+                    f"({names}): make the next backup a full one"
+                )
 
     def _mark_files(
         self, images: list[Image], marks: contextlib.ExitStack, first_mark: int
@@ -114,8 +132,8 @@ class Agreement:
         if action is Action.WARN:
             warn_differing(self._move, ours)
             return
-        if action is Action.TRUST or ours.facts is None or theirs.facts is None:
-            warn_unchecked(self._move, ours, "a node cannot read it")
+        if action is Action.SAMPLE or ours.facts is None or theirs.facts is None:
+            self.unproven.append(step)
             return
         is_one_image = action is not Action.COPY or len(disk.images) == 1
         if not ours.is_writable and is_one_image and await self._is_equal(step):
@@ -131,6 +149,8 @@ class Agreement:
             raise not_shared(ours, theirs)
         else:
             self._compared.append(step)
+            if not (ours.facts.is_local and theirs.facts.is_local):  # else all of it is compared
+                self.unproven.append(step)
 
     def _add(self, copy: Copy) -> None:
         self.copies.append(copy)
@@ -151,7 +171,9 @@ class Agreement:
         if here.sample != there.sample:
             return False
         if here.is_device or there.is_device:
-            warn_unchecked(self._move, step.ours, "only some pages of a block device are compared")
+            if step not in self.unproven:
+                why = "only some pages of a block device are compared"
+                warn_unchecked(self._move, step.ours, why)
             return True
         is_as_old = (here.modified_ns, here.size_bytes) == (there.modified_ns, there.size_bytes)
         if is_as_old and may_be_one_file(here, there):
@@ -169,7 +191,19 @@ def warn_differing(move: MoveStatus, image: Image) -> None:
 
 def warn_unchecked(move: MoveStatus, image: Image, why: str) -> None:
     """Say that nobody knows what the guest gets."""
-    move.warnings.append(f"{image.name} was not copied, and is taken as shared: {why}")
+    move.warnings.append(
+        f"{image.name} was not copied, and is taken as shared: {why}; "
+        "keep the source's disk until you have checked the guest's data"
+    )
+
+
+def warn_uncompared_cpu(move: MoveStatus, cpu: Cpu | None) -> None:
+    """Say that the target's CPU is unknown, if equal options do not make it equal."""
+    if cpu is not None and cpu.follows_host:
+        move.warnings.append(
+            "the guest has its host's CPU features, and the target's were not compared: "
+            "check that it still runs"
+        )
 
 
 def _planned(copy: Copy) -> PlannedCopy:

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Final
 
 from schemas.errors import MoveError
-from schemas.ids import NAME_SUFFIX
 from streams.move import status
 from streams.move.host.notes import Journal, Note
 from streams.move.host.paths import path_below
@@ -83,9 +82,10 @@ class Departure:
 
     async def withdraw(self) -> None:
         """Tell the target that the guest stays, for as long as it would wait for us."""
+        bound = self._journal.note.target
         with contextlib.suppress(TimeoutError, MoveError):
             async with asyncio.timeout(OUTAGE_S):
-                while (link := await self._sessions.wait(self._journal.note.target)).has_tunnels:
+                while (link := await self._sessions.wait_again(self._move.id, bound)).has_tunnels:
                     with (
                         contextlib.closing(Conversation(link, self._move.id)) as target,
                         contextlib.suppress(LinkBrokeError),
@@ -114,11 +114,11 @@ class Departure:
 
     @contextlib.contextmanager
     def _route(self, link: MoveLink) -> Iterator[Route]:
-        self._journal.note.node = link.node.partition(NAME_SUFFIX)[0]
+        self._journal.note.node = link.node
         if link.has_tunnels:
             tunnel = Tunnel(self._move)
             self._tasks.start(tunnel.run(link, self._reconnect))
-            yield TunnelRoute(self._move, self.path, tunnel, self._mirrors)
+            yield TunnelRoute(self._move, self.path, tunnel, self._mirrors, self._journal)
             return
         with contextlib.closing(Conversation(link, self._move.id)) as target:
             try:

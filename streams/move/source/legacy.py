@@ -22,7 +22,12 @@ from streams.move.link.session import Conversation, LinkBrokeError, RefusedError
 from streams.move.model.disks import SHARE_OR_UPGRADE, Image, Survey, differing_share
 from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES, extent_count, page_hashes
 from streams.move.model.window import Window
-from streams.move.source.agreement import DISTINCT_SHARE, warn_differing, warn_unchecked
+from streams.move.source.agreement import (
+    DISTINCT_SHARE,
+    warn_differing,
+    warn_unchecked,
+    warn_uncompared_cpu,
+)
 from streams.move.status import MoveStatus
 from transport.hde.blob import encode_blob
 from transport.hde.unit import Named
@@ -52,6 +57,7 @@ class LegacyRoute:
     async def agree(self, ours: Survey, *, is_running: bool) -> int:
         """See `Route`. The target ends its QEMU if we give up after the offer."""
         self._require_running(is_running=is_running)
+        warn_uncompared_cpu(self._move, ours.cpu)
         images = [
             disk.images[0]
             for disk in ours.disks
@@ -141,7 +147,10 @@ class LegacyRoute:
         if is_renamed or not image.is_writable:
             doubt = f"{self._target.link.node} cannot confirm that its {name} is this guest's alone"
             if any(theirs):
-                raise MoveError(f"{doubt}, and it holds data: upgrade that node")
+                raise MoveError(
+                    f"{doubt}, and it holds data: upgrade that node, "
+                    "or empty that file if only the waiting QEMU uses it"
+                )
             self._move.warnings.append(doubt)
         share = differing_share(before, theirs, await in_thread(_first_pages, path))
         self._copies.append(_Copy(image, name, is_distinct=share > DISTINCT_SHARE))

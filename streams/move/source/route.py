@@ -4,14 +4,18 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 from typing import Protocol
 
+from schemas.errors import MoveError
+from streams.move.host.cpu import feature_names
+from streams.move.host.notes import Journal
 from streams.move.host.qmp import Monitor, monitor
 from streams.move.link.tunnel import Tunnel
-from streams.move.model.disks import Disk, Survey
-from streams.move.model.messages import Held, Message, Verb, from_body
+from streams.move.model.disks import Cpu, Disk, Survey
+from streams.move.model.messages import Features, Held, Message, Verb, from_body, to_body
 from streams.move.model.window import Window
-from streams.move.source.agreement import Agreement
+from streams.move.source.agreement import Agreement, warn_uncompared_cpu
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.mirrors import Mirrors
+from streams.move.source.shared_disks import SharedDisks
 from streams.move.status import MoveStatus
 
 
@@ -49,16 +53,23 @@ class Route(Protocol):
 class TunnelRoute:
     """To a node of 0.5.0 or later; see `Route`."""
 
-    def __init__(self, move: MoveStatus, path: Path, tunnel: Tunnel, mirrors: Mirrors) -> None:
+    def __init__(
+        self, move: MoveStatus, path: Path, tunnel: Tunnel, mirrors: Mirrors, journal: Journal
+    ) -> None:
         self.window = tunnel.window
+        self._move = move
         self._path = path
         self._tunnel = tunnel
         self._mirrors = mirrors
         self._agreement = Agreement(move, tunnel)
+        self._shared = SharedDisks(move, path, tunnel, journal)
 
     async def agree(self, ours: Survey, *, is_running: bool) -> int:  # noqa: ARG002 - either will do
         """See `Route`."""
-        await self._agreement.reach(ours)
+        theirs = await self._agreement.reach(ours)
+        if ours.cpu is not None:
+            await self._require_features(ours.cpu, theirs.cpu)
+        await self._shared.sample(self._agreement.unproven, ours)
         return sum(copy.disk.data_bytes for copy in self._agreement.copies)
 
     async def start_disks(self) -> None:
@@ -75,6 +86,8 @@ class TunnelRoute:
 
     async def settle_disks(self) -> None:
         """See `Route`."""
+        with self.unblocking():
+            await self._shared.note_written()
         await self._mirrors.send_zeros()
         await self._tunnel.ask(Message(Verb.FLUSH))
 
@@ -88,11 +101,28 @@ class TunnelRoute:
             await self._mirrors.start(qemu, disk, sender)
         await self._mirrors.finish(qemu)
         await self._tunnel.send(Message(Verb.CLOSE))
+        await self._shared.open_paused(qemu)
 
     async def finish(self, *, was_running: bool) -> None:  # noqa: ARG002 - the handover says it
         """See `Route`."""
         await self._agreement.compare_paused()
+        await self._shared.compare_paused()
         await self._tunnel.ask(Message(Verb.END))
+
+    async def _require_features(self, ours: Cpu, theirs: Cpu | None) -> None:
+        if theirs is None or not (ours.words and theirs.words):
+            warn_uncompared_cpu(self._move, ours)
+            return
+        if theirs.covers(ours):
+            return
+        async with monitor(self._path) as qemu:
+            needed = Features(names=await feature_names(qemu, ours))
+        reply = await self._tunnel.ask(Message(Verb.FEATURES, to_body(needed)))
+        if missing := set(needed.names) - set(from_body(Features, reply).names):
+            raise MoveError(
+                f"the waiting QEMU's CPU lacks {', '.join(sorted(missing))}: "
+                "give it these features (-cpu), or choose a host that has them"
+            )
 
     async def _open(self, *, are_distinct: bool) -> list[tuple[Disk, DiskSender]]:
         senders = []

@@ -1,11 +1,12 @@
 """Takes back a move's own steps at the source, and no others. It needs only the note."""
 
+import contextlib
 from functools import partial
 from pathlib import Path
 
 from schemas.errors import MoveError
 from streams.move.host.notes import Journal, Note
-from streams.move.host.qmp import GuestGoneError, Migration, Monitor, insist
+from streams.move.host.qmp import CommandError, GuestGoneError, Migration, Monitor, insist
 from streams.move.host.sockets import Socket
 from streams.move.source.memory import (
     AUTO_CONVERGE,
@@ -15,14 +16,15 @@ from streams.move.source.memory import (
 )
 from streams.move.source.mirrors import remove_mirrors
 from streams.move.source.throttle import restore_limits
+from streams.move.source.views import remove_views
 
 
 async def undo(path: Path, journal: Journal, *, is_restarted: bool) -> str:
     """Restore the guest at a monitor, however long that is busy, and say what became of it."""
     outcome = "is left as it was"
-    if journal.note.has_migrated or journal.note.has_mirrors:
+    if journal.note.has_migrated or journal.note.has_mirrors or journal.note.has_views:
         try:
-            state = await insist(path, partial(_restore, journal, is_restarted=is_restarted))
+            state = await insist(path, partial(_restore, path, journal, is_restarted=is_restarted))
             outcome = "keeps running here" if state == "running" else f"stays here, and is {state}"
         except GuestGoneError:
             outcome = "is gone, as its QEMU has ended"
@@ -32,8 +34,11 @@ async def undo(path: Path, journal: Journal, *, is_restarted: bool) -> str:
     return f"the guest {outcome}"
 
 
-async def _restore(journal: Journal, qemu: Monitor, *, is_restarted: bool) -> str:
+async def _restore(path: Path, journal: Journal, qemu: Monitor, *, is_restarted: bool) -> str:
     note = journal.note
+    if note.has_views:  # before the guest takes their nodes into an I/O thread
+        with contextlib.suppress(CommandError):  # which must not keep it paused
+            await remove_views(qemu, path, journal.move_id)
     if note.has_migrated:
         migration = await qemu.migration()
         if not is_restarted or await _is_ours(qemu, migration, note):

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final
 
 from schemas.errors import MoveError
+from streams.move.host.cpu import present_features
 from streams.move.host.notes import ArrivalNotes
 from streams.move.host.qmp import Monitor, monitor
 from streams.move.host.sockets import Socket
@@ -12,9 +13,19 @@ from streams.move.host.survey import digest, examine, survey_qemu
 from streams.move.host.tasks import Tasks, in_thread
 from streams.move.link.tunnel import TunnelExit
 from streams.move.model.disks import Survey
-from streams.move.model.messages import Message, Offer, Plan, Verb, from_body, to_body
+from streams.move.model.messages import (
+    Features,
+    Message,
+    Offer,
+    Plan,
+    Sample,
+    Verb,
+    from_body,
+    to_body,
+)
 from streams.move.target.exports import Exports
 from streams.move.target.loading import Loader, require_waiting
+from streams.move.target.sampling import Sampler
 from transport.frame import PAYLOAD_BYTES_MAX
 
 _SURVEY_BYTES_MAX: Final = PAYLOAD_BYTES_MAX - 1_024
@@ -47,7 +58,10 @@ class Arrival:
             with contextlib.closing(Loader(qemu, self.path)) as loader:
                 async with exports.connections:
                     while (message := await self.tunnel.get()).verb is not Verb.END:
-                        self.tunnel.reply(await self._apply(message, survey, exports, loader))
+                        reply = await self._answer(message, qemu, survey)
+                        if reply is None:
+                            reply = await self._apply(message, survey, exports, loader)
+                        self.tunnel.reply(reply)
                 await loader.finish()
         self.tunnel.reply(b"")
 
@@ -62,14 +76,25 @@ class Arrival:
         self.tunnel.reply(body)
         return survey
 
-    async def _apply(
-        self, message: Message, survey: Survey, exports: Exports, loader: Loader
-    ) -> bytes:
+    async def _answer(self, message: Message, qemu: Monitor, survey: Survey) -> bytes | None:
+        """Return the reply to a message that changes nothing, and None for any other."""
         match message.verb:
             case Verb.EXAMINE:
                 return to_body(await in_thread(examine, _own_file(message, survey)))
             case Verb.DIGEST:
                 return await digest(_own_file(message, survey))
+            case Verb.SAMPLE:
+                sampler = Sampler(qemu, self.path, self._move_id)
+                return to_body(await sampler.read(from_body(Sample, message.body), survey))
+            case Verb.FEATURES if survey.cpu is not None:
+                names = from_body(Features, message.body).names
+                return to_body(Features(names=await present_features(qemu, survey.cpu, names)))
+        return None
+
+    async def _apply(
+        self, message: Message, survey: Survey, exports: Exports, loader: Loader
+    ) -> bytes:
+        match message.verb:
             case Verb.PLAN:
                 await exports.accept(from_body(Plan, message.body), survey)
             case Verb.OPEN:

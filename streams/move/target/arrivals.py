@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import re
 import time
+from collections import deque
 from collections.abc import Collection, Coroutine
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,6 +18,7 @@ from streams.move.host.notes import ArrivalNotes
 from streams.move.host.paths import path_below, target_folder
 from streams.move.host.qmp import GuestGoneError, Monitor, insist
 from streams.move.host.sockets import Socket
+from streams.move.host.survey import serves_one_host
 from streams.move.link.session import Answer
 from streams.move.link.tunnel import OUTAGE_S, TunnelExit
 from streams.move.model.messages import Handover, Resumed, from_body, to_body
@@ -52,6 +54,7 @@ class Arrivals:
     def __init__(self, folder: Path | None) -> None:
         self._folder = folder
         self._active: dict[str, _Active] = {}
+        self._admitted: deque[str] = deque(maxlen=_REMEMBERED_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
         self._errors: dict[str, str] = {}  # for a source that was cut off when they happened
         self._were_running: dict[str, bool] = {}
@@ -77,6 +80,7 @@ class Arrivals:
         except DwcpError as error:
             answer(error=str(error))
         else:
+            self._admitted.append(move_id)
             task = self._start(self._run(move_id, arrival))
             self._active[move_id] = _Active(arrival, task, session)
 
@@ -84,6 +88,17 @@ class Arrivals:
         """Take a `message`. If its move has failed, the source will hear of that."""
         if (active := self._active.get(unit["move"])) is not None:
             active.arrival.tunnel.put(unit)
+
+    def has_move(self, move_id: str) -> bool:
+        """Tell whether this node can answer for a move's guest."""
+        if move_id in self._admitted:
+            return True
+        if self._folder is None or not _MOVE_ID.fullmatch(move_id):
+            return False
+        notes = ArrivalNotes(self._folder)
+        # In a folder that hosts share, the note may be a namesake's.
+        is_own_note = move_id in notes.move_ids() and serves_one_host(self._folder)
+        return is_own_note or notes.has_started(move_id)
 
     def detach(self, session: object) -> None:
         """Give the sources of a session that has ended some time to come back."""

@@ -8,6 +8,7 @@ from streams.move.host import nbd
 from streams.move.model.messages import BLOCK_BYTES, Held, Message, Verb
 from streams.move.model.pages import EXTENT_BYTES, changed_runs, extent_count, page_hashes
 from streams.move.model.patches import apply_patch
+from streams.move.target.raw_file import RawFile
 
 _RUNS_MAX: Final = 8_192  # so that `Held` fits into an answer
 _FLUSH_S: Final = 0.5
@@ -21,7 +22,7 @@ class DiskWriter:
         flushing: A second connection to it, on which a flush holds up no write.
     """
 
-    def __init__(self, disk: nbd.Client, flushing: nbd.Client) -> None:
+    def __init__(self, disk: nbd.Client | RawFile, flushing: nbd.Client | RawFile) -> None:
         self._disk = disk
         self._flushing = flushing
         self._flush_turn = asyncio.Lock()

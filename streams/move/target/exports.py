@@ -1,18 +1,24 @@
-"""Lets the waiting QEMU export its disks, so that only it writes them, in their own format."""
+"""Lets the waiting QEMU export its disks, so that only it writes them, in their own format.
+
+A QEMU that runs an NBD server of its user cannot start ours. Its raw disks are written as files.
+"""
 
 import contextlib
+import os
 import shutil
 from collections import Counter
 from pathlib import Path
 
 from schemas.errors import MoveError
 from streams.move.host import locks, nbd
-from streams.move.host.qmp import Monitor, own_name
-from streams.move.host.sockets import Socket
+from streams.move.host.nbd_server import NbdServer
+from streams.move.host.qmp import CommandError, Monitor, own_name
+from streams.move.host.survey import identity
 from streams.move.host.tasks import Tasks, in_thread
 from streams.move.model.disks import Disk, Survey
 from streams.move.model.messages import Plan
 from streams.move.target.disk_writer import DiskWriter
+from streams.move.target.raw_file import RawFile
 
 
 class Exports:
@@ -27,7 +33,8 @@ class Exports:
         self.has_begun = False
         self.connections = contextlib.AsyncExitStack()
         self._qemu = qemu
-        self._address = Socket.EXPORTS.beside(monitor_path)
+        self._server = NbdServer(qemu, monitor_path)
+        self._can_export = True
         self._move_id = move_id
         self._tasks = tasks
         self._planned: list[Disk] = []
@@ -37,30 +44,20 @@ class Exports:
     async def accept(self, plan: Plan, survey: Survey) -> None:
         """Check that these disks may be written, and change nothing."""
         self._planned = [survey.disk_to_write(copy.name) for copy in plan.copies]
-        if self._planned and await self._qemu.ask("query-block-exports"):
-            raise MoveError("the waiting QEMU exports a disk already: send it `nbd-server-stop`")
+        if self._planned:
+            await self._try_server()
         for disk in self._planned:
-            await in_thread(_require_unused, disk, self._qemu.pid)
+            await self._require_unused(disk)
         await in_thread(_require_room, plan)
 
     async def open(self, number: int) -> DiskWriter:
-        """Export a disk of the plan. From here on QEMU holds its image lock."""
+        """Open a disk of the plan. From here on its image lock is held."""
         if number >= len(self._planned):
             raise MoveError(f"disk {number} is not in the plan")
         disk = self._planned[number]
-        await in_thread(_require_unused, disk, self._qemu.pid)
-        if not self.has_begun:
-            address = {"type": "unix", "data": {"path": str(self._address)}}
-            await self._qemu.ask("nbd-server-start", addr=address)
-            self.has_begun = True
-        name = own_name(self._move_id, number)
-        node = disk.node if disk.images[0].is_writable else await self._open_again(disk, name)
-        await self._qemu.ask(
-            "block-export-add", type="nbd", id=name, name=name, writable=True, **{"node-name": node}
-        )
-        writing = await self.connections.enter_async_context(nbd.connect(self._address, name))
-        flushing = await self.connections.enter_async_context(nbd.connect(self._address, name))
-        writer = self._writers[number] = DiskWriter(writing, flushing)
+        await self._require_unused(disk)
+        writer = await (self._export(disk, number) if self._can_export else self._open_file(disk))
+        self._writers[number] = writer
         self._tasks.start(writer.keep_flushing())
         return writer
 
@@ -81,9 +78,59 @@ class Exports:
         await self.connections.aclose()
         self._writers.clear()
         if self.has_begun:
-            await self._qemu.ask("nbd-server-stop")
+            await self._server.stop()
         for name in self._own_nodes:
             await self._qemu.ask("blockdev-del", **{"node-name": name})
+
+    async def _try_server(self) -> None:
+        """Start a server and stop it, because no command tells whether one runs."""
+        try:
+            await self._server.start()
+        except CommandError as error:
+            self._can_export = False
+            for top in (disk.images[0] for disk in self._planned):
+                if not top.is_raw:
+                    raise MoveError(
+                        f"{top.name} is not raw, and the waiting QEMU cannot export it ({error}): "
+                        "if it runs an NBD server, send it `nbd-server-stop`"
+                    ) from error
+        else:
+            await self._server.stop()
+
+    async def _is_exported_by_user(self, disk: Disk) -> bool:
+        """Tell whether QEMU has taken the disk's image locks for an export that is not ours."""
+        exports = await self._qemu.ask("query-block-exports")
+        return any(export["node-name"] == disk.node for export in exports)
+
+    async def _require_unused(self, disk: Disk) -> None:
+        top = disk.images[0]
+        if top.is_writable and await self._is_exported_by_user(disk):
+            await in_thread(locks.require_sole_qemu, Path(top.name), self._qemu.pid)
+        else:
+            await in_thread(_require_unused, disk, self._qemu.pid)
+
+    async def _export(self, disk: Disk, number: int) -> DiskWriter:
+        if not self.has_begun:
+            await self._server.start()
+            self.has_begun = True
+        name = own_name(self._move_id, number)
+        node = disk.node if disk.images[0].is_writable else await self._open_again(disk, name)
+        await self._server.export(name, node, writable=True)
+        address = self._server.address
+        writing = await self.connections.enter_async_context(nbd.connect(address, name))
+        flushing = await self.connections.enter_async_context(nbd.connect(address, name))
+        return DiskWriter(writing, flushing)
+
+    async def _open_file(self, disk: Disk) -> DiskWriter:
+        top = disk.images[0]
+        descriptor = os.open(top.name, os.O_RDWR)
+        self.connections.callback(os.close, descriptor)
+        if top.facts is None or identity(os.fstat(descriptor)) != top.facts.identity:
+            raise MoveError(f"{top.name} was replaced after QEMU opened it: restart that QEMU")
+        if not await self._is_exported_by_user(disk):
+            await in_thread(locks.claim, descriptor, Path(top.name), self._qemu.pid)
+        file = RawFile(descriptor, disk.size_bytes)
+        return DiskWriter(file, file)
 
     async def _open_again(self, disk: Disk, name: str) -> str:
         """Open a read-only disk for writing. The guest's node reads it anew when it takes over."""

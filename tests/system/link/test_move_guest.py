@@ -18,6 +18,7 @@ from streams.move import status
 from streams.move.host import qmp
 from streams.move.images.sending import SendingMove
 from streams.move.link.session import MoveLink
+from streams.move.link.tunnel import Tunnel
 from streams.move.model import convergence
 from streams.move.model.disks import plan_steps
 from streams.move.model.phases import Phase
@@ -25,6 +26,7 @@ from streams.move.mover import Mover
 from streams.move.source import throttle
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.route import TunnelRoute
+from streams.move.status import MoveOrder
 from streams.move.target.arrivals import Arrivals
 from streams.move.target.disk_writer import DiskWriter
 from tests.harness.bare_guests import (
@@ -39,9 +41,9 @@ from tests.harness.bare_guests import (
     qcow2,
     released_mover,
 )
-from tests.harness.guest import QEMU
+from tests.harness.guest import BOOT_SECTOR, QEMU
 from tests.harness.links import WAIT_S
-from tests.harness.releases import FOURTH, unpack_release
+from tests.harness.releases import FIFTH, SIXTH, unpack_release
 from tests.harness.waiting import pause_s, until
 
 pytestmark = pytest.mark.skipif(
@@ -50,13 +52,24 @@ pytestmark = pytest.mark.skipif(
 )
 
 ANY_PEER = pytest.mark.parametrize("hosts", ["new", "old source", "old target"], indirect=True)
+AS_IN_0_4 = pytest.mark.parametrize("hosts", ["new", "both old"], indirect=True)
+ANY_READING = pytest.mark.parametrize(
+    ("image_format", "serves"), [("raw", False), ("qcow2", False), ("qcow2", True)]
+)
+KEEP = "keep the source's disk"
+UNSAMPLED = 77 << 16
 READ_ONLY = "readonly=on"
 EXTRA_DEVICE = ["-device", "virtio-rng"]
 
 
 @pytest.fixture(scope="module")
 def old_mover(tmp_path_factory):
-    return released_mover(unpack_release(FOURTH, tmp_path_factory.mktemp("release")))  # as 0.4.0
+    return released_mover(unpack_release(FIFTH, tmp_path_factory.mktemp("release")))
+
+
+@pytest.fixture(scope="module")
+def sixth_mover(tmp_path_factory):
+    return released_mover(unpack_release(SIXTH, tmp_path_factory.mktemp("release")))
 
 
 @pytest.fixture
@@ -64,9 +77,9 @@ async def hosts(request, old_mover):
     with tempfile.TemporaryDirectory(prefix="guest-") as name:  # sockets have short paths
         made = Hosts(Path(name))
         made.peers = getattr(request, "param", "new")
-        if made.peers == "old source":
+        if made.peers in ("old source", "both old"):
             made.source = old_mover(made.here, ["iad"])
-        if made.peers == "old target":
+        if made.peers in ("old target", "both old"):
             made.target = old_mover(made.there, ["ams"])
             made.iad.identity = replace(made.iad.identity, capabilities=frozenset())
         yield made
@@ -100,7 +113,7 @@ def midway(monkeypatch):
 
 async def arrives(hosts, state="running"):
     move = await hosts.move_guest()
-    assert (move.state, move.reason) == (status.DONE, "")
+    assert (move.state, move.reason) == (status.DONE, ""), move.reason
     assert await hosts.waiting.state() == state
     await hosts.guest.reaches("ended")
     return move
@@ -940,3 +953,243 @@ async def test_a_move_waits_its_turn_at_a_crowded_monitor(hosts, midway):
     midway["copied"] = crowd
     async with asyncio.TaskGroup() as programs:
         await arrives(hosts)
+
+
+async def on_nbd(hosts, ours, theirs, *options, machine=()):
+    """Start both QEMUs on one address, which leads each to the server of its file."""
+    address = hosts.outside / "nbd"
+    image_format = "qcow2" if ours.suffix == ".qcow2" else "raw"
+    disk = drive(f"nbd+unix:///disk?socket={address}", f"format={image_format}", *options)
+    disk += machine
+
+    async def serve(file):
+        stored = drive(file, "if=none,id=disk,format=raw")
+        server = await hosts.qemu(file.with_suffix(".qmp"), *stored)
+        await server.serve_nbd(address)
+        await server.ask("nbd-server-add", device="disk", writable=True)
+
+    hosts.order = MoveOrder("web.qmp", "iad")
+    await serve(ours)
+    hosts.guest = await hosts.qemu(hosts.here / "web.qmp", *disk)
+    if theirs != ours:
+        await serve(theirs)
+    hosts.waiting = await hosts.qemu(hosts.there / "web.qmp", *disk, "-incoming", "defer")
+
+
+def volume(path, image_format):
+    """Return a disk with some data, and room to grow on a server."""
+    disk = filled(path) if image_format == "raw" else converted(filled(path))
+    os.truncate(disk, DISK_BYTES)
+    return disk
+
+
+@pytest.mark.parametrize("options", [(), (READ_ONLY,)])
+async def test_an_empty_network_disk_of_the_same_name_is_refused(hosts, options):
+    ours = blank(hosts.outside / "a.img")
+    with ours.open("r+b") as file:
+        os.pwrite(file.fileno(), b"its only data", UNSAMPLED)
+    await on_nbd(hosts, ours, blank(hosts.outside / "b.img"), *options)
+    before = [await hosts.guest.settings(), await hosts.waiting.settings()]
+    assert "not shared" in (await hosts.move_guest(dry_run=True)).reason
+    await is_refused(hosts, "not shared")
+    assert [await hosts.guest.settings(), await hosts.waiting.settings()] == before
+
+
+@ANY_READING
+async def test_a_clone_that_lacks_the_last_write_is_refused(hosts, midway, image_format, serves):
+    ours = volume(hosts.outside / "a.img", image_format)
+    theirs = shutil.copy(ours, ours.with_stem("b"))
+    await on_nbd(hosts, ours, theirs)
+    if serves:
+        await hosts.waiting.serve_nbd(hosts.outside / "theirs")
+    before = [await hosts.guest.settings(), theirs.read_bytes()]
+    midway["paused"] = lambda: hosts.guest.write(UNSAMPLED, 7)
+    await fails(hosts, "not shared")
+    assert [await hosts.guest.settings(), theirs.read_bytes()] == before
+    await hosts.guest.serve_nbd(hosts.outside / "own")
+
+
+async def test_a_cloned_file_that_no_node_may_read_is_refused(hosts, midway, monkeypatch):
+    monkeypatch.setattr("streams.move.host.survey.examine", mock.Mock(side_effect=PermissionError))
+    await hosts.pair(*(drive(blank(hosts.outside / name, b"equal")) for name in ("a.img", "b.img")))
+    midway["paused"] = lambda: hosts.guest.write(UNSAMPLED, 7)
+    await fails(hosts, "not shared")
+
+
+async def test_a_write_that_changes_nothing_proves_no_sharing(hosts, midway):
+    disks = [blank(hosts.outside / name, b"\7" * DISK_BYTES) for name in ("a.img", "b.img")]
+    await on_nbd(hosts, *disks)
+    midway["paused"] = lambda: hosts.guest.write(UNSAMPLED, 7)
+    (warning,) = (await arrives(hosts)).warnings
+    assert KEEP in warning
+
+
+@ANY_READING
+async def test_a_busy_guest_proves_its_disk_shared(
+    hosts, midway, monkeypatch, image_format, serves
+):
+    async def ask_amid_writes(tunnel, message):
+        """Show the target a block that the source sees neither before nor after."""
+        is_running = await hosts.guest.state() == "running"
+        if is_running:
+            await hosts.guest.write(0, 1)
+        reply = await ask(tunnel, message)
+        if is_running:
+            await hosts.guest.write(0, 2)
+        return reply
+
+    ask = Tunnel.ask
+    monkeypatch.setattr(Tunnel, "ask", ask_amid_writes)
+    disk = volume(hosts.outside / "a.img", image_format)
+    await on_nbd(hosts, disk, disk)
+    if serves:
+        await hosts.waiting.serve_nbd(hosts.outside / "theirs")
+    before = [await hosts.guest.settings(), await hosts.waiting.settings()]
+    assert (await hosts.move_guest(dry_run=True)).state == status.DONE
+    assert [await hosts.guest.settings(), await hosts.waiting.settings()] == before
+    assert not any(hosts.here.glob(".dwcp-guests/*"))
+    midway["paused"] = lambda: hosts.guest.write(UNSAMPLED, 7)
+    assert (await arrives(hosts)).warnings == []
+    await hosts.waiting.write(UNSAMPLED + 512, 8)  # with stale tables, this would lose the sevens
+    assert content(disk)[UNSAMPLED:].startswith(b"\7" * 512 + b"\10")
+
+
+@pytest.mark.parametrize("is_scsi", [False, True])
+async def test_a_shared_disk_in_an_io_thread_aborts_no_qemu(hosts, is_scsi):
+    async def has_written():
+        return (await hosts.guest.ask("query-blockstats"))[0]["stats"]["wr_operations"] > 0
+
+    machine = ["-bios", "bios-256k.bin", "-m", "16392k", "-object", "iothread,id=io"]
+    if is_scsi:
+        machine += ["-device", "virtio-scsi-pci,iothread=io", "-device", "scsi-hd,drive=disk"]
+    else:
+        machine += ["-device", "virtio-blk-pci,iothread=io,drive=disk"]
+    disk = blank(hosts.outside / "a.img", BOOT_SECTOR)
+    await on_nbd(hosts, disk, disk, "if=none,id=disk", machine=machine)
+    await until(has_written, WAIT_S, "the guest's first write")
+    await arrives(hosts)
+
+
+async def test_a_restart_removes_what_watched_a_shared_disk(hosts, midway):
+    disk = filled(hosts.outside / "a.img")
+    await on_nbd(hosts, disk, disk)
+    before = await hosts.guest.settings()
+    midway["migrated"] = mock.AsyncMock(side_effect=OSError("killed"))
+    with mock.patch.object(Mover, "_undo"):
+        await hosts.move_guest()
+    await hosts.source.close()
+    hosts.source = Mover(hosts.here, ["iad"])
+    hosts.source.resume()
+    await until(lambda: hosts.source.to_json()[0]["phase"] == "stayed", WAIT_S, "the undo")
+    assert (await hosts.guest.state(), await hosts.guest.settings()) == ("running", before)
+    await hosts.guest.serve_nbd(hosts.outside / "own")
+
+
+@pytest.mark.parametrize("obstacle", ["0.5.0", "own server", "dirty-bitmaps"])
+async def test_a_shared_disk_that_cannot_be_watched_gets_a_warning(hosts, sixth_mover, obstacle):
+    disk = filled(hosts.outside / "a.img")
+    await on_nbd(hosts, disk, disk)
+    if obstacle == "0.5.0":
+        hosts.target = sixth_mover(hosts.there, ["ams"])
+    elif obstacle == "dirty-bitmaps":
+        capability = {"capability": obstacle, "state": True}
+        await hosts.guest.ask("migrate-set-capabilities", capabilities=[capability])
+    else:
+        await hosts.guest.serve_nbd(hosts.outside / "own")
+    (warning,) = (await arrives(hosts)).warnings
+    assert KEEP in warning
+
+
+async def test_a_guest_arrives_from_0_5(hosts, sixth_mover):
+    hosts.source = sixth_mover(hosts.here, ["iad"])
+    await hosts.pair()
+    await arrives(hosts)
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+
+
+async def test_a_poorer_cpu_is_refused(hosts):
+    await hosts.pair(["-cpu", "qemu64,+popcnt"], ["-cpu", "qemu64,+aes"])
+    assert "lacks popcnt:" in (await hosts.move_guest(dry_run=True)).reason
+    await is_refused(hosts, "lacks popcnt:")
+
+
+async def test_a_richer_cpu_takes_the_guest(hosts):
+    await hosts.pair(["-cpu", "qemu64"], ["-cpu", "qemu64,+popcnt"])
+    assert (await arrives(hosts)).warnings == []
+
+
+async def test_persistent_bitmaps_that_stay_behind_are_named(hosts):
+    await hosts.pair(*(drive(qcow2(end / "web.qcow2")) for end in (hosts.here, hosts.there)))
+    await hosts.guest.ask("block-dirty-bitmap-add", node="virtio0", name="nightly", persistent=True)
+    (warning,) = (await arrives(hosts)).warnings
+    assert "nightly" in warning
+
+
+@AS_IN_0_4
+@pytest.mark.parametrize("is_exporting", [False, True])
+async def test_a_waiting_qemu_keeps_its_own_nbd_server(hosts, midway, is_exporting):
+    await hosts.pair(theirs=drive(blank(hosts.there / "web.img", os.urandom(1 << 20))))
+    await hosts.waiting.serve_nbd(hosts.outside / "own")
+    if is_exporting:
+        await hosts.waiting.ask("nbd-server-add", device="virtio0", writable=True)
+    midway["paused"] = lambda: hosts.guest.write(DISK_BYTES - 512, 7)
+    await arrives(hosts)
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+    assert len(await hosts.waiting.ask("query-block-exports")) == is_exporting
+    await hosts.waiting.ask("nbd-server-stop")
+
+
+async def test_a_qcow2_behind_another_nbd_server_is_refused_before_the_copy(hosts):
+    await hosts.pair(theirs=drive(qcow2(hosts.there / "web.qcow2")))
+    await hosts.waiting.serve_nbd(hosts.outside / "own")
+    assert "nbd-server-stop" in (await hosts.move_guest(dry_run=True)).reason
+    await is_refused(hosts, "nbd-server-stop")
+
+
+@AS_IN_0_4
+async def test_an_overlay_follows_its_backing_file(hosts):
+    blank(hosts.here / "base.img", os.urandom(DISK_BYTES))
+    qcow2(hosts.here / "web.qcow2", "base.img")
+    async with hosts.linked():
+        base = hosts.source.start(MoveOrder("base.img", "iad"))
+        overlay = hosts.source.start(MoveOrder("web.qcow2", "iad"))
+        await until(lambda: overlay.sent_bytes, WAIT_S, "the overlay's turn")
+        assert base.state == status.DONE
+        await hosts.ended(overlay)
+    assert content(hosts.there / "web.qcow2") == content(hosts.here / "web.qcow2")
+
+
+@AS_IN_0_4
+async def test_a_guest_and_the_copies_of_its_disk_move_in_order(hosts):
+    await hosts.pair()
+    copy = MoveOrder("web.img", "iad", target_path="before.img")
+    orders = [copy, hosts.order, copy._replace(target_path="after.img")]
+    async with hosts.linked():
+        moves = [hosts.source.start(order) for order in orders]
+        for earlier, later in itertools.pairwise(moves):
+            await until(lambda later=later: later.sent_bytes, WAIT_S, "the next turn")
+            assert earlier.state == status.DONE
+        await hosts.ended(moves[-1])
+    assert are_equal(hosts.there / "after.img", hosts.there / "web.img")
+
+
+async def test_a_namesake_that_connects_midway_does_not_get_the_handover(hosts, midway):
+    async def connect():
+        hosts.source.open_link("iad", "iad-1~b", lambda _: None)
+
+    hosts.iad.identity = replace(hosts.iad.identity, node="iad-1~a")
+    await hosts.pair()
+    midway["copied"] = connect
+    await arrives(hosts)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+async def test_the_handover_finds_a_target_that_a_namesake_renamed(hosts, restarts):
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=False)
+    namesake = Mover(hosts.outside, ["ams"]).receive(lambda answer: link.on_answer(answer))  # noqa: PLW0108 - it is made next
+    link = hosts.source.open_link("iad", "iad-1~b", namesake.on_unit)
+    hosts.iad.identity = replace(hosts.iad.identity, node="iad-1~a")
+    if restarts:
+        await restart_target(hosts)
+    await arrives(hosts)

@@ -1,0 +1,46 @@
+"""Reads blocks of an image through a QEMU, below its format, and never writes it.
+
+QEMU activates what it exports. A waiting QEMU that activated a shared qcow2 would write its header,
+and later run the guest on stale tables. So both ends read the storage under the format.
+"""
+
+import time
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+from streams.move.host import nbd, qmp
+from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes, block_hash, blocks_of
+
+BUDGET_S: Final = 0.5  # no request begins after this
+_SCAN_S: Final = 2.0
+_SILENT_S: Final = 10.0
+_SILENT: Final = "a disk that is not copied did not answer"
+
+
+async def hash_blocks(address: Path, export: str, blocks: Sequence[int], end: int) -> Hashes:
+    """Hash the first of these blocks, and as many more as time allows, up to the byte `end`."""
+    hashes = {}
+    async with qmp.deadline(_SILENT, _SILENT_S), nbd.connect(address, export) as disk:
+        end_s = time.monotonic() + BUDGET_S
+        for block in blocks:
+            offset = block * SAMPLE_BLOCK_BYTES
+            length = min(offset + SAMPLE_BLOCK_BYTES, end, disk.size_bytes) - offset
+            hashes[block] = block_hash(await disk.read(offset, length) if length > 0 else b"")
+            if time.monotonic() > end_s:
+                break
+    return hashes
+
+
+async def marked_blocks(address: Path, export: str, bitmap: str | None = None) -> list[range]:
+    """Return the runs of blocks that may be set in a bitmap, or without one, that may hold data."""
+    runs: list[range] = []
+    async with nbd.connect(address, export, bitmap) as disk:
+        end_s = time.monotonic() + _SCAN_S
+        async for part, is_marked in disk.status(0, disk.size_bytes):
+            if is_marked:
+                runs.append(blocks_of(part))
+            if time.monotonic() > end_s and part.stop < disk.size_bytes:
+                runs.append(blocks_of(range(part.stop, disk.size_bytes)))
+                break
+    return runs

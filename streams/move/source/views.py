@@ -1,0 +1,156 @@
+"""Lets the source read an image through the guest's QEMU, and learn which blocks were written.
+
+An export forbids its node to grow, which a qcow2 above that node does not accept. So the export is
+an empty, read-only overlay that has the image's storage as its backing node. Everything is named
+after the move, so that `remove_views` finds it after a crash.
+"""
+
+import contextlib
+from collections.abc import AsyncIterator, Sequence
+from pathlib import Path
+from typing import NamedTuple
+
+from streams.move.host import blocks, nbd, qcow2, qmp
+from streams.move.host.nbd_server import NbdServer
+from streams.move.host.qmp import CommandError, Monitor, monitor
+from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes
+
+
+class View(NamedTuple):
+    """An exported image. `bitmap` names the blocks that were written before the export."""
+
+    address: Path
+    name: str
+    size_bytes: int
+    bitmap: str | None
+
+    async def hashes(self, numbers: Sequence[int]) -> Hashes:
+        """See `hash_blocks`."""
+        return await blocks.hash_blocks(self.address, self.name, numbers, self.size_bytes)
+
+    async def data(self) -> list[range]:
+        """Return the runs of blocks that may hold data."""
+        return await blocks.marked_blocks(self.address, self.name)
+
+    async def written(self) -> list[range]:
+        """Return the runs of blocks that were written since `Views.track`."""
+        if self.bitmap is None:
+            return []
+        return await blocks.marked_blocks(self.address, self.name, self.bitmap)
+
+
+class Views:
+    """The views of one move. Its methods raise `CommandError` if QEMU does not allow one."""
+
+    def __init__(self, move_id: str, monitor_path: Path) -> None:
+        self._move_id = move_id
+        self._path = monitor_path
+        self._bitmap = qmp.own_name(move_id, "all")
+        self._tracked: set[str] = set()
+        self._opened = contextlib.AsyncExitStack()
+
+    async def track(self, node: str) -> None:
+        """Have QEMU note, in its memory, which blocks of a node are written from now on."""
+        async with monitor(self._path) as qemu:
+            await _add_bitmap(qemu, node, self._bitmap, is_frozen=False)
+        self._tracked.add(node)
+
+    async def stop_tracking(self) -> None:
+        """Remove those notes."""
+        async with monitor(self._path) as qemu:
+            await remove_views(qemu, self._path, self._move_id)
+        self._tracked.clear()
+
+    async def flush(self, top_node: str) -> None:
+        """Bring the completed writes of a running guest to its storage."""
+        name = qmp.own_name(self._move_id, "top")
+        async with monitor(self._path) as qemu:
+            server = NbdServer(qemu, self._path)
+            await server.start()
+            try:
+                await server.export(name, top_node)
+            except CommandError:
+                await server.stop()
+                raise
+            async with nbd.connect(server.address, name) as disk:
+                await disk.flush()
+            await server.stop()
+
+    @contextlib.asynccontextmanager
+    async def look(self, node: str) -> AsyncIterator[View]:
+        """Hold the monitor and one view. After an error, the move's undo removes the view."""
+        async with monitor(self._path) as qemu:
+            (view,) = await self.open(qemu, [node])
+            yield view
+            await self.close()
+
+    async def open(self, qemu: Monitor, nodes: Sequence[str]) -> list[View]:
+        """Export storage nodes until `close`."""
+        server = NbdServer(qemu, self._path)
+        await server.start()
+        views = []
+        try:
+            for number, node in enumerate(nodes):
+                views.append(await self._add(qemu, server, node, number))
+        except CommandError:
+            await server.stop()
+            await self.close()
+            raise
+        self._opened.push_async_callback(server.stop)
+        return views
+
+    async def close(self) -> None:
+        """Remove the open views."""
+        await self._opened.aclose()
+
+    async def _add(self, qemu: Monitor, server: NbdServer, node: str, number: int) -> View:
+        name = qmp.own_name(self._move_id, f"view{number}")
+        size_bytes = await qemu.node_bytes(node)
+        overlay = _overlay_beside(self._path)
+        try:
+            qcow2.write_empty(overlay, size_bytes)
+            file = {"driver": "file", "filename": str(overlay)}
+            options = {"node-name": name, "read-only": True}
+            await qemu.ask("blockdev-add", driver="qcow2", file=file, backing=node, **options)
+        finally:
+            overlay.unlink(missing_ok=True)
+        self._opened.push_async_callback(qemu.ask, "blockdev-del", **{"node-name": name})
+        if node not in self._tracked:
+            await server.export(name, name)
+            return View(server.address, name, size_bytes, None)
+        # QEMU exports only a bitmap that no longer changes.
+        await _add_bitmap(qemu, node, name, is_frozen=True)
+        self._opened.push_async_callback(_remove_bitmap, qemu, node, name)
+        await qemu.ask("block-dirty-bitmap-merge", node=node, target=name, bitmaps=[self._bitmap])
+        await server.export(name, name, bitmaps=[name])
+        return View(server.address, name, size_bytes, name)
+
+
+async def remove_views(qemu: Monitor, monitor_path: Path, move_id: str) -> None:
+    """Remove whichever server, bitmaps and overlays a move has left."""
+    await NbdServer(qemu, monitor_path).stop_leftover()
+    _overlay_beside(monitor_path).unlink(missing_ok=True)
+    for node in await qemu.ask("query-named-block-nodes"):
+        for bitmap in node.get("dirty-bitmaps", ()):
+            if qmp.is_own(bitmap.get("name", ""), move_id):
+                await _remove_bitmap(qemu, node["node-name"], bitmap["name"])
+        if node["node-name"].startswith(qmp.own_name(move_id, "view")):
+            await qemu.ask("blockdev-del", **{"node-name": node["node-name"]})
+
+
+def _overlay_beside(monitor_path: Path) -> Path:
+    return monitor_path.with_name(f".{monitor_path.name}.view")
+
+
+async def _add_bitmap(qemu: Monitor, node: str, name: str, *, is_frozen: bool) -> None:
+    await qemu.ask(
+        "block-dirty-bitmap-add",
+        node=node,
+        name=name,
+        granularity=SAMPLE_BLOCK_BYTES,
+        disabled=is_frozen,
+    )
+
+
+async def _remove_bitmap(qemu: Monitor, node: str, name: str) -> None:
+    await qemu.ask("block-dirty-bitmap-remove", node=node, name=name)
