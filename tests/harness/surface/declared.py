@@ -7,6 +7,7 @@ import ast
 import importlib
 import inspect
 import re
+import subprocess
 import sys
 import typing
 from pathlib import Path
@@ -119,6 +120,16 @@ def _parameter_entries(name, function):
             yield f"parameter {name}: {parameter.name}="
         if parameter.default is parameter.empty:
             yield f"required {name}: {parameter.name}"
+
+
+def go_surface(root):
+    """Describe what the Go client and its Raft adapter export, and their import paths."""
+    modules = [root / "clients/go", root / "clients/go/raft"]
+    command = ["go", "run", Path(__file__).with_name("exported.go"), *modules]
+    entries = set(subprocess.check_output(command, text=True).splitlines())
+    for module in filter(Path.is_dir, modules):
+        entries.add("go " + re.search(r"(?m)^module \S+", (module / "go.mod").read_text())[0])
+    return entries
 
 
 def declared_surface(root, commands, imports):

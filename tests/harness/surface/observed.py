@@ -24,6 +24,7 @@ GETS = (
     *("/logs", "/logs/raft", "/logs/raft/regions"),
     *("/ready?sources=true", "/state?deleted=true", "/state?type=vm&limit=1"),
     "/state/vm-east?versions=1",
+    *("/kv?prefix=jobs/", "/logs/failover", "/logs/failover/regions"),
 )
 POSTS = {
     "/state": {"entity": "vm-posted", "type": "vm", "document": {"power": "on"}},
@@ -35,6 +36,8 @@ POSTS = {
     "/kv/jobs/next": {"value": "a"},
     "/sessions/jobs": {},
     "/logs/raft": {"entries": [{"term": 1, "index": 1, "data": "YQ=="}], "regions": []},
+    "/logs/failover": {"entries": [{"term": 1, "index": 1}], "regions": [], "failover": True},
+    "/logs/failover/promote?dry_run=true": {},
 }
 COMMANDS = (
     *("status --url URL", "link status --url URL", "hde baseline --url URL"),

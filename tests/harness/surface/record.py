@@ -18,7 +18,7 @@ async def record(commit, folder):
     release = unpack_release(commit, folder)
     script = [sys.executable, declared.__file__, str(release.root)]
     listing = await asyncio.to_thread(subprocess.check_output, script, env=release.env, text=True)
-    entries = set(listing.splitlines())
+    entries = set(listing.splitlines()) | declared.go_surface(release.root)
     command = "region" if commit == FIRST else "start"
     with running(released_regions(folder, release, command, {})) as cluster:
         east, west = cluster.regions.values()

@@ -15,12 +15,12 @@ from dwcp.client.http import get_json, post_json
 from schemas.errors import NodeError
 from tests.harness.asking import eventually
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FIFTH, FOURTH, SECOND, THIRD, unpack_release
+from tests.harness.releases import FIFTH, FOURTH, SECOND, SIXTH, THIRD, unpack_release
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import Load, StateLoad, TopicLoad
 
 OLD, NEW = "0.1.0", dwcp.__version__
-COMMITS = {OLD: SECOND, "0.2.0": THIRD, "0.3.0": FOURTH, "0.4.0": FIFTH}
+COMMITS = {OLD: SECOND, "0.2.0": THIRD, "0.3.0": FOURTH, "0.4.0": FIFTH, "0.5.0": SIXTH}
 # A version, the node of each region that restarts with it, and the region where that one is killed.
 STEPS = [
     (NEW, {"west": 0}, None),  # an old group leader
@@ -29,6 +29,7 @@ STEPS = [
     ("0.2.0", {"east": 0, "west": 0}, "west"),
     ("0.3.0", {"east": 0, "west": 0}, None),
     ("0.4.0", {"east": 0, "west": 0}, None),
+    ("0.5.0", {"east": 0, "west": 0}, None),
     (NEW, {"east": 0, "west": 0}, None),
     (OLD, {"west": 1}, "west"),  # a new group leader
     (OLD, {"west": 0}, None),
@@ -107,10 +108,15 @@ async def check_service_log(region, indexes):
 async def check_service_logs(east, west, indexes):
     statuses = [await get_json(node.url, "/status") for node in (*east.nodes, *west.nodes)]
     versions = {status["version"] for status in statuses}
-    if versions not in ({NEW}, {NEW, "0.4.0"}):
+    if not versions <= {NEW, "0.4.0", "0.5.0"}:
         return
     await asyncio.gather(*(check_service_log(region, indexes[region]) for region in (east, west)))
-    if versions != {NEW}:
+    if "0.5.0" in versions:  # each release then reads the other's records of failover
+        for node in (east.nodes[0], west.nodes[1]):
+            body = {"entries": [{"term": 1, "index": 1}], "failover": True, "wait": "all"}
+            append = partial(post_json, node.url, f"/logs/failover-{node.name}", body)
+            await eventually(append, f"a log with failover at {node.name}")
+    if "0.4.0" in versions:
         with pytest.raises(NodeError, match="on every node of west"):
             await post_json(west.nodes[1].url, "/logs/of-west", {"failover": True})
 

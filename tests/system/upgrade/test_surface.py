@@ -1,11 +1,13 @@
 """Whatever a release offered is still there. Additions are free, unless they are required."""
 
+import shutil
+
 import pytest
 
 from dwcp.deprecated.config import OLD_KEYS
 from tests.harness.releases import RELEASES
 from tests.harness.repository import ROOT
-from tests.harness.surface.declared import declared_surface
+from tests.harness.surface.declared import declared_surface, go_surface
 from tests.harness.surface.recorded import OBSERVED_KINDS, RETIRED, load_surface
 
 
@@ -21,7 +23,8 @@ def declared_today(recorded):
 @pytest.mark.parametrize("release", RELEASES)
 def test_no_command_flag_setting_route_or_import_is_removed(release):
     recorded = load_surface(release)
-    offered = {entry for entry in recorded if not entry.startswith(("required ", *OBSERVED_KINDS))}
+    checked_elsewhere = ("required ", "go ", *OBSERVED_KINDS)
+    offered = {entry for entry in recorded if not entry.startswith(checked_elsewhere)}
 
     missing = offered - declared_today(recorded)
 
@@ -36,6 +39,15 @@ def test_no_released_command_or_function_requires_more(release):
     newly_required = subjects(declared_today(recorded) - recorded, "required")
 
     assert [entry for entry in newly_required if entry.partition(": ")[0] in released] == []
+
+
+@pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
+def test_nothing_that_the_go_modules_export_is_removed_or_changed():
+    recorded = set().union(*map(load_surface, RELEASES))
+
+    missing = subjects(recorded, "go") - subjects(go_surface(ROOT), "go")
+
+    assert not missing, "\n".join(sorted(missing))
 
 
 def test_the_upgrade_guide_names_what_is_retired_or_deprecated():
