@@ -82,6 +82,7 @@ class Mirror:
         replication_factor: Of topics that we create.
         federation: Returns all other regions and their rules, also those that are not peers.
         label: Tells the consumer group what the node's file selects.
+        knows_nodes: The consumer group has said which nodes the region has.
         keeps_originals: All nodes of the region have announced release 0.5.0 or later.
     """
 
@@ -96,6 +97,7 @@ class Mirror:
         self.settings = settings
         self.log = log_
         self.replication_factor = 1
+        self.knows_nodes = True
         self.keeps_originals = False
         self.federation: Callable[[], Federation] = dict
         self.homes = Homes(homes)
@@ -250,6 +252,7 @@ class Mirror:
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
         self.rule_store.has_old_nodes = bool(assignment.partitions) and not assignment.capabilities
+        self.knows_nodes = bool(assignment.capabilities)
         is_from_group = assignment.share is not None
         self.keeps_originals = is_from_group and LOG_FAILOVER in assignment.capabilities
         self._workload.assign(assignment)

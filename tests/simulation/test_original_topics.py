@@ -255,6 +255,15 @@ async def test_a_silent_node_is_upgraded_only_if_it_has_announced_that(topic, is
             await reversal
 
 
+async def test_a_node_that_has_not_joined_its_region_knows_of_no_upgrade(topic):
+    await topic.begin("a")
+    await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
+    topic.regions.source.assign(Assignment(frozenset()))
+
+    with pytest.raises(NodeError, match="does not answer"):
+        await topic.post("east", "/mirror/reverse", {"from": "west", "topic": "t"})
+
+
 async def test_an_original_without_records_keeps_its_settings_too(topic):
     await topic.begin("", STAMPED)
     await topic.lose("", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))

@@ -82,7 +82,7 @@ def add_cutover_routes(
             raise InvalidChangeError("from", order.source, remedy)
         rows = partial(status, request)
         order = order._replace(ends_cutover="cutover" in request.query)
-        has_old_nodes = None if mirror.keeps_originals else partial(_has_old_nodes, forwarder)
+        has_old_nodes = partial(_may_have_old_nodes, mirror, forwarder)
         report = await reverse(mirror.rule_store, mirror.reverser, order, rows, has_old_nodes)
         return web.json_response(REVERSAL.dump_python(report, mode="json"))
 
@@ -114,6 +114,13 @@ async def _preview_settings(mirror: Mirror, request: web.Request) -> web.Respons
     changes = [change.model_dump() for preview in previews for change in preview.changes]
     warnings = [text for preview in previews for text in preview.warnings]
     return web.json_response({"settings": changes, "warnings": warnings})
+
+
+async def _may_have_old_nodes(mirror: Mirror, forwarder: Forwarder) -> bool:
+    """An old member of the consumer group does no harm unless it runs the mirror."""
+    if mirror.keeps_originals:
+        return False
+    return not mirror.knows_nodes or await _has_old_nodes(forwarder)
 
 
 async def _has_old_nodes(forwarder: Forwarder) -> bool:
