@@ -66,7 +66,7 @@ from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.mark_store import MarkStore
 from streams.mirror.topics.restorer import Restorer
 from streams.mirror.translation.translator import Translator
-from streams.ownership.assignment import CAPABILITIES, LOG_FAILOVER, Assignment
+from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.security.residency import INHERITED
 from streams.settings_topic import SettingsView
 
@@ -82,8 +82,7 @@ class Mirror:
         replication_factor: Of topics that we create.
         federation: Returns all other regions and their rules, also those that are not peers.
         label: Tells the consumer group what the node's file selects.
-        knows_nodes: The consumer group has said which nodes the region has.
-        keeps_originals: All nodes of the region have announced release 0.5.0 or later.
+        assignment: The last one that it has followed.
     """
 
     def __init__(
@@ -97,8 +96,7 @@ class Mirror:
         self.settings = settings
         self.log = log_
         self.replication_factor = 1
-        self.knows_nodes = True
-        self.keeps_originals = False
+        self.assignment = Assignment(frozenset(), capabilities=CAPABILITIES)
         self.federation: Callable[[], Federation] = dict
         self.homes = Homes(homes)
         self.rules = Rules(rules, settings.always)
@@ -252,9 +250,7 @@ class Mirror:
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
         self.rule_store.has_old_nodes = bool(assignment.partitions) and not assignment.capabilities
-        self.knows_nodes = bool(assignment.capabilities)
-        is_from_group = assignment.share is not None
-        self.keeps_originals = is_from_group and LOG_FAILOVER in assignment.capabilities
+        self.assignment = assignment
         self._workload.assign(assignment)
         self.rule_store.old_colleagues = self._workload.roster.old_nodes
         self._stores.revoke(assignment.confirm)

@@ -30,6 +30,7 @@ from streams.mirror.cutover.commands import Order, promote, reverse, unreversed_
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.protocol.queries import Json
+from streams.ownership.assignment import LOG_FAILOVER
 from streams.web.mirror.cutover_fields import confirm_cutover, read_options
 from streams.web.server.body import is_dry_run, read_fields
 from streams.web.server.forwarding import Forwarder
@@ -118,9 +119,12 @@ async def _preview_settings(mirror: Mirror, request: web.Request) -> web.Respons
 
 async def _may_have_old_nodes(mirror: Mirror, forwarder: Forwarder) -> bool:
     """An old member of the consumer group does no harm unless it runs the mirror."""
-    if mirror.keeps_originals:
+    assignment = mirror.assignment
+    if not assignment.capabilities:  # this node has yet to join, and knows nobody to ask
+        return True
+    if assignment.share is not None and LOG_FAILOVER in assignment.capabilities:  # since 0.5.0
         return False
-    return not mirror.knows_nodes or await _has_old_nodes(forwarder)
+    return await _has_old_nodes(forwarder)
 
 
 async def _has_old_nodes(forwarder: Forwarder) -> bool:
