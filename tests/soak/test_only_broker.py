@@ -178,7 +178,7 @@ def test_nothing_is_lost_or_duplicated(tmp_path, version):
         call(stop_repeatedly(load, regions.target.broker))
 
         expected = {entity: {"n": 1} for entities in load.acknowledged for entity in entities}
-        logs = "".join(path.read_text() for path in (tmp_path / "west").glob("*.log"))
+        logs = "".join(path.read_text() for path in (tmp_path / "west").glob("node-*/node.log"))
         report = {
             "answers": load.answers,
             "mirrored": sum(map(len, source.records("orders").values())),
