@@ -859,6 +859,14 @@ class Log(Protocol):
         """Return a new watch; it uses the log's connections."""
         ...
 
+    async def stored_until(self, tp: TopicPartition, offset: int) -> int:
+        """Return how far from an offset on compaction has removed nothing, as one fetch shows.
+
+        Transaction markers and aborted records count as stored. The result is `offset` itself if
+        that one may have been removed. Raises LogError.
+        """
+        ...
+
     async def check_positions(
         self, positions: Mapping[TopicPartition, EpochOffset], *, needs_commit: bool = True
     ) -> dict[TopicPartition, LogError]:

@@ -53,6 +53,7 @@ from connectors.kafka.consumer import offsets as leaders
 from connectors.kafka.consumer.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.kafka.consumer.offset_watch import KafkaOffsetWatch
 from connectors.kafka.consumer.shared_reader import ReadPosition, SharedReader
+from connectors.kafka.consumer.stored_offsets import stored_until
 from connectors.kafka.consumer.tail import Tail
 from connectors.kafka.errors import is_refusal, mapped, our_error
 from connectors.kafka.producer.batches import (
@@ -368,6 +369,11 @@ class KafkaLog:
     def watch_offsets(self) -> KafkaOffsetWatch:
         """See `Log`."""
         return KafkaOffsetWatch(self._cluster)
+
+    async def stored_until(self, tp: tuple[str, int], offset: int) -> int:
+        """See `Log`."""
+        with mapped(f"fetch offset {offset} of {tp[0]}/{tp[1]}"):
+            return await stored_until(self._cluster, tp, offset)
 
     async def check_positions(
         self, positions: Mapping[tuple[str, int], EpochOffset], *, needs_commit: bool = True

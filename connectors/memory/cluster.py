@@ -56,6 +56,7 @@ class _Partition:
     def __init__(self) -> None:
         self.records: list[LogRecord] = []
         self.aborted: list[LogRecord] = []
+        self.unreadable: list[int] = []  # offsets of markers, and of records written as aborted
         self.start = 0
         self.end = 0
         self.epoch_starts = [0]  # the first offset of each leader epoch
@@ -137,6 +138,7 @@ class MemoryCluster:
         part.end = min(part.end, end_offset)
         part.records = [r for r in part.records if r.offset < part.end]
         part.aborted = [r for r in part.aborted if r.offset < part.end]
+        del part.unreadable[bisect_left(part.unreadable, part.end) :]
         part.epoch_starts = [*(min(start, part.end) for start in part.epoch_starts), part.end]
         self.appended.set()  # as on Kafka, a waiting fetch learns of it
 
@@ -276,6 +278,8 @@ class MemoryCluster:
             part.records.append(
                 LogRecord(part.end, time_ms, record.key, record.value, record.headers)
             )
+        else:
+            part.unreadable.append(part.end)
         part.end += 1
         return part.end - 1
 
@@ -294,6 +298,12 @@ class MemoryCluster:
         newest = {r.key: r.offset for r in part.records if r.offset < stable}
         part.records = [r for r in part.records if r.offset >= newest.get(r.key, 0)]
         part.aborted = [r for r in part.aborted if r.offset >= stable]
+
+    def stored_until(self, tp: TopicPartition, offset: int) -> int:
+        """See `Log.stored_until`."""
+        stored = {record.offset for record in self.read_uncommitted(tp)}
+        stored.update(self._partition(*tp).unreadable)
+        return next(each for each in itertools.count(offset) if each not in stored)
 
     def read_uncommitted(self, tp: TopicPartition) -> list[LogRecord]:
         """Return a partition's records, with those that `abort` has hidden."""

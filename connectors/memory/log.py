@@ -282,6 +282,10 @@ class MemoryLog:
         """See `Log`."""
         return MemoryOffsetWatch(self)
 
+    async def stored_until(self, tp: TopicPartition, offset: int) -> int:
+        """See `Log`."""
+        return self._cluster.stored_until(tp, offset)
+
     async def check_positions(
         self, positions: Mapping[TopicPartition, EpochOffset], *, needs_commit: bool = True
     ) -> dict[TopicPartition, LogError]:

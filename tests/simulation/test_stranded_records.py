@@ -146,6 +146,34 @@ async def test_new_keys_of_a_long_outage_are_no_difference(loss):
     assert await loss.verdict() == "ready"
 
 
+@pytest.mark.parametrize("commit", [True, False])
+async def test_the_survivors_transactions_are_not_taken_for_expired_tombstones(loss, commit):
+    def transact():
+        with loss.kafka["west"].transaction("t", [(b"y", b"away")], commit=commit):
+            pass
+
+    await loss.begin("x=old", SHORT_LIVED)
+    await loss.lose("new=lost", meanwhile=transact)
+    await pause_s(40)
+
+    assert (await loss.come_back(stranded="replay")).warnings == []
+
+    assert loss.table("west") == "new=lost x=old" + " y=away" * commit
+    assert await loss.verdict() == "ready"
+
+
+@pytest.mark.parametrize("stranded", ["x=", "x= z=lost"])
+async def test_a_key_whose_stranded_tombstone_has_expired_is_named(loss, stranded):
+    await loss.begin("x=old y=old", SHORT_LIVED)
+    await loss.lose(stranded, meanwhile=partial(loss.clean, "east"))
+    await pause_s(40)
+
+    report = await loss.come_back(stranded="replay")
+
+    assert "1 key (x)" in report.warnings[0]
+    assert await loss.verdict() == "at risk"
+
+
 async def test_a_key_stays_deleted_after_its_tombstone_has_expired(loss):
     await loss.begin("x=old y=old z=old", SHORT_LIVED)
     for deleted, table in (("x= w=1", "w=1 y=old z=old"), ("y= w=2", "w=2 z=old")):

@@ -221,6 +221,8 @@ class Reverser(Handovers):
             )
         turns = asyncio.Semaphore(CONCURRENCY)
         ids, earlier = (reply["topic_id"], home.info.topic_id), self._rules.reversals.get(rule.key)
+        age_ms = wall_ms() - reply.get("mirrored_ms", 0)
+        is_old = may_have_lost_tombstones(home.effective_settings, age_ms)
 
         async def plan_partition(number: int) -> ReversedPartition:
             handover = handovers[number] if number < len(handovers) else Handover(0)
@@ -235,14 +237,22 @@ class Reverser(Handovers):
                     planned = last_plan or ReversedPartition(handover.promoted_end, end, end, 0)
                     return planned._replace(handover=handover.identity, superseded=None)
                 planned = await self._plan_partition(source, home, number, handover)
+                is_in_doubt = number in reply.get("tables_in_doubt", ())
+                if is_old and not is_in_doubt:
+                    is_in_doubt = await self._is_thinned((topic, number), planned)
             superseded = None if position is None else position.standing
             return planned._replace(
                 handover=handover.identity,
                 superseded=superseded,
-                tables_in_doubt=number in reply.get("tables_in_doubt", ()),
+                tables_in_doubt=is_in_doubt,
             )
 
         return await asyncio.gather(*map(plan_partition, range(home.info.partition_count)))
+
+    async def _is_thinned(self, tp: TopicPartition, planned: ReversedPartition) -> bool:
+        """Tell whether compaction has removed a stranded record, which may have deleted a key."""
+        stranded = await self.inspector.existing(LogRange(*tp, planned.target, planned.target_end))
+        return await self.inspector.stored_until(stranded) < planned.target_end
 
     def _rule(self, source: str, topic: str, old_options: Json) -> Rule:
         """Return our file's rule for the topic, or else one like that of the old direction."""

@@ -7,6 +7,7 @@ records; the rest is metadata and hashes.
 import asyncio
 import base64
 import contextlib
+import math
 from collections.abc import (
     AsyncGenerator,
     Awaitable,
@@ -27,6 +28,7 @@ from streams.mirror.inspection.checksums import checksum
 from streams.mirror.inspection.hashing import WHOLE, Hashing
 from streams.mirror.inspection.own_ids import without_registry
 from streams.mirror.inspection.reader_acls import readers
+from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.queries import Json, Queries
 
 RECORDS_MAX: Final = 100_000  # of one window
@@ -205,6 +207,16 @@ class Inspector:
         return LogRange(
             *tp, max(range_.start, bounds.start_offset), min(end, bounds.high_watermark)
         )
+
+    async def stored_until(self, range_: LogRange, deadline_s: float = math.inf) -> int:
+        """Return how far compaction has removed nothing of a range of ours, or time has allowed."""
+        topic, partition, offset, end = range_
+        while end is not None and offset < end:
+            reached = min(end, await self._log.stored_until((topic, partition), offset))
+            if reached == offset or now_s() >= deadline_s:
+                return reached
+            offset = reached
+        return offset
 
     async def batches(self, range_: LogRange) -> AsyncGenerator[bytes, None]:
         """Yield the committed batches of a range that `existing` returned."""

@@ -97,6 +97,7 @@ class Comparison:
         self.difference = Difference(divergence, expired_ms)
         self._next_offsets: dict[tuple[str, LogRange], int] = {}
         self._outage_records = 0
+        self._stored_until = divergence.promoted_at + self._has_marker
         self._expires_s = now_s() + KEPT_S
 
     def serves(self, divergence: Divergence, topic: TopicDescription) -> bool:
@@ -149,6 +150,12 @@ class Comparison:
         self.end = self._next_offsets[survivor, LogRange(*tp, 0)]
         self.are_keys_counted = True
         start = (await self._inspector.bounds(survivor, *tp)).start_offset
+        # The producers' own commit markers and aborted records look like gaps too.
+        if self._may_lack_writes(appends, start) and start <= self._stored_until:
+            rest = LogRange(*tp, self._stored_until, self.end)
+            self._stored_until = await self._inspector.stored_until(rest, deadline_s)
+            if rest.start < self._stored_until < self.end and now_s() >= deadline_s:
+                return False
         difference.may_lack_writes = self._may_lack_writes(appends, start)
         difference.deletable = range(0) if start else self._deletable
         # After that, a key may have been deleted without a trace.
@@ -221,17 +228,24 @@ class Comparison:
             if len(piece) > bytes_max and offset < page.next_offset:
                 self.too_large = offset
 
-    def _may_lack_writes(self, appends: Appends, start_offset: int) -> bool:
-        """Offsets without a record may have held a tombstone, unless they are our own markers."""
-        divergence, position = self.divergence, self._position
+    @property
+    def _has_marker(self) -> bool:
+        """Whether the outage begins with the mirror's last commit marker."""
+        position = self._position
         mirrored_end = position and not position.is_at_least_once and position.target_end
-        has_marker = bool(mirrored_end and mirrored_end.offset == divergence.promoted_at)
+        return bool(mirrored_end and mirrored_end.offset == self.divergence.promoted_at)
+
+    def _may_lack_writes(self, appends: Appends, start_offset: int) -> bool:
+        """Offsets that are empty now may have held a tombstone, unless they held our markers."""
+        divergence, position = self.divergence, self._position
+        has_marker = self._has_marker
         markers = has_marker + sum(
             progress.transactions
             for progress in (appends.own, *appends.earlier)
             if progress and progress.spans[0][0] >= divergence.promoted_at
         )
         has_gaps = self.end - divergence.promoted_at > self._outage_records + markers
+        has_gaps &= self._stored_until < self.end
         age_ms = wall_ms() - (position.caught_up_ms if position else 0)
         is_old = may_have_lost_tombstones(self._settings, age_ms)
         is_trimmed = start_offset > divergence.promoted_at + has_marker

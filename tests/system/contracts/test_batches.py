@@ -74,6 +74,7 @@ async def test_aborted_records_and_markers_are_left_out(cluster: Cluster) -> Non
     (last,) = await cluster.log.append(source, 0, values("c"))
     found = await copied(cluster.log, source, last + 1)
     assert [record.value for record in found] == [b"a", b"b", b"c"]
+    assert await cluster.log.stored_until((source, 0), 0) >= last + 1
 
 
 async def test_an_append_to_several_partitions_is_seen_whole(log: Log) -> None:
