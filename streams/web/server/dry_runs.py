@@ -4,6 +4,7 @@ A route takes a dry run in one place and one spelling, or not at all. Every othe
 refused. Honouring it would teach a spelling that a node of an older release ignores.
 """
 
+import contextlib
 import json
 import re
 from collections.abc import Iterator
@@ -43,6 +44,9 @@ _NAMES: Final = re.compile(
     r"|d[ryi]{1,3}[run]{2,4}"  # slips of the keyboard
     r"|validateonly|checkonly|simulate|preview|pretend|whatif|noop"  # as other tools say
 )
+_ORDINARY_WORDS: Final = ("dry", "simulate", "preview", "pretend")  # a field may hold anything
+_YES: Final = ("true", "1", "yes", "on")
+_IN_TEXT: Final = re.compile(rb"dry[-_ ]?run(?!\W{0,8}(false|0|no|off)\b)", re.IGNORECASE)
 _NAME_CHARS_MAX: Final = 40
 _NO: Final = ("false", "0", "no", "off")
 
@@ -71,16 +75,20 @@ def check_fields(operation: str, body: object) -> None:
     for name, value in _fields(body):
         if (operation, name) == (_TAKES_IT_IN_BODY, "dry_run") and value is True:
             continue
+        if name.lower() in _ORDINARY_WORDS and str(value).lower() not in _YES:
+            continue
         if value and names_dry_run(name) and str(value).lower() not in _NO:
             raise InvalidChangeError(name, value, _remedy(operation))
 
 
 def _parse(body: bytes) -> object:
-    """A route that needs no body would also ignore a form, as `curl -d dry_run=true` sends."""
-    try:
-        return json.loads(body)
-    except (ValueError, RecursionError):
-        return dict(parse_qsl(body.decode())) if body.isascii() else None
+    """A route that needs no body would also ignore a form, or JSON that a shell has mangled."""
+    with contextlib.suppress(ValueError, RecursionError):
+        if isinstance(fields := json.loads(body), dict):
+            return fields
+    if _IN_TEXT.search(body):
+        return {"dry_run": "true"}
+    return dict(parse_qsl(body.decode())) if body.isascii() else None
 
 
 def _fields(body: object) -> Iterator[tuple[str, object]]:

@@ -80,7 +80,17 @@ async def test_every_write_refuses_a_dry_run_that_it_would_ignore(api):
     assert accepted == []
 
 
-@pytest.mark.parametrize("body", ["dry_run=true", '{"options": {"dryRun": true}}'])
+@pytest.mark.parametrize(
+    "body",
+    [
+        "dry_run=true",
+        '{"options": {"dryRun": true}}',
+        "{dry_run: true}",
+        '{"dry_run": True}',
+        "dry_run",
+        '[{"dry_run": true}]',
+    ],
+)
 async def test_a_form_or_a_group_of_options_is_refused_too(api, body):
     async with api.client.post("/keys/rewrap", data=body) as answer:
         assert answer.status == 400
@@ -98,6 +108,7 @@ async def test_users_data_and_a_declined_dry_run_are_written(api):
     for path, body in [
         ("/state?dry_run=False", put("e", data)),
         ("/state", {"changes": [put("dry_run", data)], "dry_run": False}),
+        ("/state", {"changes": [put("e", data)], "preview": "some text"}),
         ("/kv/jobs/dry_run", {"value": data}),
         ("/baselines", {"id": "dry_run", "data": data}),
         ("/placements", {"tasks": [data], "workflow": data}),
