@@ -7,6 +7,10 @@ from streams.mirror.cutover.report import Report
 
 FAILURES_MAX: Final = 6  # answers in a row, which outlast an election or a node's restart
 RETRY_S: Final = 10.0
+_OLD_SUMS: Final = (
+    "release 0.5.0 has compared the tables, and it confuses keys or values that begin with a zero "
+    "byte: run `dwcp mirror verify` after the upgrade"
+)
 
 
 class TableChecks:
@@ -49,6 +53,8 @@ class TableChecks:
         elif self._failures > FAILURES_MAX:  # others fail too, so a whole region is at fault
             self.pending = []
         report.warn(self._warnings(report.source))
+        if answer.equal and not can_go_on:
+            report.warn([_OLD_SUMS])
 
     def _warnings(self, standby: str) -> list[str]:
         accept = f"so {standby} is not ready until `dwcp mirror resume` accepts that"

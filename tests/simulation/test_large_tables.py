@@ -130,3 +130,15 @@ async def test_tables_that_cannot_be_read_are_not_ready_until_that_is_accepted(l
     assert warning.startswith("t/0: the two tables are equal")
     await loss.post("west", "/mirror/resume", {"from": "east", "topic": "t"})
     assert await loss.verdict() == "ready"
+
+
+async def test_verify_fails_if_a_table_cannot_be_read(loss):
+    await loss.come_back(30, stranded="replay")
+    loss.write("east", "z=new")
+    await pause_s(30)
+    loss.is_failing = True
+
+    result = await verify(loss.regions)
+
+    assert not result["ok"]
+    assert "were not compared" in result["known_differences"][0]

@@ -105,6 +105,8 @@ class _Comparison:
         hashing = await LogPair(self._inspector, region, tp, tp[0]).hashing()
         self._reads_records = not hashing.is_exact
         since_ms = await self._retained_since_ms(duration_s)
+        if self._is_second_attempt and since_ms >= wall_ms():  # it would leave out every key
+            raise LogUnavailableError("retention removes their records faster than they are read")
         self._terms = Terms(WHOLE if self._reads_records else hashing, since_ms)
         range_ = LogRange(*tp, 0, None if self._is_second_attempt else our_end)
         self._ours = TableScan(partial(own_records, self._inspector), range_, self._terms, our_end)

@@ -53,7 +53,12 @@ async def _check(
     if failback is None:
         return []
     if failback.is_compacted:
-        await _compare_tables(mirror, source, row, deadline_s)
+        try:
+            await _compare_tables(mirror, source, row, deadline_s)
+        except LogError as error:
+            text = f"{topic}/{number}: the tables were not compared ({error}): try again"
+            row["known_differences"].append(text)
+            row["has_failed_back"] = True
         return []
     row["has_failed_back"] = True
     row["begins_at"] = failback.ranges[0].home if failback.ranges else planned.source
