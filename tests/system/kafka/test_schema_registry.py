@@ -110,8 +110,8 @@ async def mirrored(source_url, target_url, *records, knows_guids=True):
     translator = SchemaTranslator("east", Registry(target_url), KnownIds(), ask)
     batch = build_batch(records, ZSTD)
     [translated] = await translator.translated(Rule("east", "orders"), "orders", [batch])
-    digest = WITHOUT_POSSIBLE_IDS.digest
-    assert [*map(digest, read_records(translated))] == [*map(digest, read_records(batch))]
+    content = WITHOUT_POSSIBLE_IDS.content
+    assert [*map(content, read_records(translated))] == [*map(content, read_records(batch))]
     return read_records(translated)
 
 
