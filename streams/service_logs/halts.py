@@ -1,8 +1,14 @@
 """Where a record of an unknown schema has stopped a history. Pure."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from streams.service_logs.errors import LogIncompleteError
+
+KEPT_FOR_STRANDED: Final = (
+    "a trim would delete the records that an unknown schema has stranded: save those that you "
+    "need, then store a snapshot with trim=true&discard_stranded=true"
+)
 
 
 @dataclass(slots=True)

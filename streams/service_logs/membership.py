@@ -117,7 +117,8 @@ class Survey(Message):
         intact = [copy for copy in self.copies if not self._has_lost_records(copy)]
         if not intact:
             return None
-        best = max(intact, key=lambda copy: (copy.lineage.epoch, copy.position))
+        # 0.5.0 reports no empty snapshot, and does not hand over what one covers.
+        best = max(intact, key=lambda c: (c.lineage.epoch, c.position, c.has_empty_snapshot))
         return next((c for c in self.holdings[home].copies if c.has_content_of(best)), best)
 
     def has_second_log(self, region: str) -> bool:

@@ -67,6 +67,8 @@ class LogSummary(TypedDict):
     superseded_by: LogEpoch | None
     """A later takeover, whose history this is not"""
     stranded: StrandedTail | None
+    stranded_tails: list[StrandedTail]
+    """All that are kept, the newest first"""
     covered: CoveredLog | None
     incomplete: UnknownRecord | None
     """The log is shown only up to this record"""
@@ -125,14 +127,13 @@ def unknown_record(history: History, topic: str) -> UnknownRecord | None:
     return UnknownRecord(topic=topic, offset=halt.offset, schema=halt.schema)
 
 
-def stranded_tail(own_histories: Iterable[History], present: History) -> StrandedTail | None:
-    """Return the tail of the first history that has entries which the present one lacks."""
+def stranded_tails(own_histories: Iterable[History], present: History) -> Iterator[StrandedTail]:
+    """Yield the tail of each history that has entries which the present one lacks."""
     for history in own_histories:
         is_earlier = (history.epoch or history.halt) and history.epoch < present.epoch
         if is_earlier and (tail := history.stranded(present)):
             epoch = history.epoch.number
-            return StrandedTail(epoch=epoch, first_index=tail[0], last_index=tail[-1])
-    return None
+            yield StrandedTail(epoch=epoch, first_index=tail[0], last_index=tail[-1])
 
 
 def topic_troubles(topic: TopicInfo) -> Iterator[str]:

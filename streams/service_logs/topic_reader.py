@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from schemas.errors import DwcpError
 from schemas.registry import Record
-from streams.service_logs.epochs import Lineage
+from streams.service_logs.epochs import LINEAGE_MAX, Lineage
 from streams.service_logs.halts import Halt
 from streams.service_logs.history import REFUSALS, History, Remnant, Replay
 from streams.service_logs.index import LogIndex
@@ -37,7 +37,7 @@ class TopicReader:
 
     Attributes:
         history: The newest that is whole.
-        earlier: That of the epoch before, which may have a stranded tail.
+        earlier: That of the epoch before, then older halted ones. Each may have a stranded tail.
         latest: What the next record belongs to.
         next_offset: Of the record that it wants next. This goes back when a checkpoint explains
             the records since a gap.
@@ -46,7 +46,7 @@ class TopicReader:
 
     def __init__(self, start_offset: int = 0, remnant: Remnant | None = None) -> None:
         self.history = History(Lineage(), LogIndex())
-        self.earlier: History | None = None
+        self.earlier: list[History] = []
         self.latest: History | Gap = Gap(Stamp(0, 0)) if start_offset else self.history
         if remnant is not None:
             self.latest = _replaying(remnant)
@@ -54,6 +54,11 @@ class TopicReader:
         self.ignored_records = 0
         self.refusal: DwcpError | None = None
         self._replayed_offset = -1  # of the last checkpoint that was tried
+
+    @property
+    def keeps_halted(self) -> bool:
+        """Whether a halted history precedes `history`, and no trim has discarded it."""
+        return self.history.trim is None and any(history.halt for history in self.earlier)
 
     def apply(self, record: Parsed, offset: int) -> list[Record]:
         """Take the next record, and return the entries that it adds to `latest`."""
@@ -79,7 +84,7 @@ class TopicReader:
 
     def retire(self, remnant: Remnant) -> None:
         """Follow the deletion of the records before a remnant."""
-        for history in filter(None, (self.history, self.earlier)):
+        for history in (self.history, *self.earlier):
             is_its_own = history.lineage == remnant.checkpoint.lineage
             if is_its_own and history.first_needed_offset <= remnant.offset:
                 history.retire(remnant)
@@ -103,7 +108,8 @@ class TopicReader:
             self.ignored_records += not was_replaying
         if history.is_whole and history is not self.history:
             if (self.history.epoch or self.history.halt) and self.history.epoch < history.epoch:
-                self.earlier = self.history
+                halted = [older for older in self.earlier if older.halt]
+                self.earlier = [self.history, *halted[:LINEAGE_MAX]]
             self.history = history
         elif was_replaying and history.replay is None:  # the records do not fit the checkpoint
             self.latest = Gap(history.stamp)

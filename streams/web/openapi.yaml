@@ -344,6 +344,7 @@ paths:
         - {name: limit, in: query, schema: {type: integer, default: 1000, maximum: 10000}}
         - {name: origin, in: query, description: The region that writes it, schema: {type: string}}
         - {name: epoch, in: query, description: An earlier epoch of that origin, schema: {type: integer}}
+        - {name: covered, in: query, description: Read the entries that an empty snapshot has replaced, schema: {type: boolean}}
         - {name: wait_s, in: query, description: How long to wait for an entry, schema: {type: number, maximum: 50}}
       responses:
         "200": {json: [LogPage]}
@@ -388,6 +389,7 @@ paths:
         - {name: epoch, in: query, description: Refuse it in any other epoch, schema: {type: integer}}
         - {name: sha256, in: query, description: Refuse other bytes; an empty snapshot trims only with it, schema: {type: string}}
         - {name: DWCP-Snapshot-SHA256, in: header, description: In place of sha256, schema: {type: string}}
+        - {name: discard_stranded, in: query, description: Let the trim delete what an unknown schema has stranded, schema: {type: boolean}}
         - {name: trim, in: query, description: Delete the entries up to it in all regions, schema: {type: boolean}}
         - {name: wait, in: query, schema: {type: string, enum: [none, one, majority, all]}}
         - {name: wait_s, in: query, schema: {type: number, default: 10, maximum: 50}}
@@ -400,6 +402,7 @@ paths:
   /logs/{log}/promote:
     post:
       summary: Make this region the origin of a log with failover
+      description: With `discard_empty_snapshot` in the body, go back to the entries that an empty snapshot has replaced
       parameters:
         - {name: log, in: path, required: true, schema: {type: string}}
         - {name: dry_run, in: query, description: Only check, schema: {type: boolean}}
@@ -454,6 +457,7 @@ paths:
       parameters:
         - {name: from, in: query, required: true, description: Source region, schema: {type: string}}
         - {name: topic, in: query, required: true, schema: {type: string}}
+        - {name: unfinished, in: query, description: "Go on comparing this TOPIC/PARTITION after a failback; repeatable", schema: {type: string}}
       responses: {"200": {json: [EqualRanges]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/checksum:
     get:

@@ -35,6 +35,8 @@ var (
 	ErrSuperseded = errors.New("dwcpraft: the log was taken over: stop this cluster")
 	// ErrDiverged means that another cluster has written the log.
 	ErrDiverged = errors.New("dwcpraft: the log has entries that this cluster lacks: use Restore, or another log")
+	// ErrEmptySnapshot means that [Restore] or [Rehearse] would start from a snapshot that may be a slip.
+	ErrEmptySnapshot = errors.New("dwcpraft: only an empty snapshot leads to the log's end")
 	// ErrRehearsal is what [Raft.Confirm] returns in a cluster that [Rehearse] has made.
 	ErrRehearsal = errors.New("dwcpraft: this cluster is a rehearsal, and ships nothing")
 )

@@ -1,12 +1,10 @@
 package dwcpraft
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 
 	"example.com/dwcp"
 	"github.com/hashicorp/raft"
@@ -96,7 +94,8 @@ func replay(ctx context.Context, config Config, log dwcp.LogSummary, fsm raft.FS
 	if covered := log.Covered; covered != nil && !covered.HasGap {
 		start = covered.Snapshot // the entries give the state, even if the empty snapshot is a slip
 	} else if covered != nil {
-		cmp.Or(config.Logger, slog.Default()).Warn("restoring from an empty snapshot", "log", config.Log)
+		const remedy = `store the right one, or the same with SHA256 if the state is empty, or go back to the entries before it`
+		return fmt.Errorf(`%w: %s by POST /logs/%s/promote {"discard_empty_snapshot": true}`, ErrEmptySnapshot, remedy, config.Log)
 	}
 	if start != nil {
 		if err := loadSnapshot(ctx, config, *start, fsm); err != nil {

@@ -185,13 +185,20 @@ class Logs:
             return await download(response, file)
 
     async def promote_log(
-        self, log: str, *, force: bool = False, dry_run: bool = False, wait_s: float = 900.0
+        self,
+        log: str,
+        *,
+        force: bool = False,
+        discard_empty_snapshot: bool = False,
+        dry_run: bool = False,
+        wait_s: float = 900.0,
     ) -> dict[str, Any]:
         """Make the node's region the origin of a log with failover. Safe to repeat.
 
         Args:
             log: Its name.
             force: Even if confirmed entries could be lost.
+            discard_empty_snapshot: Go back to the entries that an empty snapshot has replaced.
             dry_run: Change nothing.
             wait_s: How long copying the snapshot and the entries may take.
 
@@ -203,7 +210,10 @@ class Logs:
                 log may have no origin until the call is repeated.
         """
         params = {"dry_run": "true"} if dry_run else {}
-        request = Request(f"{_path(log)}/promote", {"force": force}, params, wait_s=wait_s)
+        body = {"force": force}
+        if discard_empty_snapshot:  # older nodes refuse the field
+            body["discard_empty_snapshot"] = True
+        request = Request(f"{_path(log)}/promote", body, params, wait_s=wait_s)
         return await self._nodes.ask(request)
 
 

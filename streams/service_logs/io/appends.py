@@ -8,7 +8,7 @@ from typing import Final
 
 from schemas.errors import InvalidChangeError, OutcomeUnknownError, RecordTooLargeError
 from schemas.registry import Record, encode_event
-from streams.service_logs import records
+from streams.service_logs import records, slips
 from streams.service_logs.errors import (
     AppendRefusedError,
     EntryMismatchError,
@@ -16,6 +16,7 @@ from streams.service_logs.errors import (
     NotOptedInError,
     NotOriginError,
 )
+from streams.service_logs.halts import KEPT_FOR_STRANDED
 from streams.service_logs.history import History
 from streams.service_logs.index import ENTRIES_MAX, LogIndex
 from streams.service_logs.io.stored_log import StoredLog
@@ -47,6 +48,8 @@ async def append(stored: StoredLog, batch: Record) -> int:
             await stored.write(history, bodies_of(pinned))
         else:
             await stored.write_values([_plain_value(pinned)])
+        with slips.naming_remedy(history):  # another node may have stored one meanwhile
+            slips.check_held(history, batch)
         if history.index.new_entries(batch):
             raise OutcomeUnknownError("another append came in between: send the entries again")
         return len(entries)
@@ -96,7 +99,8 @@ async def store_snapshot(
     """Make a snapshot durable, one chunk at a time, while appends go on. Raises as `append`."""
     await stored.refresh()
     history = stored.history
-    history.index.keeps_entries(index, term)  # a refusal comes before the upload
+    with slips.naming_remedy(history):
+        history.index.keeps_entries(index, term)  # a refusal comes before the upload
     # A retry must not queue the same bytes on the links again.
     existing = _snapshot_at(history, index)
     upload = secrets.randbits(63)
@@ -124,7 +128,7 @@ async def store_snapshot(
 
 
 async def write_checkpoint(
-    stored: StoredLog, index: int, sha256: str | None, *, trims: bool
+    stored: StoredLog, index: int, sha256: str | None, *, trims: bool, discards_stranded: bool
 ) -> str:
     """Let readers start at the snapshot, and trim if asked. Returns why nothing was trimmed.
 
@@ -137,6 +141,8 @@ async def write_checkpoint(
         if history.snapshot and not history.snapshot.size_bytes and not is_vouched_for:
             is_trimmed = history.trim is not None and history.trim.floor == history.index.sealed
             return _KEPT_BEHIND_EMPTY if trims and not is_trimmed else ""
+        is_held_back = trims and stored.reader.keeps_halted and not discards_stranded
+        trims = trims and not is_held_back
         checkpoint = history.checkpoint(trims=trims)
         if checkpoint is None:
             text = "entries above the snapshot are older than the opt-in: a later snapshot trims"
@@ -145,7 +151,7 @@ async def write_checkpoint(
         if history.covered or written is None or written.floor != checkpoint.floor:
             await stored.write(history, [checkpoint])
     await stored.trim()
-    return stored.trim_error
+    return KEPT_FOR_STRANDED if is_held_back else stored.trim_error
 
 
 async def write(stored: StoredLog, history: History | None, body: Body) -> int:
@@ -162,7 +168,8 @@ async def _new_entries(stored: StoredLog, batch: Record) -> list[Record]:
             return entries
     await stored.refresh()
     stored.check_complete()
-    return _judge(stored.history, batch)
+    with slips.naming_remedy(stored.history):
+        return _judge(stored.history, batch)
 
 
 def _snapshot_at(history: History, index: int) -> Snapshot | None:
@@ -174,6 +181,7 @@ def _judge(history: History, batch: Record) -> list[Record]:
     if "previous_index" in batch and not history.epoch:
         raise NotOptedInError("previous_index")
     history.index.check_sealed(batch)
+    slips.check_held(history, batch)
     entries = history.index.new_entries(batch)
     if entries and history.covered:
         _check_room(history, len(entries))

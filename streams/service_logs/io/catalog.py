@@ -25,7 +25,7 @@ from streams.service_logs.summary import (
     StrandedTail,
     covered_of,
     snapshot_of,
-    stranded_tail,
+    stranded_tails,
     unknown_record,
 )
 from streams.topics import SERVICE_LOGS, service_log_spec
@@ -159,6 +159,7 @@ class LogCatalog:
         history = history or stored.history
         end = history.index.end
         later = self.successor(stored.name, history)
+        tails = self._stranded(stored.name)
         return LogSummary(
             log=stored.name,
             origin=stored.origin,
@@ -173,7 +174,8 @@ class LogCatalog:
             epoch=history.epoch.number,
             snapshot=snapshot_of(history),
             superseded_by=LogEpoch(epoch=later.number, origin=later.origin) if later else None,
-            stranded=self._stranded(stored.name),
+            stranded=tails[0] if tails else None,
+            stranded_tails=tails,
             covered=covered_of(history),
             incomplete=unknown_record(history, stored.topic),
         )
@@ -217,13 +219,12 @@ class LogCatalog:
             raise InvalidChangeError("origin", origin, f"choose one of {', '.join(sorted(topics))}")
         return latest or next(iter(topics.values()), None)
 
-    def _stranded(self, name: str) -> StrandedTail | None:
+    def _stranded(self, name: str) -> list[StrandedTail]:
         own = self.own(name)
         latest = self.latest(name)
         if own is None or latest is None:
-            return None
-        histories = filter(None, (own.history, own.reader.earlier))
-        return stranded_tail(histories, latest.history)
+            return []
+        return list(stranded_tails((own.history, *own.reader.earlier), latest.history))
 
     def _add(self, topic: str, origin: str, name: str) -> StoredLog:
         origins = self._logs.setdefault(name, {})

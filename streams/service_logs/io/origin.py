@@ -94,7 +94,10 @@ class Origin:
         return stored
 
     async def opt_in_halted(self, name: str, *, is_dry_run: bool) -> Epoch:
-        """Give a halted log its first epoch, without a record, so that it can be taken over."""
+        """Give a halted log its first epoch, without a record, so that it can be taken over.
+
+        Even force needs all targets: the epoch would stop a silent one's own log of this name.
+        """
         regions = self._settings.targets(name)
         epoch = await self._check_opt_in(name, regions)
         if not is_dry_run:
@@ -197,5 +200,6 @@ class Origin:
         for region, reason in survey.unreachable.items():
             raise RegionUnreachableError(
                 f"all targets must answer to opt in or add one, and {region} does not: {reason}"
+                ". Wait for it, or evict it if it is gone for good"
             )
         return survey

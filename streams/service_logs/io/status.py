@@ -7,6 +7,7 @@ from schemas.errors import LogError
 from streams.mirror.model.timing import now_s
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import StaleTermError
+from streams.service_logs.halts import KEPT_FOR_STRANDED
 from streams.service_logs.io.catalog import LogCatalog, topic_of
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
@@ -122,6 +123,9 @@ class StatusRows:
             yield f"the history of {later} is not here yet; if that takeover failed, promote again"
         elif stored.origin == catalog.region and not catalog.settings.targets(stored.name):
             yield f'it has no targets: name them by POST /logs/{stored.name} {{"regions": [...]}}'
+        is_written_here = stored.origin == catalog.region and not later
+        if is_written_here and stored.history.cut and stored.reader.keeps_halted:
+            yield KEPT_FOR_STRANDED
 
     def _topic_troubles(self, stored: StoredLog) -> Iterator[str]:
         is_own = stored.origin == self._catalog.region

@@ -184,7 +184,7 @@ class StoredLog:
     async def trim_behind(self, present: "StoredLog") -> None:
         """Delete what the trim of a later epoch has replaced, or set `trim_error`."""
         successor = present.history
-        remnant = self.history.remnant(successor)
+        remnant = None if self.reader.keeps_halted else self.history.remnant(successor)
         topic_id = self._topic_id
         if remnant is None or remnant.offset <= self.start_offset:
             if not self.is_trim_due:
@@ -216,8 +216,8 @@ class StoredLog:
         if remnant is not None:
             self.reader.retire(remnant)
         history = self.history
-        if self.reader.earlier and start_offset > self.reader.earlier.first_needed_offset:
-            self.reader.earlier = None
+        earlier = self.reader.earlier
+        self.reader.earlier = [each for each in earlier if start_offset <= each.first_needed_offset]
         if start_offset > history.first_needed_offset:
             self.lacks_start = True
             if history.epoch:  # it must neither confirm nor offer what it no longer holds

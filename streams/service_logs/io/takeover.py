@@ -15,6 +15,7 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from schemas.errors import MalformedMessageError
+from streams.service_logs import slips
 from streams.service_logs.epochs import Ancestor, Epoch
 from streams.service_logs.errors import (
     FailoverUnsupportedError,
@@ -43,6 +44,7 @@ class Promotion(NamedTuple):
     epoch: Epoch
     copy: Copy
     unreachable: Mapping[str, str]
+    discards_slip: bool = False
 
 
 class Takeover:
@@ -57,7 +59,9 @@ class Takeover:
         self._region = member.catalog.region
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
-    async def promote(self, name: str, *, is_forced: bool, is_dry_run: bool) -> Promotion:
+    async def promote(
+        self, name: str, *, is_forced: bool, is_dry_run: bool, discards_slip: bool = False
+    ) -> Promotion:
         """Take a log over. A retry waits for the call that it repeats, and changes nothing."""
         topic_of(name)
         async with self._locks.setdefault(name, asyncio.Lock()):
@@ -76,6 +80,9 @@ class Takeover:
             regions = self._settings.membership(name).members or self._member.directory.others()
             survey = await self._member.survey(name, regions, Membership())
             plan = self._plan(name, survey, is_forced=is_forced)
+            if discards_slip and (copy := self._before_slip(name, plan.copy, is_forced=is_forced)):
+                epoch = self._next_epoch(survey, copy)
+                plan = Promotion(epoch, copy, plan.unreachable, discards_slip=True)
             if is_dry_run or plan.epoch == plan.copy.lineage.epoch:
                 return plan
             await self._settings.merge(name, survey.membership, self._region)
@@ -109,8 +116,25 @@ class Takeover:
             replaced = ancestors[-1].epoch if is_done and ancestors else epoch
             survey.check_lossless(best, replaced.origin)
         if not is_done:
-            epoch = Epoch(max(epoch, survey.membership.epoch).number + 1, self._region)
+            epoch = self._next_epoch(survey, best)
         return Promotion(epoch, best, survey.unreachable)
+
+    def _next_epoch(self, survey: Survey, best: Copy) -> Epoch:
+        return Epoch(max(best.lineage.epoch, survey.membership.epoch).number + 1, self._region)
+
+    def _before_slip(self, name: str, best: Copy, *, is_forced: bool) -> Copy | None:
+        """Return the copy as far as it reached before an empty snapshot replaced its entries."""
+        stored = self._catalog.latest(name)
+        if stored is None or best.region != self._region:
+            raise NotOriginError(
+                f"{best.region} has a further copy: promote without discard_empty_snapshot first"
+            )
+        if not (bridged := stored.history.bridged()):
+            return None
+        if not is_forced:
+            slips.check_discard_lossless(stored.history)
+        replaced, _ = bridged[0]
+        return best.model_copy(update={"last_index": replaced.last_index})
 
     def _best(self, name: str, survey: Survey) -> Copy:
         best = survey.best(self._region)
@@ -143,10 +167,12 @@ class Takeover:
         try:
             if not is_forced:
                 survey.check_lossless(best, best.lineage.epoch.origin)
-        except ForceNeededError as error:
+            if plan.discards_slip:  # entries may have arrived since the plan
+                self._before_slip(name, best, is_forced=is_forced)
+        except (ForceNeededError, NotOriginError) as error:
             raise RegionUnreachableError(f"{plan.epoch} is unfinished: {error}") from error
         if best.region == self._region or self._tunnels is None:
-            records = transfer.export(self._catalog, name)
+            records = transfer.export(self._catalog, name, discards_slip=plan.discards_slip)
         else:
             records = transfer.fetch(self._tunnels, best.region, name)
         async with contextlib.aclosing(records):

@@ -10,6 +10,7 @@ from typing import Final
 from schemas.errors import LinkClosedError, ResidencyError
 from schemas.registry import Record
 from streams.mirror.protocol.tunnel import Tunnel
+from streams.service_logs.epochs import Overwrite, with_overwrite
 from streams.service_logs.errors import LogNotFoundError, RegionUnreachableError
 from streams.service_logs.history import History, Stretch
 from streams.service_logs.index import LogIndex
@@ -37,10 +38,11 @@ Exported = AsyncGenerator[tuple[Body, Stamp], None]
 _Bodies = AsyncGenerator[Body, None]
 
 
-async def export(catalog: LogCatalog, name: str) -> Exported:
+async def export(catalog: LogCatalog, name: str, *, discards_slip: bool = False) -> Exported:
     """Yield `Open` and `Begin` of the latest history, its entries and snapshot, and `Open` again.
 
-    All have the stamp that the history had at the first one.
+    All have the stamp that the history had at the first one. With `discards_slip`, the history
+    ends before the first empty snapshot that has replaced its entries.
     """
     await catalog.list_topics()
     await catalog.refresh(name)
@@ -49,13 +51,18 @@ async def export(catalog: LogCatalog, name: str) -> Exported:
         raise LogNotFoundError(f"{catalog.region} no longer holds {name!r}")
     history = stored.history
     stamp = history.stamp
-    end = Open(history.index.end)
     lineage = replace(history.lineage, epoch=catalog.epoch_of(stored))
     stretches = [*history.covered, history.newest]
     if any(each.index.inherited_floor != each.index.floor for each in stretches):
         stretches = [history.newest]  # the covered entries do not fit a log
+    overwrites = history.overwrites
+    if discards_slip and (bridged := history.bridged()):
+        stretches = history.covered[:1]
+        _, slip_index = bridged[0]
+        overwrites = with_overwrite(overwrites, Overwrite(stamp.epoch, stamp.position, slip_index))
+    end = Open(stretches[-1].index.end)
     oldest = stretches[0].index
-    begin = Begin(lineage, oldest.inherited_floor, oldest.leader_term, history.overwrites)
+    begin = Begin(lineage, oldest.inherited_floor, oldest.leader_term, overwrites)
     sections = list(_sections(stored, history, stretches))  # before the history can change
     yield end, stamp
     yield begin, stamp
@@ -68,11 +75,10 @@ async def export(catalog: LogCatalog, name: str) -> Exported:
 
 def _sections(stored: StoredLog, history: History, stretches: list[Stretch]) -> Iterator[_Bodies]:
     """Yield entries and snapshots in an order that leaves the same stretches."""
-    bridges = dict(history.bridged())
 
     def entries_of(index: LogIndex) -> _Bodies:
         first = index.inherited_floor.index + 1
-        count = index.count_between(first, bridges.get(index, index.last_index))
+        count = index.count_between(first, index.last_index)
         appended = read_entries(stored, history, index, first, count)
         return _batches(stored.name, index.leader_term, first - 1, appended)
 

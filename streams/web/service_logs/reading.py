@@ -53,17 +53,25 @@ class LogReads:
 
     async def entries(self, request: web.Request) -> web.Response:
         """Answer with entries from an index on, after waiting for one if asked."""
-        known_fields("query", dict(request.query), ("from", "limit", "origin", "epoch", "wait_s"))
+        parameters = ("from", "limit", "origin", "epoch", "wait_s", "covered")
+        known_fields("query", dict(request.query), parameters)
         from_index = whole_number(request, "from", 0, INTEGER_MAX)
         limit = whole_number(request, "limit", PAGE_ENTRIES, PAGE_ENTRIES_MAX)
         wait_s = requests.wait_s_in_query(request, 0)
         stored, history = await self._find(request)
+        if requests.flag_in_query(request, "covered"):
+            if not history.covered:
+                raise LogNotFoundError("no empty snapshot covers entries: leave covered out")
+            index = history.covered[0].index
+            return web.json_response(await self._page(stored, history, index, from_index, limit))
         if wait_s and _is_beyond(history, from_index) and not self._is_halted(stored, history):
             async with outside_queue():
                 await self._wait_for_news(stored, from_index, wait_s)
             await queue_again()  # one large entry wakes all followers
             stored, history = await self._find(request)
-        if wait_s and _is_beyond(history, from_index) and self._is_halted(stored, history):
+        # An empty page would look like the log's end. A stranded tail is read by its epoch.
+        wants_more = wait_s or (limit and "epoch" not in request.query)
+        if wants_more and _is_beyond(history, from_index) and self._is_halted(stored, history):
             stored.check_complete()
         floor = history.index.floor
         try:
@@ -93,7 +101,7 @@ class LogReads:
                 f"and read from {snapshot_index + 1}"
             )
             if history.covered:
-                error = EntriesGoneError(f'{error}. That snapshot is empty: see "covered"')
+                error = EntriesGoneError(f"{error}. That snapshot is empty: try covered=true")
             fields = {**self._catalog.summary(stored, history), "snapshot_index": snapshot_index}
             return requests.failure(410, error, fields)
         return await self._entries(stored, history, history.index, from_index, limit)
@@ -195,7 +203,7 @@ class LogReads:
         if stored.is_trim_due and not stored.trim_error:
             await stored.trim()  # so that all nodes agree on what is gone
         epoch = whole_number(request, "epoch", stored.history.epoch.number, INTEGER_MAX)
-        for history in filter(None, (stored.history, stored.reader.earlier)):
+        for history in (stored.history, *stored.reader.earlier):
             if history.epoch.number == epoch:
                 return stored, history
         raise LogNotFoundError(

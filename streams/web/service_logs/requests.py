@@ -43,6 +43,12 @@ def wait_s_in_query(request: web.Request, default: float) -> float:
     return value and seconds("wait_s", value, WAIT_S_MAX)
 
 
+def flag_in_query(request: web.Request, field: str) -> bool:
+    """Return a parameter that is true or false, and false by default."""
+    text = request.query.get(field, "false")
+    return flag(field, {"true": True, "false": False}.get(text, text))
+
+
 def flag(field: str, value: Any) -> bool:
     """Return a boolean of the body."""
     if not isinstance(value, bool):

@@ -41,7 +41,6 @@ _TOO_LARGE: Final = (
     f"the entries are too large: append at most {appends.PLAIN_BYTES_MAX:,} bytes at once, "
     f'or {BATCH_BYTES_MAX:,} with "failover": true'
 )
-_FLAGS: Final = {"true": True, "false": False}
 
 
 class _Written(NamedTuple):
@@ -105,14 +104,16 @@ class LogWrites:
         """Store the body as the log's snapshot, trim if asked, and wait as an append does."""
         name = request.match_info["log"]
         parameters = ("index", "term", "wait", "wait_s", "trim", "epoch", "sha256")
-        query = known_fields("query", dict(request.query), parameters)
+        query = known_fields("query", dict(request.query), (*parameters, "discard_stranded"))
         for field in ("index", "term"):
             if field not in query:
                 raise InvalidChangeError(field, None, "give that of the snapshot's last entry")
         index = integer("index", whole_number(request, "index", 0, INTEGER_MAX), least=1)
         term = whole_number(request, "term", 0, INTEGER_MAX)
-        trim = query.get("trim", "false")
-        trims = requests.flag("trim", _FLAGS.get(trim, trim))
+        trims = requests.flag_in_query(request, "trim")
+        discards_stranded = requests.flag_in_query(request, "discard_stranded")
+        if discards_stranded and not trims:
+            raise InvalidChangeError("discard_stranded", "true", "add trim=true")
         sha256 = requests.stated_sha256(request)
         requests.check_whole_body(request)
         appends.check_snapshot_size(request.content_length or 0)
@@ -124,7 +125,9 @@ class LogWrites:
         wait_s = requests.wait_s_in_query(request, WAIT_S)
         wait = requests.wait_of(query.get("wait", "none"), wait_s, regions)
         await appends.store_snapshot(stored, index, term, _body(request), sha256)
-        trim_error = await appends.write_checkpoint(stored, index, sha256, trims=trims)
+        trim_error = await appends.write_checkpoint(
+            stored, index, sha256, trims=trims, discards_stranded=discards_stranded
+        )
         result = {**self._catalog.summary(stored), "appended": 0, "trim_error": trim_error}
         return await self._confirmed(stored, Progress.of(stored.history, index), wait, result)
 
@@ -132,9 +135,13 @@ class LogWrites:
         """Make this region the log's origin."""
         name = request.match_info["log"]
         given = await read_json(request) if await request.read() else {}
-        force = known_fields("body", given, ("force",)).get("force", False)
-        epoch, copy, unreachable = await self._logs.takeover.promote(
-            name, is_forced=requests.flag("force", force), is_dry_run=is_dry_run(request)
+        body = known_fields("body", given, ("force", "discard_empty_snapshot"))
+        chosen = {field for field, value in body.items() if requests.flag(field, value)}
+        epoch, copy, unreachable, _ = await self._logs.takeover.promote(
+            name,
+            is_forced="force" in chosen,
+            is_dry_run=is_dry_run(request),
+            discards_slip="discard_empty_snapshot" in chosen,
         )
         if is_dry_run(request):
             plan = PromoteDryRun(

@@ -8,6 +8,7 @@ import json
 import pytest
 from dwcp_client import Client
 
+from streams.service_logs.membership import Membership, Survey
 from streams.service_logs.reader import LogReader, chunk_of
 from tests.harness.simulated.service_logs.calls import LOG, Answer, entries
 
@@ -146,3 +147,61 @@ async def test_a_new_consumer_starts_from_what_it_covers(opted_in):
     (await b.promote()).ok()
 
     assert consume(b.records(b)) == entries(1, 10)
+
+
+async def test_an_entry_that_only_it_includes_is_refused(opted_in):
+    a, *_ = opted_in
+    (await a.store_snapshot(entries(1, 4), trim="true")).ok()
+    (await slip(a, 100)).ok()
+
+    for batch in (entries(11, 11), entries(9, 12), entries(100, 101)):
+        assert (await a.append(batch, wait="all")).reason == "EntryMismatch"
+
+    (await a.append(entries(1, 10), wait="all")).ok()
+    (await a.store_snapshot(entries(1, 100))).ok()
+    (await a.append(entries(100, 101), wait="all")).ok()
+
+
+@pytest.mark.parametrize(("index", "term"), [(100, 1), (8, 2), (10, 2)])
+async def test_one_with_a_wrong_index_or_term_can_be_discarded(opted_in, index, term):
+    a, b, c = opted_in
+    (await a.store_snapshot(entries(1, 4), trim="true")).ok()
+    (await slip(a, index, term)).ok()
+    (await b.promote()).ok()
+    for refused in (await b.append(entries(11, 11)), await b.store_snapshot(entries(1, 10))):
+        assert "discard_empty_snapshot" in str(refused.get("error"))
+    assert (await b.read(5, covered="true")).ok().entries == entries(5, 10)
+
+    async with Client(b.nodes[0].url) as client:
+        for dry_run in (True, False, False):
+            answer = await client.promote_log(LOG, discard_empty_snapshot=True, dry_run=dry_run)
+            assert (answer["epoch"], answer["last_index"]) == (3, 10)
+
+    (await b.append(entries(11, 11), wait="all")).ok()
+    assert consume(c.records(a), c.records(b)) == entries(1, 11)
+    await c.restart()
+    await c.comes_to_hold(entries(1, 11))
+    assert not (await b.store_snapshot(entries(1, 10), trim="true", wait="all")).ok()["trim_error"]
+
+
+async def test_discarding_it_strands_later_entries_only_with_force(opted_in):
+    a, *_ = opted_in
+    (await slip(a, 20)).ok()
+    (await a.append(entries(21, 21))).ok()
+    assert (await a.promote(discard_empty_snapshot=True)).reason == "ForceNeeded"
+    (await a.append(entries(22, 22), epoch=1)).ok()
+
+    promoted = (await a.promote(discard_empty_snapshot=True, force=True)).ok()
+
+    assert (promoted["last_index"], promoted["stranded"]["last_index"]) == (10, 22)
+    assert (await a.read(21, epoch=1)).entries == entries(21, 22)
+
+
+async def test_a_takeover_prefers_a_node_that_keeps_what_it_covers(opted_in):
+    a, *_ = opted_in
+    (await slip(a, 20)).ok()
+    answers = (await a.nodes[0].logs.member.survey(LOG, (), Membership())).model_dump(mode="json")
+    answers["holdings"]["a"]["copies"] = []
+    del answers["holdings"]["b"]["copies"][0]["has_empty_snapshot"]  # as 0.5.0 answers
+
+    assert Survey.model_validate(answers).best("a").region == "c"

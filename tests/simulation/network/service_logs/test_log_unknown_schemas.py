@@ -99,3 +99,51 @@ async def test_clients_yield_the_history_and_then_raise(opted_in):
 
         assert following.result() == (entries(1, 10), "UnknownSchema")
         assert await until_error(client.read_log(LOG)) == following.result()
+
+
+async def test_every_rest_stays_until_it_is_discarded(opted_in):
+    a, b, _ = opted_in
+    for _ in range(2):
+        await produce_unknown(a)
+        (await a.promote(force=True)).ok()
+
+    for index, origin in enumerate((a, b, a), 4):
+        (await origin.promote()).ok()
+        stored = (await origin.store_snapshot(entries(1, index), trim="true", wait="all")).ok()
+        await asyncio.sleep(3)
+        assert [region.records(a).count(UNKNOWN_RECORD) for region in opted_in] == [2, 2, 2]
+    assert "discard_stranded" in stored["trim_error"]
+    await a.restart()
+    assert [tail["epoch"] for tail in (await a.read())["stranded_tails"]] == [2, 1]
+    assert (await a.read(11, epoch=1)).ok()["incomplete"]
+    assert "discard_stranded" in a.troubles()
+
+    assert (await a.store_snapshot(entries(1, 6), discard_stranded="true")).status == 400
+    (await a.store_snapshot(entries(1, 6), trim="true", discard_stranded="true", wait="all")).ok()
+
+    await asyncio.sleep(3)
+    assert not any(UNKNOWN_RECORD in region.records(a) for region in opted_in)
+    assert (await a.read())["stranded_tails"] == []
+    assert not (await a.store_snapshot(entries(1, 7), trim="true")).ok()["trim_error"]
+
+
+async def test_a_read_past_the_readable_end_is_refused(opted_in):
+    a, b, _ = opted_in
+    await produce_unknown(a)
+
+    assert (await b.read(11)).reason == "UnknownSchema"
+    assert (await b.read(11, limit=0)).ok()["incomplete"]
+
+
+async def test_force_does_not_opt_in_a_silent_target(world):
+    a, _, c = world
+    (await c.append(entries(1, 2), regions=[])).ok()
+    (await a.append(entries(1, 10), wait="all")).ok()
+    await produce_unknown(a)
+    c.stop()
+
+    assert "evict" in str((await a.promote(force=True))["error"])
+
+    await c.start()
+    await asyncio.sleep(5)
+    (await c.append(entries(3, 3), regions=[])).ok()
