@@ -2,6 +2,7 @@
 
 QEMU activates what it exports. A waiting QEMU that activated a shared qcow2 would write its header,
 and later run the guest on stale tables. So both ends read the storage under the format.
+Only a read-only image whose storage differs is also read through its format.
 """
 
 import time

@@ -10,6 +10,7 @@ from pydantic import BaseModel
 from schemas.errors import MoveError
 from streams.move.host.paths import sync_folder
 from streams.move.host.qmp import Moment
+from streams.move.host.survey import own_host_ids, serves_one_host
 from streams.move.status import MoveOrder
 
 _NOTES: Final = ".dwcp-guests"
@@ -26,6 +27,7 @@ class Note(BaseModel):
     Attributes:
         node: The one that was asked. No other knows whether the guest runs there. 0.5.0 noted it
             without its suffix.
+        node_has_lookups: That node can be asked whether it has the move.
         is_given: The guest is the target's.
         has_migrated: QEMU may have been told to migrate.
         has_mirrors: It may have been told to copy disks.
@@ -43,6 +45,7 @@ class Note(BaseModel):
 
     order: MoveOrder
     node: str = ""
+    node_has_lookups: bool = False
     is_given: bool = False
     has_migrated: bool = True
     was_running: bool = True
@@ -93,11 +96,14 @@ class _ArrivalNote(BaseModel):
     monitor: Path
     inode: int
     created_ns: int
+    host_ids: list[str] = []  # 0.5.0 noted none
 
     @staticmethod
-    def of(monitor: Path) -> "_ArrivalNote":
+    def of(monitor: Path, host_ids: list[str]) -> "_ArrivalNote":
         found = monitor.stat()
-        return _ArrivalNote(monitor=monitor, inode=found.st_ino, created_ns=found.st_mtime_ns)
+        return _ArrivalNote(
+            monitor=monitor, inode=found.st_ino, created_ns=found.st_mtime_ns, host_ids=host_ids
+        )
 
 
 class ArrivalNotes:
@@ -113,15 +119,23 @@ class ArrivalNotes:
 
     def write(self, move_id: str, monitor: Path) -> None:
         """Note a QEMU durably, or raise `MoveError`."""
-        _write(self._folder / move_id, _ArrivalNote.of(monitor))
+        _write(self._folder / move_id, _ArrivalNote.of(monitor, own_host_ids()))
 
     def monitor(self, move_id: str) -> Path | None:
         """Return the socket of a move's QEMU, unless that is gone."""
         try:
-            note = _ArrivalNote.model_validate_json((self._folder / move_id).read_text())
-            return note.monitor if note == _ArrivalNote.of(note.monitor) else None
+            note = self._read(move_id)
+            return note.monitor if note == _ArrivalNote.of(note.monitor, note.host_ids) else None
         except FileNotFoundError:
             return None
+
+    def is_own(self, move_id: str) -> bool:
+        """Tell whether a move has a note from this host. Hosts may share the folder."""
+        try:
+            note = self._read(move_id)
+        except FileNotFoundError:
+            return False
+        return serves_one_host(self._folder) or not set(note.host_ids).isdisjoint(own_host_ids())
 
     def is_gone(self, move_id: str) -> bool:
         """Tell whether a move's QEMU has lost its socket, perhaps to another."""
@@ -143,6 +157,9 @@ class ArrivalNotes:
     def delete(self, move_id: str) -> None:
         """Forget a move that has ended."""
         (self._folder / move_id).unlink(missing_ok=True)
+
+    def _read(self, move_id: str) -> _ArrivalNote:
+        return _ArrivalNote.model_validate_json((self._folder / move_id).read_text())
 
 
 def _write(path: Path, note: BaseModel) -> None:

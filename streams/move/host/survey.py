@@ -18,9 +18,9 @@ import xxhash
 from schemas.errors import MoveError
 from streams.move.host import locks, qcow2
 from streams.move.host.cpu import describe_cpu
-from streams.move.host.qmp import Monitor
+from streams.move.host.qmp import CommandError, Monitor
 from streams.move.host.tasks import in_thread
-from streams.move.model.disks import FileFacts, Image, Survey, parse_disks, parse_storages
+from streams.move.model.disks import Disk, FileFacts, Image, Survey, parse_disks, parse_storages
 from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES
 
 _THREADED_EXPORTS_FROM: Final = 9
@@ -44,6 +44,7 @@ async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None
             if not image.is_network:
                 await in_thread(_locate, image, qemu.pid, folder, first_mark)
         disk.images[0].may_differ = await in_thread(_is_read_only_with_data, disk.images[0])
+    await _mark_fragile(qemu, disks)
     return Survey(
         host=_host(),
         memory_bytes=memory.get("base-memory"),
@@ -52,7 +53,6 @@ async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None
         disks=disks,
         cpu=await describe_cpu(qemu),
         migrates_bitmaps=await qemu.has_capability("dirty-bitmaps"),
-        has_fragile_exports=await _has_fragile_exports(qemu),
     )
 
 
@@ -102,15 +102,46 @@ def serves_one_host(folder: Path) -> bool:
     return _is_local(folder.resolve())
 
 
+def own_host_ids() -> list[str]:
+    """Return an id of this host that outlasts a container, and one that outlasts a reboot."""
+    name = socket.gethostname()
+    with contextlib.suppress(OSError):
+        name += "/" + Path("/etc/machine-id").read_text().strip()
+    return [_host(), hashlib.sha256(name.encode()).hexdigest()]
+
+
 def is_blank(descriptor: int) -> bool:
     """Tell whether an image is as `truncate` or `qemu-img create` left it."""
     extents = islice(_allocated_extents(descriptor), _BLANK_EXTENTS)
     return qcow2.is_unwritten(descriptor) or not any(content for _, content in extents)
 
 
-async def _has_fragile_exports(qemu: Monitor) -> bool:
+async def _mark_fragile(qemu: Monitor, disks: list[Disk]) -> None:
     version = (await qemu.ask("query-version"))["qemu"]["major"]
-    return version < _THREADED_EXPORTS_FROM and bool(await qemu.ask("query-iothreads"))
+    if version >= _THREADED_EXPORTS_FROM or not await qemu.ask("query-iothreads"):
+        return
+    # An export can have a thread too, which QEMU does not show.
+    threaded = {export["node-name"] for export in await qemu.ask("query-block-exports")}
+    threaded_in_pause = set(threaded)
+    for disk in disks:
+        if disk.qdev and await _has_io_thread(qemu, disk.qdev):
+            threaded |= disk.nodes
+            if not disk.qdev.endswith("/virtio-backend"):
+                threaded_in_pause |= disk.nodes
+    for disk in disks:  # those with a common backing node are in one thread
+        disk.has_fragile_exports = not threaded.isdisjoint(disk.nodes)
+        disk.may_read_paused = threaded_in_pause.isdisjoint(disk.nodes)
+
+
+async def _has_io_thread(qemu: Monitor, qdev: str) -> bool:
+    """Ask a device, or else its controller."""
+    path = qdev if qdev.startswith("/") else f"/machine/peripheral/{qdev}"
+    with contextlib.suppress(CommandError):
+        return bool(await qemu.ask("qom-get", path=path, property="iothread"))
+    with contextlib.suppress(CommandError):
+        bus = await qemu.ask("qom-get", path=path, property="parent_bus")
+        return bool(await qemu.ask("qom-get", path=bus.rpartition("/")[0], property="iothread"))
+    return False
 
 
 async def _device_types(qemu: Monitor) -> list[str]:

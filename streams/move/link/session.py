@@ -53,19 +53,19 @@ class MoveLink:
         self._refill: asyncio.TimerHandle | None = None
         self._submit = submit
         self._answers: dict[str, asyncio.Queue[Record | None]] = {}
-        self._is_open = True
+        self.is_open = True
 
     def begin(self, move_id: str) -> "asyncio.Queue[Record | None]":
         """Return where the answers to a move arrive; None is the end of the session."""
         answers = self._answers[move_id] = asyncio.Queue()
-        if not self._is_open:
+        if not self.is_open:
             answers.put_nowait(None)
         return answers
 
     def send(self, move_id: str, kind: str, **fields: Any) -> int:
         """Send a unit and return its size."""
         unit = encode_unit(move_id, kind, **fields)
-        if self._is_open:
+        if self.is_open:
             self.outbox.add(move_id, unit)
             self._fill()
         return len(unit)
@@ -81,7 +81,7 @@ class MoveLink:
 
     def close(self) -> None:
         """The session has ended."""
-        self._is_open = False
+        self.is_open = False
         self.outbox = Outbox()
         for answers in self._answers.values():
             answers.put_nowait(None)

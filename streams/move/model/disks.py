@@ -48,10 +48,15 @@ class FileFacts(BaseModel):
 
 
 class Storage(BaseModel):
-    """The node through which QEMU reads and writes an image's bytes, below its format."""
+    """The node through which QEMU reads and writes an image's bytes, below its format.
+
+    Attributes:
+        content_node: Shows the image as the guest sees it. None unless that node is read-only.
+    """
 
     node: str
     driver: str
+    content_node: str | None = None
 
     @property
     def may_cache(self) -> bool:
@@ -96,7 +101,13 @@ class Image(BaseModel):
 
 
 class Disk(BaseModel):
-    """An entry of `query-block`, with its top image first."""
+    """An entry of `query-block`, with its top image first.
+
+    Attributes:
+        has_fragile_exports: An I/O thread serves it, in a QEMU that may then abort when a client
+            leaves an NBD export, or when a node is added.
+        may_read_paused: It is not fragile in a pause, for which virtio-blk leaves its thread.
+    """
 
     drive: str
     qdev: str
@@ -105,6 +116,13 @@ class Disk(BaseModel):
     node: str
     has_snapshots: bool
     persistent_bitmaps: list[str] = []
+    has_fragile_exports: bool = False
+    may_read_paused: bool = True
+
+    @property
+    def nodes(self) -> set[str]:
+        """The top node, and the storage nodes below it."""
+        return {self.node, *(image.storage.node for image in self.images if image.storage)}
 
     @property
     def written_images(self) -> list[Image]:
@@ -143,12 +161,7 @@ class Cpu(BaseModel):
 
 
 class Survey(BaseModel):
-    """One end's QEMU. `host` changes with each boot of the kernel.
-
-    Attributes:
-        has_fragile_exports: It has I/O threads, and may abort when a client leaves an NBD export
-            of a disk that one of them serves.
-    """
+    """One end's QEMU. `host` changes with each boot of the kernel."""
 
     host: str
     memory_bytes: int | None
@@ -157,16 +170,11 @@ class Survey(BaseModel):
     disks: list[Disk]
     cpu: Cpu | None = None
     migrates_bitmaps: bool = False
-    has_fragile_exports: bool = False
 
     @property
     def images(self) -> list[Image]:
         """Those of all disks."""
         return [image for disk in self.disks for image in disk.images]
-
-    def may_export_paused(self, disk: Disk) -> bool:
-        """Tell whether an export is safe in a pause, for which virtio-blk leaves its thread."""
-        return not self.has_fragile_exports or disk.qdev.endswith("/virtio-backend")
 
     def disk_to_write(self, name: str) -> Disk:
         """Return the disk with this top image. Raises `MoveError` unless a move may write it."""
@@ -206,8 +214,9 @@ def parse_storages(
 ) -> StorageChains:
     """Read the answers to `query-blockstats` and `query-named-block-nodes`."""
     drivers = {node["node-name"]: node["drv"] for node in nodes}
+    read_only = {node["node-name"] for node in nodes if node["ro"]}
     inserted = [top for top in statistics if "node-name" in top]
-    return {top["node-name"]: [*_parse_chain(top, drivers)] for top in inserted}
+    return {top["node-name"]: [*_parse_chain(top, drivers, read_only)] for top in inserted}
 
 
 def parse_disks(
@@ -289,15 +298,18 @@ def may_be_one_file(ours: FileFacts, theirs: FileFacts) -> bool:
     return is_as_recent and not (ours.is_local and theirs.is_local)
 
 
-def _parse_chain(top: Mapping[str, Any], drivers: Mapping[str, str]) -> Iterator[Storage | None]:
+def _parse_chain(
+    top: Mapping[str, Any], drivers: Mapping[str, str], read_only: set[str]
+) -> Iterator[Storage | None]:
     lowest = top
     while "parent" in lowest:  # QEMU's word here for the node below
         lowest = lowest["parent"]
     node = lowest.get("node-name", "")
     is_known = drivers.get(node) in (*_FILE_DRIVERS, *_NETWORK_DRIVERS)
-    yield Storage(node=node, driver=drivers[node]) if is_known else None
+    content_node = top["node-name"] if top.get("node-name") in read_only else None
+    yield Storage(node=node, driver=drivers[node], content_node=content_node) if is_known else None
     if "backing" in top:
-        yield from _parse_chain(top["backing"], drivers)
+        yield from _parse_chain(top["backing"], drivers, read_only)
 
 
 def _parse_images(

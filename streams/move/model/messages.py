@@ -105,6 +105,7 @@ class Sample(BaseModel):
     name: str
     blocks: list[NonNegativeInt] = Field(max_length=SAMPLE_BLOCKS_MAX)
     end_bytes: int
+    is_of_content: bool = False  # see `Storage.content_node`
 
 
 class Sampled(BaseModel):

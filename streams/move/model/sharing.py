@@ -1,7 +1,8 @@
 """What blocks that two QEMUs read say about whether they share a disk. Pure.
 
-Equal blocks prove nothing, because a clone has them too. The proof is a block that changed at the
-source during the move, and that shows its new content at the target.
+Equal blocks prove nothing, because a clone has them too. Nor does a change at the source, which
+may restore what the clone holds. The proof is a block that is equal in the end, and that was either
+seen to change at the target, or got its first data during the move.
 """
 
 from bisect import bisect_right
@@ -66,14 +67,19 @@ def lacks_most_data(ours: Hashes, theirs: Hashes) -> bool:
 
 @dataclass
 class Baseline:
-    """What the source's disk held early in the move.
+    """What was seen of a disk before the last sample.
 
     Attributes:
         data: The runs of blocks that were not known to be zeros.
+        hashes: The source's, at the start.
+        their_hashes: The first that the target gave for each block.
+        written: Some blocks that the guest is known to have written.
     """
 
     data: list[range] = field(default_factory=list)
     hashes: Hashes = field(default_factory=dict)
+    their_hashes: Hashes = field(default_factory=dict)
+    written: list[int] = field(default_factory=list)
 
     def first_sample(self) -> list[int]:
         """Choose blocks that tell an empty or foreign disk from ours."""
@@ -82,7 +88,8 @@ class Baseline:
     def last_sample(self, written: Sequence[range]) -> list[int]:
         """Choose blocks that tell a clone from ours, the most telling first."""
         rewritten = [block for block in self.hashes if is_among(block, written)]
-        return _limited(chain(_alternating(spread(written), rewritten), self.first_sample()))
+        known = chain(self.written, rewritten)
+        return _limited(chain(_alternating(spread(written), known), self.first_sample()))
 
     def proves_sharing(self, ours: Hashes, theirs: Hashes) -> bool:
         """Tell whether the target sees a change that was made since."""
@@ -90,9 +97,10 @@ class Baseline:
         return any(self._has_changed(block, ours[block]) for block in equal)
 
     def _has_changed(self, block: int, now: int) -> bool:
-        if block in self.hashes:
-            return now != self.hashes[block]
-        return now != _ZEROS and not is_among(block, self.data)
+        if block in self.their_hashes:
+            return now != self.their_hashes[block]
+        was_empty = self.hashes.get(block) == _ZEROS or not is_among(block, self.data)
+        return was_empty and now != _ZEROS
 
 
 def _alternating(one: Iterable[int], other: Iterable[int]) -> list[int]:

@@ -30,6 +30,7 @@ from streams.move.status import MoveStatus
 
 DISTINCT_SHARE: Final = 0.5  # a cache explains a few differing pages of one file, but not most
 _MARKS_FROM: Final = 1 << 60
+_KEEP: Final = "keep the source's disk until you have checked the guest's data"
 
 
 class Copy(NamedTuple):
@@ -185,16 +186,13 @@ class Agreement:
 def warn_differing(move: MoveStatus, image: Image) -> None:
     """Say that the guest gets other content."""
     move.warnings.append(
-        f"the read-only {image.name} was not copied, and the target's file differs"
+        f"the read-only {image.name} was not copied, and the target's file differs; {_KEEP}"
     )
 
 
 def warn_unchecked(move: MoveStatus, image: Image, why: str) -> None:
     """Say that nobody knows what the guest gets."""
-    move.warnings.append(
-        f"{image.name} was not copied, and is taken as shared: {why}; "
-        "keep the source's disk until you have checked the guest's data"
-    )
+    move.warnings.append(f"{image.name} was not copied, and is taken as shared: {why}; {_KEEP}")
 
 
 def warn_uncompared_cpu(move: MoveStatus, cpu: Cpu | None) -> None:

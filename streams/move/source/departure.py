@@ -22,6 +22,7 @@ from streams.move.link.tunnel import OUTAGE_S, Tunnel
 from streams.move.model.disks import Survey, parse_disks
 from streams.move.model.messages import BLOCK_BYTES, Handover, Resumed, from_body, to_body
 from streams.move.model.phases import Event, Phase, advance
+from streams.move.source.binding import Binding
 from streams.move.source.legacy import LegacyRoute
 from streams.move.source.memory import MemoryCopy, is_running
 from streams.move.source.mirrors import Mirrors
@@ -58,6 +59,7 @@ class Departure:
         self._is_restarted = note is not None
         note = note or Note(order=move.order, has_migrated=False, statistics=())
         self._journal = Journal(folder, move.id, note)
+        self._binding = Binding(move, sessions, self._journal)
         self._tasks = Tasks()
         self._mirrors = Mirrors(move.id, self.path, self._tasks)
         self._image_names: list[str] = []
@@ -82,10 +84,9 @@ class Departure:
 
     async def withdraw(self) -> None:
         """Tell the target that the guest stays, for as long as it would wait for us."""
-        bound = self._journal.note.target
         with contextlib.suppress(TimeoutError, MoveError):
             async with asyncio.timeout(OUTAGE_S):
-                while (link := await self._sessions.wait_again(self._move.id, bound)).has_tunnels:
+                while (link := await self._binding.wait()).has_tunnels:
                     with (
                         contextlib.closing(Conversation(link, self._move.id)) as target,
                         contextlib.suppress(LinkBrokeError),
@@ -101,7 +102,7 @@ class Departure:
         self._move.is_given = self.phase in (Phase.HANDOVER, Phase.ARRIVED)
 
     async def _reach(self) -> MoveLink:
-        return await self._sessions.reach(self._move, self._journal.note.target)
+        return await self._sessions.reach(self._move, self._binding.wait)
 
     async def _reconnect(self) -> MoveLink:
         self._move.breaks += 1
@@ -114,7 +115,7 @@ class Departure:
 
     @contextlib.contextmanager
     def _route(self, link: MoveLink) -> Iterator[Route]:
-        self._journal.note.node = link.node
+        self._binding.bind(link)
         if link.has_tunnels:
             tunnel = Tunnel(self._move)
             self._tasks.start(tunnel.run(link, self._reconnect))
@@ -211,6 +212,9 @@ class Departure:
                 self._advance(Event.LINK_BROKE)
                 return
             except RefusedError:
+                if not self._binding.is_target(link):
+                    self._binding.rule_out(link)
+                    return
                 self._advance(Event.REFUSED)  # also if the note cannot be written
                 self._journal.record(is_given=False)
                 raise

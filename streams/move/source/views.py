@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 from streams.move.host import blocks, nbd, qcow2, qmp
+from streams.move.host.job_reader import JobReader
 from streams.move.host.nbd_server import NbdServer
 from streams.move.host.qmp import CommandError, Monitor, monitor
-from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes
+from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes, blocks_of
 
 
 class View(NamedTuple):
@@ -37,6 +38,29 @@ class View(NamedTuple):
         if self.bitmap is None:
             return []
         return await blocks.marked_blocks(self.address, self.name, self.bitmap)
+
+
+class JobView(NamedTuple):
+    """An image that is read without an export, once QEMU has let go of its disks."""
+
+    reader: JobReader
+    node: str
+    size_bytes: int
+
+    async def hashes(self, numbers: Sequence[int]) -> Hashes:
+        """See `hash_blocks`."""
+        return await self.reader.hashes(self.node, numbers, self.size_bytes)
+
+    async def data(self) -> list[range]:
+        """Return all blocks, because only an export shows the holes."""
+        return [blocks_of(range(self.size_bytes))]
+
+    async def written(self) -> list[range]:
+        """Return no blocks, because only an export shows a bitmap."""
+        return []
+
+
+AnyView = View | JobView
 
 
 class Views:
@@ -99,6 +123,11 @@ class Views:
         self._opened.push_async_callback(server.stop)
         return views
 
+    async def by_jobs(self, qemu: Monitor, node: str) -> JobView:
+        """Return a view that needs no NBD server, and no closing."""
+        reader = JobReader(qemu, self._path, self._move_id)
+        return JobView(reader, node, await qemu.node_bytes(node))
+
     async def close(self) -> None:
         """Remove the open views."""
         await self._opened.aclose()
@@ -126,9 +155,17 @@ class Views:
         return View(server.address, name, size_bytes, name)
 
 
+async def highest_written(qemu: Monitor, node: str) -> list[int]:
+    """Return the highest block that QEMU has written to a node, if any. It needs no bitmap."""
+    nodes = await qemu.ask("query-blockstats", **{"query-nodes": True})
+    ends = [one["stats"]["wr_highest_offset"] for one in nodes if one.get("node-name") == node]
+    return [(end - 1) // SAMPLE_BLOCK_BYTES for end in ends if end]
+
+
 async def remove_views(qemu: Monitor, monitor_path: Path, move_id: str) -> None:
-    """Remove whichever server, bitmaps and overlays a move has left."""
+    """Remove whichever server, jobs, bitmaps and overlays a move has left."""
     await NbdServer(qemu, monitor_path).stop_leftover()
+    await JobReader(qemu, monitor_path, move_id).remove_leftovers()
     _overlay_beside(monitor_path).unlink(missing_ok=True)
     for node in await qemu.ask("query-named-block-nodes"):
         for bitmap in node.get("dirty-bitmaps", ()):

@@ -58,7 +58,7 @@ class Arrival:
             with contextlib.closing(Loader(qemu, self.path)) as loader:
                 async with exports.connections:
                     while (message := await self.tunnel.get()).verb is not Verb.END:
-                        reply = await self._answer(message, qemu, survey)
+                        reply = await self._answer(message, qemu, survey, exports)
                         if reply is None:
                             reply = await self._apply(message, survey, exports, loader)
                         self.tunnel.reply(reply)
@@ -76,7 +76,9 @@ class Arrival:
         self.tunnel.reply(body)
         return survey
 
-    async def _answer(self, message: Message, qemu: Monitor, survey: Survey) -> bytes | None:
+    async def _answer(
+        self, message: Message, qemu: Monitor, survey: Survey, exports: Exports
+    ) -> bytes | None:
         """Return the reply to a message that changes nothing, and None for any other."""
         match message.verb:
             case Verb.EXAMINE:
@@ -85,7 +87,8 @@ class Arrival:
                 return await digest(_own_file(message, survey))
             case Verb.SAMPLE:
                 sampler = Sampler(qemu, self.path, self._move_id)
-                return to_body(await sampler.read(from_body(Sample, message.body), survey))
+                sample = from_body(Sample, message.body)
+                return to_body(await sampler.read(sample, survey, is_copying=exports.are_open))
             case Verb.FEATURES if survey.cpu is not None:
                 names = from_body(Features, message.body).names
                 return to_body(Features(names=await present_features(qemu, survey.cpu, names)))

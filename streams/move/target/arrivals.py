@@ -18,7 +18,6 @@ from streams.move.host.notes import ArrivalNotes
 from streams.move.host.paths import path_below, target_folder
 from streams.move.host.qmp import GuestGoneError, Monitor, insist
 from streams.move.host.sockets import Socket
-from streams.move.host.survey import serves_one_host
 from streams.move.link.session import Answer
 from streams.move.link.tunnel import OUTAGE_S, TunnelExit
 from streams.move.model.messages import Handover, Resumed, from_body, to_body
@@ -96,9 +95,7 @@ class Arrivals:
         if self._folder is None or not _MOVE_ID.fullmatch(move_id):
             return False
         notes = ArrivalNotes(self._folder)
-        # In a folder that hosts share, the note may be a namesake's.
-        is_own_note = move_id in notes.move_ids() and serves_one_host(self._folder)
-        return is_own_note or notes.has_started(move_id)
+        return notes.is_own(move_id) or notes.has_started(move_id)
 
     def detach(self, session: object) -> None:
         """Give the sources of a session that has ended some time to come back."""
@@ -222,7 +219,7 @@ class Arrivals:
             if state in states and notes.monitor(move_id) is not None:
                 await qemu.ask("quit")
                 return False
-            return state == "paused"
+            return may_be_given or state == "paused"  # the node may have ended amid a `go`
 
         if (path := notes.monitor(move_id)) is not None:
             Socket.EXPORTS.beside(path).unlink(missing_ok=True)

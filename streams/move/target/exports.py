@@ -41,6 +41,11 @@ class Exports:
         self._writers: dict[int, DiskWriter] = {}
         self._own_nodes: list[str] = []
 
+    @property
+    def are_open(self) -> bool:
+        """Whether a disk is being copied."""
+        return bool(self._writers)
+
     async def accept(self, plan: Plan, survey: Survey) -> None:
         """Check that these disks may be written, and change nothing."""
         self._planned = [survey.disk_to_write(copy.name) for copy in plan.copies]

@@ -16,6 +16,7 @@ import uvloop
 
 from streams.move import status
 from streams.move.host import qmp
+from streams.move.host.job_reader import JobReader
 from streams.move.images.sending import SendingMove
 from streams.move.link.session import MoveLink
 from streams.move.link.tunnel import Tunnel
@@ -26,6 +27,7 @@ from streams.move.mover import Mover
 from streams.move.source import throttle
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.route import TunnelRoute
+from streams.move.source.shared_disks import SharedDisks
 from streams.move.status import MoveOrder
 from streams.move.target.arrivals import Arrivals
 from streams.move.target.disk_writer import DiskWriter
@@ -39,6 +41,7 @@ from tests.harness.bare_guests import (
     drive,
     filled,
     qcow2,
+    qemu_img,
     released_mover,
 )
 from tests.harness.guest import BOOT_SECTOR, QEMU
@@ -121,7 +124,7 @@ async def arrives(hosts, state="running"):
 
 async def fails(hosts, reason, state="running"):
     move = await hosts.move_guest()
-    assert move.state == status.FAILED
+    assert move.state == status.FAILED, move.warnings
     assert reason in move.reason
     await hosts.guest.reaches(state)
     assert await hosts.waiting.state() != "running"
@@ -807,6 +810,13 @@ async def cut_at_the_handover(hosts, *, is_started):
             await reached.wait()
 
 
+def connect_stranger(hosts, name, mover=Mover, folder=None):
+    node = mover(folder or hosts.outside, ["ams"]).receive(lambda answer: link.on_answer(answer))  # noqa: PLW0108 - it is made next
+    link = hosts.source.open_link("iad", name, node.on_unit)
+    link.has_lookups = mover is Mover
+    return link
+
+
 async def restart_target(hosts):
     await hosts.target.close()
     hosts.target = Mover(hosts.there, ["ams"])
@@ -955,11 +965,15 @@ async def test_a_move_waits_its_turn_at_a_crowded_monitor(hosts, midway):
         await arrives(hosts)
 
 
-async def on_nbd(hosts, ours, theirs, *options, machine=()):
+async def on_nbd(hosts, ours, theirs, *options, machine=(), overlay=None):
     """Start both QEMUs on one address, which leads each to the server of its file."""
     address = hosts.outside / "nbd"
     image_format = "qcow2" if ours.suffix == ".qcow2" else "raw"
     disk = drive(f"nbd+unix:///disk?socket={address}", f"format={image_format}", *options)
+    if overlay:
+        base = ["-u", "-F", image_format, "-b", f"nbd+unix:///disk?socket={address}"]
+        qemu_img("create", "-f", "qcow2", *base, overlay, str(DISK_BYTES))
+        disk = drive(overlay)
     disk += machine
 
     async def serve(file):
@@ -1054,8 +1068,8 @@ async def test_a_busy_guest_proves_its_disk_shared(
     assert content(disk)[UNSAMPLED:].startswith(b"\7" * 512 + b"\10")
 
 
-@pytest.mark.parametrize("is_scsi", [False, True])
-async def test_a_shared_disk_in_an_io_thread_aborts_no_qemu(hosts, is_scsi):
+@pytest.mark.parametrize(("is_scsi", "is_shared"), [(False, False), (False, True), (True, True)])
+async def test_a_disk_in_an_io_thread_aborts_no_qemu(hosts, is_scsi, is_shared):
     async def has_written():
         return (await hosts.guest.ask("query-blockstats"))[0]["stats"]["wr_operations"] > 0
 
@@ -1065,9 +1079,10 @@ async def test_a_shared_disk_in_an_io_thread_aborts_no_qemu(hosts, is_scsi):
     else:
         machine += ["-device", "virtio-blk-pci,iothread=io,drive=disk"]
     disk = blank(hosts.outside / "a.img", BOOT_SECTOR)
-    await on_nbd(hosts, disk, disk, "if=none,id=disk", machine=machine)
+    theirs = disk if is_shared else blank(hosts.outside / "b.img")
+    await on_nbd(hosts, disk, theirs, "if=none,id=disk", machine=machine)
     await until(has_written, WAIT_S, "the guest's first write")
-    await arrives(hosts)
+    await (arrives(hosts) if is_shared else fails(hosts, "not shared"))
 
 
 async def test_a_restart_removes_what_watched_a_shared_disk(hosts, midway):
@@ -1187,9 +1202,139 @@ async def test_a_namesake_that_connects_midway_does_not_get_the_handover(hosts, 
 async def test_the_handover_finds_a_target_that_a_namesake_renamed(hosts, restarts):
     await hosts.pair()
     await cut_at_the_handover(hosts, is_started=False)
-    namesake = Mover(hosts.outside, ["ams"]).receive(lambda answer: link.on_answer(answer))  # noqa: PLW0108 - it is made next
-    link = hosts.source.open_link("iad", "iad-1~b", namesake.on_unit)
+    connect_stranger(hosts, "iad-1~b")
     hosts.iad.identity = replace(hosts.iad.identity, node="iad-1~a")
     if restarts:
         await restart_target(hosts)
     await arrives(hosts)
+
+
+async def stays_paused_for(hosts, stranger):
+    def has_judged():
+        (move,) = hosts.source.to_json()
+        return move["state"] in status.ENDED or "confirms" in move["reason"]
+
+    await until(has_judged, WAIT_S, "the stranger's answer")
+    assert await hosts.guest.state() == "postmigrate"
+    hosts.source.close_link("iad", stranger)
+
+
+@pytest.mark.parametrize(
+    ("bound", "name", "is_old"),
+    [("iad-1", "iad-1", False), ("iad-1", "iad-1", True), ("iad-1~a", "iad-1~b", True)],
+)
+async def test_a_stranger_cannot_refuse_the_handover(hosts, sixth_mover, bound, name, is_old):
+    hosts.iad.identity = replace(hosts.iad.identity, node=bound)
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=True)
+    await stays_paused_for(hosts, connect_stranger(hosts, name, sixth_mover if is_old else Mover))
+    await arrives(hosts)
+
+
+async def test_only_its_own_host_reports_a_dead_qemu_in_a_shared_folder(hosts, monkeypatch):
+    monkeypatch.setattr("streams.move.host.survey._is_local", lambda path: path.suffix == ".img")
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=False)
+    hosts.waiting.process.kill()
+    monkeypatch.setattr("streams.move.host.survey._host", lambda: "another boot")
+    with mock.patch("socket.gethostname", return_value="another host"):
+        await stays_paused_for(hosts, connect_stranger(hosts, "iad-1", folder=hosts.there))
+    hosts.iad.identity = replace(hosts.iad.identity, node="iad-1~a")
+    await restart_target(hosts)
+    await fails(hosts, "keeps running here")
+
+
+async def test_a_target_that_ended_amid_the_handover_still_has_the_move(hosts):
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=False)
+    await hosts.waiting.ask("cont")
+    await restart_target(hosts)
+    await asyncio.gather(*hosts.target._arrivals._tasks)
+    await arrives(hosts)
+
+
+@pytest.mark.parametrize("image_format", ["raw", "qcow2"])
+async def test_a_source_with_its_own_server_refuses_an_empty_disk(hosts, image_format):
+    empty = blank(hosts.outside / "b.img")
+    ours = volume(hosts.outside / "a.img", image_format)
+    await on_nbd(hosts, ours, empty if image_format == "raw" else converted(empty))
+    await hosts.guest.serve_nbd(hosts.outside / "own")
+    await hosts.guest.ask("nbd-server-add", device="virtio0")
+    before = await hosts.guest.settings()
+    await fails(hosts, "not shared")
+    assert await hosts.guest.settings() == before
+    await hosts.guest.write(UNSAMPLED, 7)
+    assert content(ours)[UNSAMPLED] == 7
+
+
+async def test_an_interrupted_read_by_jobs_is_undone(hosts, monkeypatch):
+    async def fail_once(_reader):
+        monkeypatch.setattr(JobReader, "_finish_job", finish)
+        raise OSError("killed")
+
+    finish = JobReader._finish_job
+    monkeypatch.setattr(JobReader, "_finish_job", fail_once)
+    disk = filled(hosts.outside / "a.img")
+    await on_nbd(hosts, disk, disk)
+    await hosts.guest.serve_nbd(hosts.outside / "own")
+    before = await hosts.guest.settings()
+    monkeypatch.setattr(SharedDisks, "_warn", mock.Mock(side_effect=OSError("killed")))
+    await fails(hosts, "killed")
+    assert await hosts.guest.settings() == before
+
+
+async def test_an_unused_io_thread_hides_no_empty_disk(hosts):
+    disks = [filled(hosts.outside / "a.img"), blank(hosts.outside / "b.img")]
+    await on_nbd(hosts, *disks, "if=ide", machine=["-object", "iothread,id=io"])
+    await is_refused(hosts, "not shared")
+
+
+@pytest.mark.parametrize(
+    ("other", "is_base", "serves", "is_wrong"),
+    [
+        ("empty", False, False, True),
+        ("empty", False, True, True),
+        ("foreign", False, False, False),
+        ("foreign", True, False, True),
+        ("equal", True, False, False),
+    ],
+)
+async def test_a_read_only_qcow2_is_judged_by_its_content(hosts, other, is_base, serves, is_wrong):
+    ours = volume(hosts.outside / "a.img", "qcow2")
+    start = {"empty": b"", "foreign": b"other data", "equal": content(ours)}[other]
+    theirs = hosts.outside / "b.qcow2"
+    raw = blank(hosts.outside / "b.img", start)
+    qemu_img("convert", "-O", "qcow2", "-o", "cluster_size=4096", raw, theirs)
+    overlay = hosts.outside / "top.qcow2" if is_base else None
+    await on_nbd(hosts, ours, theirs, READ_ONLY, overlay=overlay)
+    if serves:
+        await hosts.guest.serve_nbd(hosts.outside / "own")
+    if is_wrong:
+        await fails(hosts, "not shared")
+    else:
+        (warning,) = (await arrives(hosts)).warnings
+        assert KEEP in warning
+
+
+async def test_a_write_is_remembered_when_tracking_must_end(hosts, midway):
+    ours = filled(hosts.outside / "a.img")
+    await on_nbd(hosts, ours, shutil.copy(ours, ours.with_stem("b")))
+    capability = {"capability": "dirty-bitmaps", "state": True}
+    await hosts.guest.ask("migrate-set-capabilities", capabilities=[capability])
+    await hosts.guest.write(DISK_BYTES - 512, 0)  # so that the highest written block is equal
+    midway["copied"] = lambda: hosts.guest.write(UNSAMPLED, 7)
+    await fails(hosts, "not shared")
+
+
+@pytest.mark.parametrize("is_shared", [False, True])
+async def test_a_restored_block_is_proof_only_if_the_target_saw_it_change(hosts, midway, is_shared):
+    ours = filled(hosts.outside / "a.img")
+    for end in (hosts.here, hosts.there):  # a copy is open while the target is read
+        filled(end / "web.img")
+    theirs = ours if is_shared else shutil.copy(ours, ours.with_stem("b"))
+    await on_nbd(hosts, ours, theirs, machine=drive("web.img"))
+    midway["copied"] = lambda: hosts.guest.write(UNSAMPLED, 7)
+    midway["paused"] = lambda: hosts.guest.write(UNSAMPLED, 0)
+    warnings = (await arrives(hosts)).warnings
+    assert any(KEEP in warning for warning in warnings) != is_shared
+    assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
