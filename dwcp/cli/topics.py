@@ -103,8 +103,10 @@ async def _end_undecided(
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from connectors.log import Outcome  # noqa: PLC0415
+    from dwcp.node.logs import configure_logs  # noqa: PLC0415
     from streams.state.admin.undecided import end_undecided, read_undecided  # noqa: PLC0415
 
+    configure_logs(as_json=False, level="error")
     outcome = Outcome.COMMIT if commit else Outcome.ABORT
     async with KafkaLog(client) as log:
         undecided = await read_undecided(log, transactional_id)

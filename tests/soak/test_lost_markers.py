@@ -11,6 +11,8 @@ import pytest
 from connectors.kafka.consumer.offsets import held_back
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, NewRecord, TopicSpec
+from schemas.registry import event_header
+from tests.harness.events import event, put
 from tests.harness.faults.broker import DamagedKafka, FrontedBroker
 from tests.harness.faults.signals import pause, resume
 from tests.harness.faust_kafka import Kafka
@@ -152,6 +154,10 @@ def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path,
 
             eventually(is_shown, f"the disks {disks}")
 
+        def is_amended():
+            values = StockKafka(region.broker.direct_bootstrap).values("dwcp.state")
+            return any(value.startswith(event_header("Amendment")) for value in values)
+
         def is_switched():
             return json.loads(http(f"{region.url}/status"))["merge_rules"]["in_force"] == 2
 
@@ -160,6 +166,7 @@ def test_a_state_partition_goes_on_after_its_amendment_lost_its_marker(tmp_path,
         until_shown([1])
         write(b'{"entity": "a", "patch": {"/disks/-": 2}}')
         until_shown([1, 2])
+        eventually(is_amended, "the commit")  # readers get an amendment before that
         if has_takeover:
             call(region.stop_node())
 
@@ -183,7 +190,7 @@ def test_an_undecided_partition_stops_until_its_records_are_saved(tmp_path, outc
 
         async def write_and_forget():
             async with KafkaLog({"bootstrap_servers": bootstrap}) as log:
-                change = NewRecord(b"a", b'{"entity": "a", "document": {"n": 1}}')
+                change = NewRecord(b"a", event(put("a", '{"n": 1}', origin_region="east")))
                 for records in ([change], [], []):
                     writer = await log.open_writer("dwcp-east-0")
                     await writer.append("dwcp.state", 0, records)
