@@ -36,6 +36,9 @@ func TestALogIsOverwrittenBridgedAndTakenOver(t *testing.T) {
 	defer snapshot.Close()
 	equal(t, snapshot.LogSnapshot, *page.Snapshot)
 	equal(t, string(must(io.ReadAll(snapshot))), "state")
+	byIndex := must(west.OpenSnapshotAt(ctx, log, snapshot.Index))
+	defer byIndex.Close()
+	equal(t, string(must(io.ReadAll(byIndex))), "state")
 
 	equal(t, must(west.Promote(ctx, log, PromoteOptions{})).Epoch, 2)
 	equal(t, must(west.DescribeLog(ctx, log)).Origin, "west")
