@@ -36,12 +36,26 @@ async def hash_blocks(address: Path, export: str, blocks: Sequence[int], end: in
 async def marked_blocks(address: Path, export: str, bitmap: str | None = None) -> list[range]:
     """Return the runs of blocks that may be set in a bitmap, or without one, that may hold data."""
     runs: list[range] = []
-    async with nbd.connect(address, export, bitmap) as disk:
+    context = nbd.BITMAP_PREFIX + bitmap if bitmap else nbd.ALLOCATION
+    async with qmp.deadline(_SILENT, _SILENT_S), nbd.connect(address, export, context) as disk:
         end_s = time.monotonic() + _SCAN_S
-        async for part, is_marked in disk.status(0, disk.size_bytes):
+        async for part, state in disk.status(0, disk.size_bytes):
+            is_marked = state & nbd.DIRTY if bitmap else not state & nbd.READS_AS_ZERO
             if is_marked:
                 runs.append(blocks_of(part))
             if time.monotonic() > end_s and part.stop < disk.size_bytes:
                 runs.append(blocks_of(range(part.stop, disk.size_bytes)))
                 break
     return runs
+
+
+async def shows_any(address: Path, export: str, blocks: Sequence[int], depth: int) -> bool:
+    """Tell whether a disk shows the whole of one of these blocks of its image at that depth."""
+    async with qmp.deadline(_SILENT, _SILENT_S), nbd.connect(address, export, nbd.DEPTH) as disk:
+        for block in blocks:
+            offset = block * SAMPLE_BLOCK_BYTES
+            end = min(offset + SAMPLE_BLOCK_BYTES, disk.size_bytes)
+            depths = {found async for _, found in disk.status(offset, end)}
+            if depths and depths.isdisjoint(range(1, depth)):
+                return True
+    return False

@@ -9,7 +9,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from schemas.errors import MoveError
 from streams.move.host import blocks, qmp
 from streams.move.host.qmp import Monitor, own_name
 from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes, block_hash
@@ -83,7 +82,7 @@ class JobReader:
             finally:
                 failure = await self._finish_job()
             if failure is not None:
-                raise MoveError(f"a disk of QEMU failed: {failure}")
+                raise qmp.DiskError(f"a disk of QEMU failed: {failure}")
             return self._scratch.read_bytes()
 
     async def _activate_own(self, node: str) -> None:

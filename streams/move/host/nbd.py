@@ -42,9 +42,14 @@ _UNSUPPORTED: Final = _OPTION_ERROR | 1
 _IN_ONE_CHUNK: Final = 1 << 2
 _LAST_CHUNK: Final = 1
 _CHUNK_ERROR: Final = 1 << 15
-_READS_AS_ZERO: Final = 1 << 1
-_DIRTY: Final = 1
 _OFFSET_BYTES: Final = 8
+
+# The contexts of `Client.status`, and the bits of their states.
+ALLOCATION: Final = "base:allocation"
+READS_AS_ZERO: Final = 1 << 1
+BITMAP_PREFIX: Final = "qemu:dirty-bitmap:"
+DIRTY: Final = 1
+DEPTH: Final = "qemu:allocation-depth"  # 1 for the top image, and 0 where no image has data
 
 _STATUS_BYTES_MAX: Final = 1 << 30
 _BUFFER_BYTES: Final = 1 << 20
@@ -124,13 +129,10 @@ class Client:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
-        self._has_bitmap = False
         self.size_bytes = 0
 
-    async def negotiate(self, export: bytes, bitmap: str | None) -> None:
-        """Choose the export, and the dirty bitmap that `status` reads, if any."""
-        self._has_bitmap = bitmap is not None
-        context = f"qemu:dirty-bitmap:{bitmap}" if self._has_bitmap else "base:allocation"
+    async def negotiate(self, export: bytes, context: str) -> None:
+        """Choose the export, and what `status` tells."""
         query = _counted(export) + _WORD.pack(1) + _counted(context.encode())
         async with _answering():
             await _read(self._reader, _GREETING)
@@ -159,18 +161,17 @@ class Client:
 
     async def data_ranges(self, offset: int, end: int) -> AsyncIterator[range]:
         """Yield the parts that are not known to read as zeros."""
-        async for part, has_data in self.status(offset, end):
-            if has_data:
+        async for part, state in self.status(offset, end):
+            if not state & READS_AS_ZERO:
                 yield part
 
-    async def status(self, offset: int, end: int) -> AsyncIterator[tuple[range, bool]]:
-        """Yield each part, and whether it is dirty or, without a bitmap, may hold data."""
+    async def status(self, offset: int, end: int) -> AsyncIterator[tuple[range, int]]:
+        """Yield each part, and its state in the connection's context."""
         while offset < end:
             asked = min(end - offset, _STATUS_BYTES_MAX)
             chunk = await self._request(_Command.BLOCK_STATUS, offset, asked)
             for length, state in _DESCRIPTOR.iter_unpack(chunk[_WORD.size :]):
-                is_marked = state & _DIRTY if self._has_bitmap else not state & _READS_AS_ZERO
-                yield range(offset, min(offset + length, end)), bool(is_marked)
+                yield range(offset, min(offset + length, end)), state
                 offset += length
 
     def _send_option(self, option: _Option, body: bytes) -> None:
@@ -194,7 +195,7 @@ class Client:
             _write(self._writer, header + content)
             error, payload = await self._reply()
         if error:
-            raise MoveError(f"a disk of QEMU failed: {os.strerror(error)}")
+            raise qmp.DiskError(f"a disk of QEMU failed: {os.strerror(error)}")
         return payload
 
     async def _reply(self) -> tuple[int, bytes]:
@@ -215,12 +216,12 @@ class Client:
 
 
 @contextlib.asynccontextmanager
-async def connect(path: Path, export: str, bitmap: str | None = None) -> AsyncIterator[Client]:
+async def connect(path: Path, export: str, context: str = ALLOCATION) -> AsyncIterator[Client]:
     """Open an export."""
     reader, writer = await asyncio.open_unix_connection(path, limit=_BUFFER_BYTES)
     try:
         client = Client(reader, writer)
-        await client.negotiate(export.encode(), bitmap)
+        await client.negotiate(export.encode(), context)
         yield client
         _write(writer, _REQUEST.pack(_REQUEST_MAGIC, 0, _Command.DISCONNECT, 0, 0, 0))
         async with _answering():

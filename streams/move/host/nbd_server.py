@@ -3,9 +3,12 @@
 import asyncio
 import contextlib
 from pathlib import Path
+from typing import Final
 
 from streams.move.host.qmp import CommandError, Monitor, deadline
 from streams.move.host.sockets import Socket
+
+_REMOVE_S: Final = 1.0  # the undo tries again, and leaves the monitor free in between
 
 
 class NbdServer:
@@ -43,5 +46,19 @@ class NbdServer:
             writer.write_eof()
             async with deadline("QEMU's NBD server did not answer"):
                 await reader.read()
+        await self._remove_exports()
         with contextlib.suppress(CommandError):
             await self.stop()
+
+    async def _remove_exports(self) -> None:
+        """Wait here for reads of a silent disk, because `stop` would freeze the guest for them."""
+        async with deadline("a disk of QEMU did not answer", _REMOVE_S):
+            while exports := await self._own_exports():
+                for name in exports:
+                    with contextlib.suppress(CommandError):  # it is being removed already
+                        await self._qemu.ask("block-export-del", id=name, mode="hard")
+                await self._qemu.wait_for_event()
+
+    async def _own_exports(self) -> list[str]:
+        exports = await self._qemu.ask("query-block-exports")
+        return [export["id"] for export in exports if export["type"] == "nbd"]

@@ -37,6 +37,10 @@ class CommandError(MoveError):
     """QEMU refused a command."""
 
 
+class DiskError(MoveError):
+    """A disk of QEMU answered with an error."""
+
+
 class Memory(NamedTuple):
     """How far a migration is with the guest's memory. Pages of zeros count in full."""
 

@@ -23,7 +23,8 @@ from streams.move.host.tasks import in_thread
 from streams.move.model.disks import Disk, FileFacts, Image, Survey, parse_disks, parse_storages
 from streams.move.model.pages import EXTENT_BYTES, PAGE_BYTES
 
-_THREADED_EXPORTS_FROM: Final = 9
+_EXPORTS_FROM: Final = (5, 2)
+_THREADED_EXPORTS_FROM: Final = (9, 0)
 _MARKS_MAX: Final = 4_096
 _BLANK_EXTENTS: Final = 64  # a disk that begins with so many extents of zeros counts as empty
 _LOCAL_FILE_SYSTEMS: Final = frozenset(
@@ -35,16 +36,19 @@ _SAMPLED_PAGES: Final = (*range(64), *(step << power for power in range(5, 28) f
 
 async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None) -> Survey:
     """Describe a QEMU. Raises `MoveError` if a disk's name no longer leads to its file."""
+    release = (await qemu.ask("query-version"))["qemu"]
+    version = (release["major"], release["minor"])
     nodes = await qemu.ask("query-named-block-nodes")
     storages = parse_storages(await qemu.ask("query-blockstats"), nodes)
-    disks = parse_disks(await qemu.ask("query-block"), storages)
+    disks = parse_disks(await qemu.ask("query-block"), storages if version >= _EXPORTS_FROM else {})
     memory = await qemu.ask("query-memory-size-summary")
     for disk in disks:
         for image in disk.images:
             if not image.is_network:
                 await in_thread(_locate, image, qemu.pid, folder, first_mark)
         disk.images[0].may_differ = await in_thread(_is_read_only_with_data, disk.images[0])
-    await _mark_fragile(qemu, disks)
+    if _EXPORTS_FROM <= version < _THREADED_EXPORTS_FROM and await qemu.ask("query-iothreads"):
+        await _mark_fragile(qemu, disks)
     return Survey(
         host=_host(),
         memory_bytes=memory.get("base-memory"),
@@ -117,9 +121,6 @@ def is_blank(descriptor: int) -> bool:
 
 
 async def _mark_fragile(qemu: Monitor, disks: list[Disk]) -> None:
-    version = (await qemu.ask("query-version"))["qemu"]["major"]
-    if version >= _THREADED_EXPORTS_FROM or not await qemu.ask("query-iothreads"):
-        return
     # An export can have a thread too, which QEMU does not show.
     threaded = {export["node-name"] for export in await qemu.ask("query-block-exports")}
     threaded_in_pause = set(threaded)

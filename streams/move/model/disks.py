@@ -52,11 +52,13 @@ class Storage(BaseModel):
 
     Attributes:
         content_node: Shows the image as the guest sees it. None unless that node is read-only.
+        depth: The image's place in its backing chain, from 1 at the top.
     """
 
     node: str
     driver: str
     content_node: str | None = None
+    depth: int = 1
 
     @property
     def may_cache(self) -> bool:
@@ -76,7 +78,7 @@ class Image(BaseModel):
         facts: None for a network disk, and for a file that the node cannot see.
         may_differ: It is the top image of a read-only disk, and holds data. Seed images are often
             made anew on each host.
-        storage: None for an unknown driver, and from a node of 0.5.0.
+        storage: None for an unknown driver or a QEMU before 5.2, and from a node of 0.5.0.
     """
 
     name: str
@@ -299,7 +301,7 @@ def may_be_one_file(ours: FileFacts, theirs: FileFacts) -> bool:
 
 
 def _parse_chain(
-    top: Mapping[str, Any], drivers: Mapping[str, str], read_only: set[str]
+    top: Mapping[str, Any], drivers: Mapping[str, str], read_only: set[str], depth: int = 1
 ) -> Iterator[Storage | None]:
     lowest = top
     while "parent" in lowest:  # QEMU's word here for the node below
@@ -307,9 +309,12 @@ def _parse_chain(
     node = lowest.get("node-name", "")
     is_known = drivers.get(node) in (*_FILE_DRIVERS, *_NETWORK_DRIVERS)
     content_node = top["node-name"] if top.get("node-name") in read_only else None
-    yield Storage(node=node, driver=drivers[node], content_node=content_node) if is_known else None
+    if is_known:
+        yield Storage(node=node, driver=drivers[node], content_node=content_node, depth=depth)
+    else:
+        yield None
     if "backing" in top:
-        yield from _parse_chain(top["backing"], drivers, read_only)
+        yield from _parse_chain(top["backing"], drivers, read_only, depth + 1)
 
 
 def _parse_images(

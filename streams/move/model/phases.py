@@ -8,7 +8,7 @@
 The guest is paused from `switchover` on. That phase ends when the target has confirmed every byte,
 and the source has written down that the guest is given away. The target starts it only in
 `handover`, and the source only in `undo`. So it never runs twice, provided that nothing leads from
-`handover` to `undo` but the target's word that it will never run there.
+`handover` to `undo` but the target's word that it will never run there, or an operator's `cont`.
 """
 
 from enum import Enum, StrEnum, auto
@@ -33,7 +33,7 @@ class Event(Enum):
 
     FINISHED = auto()
     LINK_BROKE = auto()
-    REFUSED = auto()  # by the target
+    REFUSED = auto()  # by the target, or by an operator in its place
     INTERRUPTED = auto()  # by any other error, a cancel or a restart
 
 

@@ -61,8 +61,14 @@ def differing(ours: Hashes, theirs: Hashes) -> list[int]:
 
 def lacks_most_data(ours: Hashes, theirs: Hashes) -> bool:
     """Tell whether the target has zeros in most of the blocks in which the source has data."""
-    filled = [block for block in ours if block in theirs and ours[block] != _ZEROS]
+    filled = _filled(ours, theirs)
     return sum(theirs[block] == _ZEROS for block in filled) > len(filled) * _EMPTY_SHARE
+
+
+def is_foreign(ours: Hashes, theirs: Hashes) -> bool:
+    """Tell whether the target differs in most of the blocks in which the source has data."""
+    filled = _filled(ours, theirs)
+    return sum(theirs[block] != ours[block] for block in filled) > len(filled) / 2
 
 
 @dataclass
@@ -101,6 +107,10 @@ class Baseline:
             return now != self.their_hashes[block]
         was_empty = self.hashes.get(block) == _ZEROS or not is_among(block, self.data)
         return was_empty and now != _ZEROS
+
+
+def _filled(ours: Hashes, theirs: Hashes) -> list[int]:
+    return [block for block in ours if block in theirs and ours[block] != _ZEROS]
 
 
 def _alternating(one: Iterable[int], other: Iterable[int]) -> list[int]:

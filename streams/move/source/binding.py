@@ -6,6 +6,7 @@ namesakes. So every new session is asked whether it has the move.
 
 import contextlib
 import uuid
+from collections.abc import Awaitable, Callable
 from typing import Final
 from weakref import WeakSet
 
@@ -13,7 +14,7 @@ from schemas.errors import MoveError
 from schemas.ids import NAME_SUFFIX
 from streams.move import status
 from streams.move.host.notes import Journal
-from streams.move.link.session import Conversation, MoveLink
+from streams.move.link.session import Conversation, MoveLink, RefusedError
 from streams.move.link.sessions import Sessions, is_named
 from streams.move.status import MoveStatus
 
@@ -36,20 +37,27 @@ class Binding:
         self._journal.note.node = link.node
         self._journal.note.node_has_lookups = link.has_lookups
 
-    def is_target(self, link: MoveLink) -> bool:
+    async def is_target(self, link: MoveLink) -> bool:
         """Tell whether a session's refusal shows that the guest runs nowhere else."""
         note = self._journal.note
         if link is self._known or not note.node:  # releases before 0.5.0 noted no node
             return True
-        has_only_name = not (note.node_has_lookups or link.has_lookups)
-        return has_only_name and link.node == note.target.node
+        if note.node_has_lookups or link.has_lookups or link.node != note.target.node:
+            return False
+        if not link.has_tunnels:  # before 0.5.0, a target kept no notes
+            return True
+        return await _has_arrival_note(link, self._move.id)
 
     def rule_out(self, link: MoveLink) -> None:
         """Keep `wait` from trying a session again."""
         self._ruled_out.add(link)
 
-    async def wait(self) -> MoveLink:
-        """Wait for the target's session, or for one that may be the target's."""
+    async def wait(self, on_strangers: Callable[[], Awaitable[None]] | None = None) -> MoveLink:
+        """Wait for the target's session, or for one that may be the target's.
+
+        Args:
+            on_strangers: Called now and then while only other nodes have the target's name.
+        """
         if self._known is not None and self._known.is_open:
             return self._known
         if not self._journal.note.target.node:
@@ -60,11 +68,14 @@ class Binding:
                 if link.has_lookups and await _has_move(link, self._move.id):
                     self._known = link
                     return link
+            is_alone = len(namesakes) == 1
+            candidates = [link for link in namesakes if self._may_try(link, is_alone=is_alone)]
+            if on_strangers and namesakes and not candidates:
+                await on_strangers()
             if namesakes != self._namesakes():
                 continue
-            for link in namesakes:
-                if self._may_try(link, is_alone=len(namesakes) == 1):
-                    return link
+            if candidates:
+                return candidates[0]
             self._explain(namesakes)
             await self._sessions.wait_for_new(_LOOKUP_S)
 
@@ -91,7 +102,8 @@ class Binding:
         if others := ", ".join(link.node for link in namesakes):
             self._move.reason = (
                 f"no connected node ({others}) confirms that it has this move: "
-                f"start the {name} that it began with, on the same host and move.folder"
+                f"start the {name} that it began with, on the same host and move.folder; "
+                "if that host is lost for good, send the guest `cont`"
             )
         else:
             self._move.reason = f"{name} is not connected"
@@ -105,3 +117,23 @@ async def _has_move(link: MoveLink, move_id: str) -> bool:
             return bool((await node.answer(_LOOKUP_S))["is_done"])
         except MoveError:
             return False
+
+
+async def _has_arrival_note(link: MoveLink, move_id: str) -> bool:
+    """Ask a node of 0.5.0, which has no lookups, by dry runs: no image can go below a file."""
+    note = f".dwcp-arrivals/{move_id}"
+    try:
+        return await _would_take(link, f"{note}-none/x") and not await _would_take(
+            link, f"{note}/x"
+        )
+    except MoveError:
+        return False
+
+
+async def _would_take(link: MoveLink, path: str) -> bool:
+    with contextlib.closing(Conversation(link, uuid.uuid4().hex[:12])) as node:
+        try:
+            await node.ask("check", path=path)
+        except RefusedError:
+            return False
+    return True

@@ -32,6 +32,7 @@ from streams.move.source.undo import undo
 from streams.move.status import MoveStatus
 
 _WATCH_S: Final = 0.1
+_BUSY_MONITOR_S: Final = 2.0
 _LITTLE_S: Final = 0.05  # of the link
 
 
@@ -71,7 +72,8 @@ class Departure:
             if self.phase is Phase.CHECK:
                 await self._give_away()
             while self.phase is Phase.HANDOVER:
-                await self._hand_over(await self._reach())
+                wait = partial(self._binding.wait, on_strangers=self._end_if_resumed)
+                await self._hand_over(await self._sessions.reach(self._move, wait))
         except BaseException:
             self._advance(Event.INTERRUPTED)
             raise
@@ -101,13 +103,10 @@ class Departure:
         self.phase = self._move.phase = advance(self.phase, event)
         self._move.is_given = self.phase in (Phase.HANDOVER, Phase.ARRIVED)
 
-    async def _reach(self) -> MoveLink:
-        return await self._sessions.reach(self._move, self._binding.wait)
-
     async def _reconnect(self) -> MoveLink:
         self._move.breaks += 1
         self._require_patience()
-        return await self._reach()
+        return await self._sessions.reach(self._move, self._binding.wait)
 
     def _require_patience(self) -> None:
         if advance(self.phase, Event.LINK_BROKE) is Phase.UNDO:
@@ -212,17 +211,32 @@ class Departure:
                 self._advance(Event.LINK_BROKE)
                 return
             except RefusedError:
-                if not self._binding.is_target(link):
+                if not await self._binding.is_target(link):
                     self._binding.rule_out(link)
                     return
-                self._advance(Event.REFUSED)  # also if the note cannot be written
-                self._journal.record(is_given=False)
+                self._take_back()
                 raise
         self._move.pause_s = self._pause_s(answer["held"])
         with contextlib.suppress(GuestGoneError):
             await insist(self.path, partial(_quit_if_migrated, self._journal.note))
         self._journal.delete()
         self._advance(Event.FINISHED)
+
+    async def _end_if_resumed(self) -> None:
+        """Take an operator's `cont` as the word that the target is lost, or the move never ends."""
+        try:
+            async with asyncio.timeout(_BUSY_MONITOR_S), monitor(self.path) as qemu:
+                is_resumed = await qemu.run_state() == "running"
+                statistics = (await qemu.migration()).statistics
+        except (MoveError, TimeoutError):
+            return
+        if is_resumed and statistics == self._journal.note.statistics:
+            self._take_back()
+            raise MoveError("the target node was replaced, and the guest was resumed by hand")
+
+    def _take_back(self) -> None:
+        self._advance(Event.REFUSED)  # also if the note cannot be written
+        self._journal.record(is_given=False)
 
     def _pause_s(self, reply: bytes) -> float | None:
         """Measure by our clock alone. An older target does not say when the guest resumed."""

@@ -20,13 +20,15 @@ from streams.move.model.messages import Message, Sample, Sampled, Verb, from_bod
 from streams.move.model.sharing import (
     Baseline,
     Hashes,
+    blocks_of,
     differing,
     is_among,
+    is_foreign,
     lacks_most_data,
     spread,
 )
 from streams.move.source.agreement import warn_differing, warn_unchecked
-from streams.move.source.views import AnyView, View, Views, highest_written
+from streams.move.source.views import UNREADABLE, AnyView, View, Views, highest_written
 from streams.move.status import MoveStatus
 
 _SETTLE_S: Final = 0.25  # for writes under way to reach the storage
@@ -66,7 +68,7 @@ class SharedDisks:
         for step in steps:
             storage = step.ours.storage
             if storage is None or step.theirs.storage is None:
-                self._warn(step, "a node is too old to read it through QEMU, or lacks its driver")
+                self._warn(step, "a node or QEMU is too old to read it, or its driver is unknown")
             elif not step.disk.may_read_paused:
                 self._warn(step, "a QEMU before 9.0 may abort if it is read in an I/O thread")
             elif storage.node not in nodes:  # a filter and the image below it have the same one
@@ -85,7 +87,7 @@ class SharedDisks:
         if readable := [one for one in self._watched if one.was_read_early]:
             await asyncio.sleep(_SETTLE_S)
         for watched in readable:
-            with contextlib.suppress(CommandError):  # the pause has other ways to read
+            with contextlib.suppress(*UNREADABLE):  # the pause has other ways to read
                 await self._note_written(watched)
         if self._migrates_bitmaps and self._journal.note.has_views:  # QEMU would fail on ours
             await self._views.stop_tracking()
@@ -95,6 +97,11 @@ class SharedDisks:
 
         Later, an export would take them back, and QEMU answers nothing but reads.
         """
+        self._views.use_monitor(qemu)
+        for watched in [one for one in self._watched if not one.step.ours.is_writable]:
+            with contextlib.suppress(*UNREADABLE):
+                await self._look_early(watched)
+                self._watched.remove(watched)
         self._paused = qemu
         if nodes := [one.node for one in self._watched]:
             with contextlib.suppress(CommandError):  # QEMU may run its user's NBD server
@@ -115,7 +122,7 @@ class SharedDisks:
             try:
                 if (view := self._last_views.get(watched.node)) is not None:
                     await self._compare_paused(watched, view)
-            except CommandError as error:
+            except UNREADABLE as error:
                 self._warn(watched.step, str(error))
         await self._views.close()
 
@@ -124,7 +131,7 @@ class SharedDisks:
         if step.ours.is_writable:
             await self._views.track(watched.node)
         if not step.disk.has_fragile_exports:
-            with contextlib.suppress(CommandError):  # the pause has other ways to read
+            with contextlib.suppress(*UNREADABLE):  # the pause has other ways to read
                 await self._look_early(watched)
                 watched.was_read_early = True
         if watched.was_read_early and not step.ours.is_writable:
@@ -157,7 +164,10 @@ class SharedDisks:
         view = self._last_views[watched.node]
         baseline = watched.baseline
         if not watched.was_read_early:
-            baseline.data = await view.data()
+            try:
+                baseline.data = await view.data()
+            except UNREADABLE:
+                baseline.data = [blocks_of(range(view.size_bytes))]
         baseline.written = await highest_written(qemu, watched.node) + baseline.written
         watched.last_sample = baseline.last_sample(await view.written())
 
@@ -166,18 +176,28 @@ class SharedDisks:
         if differing(ours, theirs) and not (step.ours.is_raw and step.theirs.is_raw):
             try:
                 ours, theirs = await self._content_hashes(step)
-            except CommandError as error:
+            except UNREADABLE as error:
                 if step.ours.format == step.theirs.format and lacks_most_data(ours, theirs):
                     raise _other_data(step) from error
                 warn_differing(self._move, step.ours)
                 return
-        is_base = step.ours is not step.disk.images[0]
         if not differing(ours, theirs):
             self._warn(step, "it is read-only, and only some of its blocks were compared")
-        elif is_base or lacks_most_data(ours, theirs):
+        elif await self._would_lose_data(step, ours, theirs):
             raise _other_data(step)
         else:
             warn_differing(self._move, step.ours)
+
+    async def _would_lose_data(self, step: Step, ours: Hashes, theirs: Hashes) -> bool:
+        """Judge a read-only image that differs. A backing image may where its overlay hides it."""
+        storage = step.ours.storage
+        if storage is None or storage.depth == 1:
+            return lacks_most_data(ours, theirs)
+        if self._paused is None:
+            with contextlib.suppress(*UNREADABLE):
+                blocks = differing(ours, theirs)
+                return await self._views.shows_any(step.disk.node, blocks, storage.depth)
+        return is_foreign(ours, theirs)  # only an export shows what is hidden
 
     async def _content_hashes(self, step: Step) -> tuple[Hashes, Hashes]:
         """Sample a read-only image at both ends as the guest sees it, or raise `CommandError`."""

@@ -8,13 +8,15 @@ after the move, so that `remove_views` finds it after a crash.
 import contextlib
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from streams.move.host import blocks, nbd, qcow2, qmp
 from streams.move.host.job_reader import JobReader
 from streams.move.host.nbd_server import NbdServer
-from streams.move.host.qmp import CommandError, Monitor, monitor
+from streams.move.host.qmp import CommandError, DiskError, Monitor, monitor
 from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes, blocks_of
+
+UNREADABLE: Final = (CommandError, DiskError)  # failing storage is a reason to move a guest
 
 
 class View(NamedTuple):
@@ -70,6 +72,8 @@ class Views:
         self._move_id = move_id
         self._path = monitor_path
         self._bitmap = qmp.own_name(move_id, "all")
+        self._top = qmp.own_name(move_id, "top")
+        self._held: Monitor | None = None
         self._tracked: set[str] = set()
         self._opened = contextlib.AsyncExitStack()
 
@@ -87,25 +91,28 @@ class Views:
 
     async def flush(self, top_node: str) -> None:
         """Bring the completed writes of a running guest to its storage."""
-        name = qmp.own_name(self._move_id, "top")
-        async with monitor(self._path) as qemu:
-            server = NbdServer(qemu, self._path)
-            await server.start()
-            try:
-                await server.export(name, top_node)
-            except CommandError:
-                await server.stop()
-                raise
-            async with nbd.connect(server.address, name) as disk:
-                await disk.flush()
-            await server.stop()
+        async with self._export_top(top_node) as address, nbd.connect(address, self._top) as disk:
+            await disk.flush()
+
+    async def shows_any(self, top_node: str, numbers: Sequence[int], depth: int) -> bool:
+        """See `blocks.shows_any`."""
+        async with self._export_top(top_node) as address:
+            return await blocks.shows_any(address, self._top, numbers, depth)
+
+    def use_monitor(self, qemu: Monitor) -> None:
+        """Use this connection from now on, because QEMU accepts no second one."""
+        self._held = qemu
 
     @contextlib.asynccontextmanager
     async def look(self, node: str) -> AsyncIterator[View]:
-        """Hold the monitor and one view. After an error, the move's undo removes the view."""
-        async with monitor(self._path) as qemu:
+        """Hold the monitor and one view. After a fatal error, the move's undo removes the view."""
+        async with self._monitor() as qemu:
             (view,) = await self.open(qemu, [node])
-            yield view
+            try:
+                yield view
+            except UNREADABLE:
+                await self.close()
+                raise
             await self.close()
 
     async def open(self, qemu: Monitor, nodes: Sequence[str]) -> list[View]:
@@ -131,6 +138,22 @@ class Views:
     async def close(self) -> None:
         """Remove the open views."""
         await self._opened.aclose()
+
+    def _monitor(self) -> contextlib.AbstractAsyncContextManager[Monitor]:
+        return monitor(self._path) if self._held is None else contextlib.nullcontext(self._held)
+
+    @contextlib.asynccontextmanager
+    async def _export_top(self, node: str) -> AsyncIterator[Path]:
+        async with self._monitor() as qemu:
+            server = NbdServer(qemu, self._path)
+            await server.start()
+            try:
+                await server.export(self._top, node, **{"allocation-depth": True})
+                yield server.address
+            except UNREADABLE:
+                await server.stop()
+                raise
+            await server.stop()
 
     async def _add(self, qemu: Monitor, server: NbdServer, node: str, number: int) -> View:
         name = qmp.own_name(self._move_id, f"view{number}")

@@ -29,9 +29,10 @@ class Sampler:
         node = storage.content_node if sample.is_of_content else storage.node
         if node is None:
             return Sampled(obstacle="QEMU has it open for writing")
-        disks = [disk for disk in survey.disks if storage.node in disk.nodes]
+        if not all(disk.may_read_paused for disk in survey.disks if storage.node in disk.nodes):
+            return Sampled(obstacle="QEMU is older than 9.0, and may abort in its I/O thread")
         try:
-            if not is_copying and all(disk.may_read_paused for disk in disks):
+            if not is_copying:
                 with contextlib.suppress(CommandError):  # QEMU may run its user's NBD server
                     return Sampled(hashes=await self._by_export(node, sample))
             return Sampled(hashes=await self._jobs.hashes(node, sample.blocks, sample.end_bytes))

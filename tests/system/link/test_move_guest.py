@@ -28,8 +28,8 @@ from streams.move.source import throttle
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.route import TunnelRoute
 from streams.move.source.shared_disks import SharedDisks
+from streams.move.source.views import remove_views
 from streams.move.status import MoveOrder
-from streams.move.target.arrivals import Arrivals
 from streams.move.target.disk_writer import DiskWriter
 from tests.harness.bare_guests import (
     BUSY_FIRMWARE,
@@ -48,6 +48,7 @@ from tests.harness.guest import BOOT_SECTOR, QEMU
 from tests.harness.links import WAIT_S
 from tests.harness.releases import FIFTH, SIXTH, unpack_release
 from tests.harness.waiting import pause_s, until
+from transport.messages import MOVE_LOOKUPS
 
 pytestmark = pytest.mark.skipif(
     not (shutil.which(QEMU) and shutil.which("qemu-img")),
@@ -56,6 +57,7 @@ pytestmark = pytest.mark.skipif(
 
 ANY_PEER = pytest.mark.parametrize("hosts", ["new", "old source", "old target"], indirect=True)
 AS_IN_0_4 = pytest.mark.parametrize("hosts", ["new", "both old"], indirect=True)
+AS_IN_0_5 = pytest.mark.parametrize("hosts", ["new", "both 0.5"], indirect=True)
 ANY_READING = pytest.mark.parametrize(
     ("image_format", "serves"), [("raw", False), ("qcow2", False), ("qcow2", True)]
 )
@@ -76,10 +78,16 @@ def sixth_mover(tmp_path_factory):
 
 
 @pytest.fixture
-async def hosts(request, old_mover):
+async def hosts(request, old_mover, sixth_mover):
     with tempfile.TemporaryDirectory(prefix="guest-") as name:  # sockets have short paths
         made = Hosts(Path(name))
         made.peers = getattr(request, "param", "new")
+        if made.peers == "both 0.5":
+            made.source = sixth_mover(made.here, ["iad"])
+        if made.peers in ("0.5 target", "both 0.5"):
+            made.target = sixth_mover(made.there, ["ams"])
+            known = made.iad.identity.capabilities - {MOVE_LOOKUPS}
+            made.iad.identity = replace(made.iad.identity, capabilities=known)
         if made.peers in ("old source", "both old"):
             made.source = old_mover(made.here, ["iad"])
         if made.peers in ("old target", "both old"):
@@ -803,8 +811,9 @@ async def cut_at_the_handover(hosts, *, is_started):
             await go(arrivals, unit, lambda **_: None)
         reached.set()
 
-    reached, go = asyncio.Event(), Arrivals.go
-    with mock.patch.object(Arrivals, "go", go_unheard):
+    arrivals_type = type(hosts.target._arrivals)  # it may be a release's
+    reached, go = asyncio.Event(), arrivals_type.go
+    with mock.patch.object(arrivals_type, "go", go_unheard):
         async with hosts.linked():
             hosts.source.start(hosts.order)
             await reached.wait()
@@ -966,7 +975,7 @@ async def test_a_move_waits_its_turn_at_a_crowded_monitor(hosts, midway):
 
 
 async def on_nbd(hosts, ours, theirs, *options, machine=(), overlay=None):
-    """Start both QEMUs on one address, which leads each to the server of its file."""
+    """Start both QEMUs on one address, which leads each to its file. Return the guest's server."""
     address = hosts.outside / "nbd"
     image_format = "qcow2" if ours.suffix == ".qcow2" else "raw"
     disk = drive(f"nbd+unix:///disk?socket={address}", f"format={image_format}", *options)
@@ -981,13 +990,15 @@ async def on_nbd(hosts, ours, theirs, *options, machine=(), overlay=None):
         server = await hosts.qemu(file.with_suffix(".qmp"), *stored)
         await server.serve_nbd(address)
         await server.ask("nbd-server-add", device="disk", writable=True)
+        return server
 
     hosts.order = MoveOrder("web.qmp", "iad")
-    await serve(ours)
+    our_server = await serve(ours)
     hosts.guest = await hosts.qemu(hosts.here / "web.qmp", *disk)
     if theirs != ours:
         await serve(theirs)
     hosts.waiting = await hosts.qemu(hosts.there / "web.qmp", *disk, "-incoming", "defer")
+    return our_server
 
 
 def volume(path, image_format):
@@ -1338,3 +1349,115 @@ async def test_a_restored_block_is_proof_only_if_the_target_saw_it_change(hosts,
     warnings = (await arrives(hosts)).warnings
     assert any(KEEP in warning for warning in warnings) != is_shared
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
+
+
+@pytest.mark.parametrize(
+    ("hosts", "reading", "is_hidden"),
+    [
+        ("both 0.5", "early", True),
+        ("new", "early", True),
+        ("new", "early", False),
+        ("new", "in the pause", True),
+        ("new", "in the pause", False),
+        ("new", "by jobs", True),
+    ],
+    indirect=["hosts"],
+)
+async def test_a_backing_image_may_differ_only_under_its_overlay(hosts, reading, is_hidden):
+    ours = blank(hosts.outside / "a.img", b"\7" * (1 << 20))
+    theirs = blank(hosts.outside / "b.img", b"other".ljust(1 << 20, b"\7"))
+    thread = ["-object", "iothread,id=io", "-global", "virtio-blk-pci.iothread=io"]
+    machine = thread if reading == "in the pause" else []
+    await on_nbd(hosts, ours, theirs, machine=machine, overlay=hosts.outside / "top.qcow2")
+    await hosts.guest.write(0 if is_hidden else 1 << 16, 7)
+    if reading == "by jobs":
+        await hosts.guest.serve_nbd(hosts.outside / "own")
+    await (arrives(hosts) if is_hidden else fails(hosts, "not shared"))
+
+
+@AS_IN_0_5
+async def test_a_guest_leaves_a_read_only_disk_whose_server_has_ended(hosts):
+    ours = filled(hosts.outside / "a.img")
+    server = await on_nbd(hosts, ours, shutil.copy(ours, ours.with_stem("b")), READ_ONLY)
+    (hosts.outside / "nbd").unlink()
+    server.process.kill()
+    await arrives(hosts)
+
+
+async def test_a_silent_disk_does_not_freeze_the_guest(hosts, monkeypatch):
+    async def note_undo(*arguments):
+        try:
+            await remove_views(*arguments)
+        finally:
+            tried.set()
+
+    tried = asyncio.Event()
+    monkeypatch.setattr("streams.move.source.undo.remove_views", note_undo)
+    monkeypatch.setattr("streams.move.host.blocks._SILENT_S", 0.5)
+    disk = filled(hosts.outside / "a.img")
+    server = await on_nbd(hosts, disk, disk, READ_ONLY)
+    before = await hosts.guest.settings()
+    server.process.send_signal(signal.SIGSTOP)
+    async with asyncio.TaskGroup() as tasks:
+        tasks.create_task(fails(hosts, "did not answer"))
+        await until(tried.is_set, WAIT_S, "the first try to undo")
+        assert await hosts.guest.state() == "running"
+        server.process.send_signal(signal.SIGCONT)
+    assert await hosts.guest.settings() == before
+
+
+async def test_a_qemu_without_exports_moves_its_shared_disk(hosts, monkeypatch):
+    async def ask_as_4_2(qemu, command, **arguments):
+        if command == "query-version":
+            return {"qemu": {"major": 4, "minor": 2}}
+        return await ask(qemu, command.replace("block-export", "unknown"), **arguments)
+
+    ask = qmp.Monitor.ask
+    monkeypatch.setattr(qmp.Monitor, "ask", ask_as_4_2)
+    disk = filled(hosts.outside / "a.img")
+    await on_nbd(hosts, disk, disk, machine=["-object", "iothread,id=io"])
+    (warning,) = (await arrives(hosts)).warnings
+    assert KEEP in warning
+
+
+@AS_IN_0_5
+async def test_an_io_thread_at_the_target_alone_aborts_no_qemu(hosts):
+    server = await hosts.qemu(hosts.outside / "a.qmp", *drive(filled(hosts.outside / "a.img")))
+    await server.serve_nbd(hosts.outside / "nbd")
+    await server.ask("nbd-server-add", device="virtio0")
+    address = {"type": "unix", "path": str(hosts.outside / "nbd")}
+    raw = {"driver": "raw", "file": {"driver": "nbd", "server": address, "export": "virtio0"}}
+    disk = {"driver": "throttle", "throttle-group": "slow", "file": raw, "read-only": True}
+    machine = ["-object", "iothread,id=io", "-object", "throttle-group,id=slow"]
+    machine += ["-blockdev", json.dumps(disk | {"node-name": "disk"})]
+    machine += ["-device", "virtio-scsi-pci", "-device", "scsi-hd,drive=disk"]
+    await hosts.pair(machine, [*machine, "-global", "virtio-scsi-pci.iothread=io"])
+    await arrives(hosts)
+
+
+@pytest.mark.parametrize("hosts", ["0.5 target"], indirect=True)
+@pytest.mark.parametrize("is_started", [False, True])
+async def test_a_target_of_0_5_is_told_from_its_namesake(hosts, sixth_mover, is_started):
+    await hosts.pair()
+    await cut_at_the_handover(hosts, is_started=is_started)
+    await stays_paused_for(hosts, connect_stranger(hosts, "iad-1", sixth_mover))
+    if is_started:
+        await arrives(hosts)
+    else:
+        hosts.waiting.process.kill()
+        await fails(hosts, "keeps running here")
+
+
+@AS_IN_0_5
+async def test_a_guest_that_was_resumed_by_hand_moves_to_the_target_s_replacement(hosts):
+    await hosts.pair()
+    before = await hosts.guest.settings()
+    await cut_at_the_handover(hosts, is_started=False)
+    options = [*drive(hosts.there / "web.img"), "-incoming", "defer"]
+    hosts.waiting = await replaced(hosts, hosts.waiting, hosts.there / "web.qmp", *options)
+    shutil.rmtree(hosts.there / ".dwcp-arrivals")
+    await restart_target(hosts)
+    await hosts.guest.ask("cont")
+    await fails(hosts, "keeps running here")
+    assert await hosts.guest.settings() == before
+    await arrives(hosts)
