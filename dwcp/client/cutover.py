@@ -118,6 +118,8 @@ class Cutover:
     async def run(self, wait_s: float) -> None:
         """Go as far as possible; `report` says whether that was the end."""
         self.report.ok = False
+        if not await self._stranded.register_schemas(self._plan, self.report):
+            return
         self.report.proof = self._stranded.proof if self._plan.failback else None
         self._tables.pending = [*self._plan.tables_in_doubt]
         try:

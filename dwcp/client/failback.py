@@ -77,6 +77,28 @@ class StrandedRecords:
         report.add_findings(plan, findings)
         return findings
 
+    async def register_schemas(self, plan: Plan, report: Report) -> bool:
+        """Return False if the registry refuses one, which must show before any client stops."""
+        planned = report.stranded.partitions if report.stranded else []
+        needing = {partition.place: partition for partition in planned if partition.needs_schemas}
+        if not needing or plan.choice is Choice.KEEP or self._survivor is None:
+            return True
+        for partition in needing.values():
+            partition.has_registered_schemas = True
+        # An older node ignores the query, but appends nothing for two choices.
+        request = Reconciliation(
+            home=plan.target,
+            choices=[plan.choice or Choice.SKIP, Choice.KEEP],
+            partitions=[d for d in plan.divergences if d.place in needing],
+        )
+        on_progress = partial(self._on_progress, "registering schemas")
+        try:
+            await reconcile(self._survivor, "?only=schemas", request, on_progress)
+        except NodeError as error:
+            report.problems.append(f"{plan.source} could not register the schemas: {error}")
+            return False
+        return True
+
     async def compare_again(self, plan: Plan, report: Report) -> list[str]:
         """Add what was stranded until the clients stopped; returns the problems."""
         latest = Report.of(plan)

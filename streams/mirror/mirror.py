@@ -41,7 +41,7 @@ from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.queries import Queries
 from streams.mirror.protocol.units import unit_modes
 from streams.mirror.registry.known_ids import KnownIds
-from streams.mirror.registry.schema_translator import SchemaTranslator
+from streams.mirror.registry.schema_translator import LookedUp, SchemaTranslator
 from streams.mirror.rights.ledger import Ledger
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
@@ -315,11 +315,11 @@ class Mirror:
         return self.settings.residency.refusal(topic, peer)
 
     async def _translate_schemas(
-        self, rule: Rule, topic: str, batches: Sequence[bytes]
+        self, rule: Rule, topic: str, batches: Sequence[bytes], looked_up: LookedUp | None
     ) -> list[bytes]:
         for upstream in self._task(rule.source).router.upstreams:
             if upstream.is_alive:
-                return await upstream.schemas.translated(rule, topic, batches)
+                return await upstream.schemas.translated(rule, topic, batches, looked_up)
         raise LogUnavailableError(f"{rule.source} does not answer, so its schemas are unknown")
 
     def _task(self, source: str) -> MirrorTask:

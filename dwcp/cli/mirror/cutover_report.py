@@ -101,7 +101,7 @@ def show_proof(proof: Proof | None) -> None:
 def unchanged(report: Report) -> str:
     """Say that a command has only planned."""
     if report.stranded and any(p.has_registered_schemas for p in report.stranded.partitions):
-        return f"No topic was changed. The records' schemas are now registered in {report.source}."
+        return f"No topic was changed. Schemas may have been registered in {report.source}."
     return "Nothing was changed."
 
 

@@ -19,13 +19,14 @@ from streams.mirror.inspection.table_scans import RemoteScan, TableScan, Unfinis
 from streams.mirror.inspection.table_sum import TableSum, Terms
 from streams.mirror.model.retention import limit, limits_in_force
 from streams.mirror.model.timing import now_s, wall_ms
+from streams.mirror.registry.schema_translator import LookedUp
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 
 COMPARE_S: Final = 15.0  # for all tables of one request
 PARTITIONS_AT_ONCE: Final = 4  # each takes round trips, and holds its keys in memory
 
-Translate = Callable[[Rule, str, Sequence[bytes]], Awaitable[list[bytes]]]
+Translate = Callable[[Rule, str, Sequence[bytes], LookedUp | None], Awaitable[list[bytes]]]
 """See `SchemaTranslator.translated`."""
 
 
@@ -96,6 +97,7 @@ class _Comparison:
         self._pair = pair
         self._rule = rule
         self._translate = translate
+        self._looked_up: LookedUp = {}
         self._began_s = now_s()
         self._is_second_attempt = False
 
@@ -148,7 +150,9 @@ class _Comparison:
             page = await self._inspector.page(self._pair.region, range_)
             if self._rule is not None and self._rule.schema_ids:
                 try:
-                    batches = await self._translate(self._rule, range_.topic, page.batches)
+                    batches = await self._translate(
+                        self._rule, range_.topic, page.batches, self._looked_up
+                    )
                 except SchemaRegistryError as error:
                     raise LogUnavailableError(str(error)) from error
                 page = page._replace(batches=batches)

@@ -113,6 +113,20 @@ class Registry:
             remedy = "record headers name schemas by GUID, but this registry gives none: upgrade it"
             raise SchemaRegistryError(f"{self.url}: {remedy}") from None
 
+    async def find(self, versions: Iterable[str], rename: Callable[[str], str]) -> int | None:
+        """As `write`, but register nothing; None if a schema is missing here."""
+        known: dict[tuple[str, int], int] = {}
+        schema_id = None
+        for one in map(json.loads, versions):
+            path = f"/subjects/{_quoted(rename(one['subject']))}?deleted=true"
+            body = _body_of(one, rename, known)
+            found = await self._ask("POST", path, body, but=HTTPStatus.NOT_FOUND)
+            if found is None:
+                return None
+            known[one["subject"], one["version"]] = found["version"]
+            schema_id = int(found["id"])
+        return schema_id
+
     async def schema_text(self, schema_id: int) -> str | None:
         """Return the schema with an id; None if the registry says that there is none."""
         if schema_id > _ID_MAX:  # registries answer as they would to a wrong URL
@@ -148,18 +162,7 @@ class Registry:
         written = {"id": 0}
         for one in map(json.loads, versions):
             subject = rename(one["subject"])
-            body = {name: one[name] for name in _WRITTEN if one.get(name)}
-            # Confluent's registry stores its own version there, and then does not find ours.
-            (body.get("metadata", {}).get("properties") or {}).pop(_VERSION_PROPERTY, None)
-            if one.get("references"):
-                body["references"] = [
-                    {
-                        "name": each["name"],
-                        "subject": rename(each["subject"]),
-                        "version": known[each["subject"], each["version"]],
-                    }
-                    for each in one["references"]
-                ]
+            body = _body_of(one, rename, known)
             number = await self._register(subject, body, is_copy=subject != one["subject"])
             there = await self._ask("POST", f"/subjects/{_quoted(subject)}", body)
             known[one["subject"], one["version"]] = there["version"]
@@ -240,6 +243,25 @@ async def _answer_of(response: aiohttp.ClientResponse) -> Any:
         if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
             raise
         return {"message": response.reason}
+
+
+def _body_of(
+    version: Mapping[str, Any], rename: Callable[[str], str], known: Mapping[tuple[str, int], int]
+) -> dict[str, Any]:
+    """Return another region's schema as ours; `known` has our versions of its references."""
+    body = {name: version[name] for name in _WRITTEN if version.get(name)}
+    # Confluent's registry stores its own version there, and then does not find ours.
+    (body.get("metadata", {}).get("properties") or {}).pop(_VERSION_PROPERTY, None)
+    if version.get("references"):
+        body["references"] = [
+            {
+                "name": each["name"],
+                "subject": rename(each["subject"]),
+                "version": known[each["subject"], each["version"]],
+            }
+            for each in version["references"]
+        ]
+    return body
 
 
 def _quoted(subject: str) -> str:

@@ -29,6 +29,9 @@ ANSWER_S: Final = 15.0
 FOLLOWER_S: Final = 1.0  # after which all nodes of a registry know what was registered at one
 INLINE_BYTES: Final = 65_536  # more is opened in a thread
 
+LookedUp = dict[SchemaId, int | str]
+"""What stands for schemas of one topic that were not registered. It serves only to compare."""
+
 
 async def describe_schema(registry: Registry | None, asked: Record) -> Record:
     """Answer what a schema of a topic of ours is."""
@@ -71,7 +74,7 @@ class SchemaTranslator:
         self._known = known
         self._ask = ask
         self._learning: dict[tuple[str, SchemaId], asyncio.Task[int | str]] = {}
-        self._answers: dict[tuple[str, SchemaId], asyncio.Future[Record]] = {}
+        self._answers: dict[tuple[str, SchemaId], list[asyncio.Future[Record]]] = {}
 
     def hear(self, answers: Sequence[Record]) -> None:
         """Take what the source says of schemas."""
@@ -91,12 +94,16 @@ class SchemaTranslator:
                 self._resolve(topic, schema, {"versions": [], "error": ""})
 
     def _resolve(self, topic: str, schema: SchemaId, answer: Record) -> None:
-        waiting = self._answers.get((topic, schema))
-        if waiting is not None and not waiting.done():
-            waiting.set_result(answer)
+        for waiting in self._answers.get((topic, schema), ()):
+            if not waiting.done():
+                waiting.set_result(answer)
 
-    async def translated(self, rule: Rule, topic: str, batches: Sequence[bytes]) -> list[bytes]:
+    async def translated(
+        self, rule: Rule, topic: str, batches: Sequence[bytes], looked_up: LookedUp | None = None
+    ) -> list[bytes]:
         """Return batches of a topic with the ids of our registry.
+
+        With `looked_up`, schemas are added to that instead of the registry.
 
         Raises:
             SchemaRegistryError: One of the registries does not do its part.
@@ -104,12 +111,20 @@ class SchemaTranslator:
         is_small = sum(map(len, batches)) <= INLINE_BYTES
         translated: list[bytes] = []
         while rest := batches[len(translated) :]:
-            translated += await self._translate_some(rule, topic, rest, is_small=is_small)
+            translated += await self._translate_some(
+                rule, topic, rest, looked_up, is_small=is_small
+            )
             is_small = False  # if any are left, they expand a lot
         return translated
 
     async def _translate_some(
-        self, rule: Rule, topic: str, batches: Sequence[bytes], *, is_small: bool
+        self,
+        rule: Rule,
+        topic: str,
+        batches: Sequence[bytes],
+        looked_up: LookedUp | None,
+        *,
+        is_small: bool,
     ) -> list[bytes]:
         try:
             opened = _opened(batches) if is_small else await asyncio.to_thread(_opened, batches)
@@ -117,13 +132,17 @@ class SchemaTranslator:
             raise SchemaRegistryError(f"cannot translate schema ids: {error}") from error
         wanted = {schema for batch in opened for schema in batch.ids}
         # In turn: where keys are just numbers, the answer for one of them holds for all.
-        ids = {schema: await self._target_id(rule, topic, schema) for schema in wanted}
+        ids = {schema: await self._target_id(rule, topic, schema, looked_up) for schema in wanted}
         return _closed(opened, ids) if is_small else await asyncio.to_thread(_closed, opened, ids)
 
-    async def _target_id(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
+    async def _target_id(
+        self, rule: Rule, topic: str, schema: SchemaId, looked_up: LookedUp | None
+    ) -> int | str:
         known = self._known.get(SourceId(self._source, topic, schema), now_s())
         if known is not None:
             return known
+        if looked_up is not None:
+            return looked_up.get(schema) or await self._learn(rule, topic, schema, looked_up)
         learning = self._learning.get((topic, schema))
         if learning is None:  # all partitions of a topic want it at once
             learning = asyncio.create_task(self._learn(rule, topic, schema))
@@ -131,7 +150,9 @@ class SchemaTranslator:
             learning.add_done_callback(lambda _: self._learning.pop((topic, schema)))
         return await learning
 
-    async def _learn(self, rule: Rule, topic: str, schema: SchemaId) -> int | str:
+    async def _learn(
+        self, rule: Rule, topic: str, schema: SchemaId, looked_up: LookedUp | None = None
+    ) -> int | str:
         if self._registry is None:
             raise SchemaRegistryError("no mirror.schema_registry.url in our configuration")
         source_id = SourceId(self._source, topic, schema)
@@ -143,15 +164,21 @@ class SchemaTranslator:
         if not versions:
             self._known.note_unknown(source_id, now_s(), has_subject=versions is not None)
             return name_of(schema)
+        rename = partial(target_name, rule)
+        if looked_up is not None:
+            # A GUID is in a header, which is not compared. No record here has a negative id.
+            found = schema.guid or await self._registry.find(versions, rename)
+            return looked_up.setdefault(schema, found or -schema.number)
         write = self._registry.write_for_guid if schema.guid else self._registry.write
-        target_id: int | str = await write(versions, partial(target_name, rule))
+        target_id: int | str = await write(versions, rename)
         self._known.note_translated(source_id, target_id)
         return target_id
 
     async def _versions(self, topic: str, schema: SchemaId) -> list[str] | None:
         """Ask the source what a schema is; see `Registry.read`."""
         waiting: asyncio.Future[Record] = asyncio.get_running_loop().create_future()
-        self._answers[topic, schema] = waiting
+        waiters = self._answers.setdefault((topic, schema), [])
+        waiters.append(waiting)
         self._ask(request(schemas=[{"topic": topic, **schema._asdict()}]))
         try:
             async with asyncio.timeout(ANSWER_S):
@@ -160,7 +187,9 @@ class SchemaTranslator:
             text = f"{self._source} does not say what schema {name_of(schema)} of {topic} is"
             raise SchemaRegistryError(text) from None
         finally:
-            del self._answers[topic, schema]
+            waiters.remove(waiting)
+            if not waiters:
+                del self._answers[topic, schema]
         if answer["error"]:
             raise SchemaRegistryError(f"{self._source}: {answer['error']}")
         versions: list[str] | None = answer["versions"]

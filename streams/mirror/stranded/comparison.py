@@ -19,6 +19,7 @@ from streams.mirror.model.retention import limit, limits_in_force, may_have_lost
 from streams.mirror.model.seams import ReversedPartition
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
+from streams.mirror.registry.schema_translator import LookedUp
 from streams.mirror.rules.rule import AT_EARLIEST, BATCH_BYTES_MAX, Rule
 from streams.mirror.stranded.difference import Difference
 from streams.mirror.stranded.model import Divergence, Progress
@@ -67,6 +68,7 @@ class Comparison:
         translate: Gives the home's records our schema ids. Only then can keys be compared.
 
     Attributes:
+        looked_up: The schemas that a dry run has not registered; None outside a dry run.
         end: How far the survivor's log has been read.
         are_keys_counted: All of the outage was searched for the stranded keys.
         too_large: The offset of a stranded record that the survivor's topic would refuse.
@@ -81,6 +83,7 @@ class Comparison:
     ) -> None:
         topic, rule, position, _ = promoted
         self._translate = translate
+        self.looked_up: LookedUp | None = None
         self.divergence = divergence
         self.rule = rule
         self.end = 0
@@ -119,7 +122,8 @@ class Comparison:
         page = await self._inspector.page(region, range_)
         if not self.rule.schema_ids or region != self.rule.source:
             return page
-        return page._replace(batches=await self._translate(self.rule, range_.topic, page.batches))
+        batches = await self._translate(self.rule, range_.topic, page.batches, self.looked_up)
+        return page._replace(batches=batches)
 
     async def advance(self, appends: Appends, reach: int | None, deadline_s: float) -> bool:
         """Read until the survivor's present end; False if time has run out. Raises LogError.

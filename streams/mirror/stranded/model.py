@@ -123,6 +123,7 @@ class Finding(BaseModel):
         deleted_keys: The survivor lacks them, and they get tombstones because of `may_delete`.
         home_only_keys: The others that it lacks. It has deleted them, or else never had them.
         has_registered_schemas: Reading the home's records may have added their schemas here.
+        needs_schemas: A dry run has met schemas that may have to be registered here.
         is_partial: The table has too many keys, so only the stranded ones were compared.
         appended: Records that this failback has appended so far.
     """
@@ -136,6 +137,7 @@ class Finding(BaseModel):
     deleted_keys: Keys = Keys()
     home_only_keys: Keys = Keys()
     has_registered_schemas: bool = False
+    needs_schemas: bool = False
     is_partial: bool = False
     appended: int = 0
     outcomes: dict[Choice, Outcome] = {}

@@ -82,8 +82,11 @@ class Reconciler:
         self._comparisons: dict[Place, Comparison] = {}  # the least recent first
         self._eviction: asyncio.TimerHandle | None = None
 
-    async def compare(self, request: Reconciliation) -> list[Finding]:
-        """Say what each choice would do. It writes only the lost markers of an earlier command."""
+    async def compare(self, request: Reconciliation, *, is_dry_run: bool = True) -> list[Finding]:
+        """Say what each choice would do, and register the schemas unless it is a dry run.
+
+        Either way it restores the lost markers of an earlier command, which would block its reads.
+        """
         async with self._turn:
             await end_hanging(self._log, self._inspector.region, request.home, request.partitions)
             stored = await read_progress(self._log, request.home)
@@ -93,7 +96,9 @@ class Reconciler:
             for divergence in request.partitions:
                 appends = _appends_of(divergence, stored)
                 progress = appends.own
-                comparison = await self._comparison(request.home, divergence, positions)
+                comparison = await self._comparison(
+                    request.home, divergence, positions, is_dry_run=is_dry_run
+                )
                 if not await comparison.advance(appends, _reach(request, divergence), deadline_s):
                     break
                 readers = await self._readers(request, divergence, commits)
@@ -127,7 +132,7 @@ class Reconciler:
                 progress = appends.own
                 if conflict := _conflict(progress, choice):
                     raise InvalidChangeError("stranded", choice.value, conflict)
-                comparison = await self._comparison(home, divergence, positions)
+                comparison = await self._comparison(home, divergence, positions, is_dry_run=False)
                 if not await comparison.advance(appends, _reach(request, divergence), deadline_s):
                     break
                 if count := comparison.difference.append_count(choice):
@@ -182,7 +187,12 @@ class Reconciler:
         raise InvalidChangeError("topic", name, f"name one that was promoted here from {home}")
 
     async def _comparison(
-        self, home: str, divergence: Divergence, positions: Mapping[TopicPartition, Position]
+        self,
+        home: str,
+        divergence: Divergence,
+        positions: Mapping[TopicPartition, Position],
+        *,
+        is_dry_run: bool,
     ) -> Comparison:
         name, kept = divergence.topic, self._comparisons
         key = f"{home}/{name}"
@@ -191,6 +201,8 @@ class Reconciler:
         if not may_be_same(divergence.survivor_id, topic.info.topic_id):
             raise InvalidChangeError("topic", name, "it was recreated: see `dwcp mirror status`")
         comparison = kept.pop(divergence.place, None)
+        if comparison is not None and comparison.looked_up and not is_dry_run:
+            comparison = None  # its keys may have other ids than they will get
         if comparison is None or not comparison.serves(divergence, topic):
             position = positions.get(divergence.tp)
             reversal = begun_reversal(
@@ -198,6 +210,7 @@ class Reconciler:
             )
             promoted = Promoted(topic, rule, position, reversal)
             comparison = Comparison(self._inspector, divergence, promoted, self._translate)
+        comparison.looked_up = (comparison.looked_up or {}) if is_dry_run else None
         while sum(other.difference.size_bytes for other in kept.values()) > MEMORY_BYTES_MAX // 2:
             del kept[next(iter(kept))]
         if divergence.may_differ:
@@ -271,6 +284,7 @@ def _finding(
     readers: Mapping[str, Reader],
 ) -> Finding:
     difference, (topic, partition) = comparison.difference, comparison.divergence.tp
+    registers_schemas = comparison.rule.schema_ids and comparison.looked_up is None
     finding = Finding(
         topic=topic,
         partition=partition,
@@ -280,7 +294,8 @@ def _finding(
         are_keys_counted=comparison.are_keys_counted,
         deleted_keys=difference.deleted_keys(),
         home_only_keys=difference.home_only_keys(),
-        has_registered_schemas=comparison.rule.schema_ids and comparison.divergence.may_differ,
+        has_registered_schemas=registers_schemas and comparison.divergence.may_differ,
+        needs_schemas=bool(comparison.looked_up),
         is_partial=difference.is_partial,
         appended=progress.records if progress else 0,
     )

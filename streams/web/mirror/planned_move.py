@@ -14,7 +14,8 @@ POST /mirror/stranded         the stranded records of a "topic" and "partition" 
                               "offset" on. A POST, so that it is audited and needs the
                               write permission
 POST /mirror/reconcile        at the survivor: appends for stranded records, or with
-                              ?dry_run=true says what each choice would do
+                              ?dry_run=true says what each choice would do.
+                              ?only=schemas also registers the records' schemas
 POST /mirror/settings/undo    gives promoted "topics" their timestamp settings back
 ============================  ==========================================================
 """
@@ -105,8 +106,11 @@ async def _fence(mirror: Mirror, request: web.Request) -> web.Response:
         acls, change = plan_fence(policy, topics, fields["producers"], hints).acls, changes.fence
     if acls:
         await confirm_cutover(request, mirror)
-        await (changes.check() if is_dry_run(request) else change(acls))
-        await confirm_cutover(request, mirror, undo=partial(changes.lift, acls))
+        if is_dry_run(request):
+            await changes.check()
+        else:
+            await change(acls)
+            await confirm_cutover(request, mirror, undo=partial(changes.lift, acls))
     return web.json_response({"acls": acl_rows(acls)})
 
 
@@ -163,6 +167,8 @@ async def _reconcile(mirror: Mirror, request: web.Request) -> web.Response:
     asked = parsed(Reconciliation, await read_fields(request, mirror.inspector.region))
     await confirm_cutover(request, mirror)
     await mirror.rule_store.catch_up()
-    reconcile = mirror.reconciler.compare if is_dry_run(request) else mirror.reconciler.append
-    findings = [finding.model_dump(mode="json") for finding in await reconcile(asked)]
-    return web.json_response({"findings": findings})
+    if is_dry_run(request) or request.query.get("only") == "schemas":
+        findings = await mirror.reconciler.compare(asked, is_dry_run=is_dry_run(request))
+    else:
+        findings = await mirror.reconciler.append(asked)
+    return web.json_response({"findings": [each.model_dump(mode="json") for each in findings]})
