@@ -1,5 +1,6 @@
 """Collects the answers about a failback's tables, and says which to ask about again. Pure."""
 
+from collections import Counter
 from typing import Final
 
 from streams.mirror.cutover.answers import TableProof
@@ -26,6 +27,7 @@ class TableChecks:
         self.pending: list[str] = []
         self.pause_s = 0.0
         self._failures = 0
+        self._failures_by_table = Counter[str]()  # a large one is unfinished between its failures
 
     @property
     def pending_topics(self) -> set[str]:
@@ -43,13 +45,14 @@ class TableChecks:
         proof.unfinished = answer.unfinished
 
         failed = sorted(answer.unknown.keys() - {*answer.unfinished})
+        self._failures_by_table.update(failed)
         has_result = bool(answer.equal or answer.different)
         self._failures = self._failures + 1 if failed and not has_result else 0
         self.pause_s = RETRY_S if self._failures else 0.0
         self.pending = [*answer.unfinished]
         can_go_on = "unfinished" in answer.model_fields_set
         if can_go_on and self._failures < FAILURES_MAX:
-            self.pending += failed
+            self.pending += (n for n in failed if self._failures_by_table[n] < FAILURES_MAX)
         elif self._failures > FAILURES_MAX:  # others fail too, so a whole region is at fault
             self.pending = []
         report.warn(self._warnings(report.source))

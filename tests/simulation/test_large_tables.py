@@ -1,13 +1,19 @@
 """A failback compares tables that take longer than a request, without holding up the promotion."""
 
+import asyncio
 import contextlib
 import sys
 
 import pytest
 
+from dwcp.client.tables import TableChecks
 from schemas.errors import LogUnavailableError
+from streams.mirror.cutover.answers import TableProof
+from streams.mirror.cutover.report import Report
+from streams.mirror.inspection import table_scans
 from streams.mirror.inspection.inspector import Inspector
-from streams.mirror.model.timing import now_s
+from streams.mirror.inspection.tables import TablePair
+from streams.mirror.model.timing import now_s, wall_ms
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_commands import verify
 from tests.harness.simulated.planned_move import cut_over
@@ -142,3 +148,52 @@ async def test_verify_fails_if_a_table_cannot_be_read(loss):
 
     assert not result["ok"]
     assert "were not compared" in result["known_differences"][0]
+
+
+async def test_a_table_that_always_fails_late_is_given_up(loss, monkeypatch):
+    monkeypatch.setattr(table_scans, "REWRITTEN_MAX", 1)
+    del loss.regions.west._partition("t", 0).records[30]
+    report, running = await until_promoted(loss)
+    loss.write("east", "38=new 39=new")
+
+    await asyncio.wait_for(running, 20 * KEYS)
+
+    assert "were not compared" in report.warnings[0]
+    assert await loss.verdict() == "at risk"
+
+
+@pytest.mark.parametrize(
+    ("retention_s", "age_s", "result"),
+    [(3_600, 3_570, "equal"), (3_600, 0, "different"), (60, 30, "faster than they are read")],
+)
+async def test_only_an_expiring_key_may_vanish_during_a_comparison(
+    loss, retention_s, age_s, result
+):
+    settings = {"cleanup.policy": "compact,delete", "retention.ms": f"{retention_s}000"}
+    ends = {}
+    for region, kafka in loss.regions.kafka.items():
+        loss.set_settings(region, "t", settings)
+        records = kafka._partition("t", 0).records
+        records[:] = [record._replace(record_time_ms=wall_ms()) for record in records]
+        records[0] = records[0]._replace(record_time_ms=wall_ms() - 1_000 * age_s)
+        ends[region] = records.pop().offset
+    del loss.regions.west._partition("t", 0).records[0]
+    pair = TablePair("west", ("t", 0), ends["west"], ends["east"])
+
+    try:
+        sums = await loss.regions.source.tables.compare(pair, now_s() + 10 * KEYS)
+        outcome = "equal" if sums.are_equal else "different"
+    except LogUnavailableError as error:
+        outcome = str(error)
+
+    assert outcome.endswith(result)
+
+
+@pytest.mark.parametrize("is_older", [False, True])
+def test_equal_sums_of_an_older_release_come_with_a_warning(is_older):
+    answer = TableProof(equal=["t/0"]).model_dump(exclude={"unfinished"} if is_older else None)
+    report = Report.model_construct(source="west", target="east", failback=["t"])
+
+    TableChecks().add(TableProof.model_validate(answer), report)
+
+    assert ["zero byte" in text for text in report.warnings] == [True] * is_older
