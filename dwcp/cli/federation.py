@@ -1,6 +1,8 @@
 """`dwcp federation`: regions join and leave while nodes run."""
 
 import asyncio
+import contextlib
+import os
 import sys
 from typing import Any
 from urllib.parse import urlencode
@@ -70,19 +72,28 @@ def evict(region: str, url: str, access: NodeAccess, *, yes: bool, as_json: bool
     """Remove REGION permanently.
 
     Tombstones are no longer kept for it. It can return only under a new name, with an empty Kafka
-    cluster. At a terminal, the command asks first.
+    cluster. At a terminal, the command asks first, unless you give --yes or --json.
     """
-    if not yes and _is_at_terminal():
+    if not (yes or as_json) and _is_at_terminal():
         click.echo(_sign_of_life(region, url, access), err=True)
         question = f"Evict {region}? It can return only under a new name, with an empty Kafka."
-        click.confirm(question, abort=True, err=True)
+        with contextlib.suppress(click.Abort):
+            yes = click.confirm(question, err=True)
+        if not yes:
+            click.echo(f"{region} was not evicted.", err=True)
+            raise SystemExit(FAILED)
     found = asyncio.run(post_json(url, "/federation/evict", {"region": region}, access))
     _report(found, as_json=as_json)
 
 
 def _is_at_terminal() -> bool:
-    """A script that captures our output may pass its terminal on, where nobody sees a question."""
-    return all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stderr))
+    """A script passes its terminal on, but may capture our output or run in the background."""
+    if not all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
+        return False
+    try:
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except OSError:  # it is the terminal of another session
+        return False
 
 
 def _sign_of_life(region: str, url: str, access: NodeAccess) -> str:

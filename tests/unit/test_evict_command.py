@@ -1,7 +1,8 @@
 """`dwcp federation evict` asks a person first, and never a script."""
 
+import os
 from importlib import import_module
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from click.testing import CliRunner
@@ -36,12 +37,25 @@ def test_a_person_is_told_whether_it_answers(monkeypatch, post, known, said, rep
     result = CliRunner().invoke(commands.federation, WORDS, input=reply)
 
     assert said in result.stderr
-    assert post.called == (result.exit_code == 0) == is_evicted
+    assert (post.called, result.exit_code) == (is_evicted, 0 if is_evicted else 1)
+    assert ("b was not evicted" in result.stderr) == (not is_evicted)
 
 
 def test_nobody_is_asked_without_a_terminal_or_with_yes(monkeypatch, post):
     assert CliRunner().invoke(commands.federation, WORDS).exit_code == 0
     monkeypatch.setattr(commands, "_is_at_terminal", lambda: True)
     assert CliRunner().invoke(commands.federation, [*WORDS, "--yes"]).exit_code == 0
+    assert CliRunner().invoke(commands.federation, [*WORDS, "--json"]).exit_code == 0
 
-    assert post.call_count == 2
+    assert post.call_count == 3
+
+
+@pytest.mark.parametrize("script", [None, "stdin", "stdout", "stderr", "background", "detached"])
+def test_only_a_foreground_job_without_redirections_is_at_a_terminal(monkeypatch, script):
+    names = ("stdin", "stdout", "stderr")
+    streams = {name: Mock(isatty=Mock(return_value=name != script)) for name in names}
+    foreground = {"background": -1, "detached": OSError()}.get(script, os.getpgrp())
+    monkeypatch.setattr(commands, "sys", Mock(**streams))
+    monkeypatch.setattr(os, "tcgetpgrp", Mock(side_effect=[foreground]))
+
+    assert commands._is_at_terminal() == (script is None)
