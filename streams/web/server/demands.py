@@ -76,6 +76,11 @@ async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.
                 _check_lifetime(asked, name, value, await read_json(request))
         if not is_read:
             await dry_runs.check_body(asked, request)
+            try:
+                return await handler(request)
+            except InvalidChangeError as error:
+                dry_runs.add_remedy(asked, error)
+                raise
     return await handler(request)
 
 

@@ -14,6 +14,8 @@ from urllib.parse import parse_qsl
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from schemas.registry import MAGIC
+from streams.web.server.body import is_dry_run
 
 DRY_RUN_ROUTES: Final = (
     "/state",
@@ -66,8 +68,16 @@ def check_parameter(operation: str, name: str, value: str) -> None:
 
 async def check_body(operation: str, request: web.Request) -> None:
     """Raise InvalidChangeError if a write would ignore a dry run in its body."""
-    if operation not in _DATA_WRITES and request.body_exists:
+    is_honoured = operation in _TAKE_IT_IN_URL and is_dry_run(request)
+    if operation not in _DATA_WRITES and request.body_exists and not is_honoured:
         check_fields(operation, _parse(await request.read()))
+
+
+def add_remedy(operation: str, error: InvalidChangeError) -> None:
+    """Say how to ask for a dry run, if a route has refused one as just another unknown field."""
+    remedy = _remedy(operation)
+    if operation in _TAKE_IT_IN_URL and names_dry_run(error.field) and error.remedy != remedy:
+        error.args = (f"{error}; {remedy}",)
 
 
 def check_fields(operation: str, body: object) -> None:
@@ -83,6 +93,8 @@ def check_fields(operation: str, body: object) -> None:
 
 def _parse(body: bytes) -> object:
     """A route that needs no body would also ignore a form, or JSON that a shell has mangled."""
+    if body.startswith(MAGIC):  # an Avro event has only a user's data
+        return None
     with contextlib.suppress(ValueError, RecursionError):
         if isinstance(fields := json.loads(body), dict):
             return fields

@@ -120,3 +120,21 @@ async def test_users_data_and_a_declined_dry_run_are_written(api):
         assert answer.status == 200
 
     assert (await api.read("/kv/jobs/dry_run"))["value"] == data
+
+
+async def test_a_dry_run_in_the_body_is_pointed_to_the_url(api):
+    async with World("a") as world:
+        for url, route in ((api.url, "/state"), (world.regions["a"].nodes[0].url, "/logs/{log}")):
+            for path, valid in DATA_WRITES[route]:
+                body = valid | {"dry_run": True}
+                async with api.client.session.post(url + path, json=body) as answer:
+                    assert "?dry_run=true" in await answer.text()
+
+
+async def test_a_dry_run_in_the_url_may_be_repeated_in_the_body(api):
+    assert (await api.post("/mirror/reconcile?dry_run=true", {"dry_run": True}))[0] == 200
+
+
+async def test_an_avro_graph_may_have_a_task_of_that_name(api):
+    async with api.client.post("/placements", data=b"\xc3\x01\x0edry_run") as answer:
+        assert answer.status == 200
