@@ -40,6 +40,12 @@ Examples:
   dwcp demo --kind patches --rate 0
   dwcp demo --input documents.jsonl --json
   dwcp demo --set hde.enabled=false
+
+\b
+Each line of --input is one change of an entity; null deletes it:
+  {"entity": "vm-17", "type": "vm", "document": {"cpus": 4}}
+  {"entity": "vm-17", "region": "eu-west", "document": null}
+"type" is optional, and so is the "region" that writes the change.
 """
 )
 @click.option("--input", "path", help="JSONL of entity documents; - is stdin. Default: generated.")
