@@ -7,6 +7,7 @@ If they still do not fit at once, tasks that wait for each other take turns, wit
 
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, NamedTuple
 
 from schemas.errors import TaskGraphError
@@ -17,7 +18,6 @@ from streams.placement.measures import Assignment, blocks, measure
 from streams.placement.nodes import (
     check_memory,
     fit_in_regions,
-    fit_in_turns,
     no_room_error,
     nodes_of,
     overfull,
@@ -51,15 +51,59 @@ def plan_on_nodes(
     except TaskGraphError:
         if len(graph.simultaneous_groups) == 1:
             raise
-        found = plan(graph, regions, links)
-        if (hosts := fit_in_turns(graph, found, nodes)) is None:
-            raise
+    hosts = _fit_in_turns(graph, regions, links, nodes)
     warnings = [
         f"node {node.name} has {node.memory_bytes:,.0f} bytes of memory, and its tasks need "
         f"{needed_bytes:,.0f} together: run them in turns, or add memory"
         for node, needed_bytes in overfull(graph, hosts).items()
     ]
-    return NodePlan(found, [hosts[task].name for task in range(len(graph.tasks))], warnings)
+    return _plan_of(graph, regions, links, hosts)._replace(warnings=warnings)
+
+
+def _fit_in_turns(
+    graph: TaskGraph, regions: Sequence[Region], links: Links, nodes: Sequence[Node]
+) -> dict[int, Node]:
+    """Return each task's node. Tasks that run together change regions if theirs is too small."""
+    cut = [*plan(graph, regions, links).assignment]
+    hosts = fit_in_regions(graph, regions, tuple(cut), nodes, in_turns=True)
+    if len(hosts) == len(graph.tasks):
+        return hosts
+    unordered = graph.simultaneous_groups[0]
+    for group in graph.simultaneous_groups:
+        if any(task not in hosts for task in group):
+            places = () if group is unordered else _first_fit(graph, group, regions, nodes)
+            if not places:
+                places = _plan_at_once(graph.part(group), regions, links, nodes).plan.assignment
+            for task, place in zip(group, places, strict=True):
+                cut[task] = place
+    hosts = fit_in_regions(graph, regions, tuple(cut), nodes, in_turns=True)
+    if len(hosts) < len(graph.tasks):
+        raise no_room_error(graph, hosts)
+    return hosts
+
+
+def _first_fit(
+    graph: TaskGraph, cycle: Sequence[int], regions: Sequence[Region], nodes: Sequence[Node]
+) -> Assignment:
+    """Put a cycle into the first region that holds it, if any. Planning thousands takes minutes."""
+    pins = {graph.tasks[task].region for task in cycle}
+    for place, region in enumerate(regions):
+        here = [node for node in nodes if node.region == region.name]
+        if here and pins <= {None, region.name}:
+            hosts = pack(graph.tasks, dict.fromkeys(cycle, here[0]), here)
+            if len(hosts) == len(cycle):
+                return (place,) * len(cycle)
+    return ()
+
+
+def _plan_of(
+    graph: TaskGraph, regions: Sequence[Region], links: Links, hosts: Mapping[int, Node]
+) -> NodePlan:
+    index = {region.name: number for number, region in enumerate(regions)}
+    in_order = [hosts[task] for task in range(len(graph.tasks))]
+    assignment = tuple(index[node.region] for node in in_order)
+    measures = measure(graph, regions, links, assignment)
+    return NodePlan(Plan(tuple(regions), assignment, measures), [at.name for at in in_order])
 
 
 def _plan_at_once(
@@ -69,13 +113,7 @@ def _plan_at_once(
     nodes = [node for node in nodes if node.region in index]
     check_memory(graph, nodes)
     graph = _with_large_tasks_pinned(graph, regions, nodes)
-
-    def plan_of(hosts: Mapping[int, Node]) -> NodePlan:
-        in_order = [hosts[task] for task in range(len(graph.tasks))]
-        assignment = tuple(index[node.region] for node in in_order)
-        measures = measure(graph, regions, links, assignment)
-        return NodePlan(Plan(tuple(regions), assignment, measures), [at.name for at in in_order])
-
+    plan_of = partial(_plan_of, graph, regions, links)
     cut = plan(graph, regions, links).assignment
     hosts = fit_in_regions(graph, regions, cut, nodes)
     if len(hosts) == len(graph.tasks):

@@ -28,7 +28,7 @@ def place_on_nodes(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> list
     """
     hosts = fit_in_regions(graph, found.regions, found.assignment, nodes)
     if len(hosts) < len(graph.tasks):
-        hosts = fit_in_turns(graph, found, nodes) or hosts
+        hosts = fit_in_regions(graph, found.regions, found.assignment, nodes, in_turns=True)
     if len(hosts) < len(graph.tasks):
         check_memory(graph, nodes)
         raise no_room_error(graph, hosts)
@@ -36,31 +36,26 @@ def place_on_nodes(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> list
 
 
 def fit_in_regions(
-    graph: TaskGraph, regions: Sequence[Region], assignment: Assignment, nodes: Sequence[Node]
+    graph: TaskGraph,
+    regions: Sequence[Region],
+    assignment: Assignment,
+    nodes: Sequence[Node],
+    *,
+    in_turns: bool = False,
 ) -> dict[int, Node]:
-    """Return the node of each task that finds room in its region; raises as `nodes_of`."""
+    """Return the node of each task that finds room in its region; raises as `nodes_of`.
+
+    With `in_turns`, tasks that wait for each other may use the same memory.
+    """
     hosts: dict[int, Node] = {}
     for place, region in enumerate(regions):
         if tasks := [task for task, at in enumerate(assignment) if at == place]:
             here = nodes_of(region.name, nodes)
             wishes: dict[int, Node] = {}
             _bisect(graph, tasks, here, wishes)
-            hosts |= pack(graph.tasks, wishes, here)
-    return hosts
-
-
-def fit_in_turns(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> dict[int, Node] | None:
-    """Return each task's node, where tasks that wait for each other may use the same memory.
-
-    None if a node cannot hold those that the graph puts in no order. Raises as `nodes_of`.
-    """
-    hosts: dict[int, Node] = {}
-    for place, region in enumerate(found.regions):
-        if tasks := [task for task, at in enumerate(found.assignment) if at == place]:
-            _bisect(graph, tasks, nodes_of(region.name, nodes), hosts)
-    for group in graph.simultaneous_groups:
-        if overfull(graph, {task: hosts[task] for task in group}):
-            return None
+            for group in graph.simultaneous_groups if in_turns else [[*wishes]]:
+                if wanted := {task: wishes[task] for task in group if task in wishes}:
+                    hosts |= pack(graph.tasks, wanted, here)
     return hosts
 
 

@@ -169,6 +169,24 @@ def test_only_tasks_in_an_order_may_take_turns(tmp_path, sizes, edges, fits):
         assert "memory" in report["error"]["message"]
 
 
+@pytest.mark.parametrize(
+    "hosts", [{"eu": [8], "us": [2]}, {"eu": [2], "us": [8, 2]}, {"eu": [8, 6], "us": [6]}]
+)
+@pytest.mark.parametrize("back_edges", [[], [(1, 0), (7, 6)]], ids=["chain", "cycles"])
+def test_small_nodes_do_not_keep_tasks_from_taking_turns(tmp_path, hosts, back_edges):
+    edges = [*((at, at + 1) for at in range(7)), *back_edges]
+    files = [{"name": "f", "size_bytes": 1, "writer": a, "readers": [b]} for a, b in edges]
+    sizes = [4, 4, 7, 7, 7, 7, 4, 4]
+
+    report, _ = place_on_hosts(tmp_path, sizes, hosts, files)
+
+    nodes = [*report["nodes"].values()]
+    for group in (*([task] for task in range(8)), *back_edges):
+        for node in nodes:
+            needed = sum(sizes[task] for task in group if nodes[task] == node)
+            assert needed <= hosts[node[:2]][int(node[2])]
+
+
 def test_a_whole_cycle_shows_its_cost_and_may_be_split():
     edges = "db1 db2 1000\ndb2 db1 1000\ndb1 app1 1000000000\ndb2 app2 1000000000\n"
     _, whole = place(text=edges)
