@@ -225,7 +225,8 @@ async def connect(path: Path, export: str, context: str = ALLOCATION) -> AsyncIt
         yield client
         _write(writer, _REQUEST.pack(_REQUEST_MAGIC, 0, _Command.DISCONNECT, 0, 0, 0))
         async with _answering():
-            await reader.read()  # until QEMU has let go of the export
+            with contextlib.suppress(ConnectionError):  # its server may have stopped
+                await reader.read()  # until QEMU has let go of the export
     finally:
         writer.transport.abort()
 

@@ -80,10 +80,10 @@ class Exports:
     async def close(self) -> None:
         """Flush, and leave the disks to the guest's devices."""
         await self.flush(is_last=True)
+        if self.has_begun:  # first: an older QEMU aborts if a client leaves a disk in an I/O thread
+            await self._server.stop()
         await self.connections.aclose()
         self._writers.clear()
-        if self.has_begun:
-            await self._server.stop()
         for name in self._own_nodes:
             await self._qemu.ask("blockdev-del", **{"node-name": name})
 

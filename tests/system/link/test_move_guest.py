@@ -1461,3 +1461,13 @@ async def test_a_guest_that_was_resumed_by_hand_moves_to_the_target_s_replacemen
     await fails(hosts, "keeps running here")
     assert await hosts.guest.settings() == before
     await arrives(hosts)
+
+
+@AS_IN_0_4
+async def test_a_scsi_disk_in_an_io_thread_is_copied(hosts):
+    machine = ["-object", "iothread,id=io", "-device", "virtio-scsi-pci,iothread=io"]
+    machine += ["-device", "scsi-hd,drive=disk"]
+    disks = [filled(hosts.here / "web.img"), blank(hosts.there / "web.img")]
+    await hosts.pair(*(drive(disk, "if=none,id=disk") + machine for disk in disks))
+    await arrives(hosts)
+    assert are_equal(*disks)
