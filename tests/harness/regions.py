@@ -22,6 +22,12 @@ from tests.harness.releases import unpack_release
 from tests.harness.servers import call, entered, pinned
 from tests.harness.zookeeper import ZooKeeperKafka
 
+# Many tests write records with old timestamps, which a check would delete at any moment.
+NO_RETENTION_CHECKS = {
+    "log.initial.task.delay.ms": "86400000",
+    "log.retention.check.interval.ms": "86400000",
+}
+
 
 class _Broker(KafkaBroker):
     """Begins with a copy of formatted data: Kafka's tool would take a sixth of its start."""
@@ -38,6 +44,7 @@ class _Broker(KafkaBroker):
 
 def new_broker(folder, settings=None, *, port=None, version=None, **options):
     """Return an embedded Kafka, such as `LOSES_MARKERS`; for other versions a `ZooKeeperKafka`."""
+    settings = {**NO_RETENTION_CHECKS, **(settings or {})}
     if not version and HAS_ZOOKEEPER:
         version = CHOSEN_KAFKA
     if version and version not in EMBEDDED_VERSIONS:
