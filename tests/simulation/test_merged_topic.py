@@ -9,7 +9,7 @@ from unittest import mock
 
 import pytest
 
-from connectors.log import NewRecord, TopicSpec
+from connectors.log import NewRecord, OpenTransaction, Outcome, TopicSpec, Undecided
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import ConfigError
@@ -323,6 +323,28 @@ async def test_a_lost_commit_marker_is_written_again(region, has_takeover):
     await pause_s(3 * merged_publisher.CHECK_S)
 
     assert not region.cluster.open_transactions
+    region.check()
+
+
+async def test_the_entities_of_an_undecided_transaction_are_published_again(region):
+    tp = (topics.MERGED, PARTITION)
+    await region.restart()
+    region.cluster.open_transactions[tp] = 0
+
+    async def decide(_undecided, outcome):
+        assert outcome is Outcome.ABORT
+        region.cluster.abort(tp, region.cluster.open_transactions.pop(tp))
+
+    log = region.node.log
+    log.end_hanging_transactions = mock.AsyncMock(return_value={tp: 0})
+    undecided = Undecided("publisher", OpenTransaction(tp, 1, 0, 0))
+    log.undecided_transactions = mock.AsyncMock(return_value=[undecided])
+    log.decide_transactions = decide
+    await write_slowly(region, add("a"))
+    await pause_s(4 * merged_publisher.CHECK_S)
+
+    assert not region.cluster.open_transactions
+    assert [*region.table()] == ["a"]
     region.check()
 
 
