@@ -25,7 +25,7 @@ from connectors.kafka.cluster import Cluster
 from connectors.kafka.consumer.topic_identity import TopicIdentity
 from connectors.kafka.errors import mapped
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, TRANSACTION_TIMEOUT_MS, KafkaLog
-from connectors.kafka.producer.open_transactions import missing_markers
+from connectors.kafka.producer.commit_markers import CommitMarkers
 from connectors.kafka.producer.outcomes import Purpose
 from connectors.kafka.producer.producers import start_producer, stop_producer
 from connectors.kafka.protocol.error_codes import broker_error
@@ -94,6 +94,7 @@ class OffsetWriter:
         self._cluster = Cluster(self._client)
         self._marked_at: int | None = None  # the `break_count` when no marker was missing
         self._unmarked: dict[tuple[str, int], int] = {}  # where its last commit's records begin
+        self._markers: CommitMarkers | None = None
         self._producer: Producer | None = None
         self._next_offset = 0
 
@@ -154,7 +155,7 @@ class OffsetWriter:
     async def _restore_markers(self) -> None:
         """Markers are in doubt at first, after a broken connection, and if one is not seen."""
         commit = await self._stable_commit()
-        is_marked = commit is not None and not await missing_markers(self._cluster, self._unmarked)
+        is_marked = commit is not None and await self._has_last_markers()
         self._unmarked = {}
         break_count = self._cluster.connections.break_count
         if is_marked and self._marked_at == break_count:
@@ -177,6 +178,9 @@ class OffsetWriter:
             )
         self._marked_at = break_count
 
+    async def _has_last_markers(self) -> bool:
+        return self._markers is None or await self._markers.are_written(self._unmarked)
+
     async def _write_from_commit(self, derived: Sequence[Derived]) -> None:
         """Trust the remembered offset only for records that continue from it.
 
@@ -195,6 +199,8 @@ class OffsetWriter:
             raise broker_error(_UNSTABLE_OFFSET_COMMIT)
         if self._marked_at != self._cluster.connections.break_count:
             raise LogUnavailableError("a connection broke, so an abort may have lost its markers")
+        name = self._client["transactional_id"]
+        self._markers = await CommitMarkers.watch(self._cluster, name, self._targets)
         topic, partition = self._source
         topic_id = (await self._log.topic_ids([topic]))[topic]
         if not may_be_same(self._read_topic_id or topic_id, topic_id):

@@ -24,7 +24,7 @@ class Kafka:
         self.group, self.source, self.target = map(unique_topic, ("app", "source", "target"))
 
     def writer(self):
-        writer = OffsetWriter(self.client, self.group, self.source, 0)
+        writer = OffsetWriter(self.client, self.group, self.source, 0, targets=[self.target])
         self._stack.push_async_callback(writer.close)
         return writer
 

@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock, patch
 import pytest
 
 from connectors.errors import UndecidedTransactionError
+from connectors.kafka.producer.commit_markers import CommitMarkers
 from connectors.kafka.producer.outcomes import Purpose
 from connectors.log import Append, NewRecord, Outcome, TopicSpec
 from connectors.memory import MemoryLog
@@ -234,6 +235,31 @@ async def test_a_faust_worker_without_read_outlasts_a_second_fault(
     await process.restore_markers("id", BOTH)
 
     assert await committed(broker) == [expected] * 2
+
+
+@pytest.mark.parametrize("is_behind_other", [False, True])
+@pytest.mark.parametrize("marker", ["written", "late", "no leader", "leader is back"])
+async def test_a_faust_worker_needs_no_read_to_check_a_marker(broker, marker, is_behind_other):
+    if is_behind_other:
+        other = await broker.open_writer("other")
+        other.transactional._end = AsyncMock()
+        await write(other, "open")
+    markers = await CommitMarkers.watch(broker._client(), "id", ["changes"])
+    writer = await broker.open_writer("id")
+    broker.skips_leaderless = True
+    if marker == "late":
+        broker._write_markers = lambda *_: None
+
+    (offset,) = await writer.append(*CHANGES, [NewRecord(None, b"a")])
+    if "leader" in marker:
+        broker.cluster.leaderless.add(CHANGES)
+        await pause_s(0.1)
+    if marker == "leader is back":
+        broker.cluster.leaderless.clear()
+        broker.cluster.cut_end(*CHANGES, offset + 1)  # a new leader epoch, with all records
+    broker.unsupported = {"DescribeProducers", "Fetch"}
+
+    assert await markers.are_written({CHANGES: offset}) == (marker == "written")
 
 
 @pytest.mark.parametrize("seed", range(10))

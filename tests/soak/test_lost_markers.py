@@ -7,10 +7,13 @@ import subprocess
 import sys
 
 import pytest
+from confluent_kafka.admin import NewTopic
 
+from connectors.kafka.clients import Producer
 from connectors.kafka.consumer.offsets import held_back
 from connectors.kafka.log import KafkaLog
 from connectors.log import Append, NewRecord, TopicSpec
+from schemas.access_errors import KafkaAccessError
 from schemas.registry import event_header
 from tests.harness.events import event, put
 from tests.harness.faults.broker import DamagedKafka, FrontedBroker
@@ -24,6 +27,7 @@ from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running, running_regions
 from tests.harness.servers import call
 from tests.harness.stock import StockKafka
+from tests.harness.three_brokers import ThreeBrokers
 from tests.harness.waiting import pause_s, until
 
 OFFSETS = "__consumer_offsets"
@@ -101,6 +105,43 @@ async def test_a_transaction_that_lost_its_abort_markers_stays_aborted(site, kaf
     await kafka.counter()
 
     await kafka.expect_counted([1])
+
+
+@pytest.mark.timeout(600)
+async def test_a_worker_without_read_keeps_a_commit_whose_leader_stops(tmp_path, monkeypatch):
+    """Another producer's open transaction hides that the marker is missing."""
+
+    def refuse(*_):
+        raise KafkaAccessError("READ")
+
+    async def commit_without_leader(producer, commit=Producer.commit_transaction):
+        call(cluster.brokers[2].stop())
+        await commit(producer)
+
+    monkeypatch.setattr("connectors.kafka.producer.open_transactions.DescribeProducers", refuse)
+    async with contextlib.AsyncExitStack() as stack:
+        cluster = stack.enter_context(running(ThreeBrokers(tmp_path, version=LOSES_MARKERS)))
+        kafka = Kafka(cluster.bootstrap, tmp_path, stack)
+        stack.push_async_callback(kafka.log.close)
+        for name, broker_id in ((kafka.source, 1), (kafka.target, 3)):
+            config = {"min.insync.replicas": "1"}
+            topic = NewTopic(name, 1, replica_assignment=[[broker_id]], config=config)
+            kafka.stock.admin.create_topics([topic])[name].result(30)
+        other = await kafka.transaction("other")
+        await other.send_and_wait(kafka.target, b"-1")
+        await kafka.feed(b"", b"")
+        writer = kafka.writer()
+        await writer.write(kafka.derived(0))
+        with monkeypatch.context() as stopping:
+            stopping.setattr(Producer, "commit_transaction", commit_without_leader)
+            await writer.write(kafka.derived(1))
+        call(cluster.brokers[2].start())
+        await until(lambda: kafka.log.start_offsets(kafka.target), 30, "the leader")
+
+        await writer.write([])
+        await other.commit_transaction()
+
+        await kafka.expect([-1, 0, 1])
 
 
 async def until_marked(log, topics):

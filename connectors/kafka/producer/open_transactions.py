@@ -105,7 +105,7 @@ async def missing_markers(
                 del waiting[tp]
             elif stable < waiting[tp]:
                 behind_others.append(tp)
-        with contextlib.suppress(LogError):  # without READ, the others' transactions must end
+        with contextlib.suppress(LogError):  # the next round asks again
             hidden = await held_back(cluster, behind_others)
             ours = {tp: range(waiting[tp], offsets.stop) for tp, offsets in hidden.items()}
             starts = {(t.tp, t.first_offset) for t in await _open_within(cluster, ours)}

@@ -12,6 +12,7 @@ from connectors.kafka import offset_writer
 from connectors.kafka.offset_writer import RecordMissedError
 from connectors.log import NewRecord, TopicSpec
 from dwcp.faust import Change
+from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError
 from tests.harness.faust_kafka import Kafka
 from tests.harness.log_vectors import batch
@@ -43,6 +44,25 @@ async def test_writers_that_take_turns_write_for_each_record_once(kafka, monkeyp
     await successor.write(kafka.derived(8))
 
     await kafka.expect([*range(9)])
+
+
+async def test_a_writer_without_read_goes_on_behind_anothers_transaction(kafka, monkeypatch):
+    def refuse(*_):
+        raise KafkaAccessError("READ")
+
+    monkeypatch.setattr("connectors.kafka.producer.open_transactions.DescribeProducers", refuse)
+    other = await kafka.transaction(kafka.target)
+    await other.send_and_wait(kafka.target, b"-1")
+    await kafka.feed(*[b""] * 3)
+    writer, producers = kafka.writer(), set()
+
+    for offset in range(3):
+        await writer.write(kafka.derived(offset))
+        producers.add(writer._producer)
+    await other.commit_transaction()
+
+    assert len(producers) == 1
+    await kafka.expect([-1, 0, 1, 2])
 
 
 async def test_what_a_killed_writer_had_not_committed_is_written_again(kafka):
