@@ -6,30 +6,39 @@ Only a read-only image whose storage differs is also read through its format.
 """
 
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
 from streams.move.host import nbd, qmp
 from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes, block_hash, blocks_of
 
-BUDGET_S: Final = 0.5  # no request begins after this
+_BUDGET_S: Final = 0.5  # no request begins after this
+_BLOCKS_MIN: Final = 20  # the first blocks of two qcow2 images are often equal
+_BUDGET_MAX_S: Final = 5.0  # for those
 _SCAN_S: Final = 2.0
 _SILENT_S: Final = 10.0
 _SILENT: Final = "a disk that is not copied did not answer"
+
+
+def in_time(blocks: Sequence[int]) -> Iterator[int]:
+    """Yield the first of these blocks, and more until reading them has taken too long."""
+    began_s = time.monotonic()
+    for count, block in enumerate(blocks, 1):
+        yield block
+        budget_s = _BUDGET_MAX_S if count < _BLOCKS_MIN else _BUDGET_S
+        if time.monotonic() - began_s > budget_s:
+            return
 
 
 async def hash_blocks(address: Path, export: str, blocks: Sequence[int], end: int) -> Hashes:
     """Hash the first of these blocks, and as many more as time allows, up to the byte `end`."""
     hashes = {}
     async with qmp.deadline(_SILENT, _SILENT_S), nbd.connect(address, export) as disk:
-        end_s = time.monotonic() + BUDGET_S
-        for block in blocks:
+        for block in in_time(blocks):
             offset = block * SAMPLE_BLOCK_BYTES
             length = min(offset + SAMPLE_BLOCK_BYTES, end, disk.size_bytes) - offset
             hashes[block] = block_hash(await disk.read(offset, length) if length > 0 else b"")
-            if time.monotonic() > end_s:
-                break
     return hashes
 
 

@@ -4,17 +4,12 @@ A job allows no other writer. So this works only before a guest arrives, or afte
 """
 
 import contextlib
-import time
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
 
 from streams.move.host import blocks, qmp
 from streams.move.host.qmp import Monitor, own_name
 from streams.move.model.sharing import SAMPLE_BLOCK_BYTES, Hashes, block_hash
-
-_BLOCKS_MIN: Final = 20  # jobs are slow, and the first blocks of two qcow2 images are often equal
-_BUDGET_MAX_S: Final = 5.0
 
 
 class JobReader:
@@ -39,17 +34,13 @@ class JobReader:
         """See `hash_blocks`."""
         await self._qemu.activate(node)  # which drops its caches
         end = min(end_bytes, await self._qemu.node_bytes(node))
-        began_s = time.monotonic()
         hashes = {}
-        for block in numbers:
+        for block in blocks.in_time(numbers):
             offset = block * SAMPLE_BLOCK_BYTES
             length = min(SAMPLE_BLOCK_BYTES, end - offset)
             hashes[block] = block_hash(
                 await self._copy(node, offset, length) if length > 0 else b""
             )
-            budget_s = _BUDGET_MAX_S if len(hashes) < _BLOCKS_MIN else blocks.BUDGET_S
-            if time.monotonic() - began_s > budget_s:
-                break
         return hashes
 
     async def _copy(self, node: str, offset: int, length: int) -> bytes:

@@ -1471,3 +1471,10 @@ async def test_a_scsi_disk_in_an_io_thread_is_copied(hosts):
     await hosts.pair(*(drive(disk, "if=none,id=disk") + machine for disk in disks))
     await arrives(hosts)
     assert are_equal(*disks)
+
+
+async def test_a_slow_read_compares_more_than_the_header(hosts, monkeypatch):
+    monkeypatch.setattr("streams.move.host.blocks._BUDGET_S", 0)
+    ours = volume(hosts.outside / "a.img", "qcow2")
+    await on_nbd(hosts, ours, converted(blank(hosts.outside / "b.img")))
+    assert "not shared" in (await hosts.move_guest(dry_run=True)).reason
