@@ -29,6 +29,8 @@ func TestALogIsOverwrittenBridgedAndTakenOver(t *testing.T) {
 	equal(t, err, ErrOverwritten)
 
 	bridge := SnapshotOptions{Index: 9, Term: 2, Wait: WaitAll, Timeout: options.Timeout}
+	_, err = east.StoreCheckedSnapshot(ctx, log, strings.NewReader("sta"), stateSHA256, bridge)
+	equal(t, Reason(err), "InvalidChange")
 	must(east.StoreSnapshot(ctx, log, strings.NewReader("state"), bridge))
 	page, err = west.ReadLog(ctx, "", log, 4)
 	equal(t, Reason(err), "EntriesGone")

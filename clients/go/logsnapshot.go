@@ -37,10 +37,6 @@ type SnapshotOptions struct {
 	Wait        Wait
 	Timeout     time.Duration
 	Epoch       uint64
-
-	// SHA256, in hex, makes the node refuse other bytes. An empty snapshot trims only with it, so take
-	// it from the state, not from a file that may have been left empty.
-	SHA256 string
 }
 
 // SnapshotResult is the outcome of [Client.StoreSnapshot].
@@ -52,6 +48,13 @@ type SnapshotResult struct {
 // StoreSnapshot streams a snapshot of up to 1 GiB into a log with failover. One above the log's
 // last index replaces all entries. The caller may repeat it with the same bytes.
 func (c *Client) StoreSnapshot(ctx context.Context, log string, data io.Reader, options SnapshotOptions) (SnapshotResult, error) {
+	return c.StoreCheckedSnapshot(ctx, log, data, "", options)
+}
+
+// StoreCheckedSnapshot is [Client.StoreSnapshot], but the node refuses bytes with another SHA-256.
+// An empty snapshot trims only with that checksum, so take it from the state, not from a file that
+// may have been left empty.
+func (c *Client) StoreCheckedSnapshot(ctx context.Context, log string, data io.Reader, sha256Hex string, options SnapshotOptions) (SnapshotResult, error) {
 	path := fmt.Sprintf("%s/snapshot?index=%d&term=%d&trim=%t&wait=%s",
 		logPath(log), options.Index, options.Term, options.Trim, cmp.Or(options.Wait, WaitNone))
 	if options.Timeout != 0 {
@@ -61,8 +64,8 @@ func (c *Client) StoreSnapshot(ctx context.Context, log string, data io.Reader, 
 		path += fmt.Sprint("&epoch=", options.Epoch)
 	}
 	header := http.Header{}
-	if options.SHA256 != "" {
-		header.Set("DWCP-Snapshot-SHA256", options.SHA256) // older nodes would refuse the parameter
+	if sha256Hex != "" {
+		header.Set("DWCP-Snapshot-SHA256", sha256Hex) // older nodes would refuse the parameter
 	}
 	ctx, sent := newTransfer(ctx)
 	defer sent.end()

@@ -67,6 +67,19 @@ func (s *service) Restore(data io.ReadCloser) error {
 	return json.NewDecoder(data).Decode(&s.applied)
 }
 
+// fixedState is a service that loads any snapshot, and always writes the same.
+type fixedState string
+
+func (fixedState) Apply(*raft.Log) any                   { return nil }
+func (fixedState) Restore(io.ReadCloser) error           { return nil }
+func (s fixedState) Snapshot() (raft.FSMSnapshot, error) { return s, nil }
+func (fixedState) Release()                              {}
+
+func (s fixedState) Persist(sink raft.SnapshotSink) error {
+	fmt.Fprint(sink, s)
+	return sink.Close()
+}
+
 type voter struct {
 	*Raft
 	service   *service
@@ -148,18 +161,22 @@ func (c *cluster) restore() {
 func (c *cluster) start() {
 	c.connect()
 	for _, v := range c.voters {
-		settings := raft.DefaultConfig()
-		settings.LocalID = raft.ServerID(v.transport.LocalAddr())
-		settings.LogOutput = io.Discard
-		settings.LeaderLeaseTimeout = settings.HeartbeatTimeout // the machine may be busy
-		settings.TrailingLogs = 20
 		v.service = newService()
-		v.Raft = must(NewRaft(c.config, settings, v.service, v.stores, v.transport))
-		shipping, end := context.WithCancelCause(context.Background())
-		v.shipping = shipping
-		go func() { end(v.Ship(c.t.Context())) }()
+		c.run(v, v.service)
 	}
 	c.t.Cleanup(c.stop)
+}
+
+func (c *cluster) run(v *voter, fsm raft.FSM) {
+	settings := raft.DefaultConfig()
+	settings.LocalID = raft.ServerID(v.transport.LocalAddr())
+	settings.LogOutput = io.Discard
+	settings.LeaderLeaseTimeout = settings.HeartbeatTimeout // the machine may be busy
+	settings.TrailingLogs = 20
+	v.Raft = must(NewRaft(c.config, settings, fsm, v.stores, v.transport))
+	shipping, end := context.WithCancelCause(context.Background())
+	v.shipping = shipping
+	go func() { end(v.Ship(c.t.Context())) }()
 }
 
 func (c *cluster) connect() {

@@ -37,6 +37,14 @@ func awaitLog(t *testing.T, region, what string, holds func(dwcp.LogSummary) boo
 	return log
 }
 
+// appendEverywhere returns when all regions hold east's log, which a busy machine can delay.
+func appendEverywhere(t *testing.T, entries ...dwcp.LogEntry) {
+	eventually(t, "all copies", func() bool {
+		_, err := client("east").ReplicateLog(t.Context(), logOf(t), entries, dwcp.LogOptions{Failover: true, Wait: dwcp.WaitAll})
+		return err == nil
+	})
+}
+
 // follower is a read replica of the service.
 type follower struct {
 	*service
@@ -244,9 +252,10 @@ func TestALostTopicIsNoTakeover(t *testing.T) {
 	for _, v := range east.voters {
 		check(t, context.Cause(v.shipping))
 	}
-	east.stop()
-	east.config.Epoch = must(client("east").Promote(t.Context(), logOf(t), dwcp.PromoteOptions{DryRun: true})).Epoch
-	east.start()
+	plan := must(client("east").Promote(t.Context(), logOf(t), dwcp.PromoteOptions{DryRun: true}))
+	for _, v := range east.voters {
+		v.SetEpoch(plan.Epoch)
+	}
 	east.commit(3, 10)
 	promote(t, "east")
 	confirmed := east.write(1, 10)
@@ -259,7 +268,7 @@ func TestARehearsalLeavesTheLogAlone(t *testing.T) {
 	east := bootstrap(t, "east")
 	for _, region := range []string{"west", "east"} {
 		confirmed := east.write(3, 10)
-		must(client("east").ReplicateLog(t.Context(), logOf(t), nil, dwcp.LogOptions{Failover: true, Wait: dwcp.WaitAll}))
+		appendEverywhere(t)
 		trial := newCluster(t, region)
 		for _, v := range trial.voters {
 			check(t, Rehearse(t.Context(), trial.config, newService(), v.stores, v.transport, trial.members))
@@ -271,6 +280,29 @@ func TestARehearsalLeavesTheLogAlone(t *testing.T) {
 		check(t, context.Cause(trial.leader().shipping))
 	}
 	follow(t, "south").expect(t, east.write(3, 10))
+}
+
+func TestAnEmptyStateIsTrimmedAndRestored(t *testing.T) {
+	t.Parallel()
+	east := newCluster(t, "east")
+	config, v := east.config, east.voters[0]
+	appendEverywhere(t, dwcp.LogEntry{Term: 1, Index: 1})
+	unchecked := dwcp.SnapshotOptions{Index: 20, Term: 1, Trim: true} // as the adapter of 0.5.0 bridges a gap
+	must(config.Client.StoreSnapshot(t.Context(), config.Log, strings.NewReader(""), unchecked))
+
+	for _, neverEmpty := range []raft.FSM{newService(), fixedState("{}")} {
+		expectError(t, Restore(t.Context(), config, neverEmpty, v.stores, v.transport, east.members), ErrEmptySnapshot)
+	}
+	east.members.Servers = east.members.Servers[:1]
+	check(t, Restore(t.Context(), config, fixedState(""), v.stores, v.transport, east.members))
+
+	east.voters = east.voters[:1]
+	east.run(v, fixedState(""))
+	defer east.stop()
+	last := east.commit(3, 10)
+	check(t, east.confirm(last, patience))
+	check(t, v.Snapshot().Error())
+	awaitLog(t, "west", "the trim", func(log dwcp.LogSummary) bool { return log.FirstIndex > last })
 }
 
 func TestRestorePassesAnEmptySnapshot(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.com/dwcp"
@@ -35,7 +36,7 @@ var (
 	ErrSuperseded = errors.New("dwcpraft: the log was taken over: stop this cluster")
 	// ErrDiverged means that another cluster has written the log.
 	ErrDiverged = errors.New("dwcpraft: the log has entries that this cluster lacks: use Restore, or another log")
-	// ErrEmptySnapshot means that [Restore] or [Rehearse] would start from a snapshot that may be a slip.
+	// ErrEmptySnapshot means that [Restore] or [Rehearse] would start from an empty snapshot that the FSM cannot have written.
 	ErrEmptySnapshot = errors.New("dwcpraft: only an empty snapshot leads to the log's end")
 	// ErrRehearsal is what [Raft.Confirm] returns in a cluster that [Rehearse] has made.
 	ErrRehearsal = errors.New("dwcpraft: this cluster is a rehearsal, and ships nothing")
@@ -48,10 +49,6 @@ type Config struct {
 	Regions []string     // targets; nil means those named before, or else all
 	Wait    dwcp.Wait    // how many of them [Raft.Confirm] waits for; default: one
 	Logger  *slog.Logger // for failures that are retried; default: slog's
-
-	// Epoch lets a cluster keep its stores after a Promote in its own region has repaired the log.
-	// Give that takeover's epoch, and restore no other cluster in it.
-	Epoch uint64
 }
 
 // Stores are those of one Raft server.
@@ -67,6 +64,8 @@ type Raft struct {
 	config Config
 	source *source
 	wake   chan struct{}
+
+	repairedEpoch atomic.Uint64
 
 	// Raft's State cannot tell of a shutdown: a last message may make it a follower again.
 	running context.Context
@@ -174,7 +173,12 @@ func (r *Raft) Confirm(ctx context.Context, index uint64) error {
 	}
 }
 
-func (r *Raft) epoch() uint64 { return max(1, r.config.Epoch, r.CurrentTerm()/termsPerEpoch) }
+// SetEpoch lets a cluster keep its stores when a Promote in its own region repairs the log. Give every
+// server that takeover's epoch beforehand, and again before [Raft.Ship] at each later start. Restore
+// no other cluster in that epoch.
+func (r *Raft) SetEpoch(epoch uint64) { r.repairedEpoch.Store(epoch) }
+
+func (r *Raft) epoch() uint64 { return max(1, r.repairedEpoch.Load(), r.CurrentTerm()/termsPerEpoch) }
 
 func (r *Raft) isRehearsal() bool { return r.epoch() >= rehearsalEpoch }
 

@@ -1,10 +1,13 @@
 package dwcpraft
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
+	"strings"
 
 	"example.com/dwcp"
 	"github.com/hashicorp/raft"
@@ -94,8 +97,11 @@ func replay(ctx context.Context, config Config, log dwcp.LogSummary, fsm raft.FS
 	if covered := log.Covered; covered != nil && !covered.HasGap {
 		start = covered.Snapshot // the entries give the state, even if the empty snapshot is a slip
 	} else if covered != nil {
-		const remedy = `store the right one, or the same with SHA256 if the state is empty, or go back to the entries before it`
-		return fmt.Errorf(`%w: %s by POST /logs/%s/promote {"discard_empty_snapshot": true}`, ErrEmptySnapshot, remedy, config.Log)
+		if err := checkEmptyState(fsm); err != nil {
+			const remedy = "store the right one, or go back to the entries before it"
+			return fmt.Errorf(`%w (%w): %s by POST /logs/%s/promote {"discard_empty_snapshot": true}`, ErrEmptySnapshot, err, remedy, config.Log)
+		}
+		cmp.Or(config.Logger, slog.Default()).Warn("restoring from an empty snapshot without a checksum: check the state before Ship", "log", config.Log)
 	}
 	if start != nil {
 		if err := loadSnapshot(ctx, config, *start, fsm); err != nil {
@@ -119,6 +125,33 @@ func replay(ctx context.Context, config Config, log dwcp.LogSummary, fsm raft.FS
 		next = page.NextIndex
 	}
 	return nil
+}
+
+// checkEmptyState fails unless the FSM has a state that it writes as no bytes.
+func checkEmptyState(fsm raft.FSM) error {
+	if err := fsm.Restore(io.NopCloser(strings.NewReader(""))); err != nil {
+		return err
+	}
+	snapshot, err := fsm.Snapshot()
+	if err != nil {
+		return err
+	}
+	defer snapshot.Release()
+	var sink countingSink
+	if err := snapshot.Persist(&sink); err != nil || sink.size == 0 {
+		return err
+	}
+	return fmt.Errorf("the FSM writes that state as %d bytes", sink.size)
+}
+
+type countingSink struct {
+	raft.DiscardSnapshotSink
+	size int
+}
+
+func (s *countingSink) Write(data []byte) (int, error) {
+	s.size += len(data)
+	return len(data), nil
 }
 
 func loadSnapshot(ctx context.Context, config Config, expected dwcp.LogSnapshot, fsm raft.FSM) error {

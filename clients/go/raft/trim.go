@@ -2,6 +2,8 @@ package dwcpraft
 
 import (
 	"context"
+	"crypto/sha256"
+	"fmt"
 	"time"
 
 	"example.com/dwcp"
@@ -58,7 +60,11 @@ func (r *Raft) upload(ctx context.Context, snapshot raft.SnapshotMeta) error {
 	}
 	defer data.Close()
 	options := dwcp.SnapshotOptions{Index: snapshot.Index, Term: snapshot.Term, Bytes: meta.Size, Trim: true, Epoch: r.epoch()}
-	result, err := r.config.Client.StoreSnapshot(ctx, r.config.Log, data, options)
+	var checksum string
+	if meta.Size == 0 { // no slip: Raft itself would restore from it
+		checksum = fmt.Sprintf("%x", sha256.Sum256(nil))
+	}
+	result, err := r.config.Client.StoreCheckedSnapshot(ctx, r.config.Log, data, checksum, options)
 	if result.TrimError != "" {
 		r.config.Logger.Warn("the log keeps growing", "error", result.TrimError)
 	}
