@@ -6,7 +6,6 @@ These checks come before a record is written. They change no reader's verdict on
 import contextlib
 from collections.abc import Iterator
 
-from schemas.registry import Record
 from streams.service_logs.errors import (
     EntryMismatchError,
     ForceNeededError,
@@ -15,22 +14,6 @@ from streams.service_logs.errors import (
     StaleTermError,
 )
 from streams.service_logs.history import History
-
-
-def check_held(history: History, batch: Record) -> None:
-    """Raise EntryMismatchError for an entry that nothing but an empty snapshot includes."""
-    if not history.covered or history.snapshot is None:
-        return
-    trusted = history.covered[0].snapshot
-    first_index = trusted.index + 1 if trusted else 0
-    last_index = history.snapshot.index
-    for entry in batch["entries"]:
-        is_covered = first_index <= entry["index"] <= last_index
-        if is_covered and not any(stretch.index.stores(entry) for stretch in history.covered):
-            raise EntryMismatchError(
-                f"entry {entry['index']} cannot be stored behind an empty snapshot: "
-                f"store the right one at {last_index} or later"
-            )
 
 
 @contextlib.contextmanager

@@ -48,8 +48,6 @@ async def append(stored: StoredLog, batch: Record) -> int:
             await stored.write(history, bodies_of(pinned))
         else:
             await stored.write_values([_plain_value(pinned)])
-        with slips.naming_remedy(history):  # another node may have stored one meanwhile
-            slips.check_held(history, batch)
         if history.index.new_entries(batch):
             raise OutcomeUnknownError("another append came in between: send the entries again")
         return len(entries)
@@ -181,7 +179,6 @@ def _judge(history: History, batch: Record) -> list[Record]:
     if "previous_index" in batch and not history.epoch:
         raise NotOptedInError("previous_index")
     history.index.check_sealed(batch)
-    slips.check_held(history, batch)
     entries = history.index.new_entries(batch)
     if entries and history.covered:
         _check_room(history, len(entries))
