@@ -61,7 +61,7 @@ class Member:
         """Store a membership, and only then look at the log's topics; raises LogError."""
         catalog = self.catalog
         await self._settings.catch_up()
-        await self._settings.merge(name, told, sender)
+        await self._store(name, told, sender)
         await catalog.list_topics()
         await catalog.refresh(name)
         await self.fence(name)
@@ -83,12 +83,14 @@ class Member:
             await appends.write(own, None, Fence(later))
 
     async def confirmation(self, stored: StoredLog) -> Progress | None:
-        """Return how far a copy reaches, unless a takeover has ended its epoch."""
+        """Return how far a copy reaches, unless its epoch has ended or it has a namesake."""
         progress = Progress.of(stored.history)
         epoch = self.catalog.epoch_of(stored)
         if not epoch:
             return progress
         await self._settings.catch_up()
+        if await self.has_namesake(stored.name):
+            return None
         known = self._settings.membership(stored.name).epoch
         if known and epoch > known:  # the copy came first; other nodes find it by the stored epoch
             await self._settings.merge(stored.name, Membership(epoch=epoch), stored.origin)
@@ -106,8 +108,27 @@ class Member:
         except ValidationError as error:
             raise MalformedMessageError(f"a notice about a service log: {error}") from error
         topic_of(notice.log)
-        await self._settings.merge(notice.log, notice.membership, sender)
+        await self._store(notice.log, notice.membership, sender)
         return notice
+
+    async def has_namesake(self, name: str) -> bool:
+        """Tell whether this region writes a log of this name, and knows no epoch for it.
+
+        A forced opt-in can overlook such a log, and an epoch would stop it. The region therefore
+        stores none, and confirms nothing of the log with failover.
+        """
+        if self._settings.membership(name).epoch:
+            return False
+        await self.catalog.list_topics()
+        if (own := self.catalog.own(name)) is None:
+            return False
+        await own.refresh()
+        return not own.history.epoch and not own.history.index.is_empty
+
+    async def _store(self, name: str, told: Membership, sender: str) -> None:
+        was_origin = self.catalog.region in told.residency
+        if not told.epoch or was_origin or not await self.has_namesake(name):
+            await self._settings.merge(name, told, sender)
 
     async def _ask(self, name: str, region: str, told: Membership) -> Holding | LogError:
         membership = told.model_dump(mode="json")

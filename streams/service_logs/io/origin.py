@@ -93,16 +93,17 @@ class Origin:
             raise NotOptedInError(feature)
         return stored
 
-    async def opt_in_halted(self, name: str, *, is_dry_run: bool) -> Epoch:
+    async def opt_in_halted(self, name: str, *, is_dry_run: bool) -> tuple[Epoch, Survey]:
         """Give a halted log its first epoch, without a record, so that it can be taken over.
 
-        Even force needs all targets: the epoch would stop a silent one's own log of this name.
+        A silent target learns of the epoch when it returns.
         """
         regions = self._settings.targets(name)
-        epoch = await self._check_opt_in(name, regions)
+        survey = await self._ask_all(name, regions, Membership(), is_forced=True)
+        epoch = await self._first_epoch(name, survey)
         if not is_dry_run:
-            await self._enlist(name, epoch, regions)
-        return epoch
+            await self._enlist(name, epoch, regions, is_forced=True)
+        return epoch, survey
 
     async def _own(self, name: str) -> StoredLog | None:
         """Kafka is asked only if the standing reader does not show a log that may be written."""
@@ -152,7 +153,9 @@ class Origin:
         copy = self._catalog.latest(name)
         if copy is not None and copy.origin != self._region:
             self._check_origin(name)
-        survey = await self._ask_all(name, regions, Membership())
+        return await self._first_epoch(name, await self._ask_all(name, regions, Membership()))
+
+    async def _first_epoch(self, name: str, survey: Survey) -> Epoch:
         epoch = survey.membership.epoch
         own = self._catalog.own(name)
         if own is not None:
@@ -177,15 +180,20 @@ class Origin:
             await appends.write(stored, stored.history, Mark())
         return stored
 
-    async def _enlist(self, name: str, epoch: Epoch, regions: Collection[str]) -> None:
+    async def _enlist(
+        self, name: str, epoch: Epoch, regions: Collection[str], *, is_forced: bool = False
+    ) -> None:
         """Every member learns of a target before it can confirm, so no takeover overlooks it."""
         told = self._settings.as_origin(name, epoch, [self._region, *regions])
-        known = (await self._ask_all(name, regions, told)).membership.merge(told)
+        survey = await self._ask_all(name, regions, told, is_forced=is_forced)
+        known = survey.membership.merge(told)
         await self._settings.merge(name, known, self._region)
         if known.epoch > epoch:
             raise self._not_origin(name, known.epoch)
 
-    async def _ask_all(self, name: str, regions: Collection[str], told: Membership) -> Survey:
+    async def _ask_all(
+        self, name: str, regions: Collection[str], told: Membership, *, is_forced: bool = False
+    ) -> Survey:
         survey = await self._member.survey(name, regions, told, is_stored_here=False)
         for region, holding in survey.holdings.items():
             if not holding.is_supported:
@@ -197,6 +205,8 @@ class Origin:
                     f"{region} writes a log {name!r} too: delete {topic_of(name)} there, "
                     "or choose another name"
                 )
+        if is_forced:
+            return survey
         for region, reason in survey.unreachable.items():
             raise RegionUnreachableError(
                 f"all targets must answer to opt in or add one, and {region} does not: {reason}"

@@ -72,10 +72,10 @@ class Takeover:
                         f"{halted.topic} has a record of an unknown schema: send "
                         '{"force": true} to opt in to failover, and continue without it'
                     )
-                first = await self._origin.opt_in_halted(name, is_dry_run=is_dry_run)
+                first, survey = await self._origin.opt_in_halted(name, is_dry_run=is_dry_run)
                 if is_dry_run:
                     epoch = Epoch(first.number + 1, self._region)
-                    return Promotion(epoch, self._member.copy_of(halted), {})
+                    return Promotion(epoch, self._member.copy_of(halted), survey.unreachable)
             # A region that has lost its Kafka does not know the members.
             regions = self._settings.membership(name).members or self._member.directory.others()
             survey = await self._member.survey(name, regions, Membership())

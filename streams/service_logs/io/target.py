@@ -71,6 +71,8 @@ class Target:
             held = {"last_index": index.last_index, "checksum": index.checksum(query["index"])}
             progress = await self._member.confirmation(stored)
             if progress is None:
+                if await self._member.has_namesake(name):
+                    refusal = f"it writes a log of this name too: save that, and delete {topic}"
                 refusal = refusal or self._mirror_trouble(origin, topic)
                 return reply | {"reason": refusal or "its copy is of an epoch that has ended"}
             reply |= held | {"progress": progress.encode().hex()}

@@ -135,15 +135,41 @@ async def test_a_read_past_the_readable_end_is_refused(opted_in):
     assert (await b.read(11, limit=0)).ok()["incomplete"]
 
 
-async def test_force_does_not_opt_in_a_silent_target(world):
+async def test_force_opts_in_without_a_silent_target(world):
     a, _, c = world
+    (await a.append(entries(1, 10), wait="all")).ok()
+    c.stop()
+    await produce_unknown(a)
+    plan = (await a.call("POST", "/promote", b'{"force": true}', dry_run="true")).ok()
+
+    promoted = (await a.promote(force=True)).ok()
+
+    assert list(plan["unreachable"]) == list(promoted["unreachable"]) == ["c"]
+    (await a.append(entries(11, 11), regions=["b", "c"], wait="one")).ok()
+    await c.start()
+    assert (await a.append(entries(12, 12), wait="all", wait_s=50)).ok()["held_by"] == ["b", "c"]
+    a.stop()
+    (await c.promote()).ok()
+    await c.comes_to_hold(entries(1, 12))
+
+
+async def test_a_silent_target_keeps_its_own_log_of_that_name(world):
+    a, b, c = world
     (await c.append(entries(1, 2), regions=[])).ok()
     (await a.append(entries(1, 10), wait="all")).ok()
     await produce_unknown(a)
     c.stop()
 
-    assert "evict" in str((await a.promote(force=True))["error"])
+    (await a.promote(force=True)).ok()
 
     await c.start()
     await asyncio.sleep(5)
-    (await c.append(entries(3, 3), regions=[])).ok()
+    for index, origin in enumerate((a, b), 3):
+        (await origin.promote()).ok()
+        unconfirmed = await origin.append(entries(11, 11), wait="all")
+        assert "log of this name" in unconfirmed["pending"]["c"]
+        (await c.append(entries(index, index), regions=[])).ok()
+        assert (await c.read()).entries == entries(1, index)
+    c.cluster.delete(TOPIC)
+    (await b.append(entries(12, 12), wait="all", wait_s=50)).ok()
+    await c.comes_to_hold(entries(1, 12))
