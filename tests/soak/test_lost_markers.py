@@ -136,7 +136,7 @@ async def test_a_worker_without_read_keeps_a_commit_whose_leader_stops(tmp_path,
             stopping.setattr(Producer, "commit_transaction", commit_without_leader)
             await writer.write(kafka.derived(1))
         call(cluster.brokers[2].start())
-        await until(lambda: kafka.log.start_offsets(kafka.target), 30, "the leader")
+        call(cluster.settle())
 
         await writer.write([])
         await other.commit_transaction()
