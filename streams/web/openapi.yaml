@@ -530,7 +530,9 @@ paths:
   /mirror/reconcile:
     post:
       summary: In the surviving region, replay or skip the stranded records of a cutover plan's divergences
-      parameters: [{name: dry_run, in: query, description: Say what each choice would do, schema: {type: boolean}}]
+      parameters:
+        - {name: dry_run, in: query, description: Say what each choice would do, schema: {type: boolean}}
+        - {name: only, in: query, description: "Compare, and register the records' schemas, but append nothing", schema: {type: string, enum: [schemas]}}
       requestBody: {content: {application/json: {schema: {type: object}, example: {home: eu-west, choices: [skip], partitions: []}}}}
       responses: {"200": {json: [Findings]}, "400": {$ref: "#/components/responses/Error"}, "503": {$ref: "#/components/responses/Error"}}
   /mirror/settings/undo:
