@@ -332,6 +332,7 @@ async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
         ("stranded", order | {"topic": "dwcp.settings"}, "topic"),
         ("stranded", order | {"partition": -1}, "partition"),
         ("reconcile", request | {"partitions": [divergence | {"from_offset": 0}]}, "partitions"),
+        ("reconcile?only=schema", request, "only"),
         ("reconcile", request | {"choices": ["keep"]}, "choices"),
         ("reconcile", request | {"partitions": [{}]}, "partitions.0.topic"),
     ):

@@ -164,10 +164,13 @@ async def _restore(mirror: Mirror, source: str, topics: list[str]) -> list[str]:
 
 
 async def _reconcile(mirror: Mirror, request: web.Request) -> web.Response:
+    only = request.query.get("only")
+    if only not in (None, "schemas"):  # a misspelling must not append
+        raise InvalidChangeError("only", only, "give schemas, or leave it out to append")
     asked = parsed(Reconciliation, await read_fields(request, mirror.inspector.region))
     await confirm_cutover(request, mirror)
     await mirror.rule_store.catch_up()
-    if is_dry_run(request) or request.query.get("only") == "schemas":
+    if is_dry_run(request) or only:
         findings = await mirror.reconciler.compare(asked, is_dry_run=is_dry_run(request))
     else:
         findings = await mirror.reconciler.append(asked)
