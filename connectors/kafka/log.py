@@ -256,8 +256,7 @@ class KafkaLog:
                     await producer.check(together)
             except TimeoutError as error:
                 await producer.close()
-                remedy = "has it as many brokers as transaction.state.log.replication.factor says?"
-                raise TimeoutError(f"Kafka gives no producer id: {remedy}") from error
+                raise TimeoutError(f"Kafka gives no producer id: {producer.obstacle}") from error
             except BaseException:
                 await producer.close()
                 raise

@@ -126,6 +126,14 @@ async def test_a_commit_survives_the_stop_of_its_leader(broker, outage_s, is_sam
     assert await committed(broker) == ["a", "a"]
 
 
+async def test_a_coordinator_that_completes_no_transaction_is_named(broker):
+    broker._write_markers = lambda *_: None
+    await write(await broker.open_writer("id"), "a")
+
+    with pytest.raises(LogError, match=r"restart its coordinator, 127\.0\.0\.1:1"):
+        await broker.open_writer("id")
+
+
 async def test_the_abort_of_an_older_releases_writer_proves_nothing(broker):
     with as_release_0_5():
         await commit_as_leader_stops(broker, await broker.open_writer("id"))

@@ -87,6 +87,7 @@ class Transactions(IdempotentProducer):
         self._outcomes = outcomes or Outcomes()
         self.together: Collection[TopicPartition] = ()
         self._coordinator: Address | None = None
+        self._is_blocked = False  # the coordinator's last answer was `ConcurrentTransactions`
         self._needs_new_epoch = False
         self._added: Collection[TopicPartition] = ()
         self._has_empty_commit = False  # perhaps open; its abort could lose committed records
@@ -110,6 +111,17 @@ class Transactions(IdempotentProducer):
     def coordinator(self) -> Address | None:
         """The broker that has answered its last request about transactions."""
         return self._coordinator
+
+    @property
+    def obstacle(self) -> str:
+        """What an operator should check if `start` does not return."""
+        if not self._is_blocked or self._coordinator is None:
+            return "has it as many brokers as transaction.state.log.replication.factor says?"
+        host, port = self._coordinator
+        return (
+            f"the last transaction of {self.name} does not complete. If all partitions have a "
+            f"leader and enough in-sync replicas, restart its coordinator, {host}:{port}"
+        )
 
     async def start(self, names: Sequence[str], purpose: Purpose = Purpose.RECORDS) -> None:
         """Take the first transactional id whose last transaction ends; its last owner is fenced.
@@ -375,6 +387,7 @@ class Transactions(IdempotentProducer):
                 response = await self._send(self._coordinator, request, Lane.QUICK)
                 check(response)
             except errors.ConcurrentTransactions:
+                self._is_blocked = True
                 if has_spare and blocked_s > BLOCKED_S:
                     raise
                 wait_s = min(RETRY_S, MARKERS_S + blocked_s / 2)
@@ -386,6 +399,7 @@ class Transactions(IdempotentProducer):
                 self._coordinator = None
                 await self._back_off()
             else:
+                self._is_blocked = False
                 return response
 
     async def _prepare_takeover(self, coordinator: Address) -> None:
