@@ -135,14 +135,6 @@ class LogIndex:
         place = self._place(index)
         return None if place is None else self._checksums[place]
 
-    def stores(self, entry: Record) -> bool:
-        """Tell whether the log has this very entry, and not just a snapshot of it."""
-        place = self._place(entry["index"])
-        if place is None:
-            return False
-        seed = self._checksums[place - 1] if place else int.from_bytes(self.floor.checksum)
-        return self._checksums[place] == _chained(entry, seed)
-
     def offset(self, index: int) -> int:
         """Return the offset of the record that holds an entry of the log."""
         return self._offsets[bisect_left(self._indexes, index)]
@@ -239,7 +231,7 @@ class LogIndex:
                 return
             if self.is_gone(index):
                 self._check_leader(index, batch["leader_term"])
-            elif index > self.floor.index and not self.stores(entry):
+            elif index > self.floor.index and not self._stores(entry):
                 raise EntryMismatchError(f"entry {index} differs from what the snapshot includes")
 
     def keeps_entries(self, index: int, term: int) -> bool:
@@ -345,7 +337,14 @@ class LogIndex:
     def _holds(self, entry: Record) -> bool:
         if self.sealed is not None and entry["index"] <= self.sealed.index:
             return bool(entry["term"] <= self.sealed.term)
-        return self.stores(entry)
+        return self._stores(entry)
+
+    def _stores(self, entry: Record) -> bool:
+        place = self._place(entry["index"])
+        if place is None:
+            return False
+        seed = self._checksums[place - 1] if place else int.from_bytes(self.floor.checksum)
+        return self._checksums[place] == _chained(entry, seed)
 
 
 def _previous_index(batch: Record) -> int:

@@ -1,7 +1,7 @@
-"""Tells whether a commit got its markers, for a producer that may not read its topics.
+"""Tells whether a commit got its markers, for a producer without READ on its topics.
 
 The last stable offset shows a marker, unless another producer's open transaction holds it back.
-Then the coordinator is the witness. It skips a marker only while its own metadata has no leader for
+Then we ask the coordinator. It skips a marker only while its own metadata has no leader for
 the partition (KAFKA-20734), and each change of leader raises the leader epoch. So it has written
 the marker if it reports the same leader epoch before the transaction and after its completion.
 """
