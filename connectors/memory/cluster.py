@@ -1,10 +1,10 @@
 """The topics behind `MemoryLog`, and the faults that a test can give them."""
 
-import asyncio
 import itertools
 from bisect import bisect_left, bisect_right
 from collections.abc import (
     Callable,
+    Iterable,
     Mapping,
 )
 from dataclasses import replace
@@ -34,6 +34,7 @@ from connectors.log import (
     TopicSpec,
     check_topic,
 )
+from connectors.memory.changes import ChangeEvent
 from schemas.errors import (
     LogError,
     LogUnavailableError,
@@ -90,7 +91,7 @@ class MemoryCluster:
         self._generations: dict[str, bytes] = {}
         self._ids: dict[str, int] = {}
         self._last_id = 0
-        self.appended = asyncio.Event()
+        self.appended = ChangeEvent()
         self.group_offsets: dict[str, GroupOffsets] = {}
         self.group_metadata: dict[tuple[str, TopicPartition], str] = {}
         self.groups_with_members: set[str] = set()
@@ -338,6 +339,16 @@ class MemoryCluster:
     def offsets(self, topic: str) -> list[tuple[int, int]]:
         """Return (start, end) of each partition."""
         return [(part.start, part.end) for part in self._partitions(topic)]
+
+    def versions(self, partitions: Iterable[TopicPartition]) -> list[object]:
+        """Return what differs whenever a reader at the end of these partitions has news."""
+        versions: list[object] = [*self.leaderless]
+        for tp in partitions:
+            parts = self._topics.get(tp[0], ())
+            if tp[1] < len(parts):
+                part = parts[tp[1]]
+                versions += (part, part.end, part.epoch_starts, self.open_transactions.get(tp))
+        return versions
 
     def has(self, topic: str, partition: int) -> bool:
         """Tell whether a partition is there."""

@@ -140,7 +140,6 @@ class MemoryLog:
         while True:
             for tp, position in seen.items():
                 self._cluster.check_unchanged(tp, topic_id, position)
-            self._cluster.appended.clear()
             ends = dict(enumerate(end for _, end in self._cluster.offsets(topic)))
             ranges = []
             for partition, offset in at.items():
@@ -161,7 +160,7 @@ class MemoryLog:
             for group in groups:
                 yield group
             if not groups:
-                await self._cluster.appended.wait()
+                await self._cluster.appended.wait_for_other(lambda: self._cluster.versions(seen))
 
     async def start_offsets(
         self, topic: str, partitions: Collection[int] | None = None

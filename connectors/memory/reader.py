@@ -1,6 +1,7 @@
 """The `BatchReader` and the `OffsetWatch` of `MemoryLog`."""
 
 import asyncio
+import contextlib
 from collections.abc import (
     Collection,
     Iterator,
@@ -56,12 +57,13 @@ class MemoryOffsetWatch(NamedTuple):
 class MemoryBatchReader:
     """See `BatchReader`; a result holds all that is new in a partition."""
 
-    def __init__(self, cluster: MemoryCluster) -> None:
+    def __init__(self, cluster: MemoryCluster, poll_s: float | None = POLL_S) -> None:
         self._cluster = cluster
         self._positions: dict[TopicPartition, _Position] = {}
         self._paused: set[tuple[str, int]] = set()
         self._statuses: dict[TopicPartition, ReadStatus] = {}
-        self._changed = asyncio.Event()
+        self._poll_s = poll_s
+        self._waiting: asyncio.Timeout | None = None
 
     def follow(
         self,
@@ -76,7 +78,7 @@ class MemoryBatchReader:
         self._paused.discard((topic, partition))
         self._positions[topic, partition] = _Position(offset, topic_id, leader_epoch)
         self._statuses.pop((topic, partition), None)
-        self._changed.set()
+        self._wake()
 
     def unfollow(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
@@ -102,23 +104,27 @@ class MemoryBatchReader:
     def resume(self, topic: str, partition: int) -> None:
         """See `BatchReader`."""
         self._paused.discard((topic, partition))
-        self._changed.set()
+        self._wake()
 
     async def read(self) -> list[FetchedBatches]:
         """See `BatchReader`."""
         while True:
-            self._cluster.appended.clear()
-            self._changed.clear()
             found = [one for one in map(self._read, list(self._positions)) if one is not None]
             if found:
                 return found
-            events = (self._cluster.appended, self._changed)
-            waiting = [asyncio.ensure_future(event.wait()) for event in events]
-            try:
-                await asyncio.wait(waiting, timeout=POLL_S, return_when=asyncio.FIRST_COMPLETED)
-            finally:
-                for one in waiting:
-                    one.cancel()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._poll_s) as self._waiting:
+                    try:
+                        await self._cluster.appended.wait_for_other(self._versions)
+                    finally:
+                        self._waiting = None
+
+    def _versions(self) -> list[object]:
+        return self._cluster.versions(self._positions)
+
+    def _wake(self) -> None:
+        if self._waiting is not None and not self._waiting.expired():
+            self._waiting.reschedule(0)
 
     def _read(self, tp: TopicPartition) -> FetchedBatches | None:
         if tp in self._paused:

@@ -6,6 +6,7 @@ Every field has a default but `region`; `dwcp config show` prints the effective 
 import hashlib
 import json
 from collections.abc import Iterator
+from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, Final, Literal
 
@@ -431,8 +432,7 @@ class RegionConfig(Section):
     @property
     def shared_hash(self) -> str:
         """Hash of what should be equal in all regions; travels in the handshake."""
-        settings = flat_settings(self)
-        shared = {name: settings[name] for name in SHARED}
+        shared = {name: attrgetter(name)(self) for name in SHARED}
         return hashlib.sha256(json.dumps(shared, sort_keys=True).encode()).hexdigest()[:16]
 
 

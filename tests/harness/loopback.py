@@ -17,7 +17,7 @@ from unittest.mock import patch
 import pytest
 
 from tests.harness.network import Network, Path, VirtualSocket, virtual_sockets
-from tests.harness.virtual_time import VirtualCondition, virtual_process
+from tests.harness.virtual_time import OWNER, VirtualCondition, virtual_process
 from tests.harness.waiting import until
 
 
@@ -37,12 +37,23 @@ class Loopback(Network):
     def heal(self):
         super().heal("", "")
 
+    def reset_all_of(self, owner):
+        """Do what a kernel does with the sockets of a process that has ended."""
+        self.doors = {place: door for place, door in self.doors.items() if door.owner is not owner}
+        for end in [end for end in self.sockets.values() if end.owner is owner]:
+            end.reset()
+
     def _forget_closed(self):
         """Keep them: a test is short, and may dial a thousand times."""
 
     async def connect(self, near, address):
-        self.dial(near, near.region or ("127.0.0.1", next(self.ports)), address[:2])
+        if getattr(near.owner, "is_killed", False):
+            await asyncio.sleep(0.1)
+            raise ConnectionRefusedError("the process has ended")
+        host = getattr(near.owner, "address", "127.0.0.1")
+        self.dial(near, near.region or (host, next(self.ports)), address[:2])
         far = self.connections[-1][1]
+        far.owner = None  # until it knocks at a door
         near.peer, far.peer = far.region, near.region
         await near.opened
 
@@ -53,6 +64,11 @@ class _Socket(VirtualSocket):
 
     def __init__(self, *_, **__):
         super().__init__()
+        self.owner = OWNER.get()
+
+    def knock(self, connection):
+        connection.owner = self.owner
+        super().knock(connection)
 
     def _find_network(self):
         return self.network  # also for fixtures that run while the loop does not
@@ -96,19 +112,43 @@ class _Selector(selectors._BaseSelectorImpl):
         super().__init__()
         self._network = network
         self._clock = clock
+        self._writers = set()
+
+    def register(self, fileobj, events, data=None):
+        key = super().register(fileobj, events, data)
+        if events & selectors.EVENT_WRITE:
+            self._writers.add(key.fd)
+        if end := self._network.sockets.get(key.fd):
+            self._network.stirred.add(end)
+        return key
+
+    def unregister(self, fileobj):
+        key = super().unregister(fileobj)
+        self._writers.discard(key.fd)
+        return key
 
     def select(self, timeout=None):
-        network = self._network
-        network.stirred = {one for one in network.stirred if one.is_readable and one.fileno() >= 0}
-        readable = {one.fileno() for one in network.stirred}
-        ready = []
-        for descriptor, key in self._fd_to_key.items():
-            if descriptor in readable:
-                ready.append((key, key.events))
-            elif key.events != selectors.EVENT_READ:
-                ready.append((key, selectors.EVENT_WRITE))
+        ready = self._ready() if self._network.stirred or self._writers else ()
         self._clock.select(0 if ready else timeout)
         return ready
+
+    def _ready(self):
+        network, keys = self._network, self._fd_to_key
+        network.stirred = {
+            end
+            for end in network.stirred
+            if end.is_readable and end.fileno() in keys and not _is_paused(end)
+        }
+        readable = {end.fileno() for end in network.stirred}
+        return [
+            (keys[fd], keys[fd].events if fd in readable else selectors.EVENT_WRITE)
+            for fd in sorted(readable | self._writers)
+            if not _is_paused(network.sockets.get(fd))
+        ]
+
+
+def _is_paused(end):
+    return end is not None and getattr(end.owner, "is_paused", False)
 
 
 class _Condition(VirtualCondition):
@@ -128,6 +168,11 @@ def _run_from_thread(coroutine):
     task.add_done_callback(lambda _: ended.notify_all())
     ended.wait()
     return task.result()
+
+
+def current_loopback():
+    """Return the network of `on_loopback`, or None outside it."""
+    return _Socket.network
 
 
 @pytest.fixture

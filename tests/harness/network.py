@@ -7,6 +7,7 @@ The product has its ends as sockets, on a loop of `NetworkLoop`.
 
 import asyncio
 import contextlib
+import contextvars
 import enum
 import itertools
 import select
@@ -106,7 +107,9 @@ class Pipe:
     def _plan(self) -> None:
         if self._pieces and not self._is_planned:
             self._is_planned = True
-            self._loop.call_at(max(self._pieces[0][0], self._stalled_until_s), self._due)
+            due_s = max(self._pieces[0][0], self._stalled_until_s)
+            # In a context of its own: packets travel on while their sender is paused.
+            self._loop.call_at(due_s, self._due, context=contextvars.Context())
 
     def _due(self) -> None:
         self._is_planned = False
@@ -315,6 +318,12 @@ class Network:
         if self.doors.get(one.region) is one:
             del self.doors[one.region]
 
+    def reseed(self, seed: int) -> None:
+        self._dice.seed(seed)
+
+    def path_between(self, source: Any, target: Any) -> Path:
+        return self.paths[source, target]
+
     def dial(self, near: VirtualSocket, source: str, target: str) -> None:
         """Begin a connection; `near.opened` tells what comes of it."""
         far = type(near)()
@@ -330,8 +339,9 @@ class Network:
             else:
                 far.close()
 
-        near.out = Pipe(self._loop, self._dice, self.paths[source, target], knock)
-        far.out = answer = Pipe(self._loop, self._dice, self.paths[target, source], near.arrive)
+        near.out = Pipe(self._loop, self._dice, self.path_between(source, target), knock)
+        way_back = self.path_between(target, source)
+        far.out = answer = Pipe(self._loop, self._dice, way_back, near.arrive)
         near.out.send(Mark.OPEN)
         self._forget_closed()
         self.connections.append((near, far))
@@ -353,7 +363,9 @@ class Network:
 
     def heal(self, source: str, target: str) -> None:
         """Let everything arrive again, and what was held back."""
-        path = self.paths[source, target]
+        self.reopen(self.paths[source, target])
+
+    def reopen(self, path: Path) -> None:
         path.is_cut = False
         for one in [one for pair in self.connections for one in pair]:
             if one.out is not None and one.out.path is path:

@@ -85,12 +85,10 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
     def steps(self) -> int:
         return self._clock.steps
 
-    def cancel_all_of(self, owner: object) -> None:
-        """Cancel the tasks that came of what an owner began."""
+    def cancel_all_of(self, owner: object) -> list[_Task]:
+        """Cancel the tasks that came of what an owner began, and return them."""
         tasks = [task for task in asyncio.all_tasks(self) if isinstance(task, _Task)]
-        for task in sorted(tasks, key=hash):
-            if task.owner is owner:
-                task.cancel()
+        return [task for task in sorted(tasks, key=hash) if task.owner is owner and task.cancel()]
 
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         return self.call_soon(callback, *args, context=context)
@@ -166,6 +164,12 @@ class VirtualThread:
     def join(self, _: float) -> None:
         if self.is_alive():
             self._ended.wait()
+
+
+def call_later_outside(delay_s: float, callback: Any, *args: Any) -> asyncio.TimerHandle:
+    """Set a timer of the network or of a server, which belongs to no `OWNER`."""
+    loop = asyncio.get_running_loop()
+    return loop.call_later(delay_s, callback, *args, context=contextvars.Context())
 
 
 def sleep(seconds: float) -> None:

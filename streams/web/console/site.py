@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterable
+from functools import cache
 from pathlib import Path
 from typing import Final
 
@@ -25,13 +26,18 @@ _HEADERS: Final = {
 }
 
 
-def add_site(app: web.Application, modules_off: Iterable[str]) -> None:
-    """Serve the console at `/`, its files below `/console/`, the API's description beside it."""
-    served = {
+@cache
+def _files() -> dict[str, Path]:
+    return {
         path.relative_to(FOLDER).as_posix(): path
         for path in FOLDER.rglob("*")
         if path.suffix in _TYPES
     }
+
+
+def add_site(app: web.Application, modules_off: Iterable[str]) -> None:
+    """Serve the console at `/`, its files below `/console/`, the API's description beside it."""
+    served = _files()
     pages = sorted(path.stem for path in (FOLDER / "pages").glob("*.js"))
     index = (FOLDER / "files" / "index.html").read_text().replace("PAGES", " ".join(pages))
     index = index.replace("MODULES_OFF", " ".join(modules_off))

@@ -1,0 +1,123 @@
+"""All that is replaced in a simulated node, besides the clocks and sockets of `on_loopback`."""
+
+import asyncio
+import contextlib
+import enum
+import itertools
+import random
+import time
+from functools import partial
+from types import SimpleNamespace
+from unittest.mock import patch
+
+from faust.transport.producer import Producer
+from mode import Service
+
+from streams.links.io.stream_count import LinkSteering
+from streams.worker.app import AgentMonitor
+from streams.worker.faust_driver import PromptTransport
+from tests.harness.simulated.nodes.group import Member
+from tests.harness.simulated.nodes.process import pausable_processes
+from tests.harness.virtual_time import OWNER
+
+RARE_S = 60
+_KAFKA_USERS = ("region_node", "fallbacks", "source_check", "modules.consensus", "modules.mirror")
+_CLOCK_IMPORTS = (
+    "aiohttp.connector",
+    "faust.sensors.base",
+    "faust.sensors.monitor",
+    "faust.tables.recovery",
+    "faust.transport.consumer",
+)
+
+
+class Timers(enum.Flag):
+    """Periodic work that a test may make rare, if it is about something else.
+
+    An idle node spends most of its CPU time on it.
+    """
+
+    NONE = 0
+    CONSOLE = enum.auto()  # its history of the status
+    FAUST = enum.auto()  # empty fetches, and the monitor's rates
+    STREAMS = enum.auto()  # a link's samples, and its search for stalled data streams
+    STATE = enum.auto()  # time marks, expiry, and the choice of routes without news
+    BESIDE_STATE = CONSOLE | FAUST | STREAMS
+    ALL = BESIDE_STATE | STATE
+
+
+@contextlib.contextmanager
+def replaced(seed, timers):
+    """Enter it within `on_loopback`."""
+    random_state = random.getstate()
+    with contextlib.ExitStack() as stack:
+        for replacement in (*_kafka(), *_clocks(), *_process(), *_chance(seed), *_slower(timers)):
+            stack.enter_context(replacement)
+        stack.callback(random.setstate, random_state)
+        random.seed(seed)
+        yield
+
+
+def _kafka():
+    def connect(client, **options):
+        return OWNER.get().connect(client["bootstrap_servers"], **options)
+
+    for module in _KAFKA_USERS:
+        yield patch(f"dwcp.node.{module}.KafkaLog", connect)
+    yield patch.object(PromptTransport.Consumer, "Thread", Member)
+    yield patch.object(PromptTransport, "Producer", _UnusedProducer)
+
+
+class _UnusedProducer(Producer):
+    """Faust starts one, but a node writes with its own client."""
+
+    def create_threaded_producer(self):
+        return None
+
+
+def _clocks():
+    for module in _CLOCK_IMPORTS:
+        yield patch(f"{module}.monotonic", time.monotonic)
+    yield patch.dict(Service.itertimer.__kwdefaults__, clock=time.monotonic)
+
+
+def _slower(timers):
+    if Timers.CONSOLE in timers:
+        yield patch("streams.web.console.routes.LOOK_S", RARE_S)
+    if Timers.FAUST in timers:
+        consumer, getmany = PromptTransport.Consumer, PromptTransport.Consumer.getmany
+        yield patch.object(consumer, "getmany", lambda self, **_: getmany(self, RARE_S))
+        yield patch.object(AgentMonitor, "itertimer", lambda *_, **__: _every(RARE_S))
+    if Timers.STREAMS in timers:
+        yield patch("transport.aio.sending.POLL_S", 2)
+        yield patch(
+            "dwcp.node.modules.links.LinkSteering", partial(LinkSteering, every_ns=RARE_S * 10**9)
+        )
+    if Timers.STATE in timers:
+        yield patch.multiple("streams.state.agents", EXPIRY_S=RARE_S, MARK_MS=RARE_S * 1_000)
+        yield patch("streams.state.gossip.exchange.REFRESH_S", 5)
+
+
+async def _every(seconds):
+    while True:
+        yield await asyncio.sleep(seconds)
+
+
+def _process():
+    """Nodes share their heap and their event loop with the test, so they may tune neither."""
+    idle_collector = dict.fromkeys(("isenabled", "disable", "enable", "freeze"), bool)
+    yield patch("faust.utils.venusian.attach", lambda *_, **__: None)  # it keeps apps for ever
+    yield pausable_processes()
+    yield patch("streams.state.partitions.partition.gc", SimpleNamespace(**idle_collector))
+    yield patch("dwcp.node.heap.Heap.run", lambda _: asyncio.sleep(0))
+    yield patch("dwcp.node.region_node.guard_tasks", contextlib.nullcontext)
+    memory = {"used_bytes": 1 << 27, "budget_bytes": None, "source": "", "error": ""}
+    yield patch("dwcp.node.region_node.memory_json", lambda _: memory)
+
+
+def _chance(seed):
+    """Let the seed decide random bytes, and keep addresses from deciding the order of sets."""
+    random_bytes = random.Random(seed).randbytes
+    yield patch("os.urandom", random_bytes)
+    yield patch("random._urandom", random_bytes)
+    yield patch("connectors.memory.cluster._CLUSTER_NUMBERS", itertools.count(1_000_000))
