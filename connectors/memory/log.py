@@ -56,7 +56,7 @@ from connectors.log import (
     claim_record,
 )
 from connectors.memory.cluster import MemoryCluster
-from connectors.memory.reader import MemoryBatchReader, MemoryOffsetWatch
+from connectors.memory.reader import POLL_S, MemoryBatchReader, MemoryOffsetWatch
 from connectors.records import group_ranges
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import (
@@ -138,11 +138,15 @@ class MemoryLog:
         at, topic_id = dict(positions), self._cluster.topic_id(topic)
         seen: dict[TopicPartition, EpochOffset] = {}
         while True:
+            leaderless = {p for name, p in self._cluster.leaderless if name == topic and p in at}
             for tp, position in seen.items():
-                self._cluster.check_unchanged(tp, topic_id, position)
+                if tp[1] not in leaderless:
+                    self._cluster.check_unchanged(tp, topic_id, position)
             ends = dict(enumerate(end for _, end in self._cluster.offsets(topic)))
             ranges = []
             for partition, offset in at.items():
+                if partition in leaderless:
+                    continue
                 at[partition] = ends.get(partition, offset)
                 if (stable := self._cluster.open_transactions.get((topic, partition))) is not None:
                     at[partition] = max(offset, stable)
@@ -159,7 +163,9 @@ class MemoryLog:
             groups = list(group_ranges(ranges, bytes_max))
             for group in groups:
                 yield group
-            if not groups:
+            if leaderless and not groups:
+                await asyncio.sleep(POLL_S)
+            elif not groups:
                 await self._cluster.appended.wait_for_other(lambda: self._cluster.versions(seen))
 
     async def start_offsets(

@@ -113,7 +113,8 @@ class MemoryBatchReader:
             if found:
                 return found
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(self._poll_s) as self._waiting:
+                async with asyncio.timeout(self._poll_s) as waiting:
+                    self._waiting = waiting
                     try:
                         await self._cluster.appended.wait_for_other(self._versions)
                     finally:

@@ -59,6 +59,9 @@ class Kafka:
     def is_up(self):
         return self.outage is None
 
+    def serves(self, tp):
+        return self.is_up and tp not in self.cluster.leaderless
+
     def group(self, name):
         if name not in self._groups:
             self._groups[name] = Group(self, name)

@@ -56,6 +56,8 @@ class Region:
         make_log: Given the cluster, returns a `MemoryLog` for a node.
     """
 
+    node_class = Node
+
     def __init__(self, world, name, node_count, cluster):
         self.world, self.name, self.node_count = world, name, node_count
         self.kafka = Kafka(cluster or MemoryCluster(lambda: time.time_ns() // 1_000_000))
@@ -114,7 +116,7 @@ class Region:
         content = merged(self._file(slot), self.world.settings, self.settings, sections)
         data_dir = self.world.folder / f"{self.name}-{slot}"
         config = _parsed(json.dumps(content, default=str)).model_copy(update={"data_dir": data_dir})
-        node = self.slots[slot] = Node(self, slot, config, self.open_log())
+        node = self.slots[slot] = self.node_class(self, slot, config, self.open_log())
         self.world.lives.append(node)
         self.world.update_paths()
         return node
@@ -183,7 +185,7 @@ class World(contextlib.AsyncExitStack):
 
     region_class = Region
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - independent settings
         self,
         names=(),
         *,
