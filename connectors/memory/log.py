@@ -139,9 +139,8 @@ class MemoryLog:
         seen: dict[TopicPartition, EpochOffset] = {}
         while True:
             leaderless = {p for name, p in self._cluster.leaderless if name == topic and p in at}
-            for tp, position in seen.items():
-                if tp[1] not in leaderless:
-                    self._cluster.check_unchanged(tp, topic_id, position)
+            for tp in sorted(seen.keys() - self._cluster.leaderless):
+                self._cluster.check_unchanged(tp, topic_id, seen[tp])
             ends = dict(enumerate(end for _, end in self._cluster.offsets(topic)))
             ranges = []
             for partition, offset in at.items():

@@ -6,12 +6,15 @@ import enum
 import itertools
 import random
 import time
+from collections import defaultdict
 from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
 from faust.transport.producer import Producer
+from faust.types import AppT
 from mode import Service
+from mode.signals import BaseSignal
 
 from streams.links.io.stream_count import LinkSteering
 from streams.worker.app import AgentMonitor
@@ -22,6 +25,16 @@ from tests.harness.virtual_time import OWNER
 
 RARE_S = 60
 _KAFKA_USERS = ("region_node", "fallbacks", "source_check", "modules.consensus", "modules.mirror")
+_IN_SETS = (
+    "connectors.kafka.producer.writer.KafkaWriter",
+    "faust.topics.Topic",
+    "mode.utils.queues.ThrowableQueue",
+    "streams.links.io.outbound_settings.OutboundSettings",
+    "streams.mirror.topics.topic.MirroredTopic",
+    "streams.state.partitions.partition.OwnedPartition",
+    "streams.state.repair.verifier.Asking",
+    "streams.web.server.connection.Connection",
+)
 _CLOCK_IMPORTS = (
     "aiohttp.connector",
     "faust.sensors.base",
@@ -121,3 +134,20 @@ def _chance(seed):
     yield patch("os.urandom", random_bytes)
     yield patch("random._urandom", random_bytes)
     yield patch("connectors.memory.cluster._CLUSTER_NUMBERS", itertools.count(1_000_000))
+    numbered = {}  # it also keeps each object, so that no other gets its address
+
+    def number_of(instance):
+        return numbered.setdefault(id(instance), (len(numbered), instance))[0]
+
+    for name in _IN_SETS:
+        yield patch(f"{name}.__hash__", number_of)
+    yield patch("mode.signals.set", _OrderedSet, create=True)
+    for signal in (member for member in vars(AppT).values() if isinstance(member, BaseSignal)):
+        yield patch.object(signal, "_filter_receivers", defaultdict(_OrderedSet))
+
+
+class _OrderedSet(dict):
+    add = dict.setdefault
+
+    def update(self, members):
+        super().update(dict.fromkeys(members))
