@@ -1,6 +1,7 @@
 """Makes the TLS contexts for brokers, token endpoints and registries, also of Java's stores."""
 
 import contextlib
+import ctypes
 import glob
 import os
 import re
@@ -25,6 +26,7 @@ from dwcp.inputs.files import read_bytes
 from schemas.errors import ConfigError
 
 _DESCRIPTORS: Final = Path("/proc/self/fd")
+_MFD_CLOEXEC: Final = 1
 _JCEKS: Final = b"\xce\xce\xce\xce"
 _PEM_KEY: Final = re.compile(rb"-----BEGIN ([A-Z ]*PRIVATE KEY)-----.*?-----END \1-----", re.DOTALL)
 _PEM_CERTIFICATE: Final = b"-----BEGIN CERTIFICATE-----"
@@ -216,9 +218,21 @@ def _present(context: ssl.SSLContext, key: PrivateKeyTypes, chain: list[x509.Cer
 @contextlib.contextmanager
 def _scratch_file() -> Iterator[Path]:
     """On Linux it is in memory, since a container may have no writable folder."""
-    if hasattr(os, "memfd_create") and _DESCRIPTORS.is_dir():
-        with os.fdopen(os.memfd_create("identity.pem")) as file:
+    if _DESCRIPTORS.is_dir() and (descriptor := _memory_file()) is not None:
+        with os.fdopen(descriptor) as file:
             yield _DESCRIPTORS / str(file.fileno())
     else:
         with tempfile.TemporaryDirectory(prefix="dwcp-") as folder:
             yield Path(folder, "identity.pem")
+
+
+def _memory_file() -> int | None:
+    """Return the descriptor of a new file in memory, if the system has such files."""
+    if hasattr(os, "memfd_create"):
+        return os.memfd_create("identity.pem")
+    # A Python built for old Linux systems, such as conda-forge's, lacks what the C library has.
+    library = ctypes.CDLL(None)
+    if not hasattr(library, "memfd_create"):
+        return None
+    descriptor: int = library.memfd_create(b"identity.pem", _MFD_CLOEXEC)
+    return descriptor if descriptor >= 0 else None

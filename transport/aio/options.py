@@ -27,7 +27,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-_NOTSENT_LOWAT: Final = getattr(socket, "TCP_NOTSENT_LOWAT", None)
+# A Python built for old Linux systems, such as conda-forge's, lacks the name.
+_NOTSENT_LOWAT: Final = (
+    25 if sys.platform == "linux" else getattr(socket, "TCP_NOTSENT_LOWAT", None)
+)
 _CONGESTION: Final = getattr(socket, "TCP_CONGESTION", None)
 _USER_TIMEOUT: Final = getattr(socket, "TCP_USER_TIMEOUT", None)
 _MAX_PACING_RATE: Final = 47 if hasattr(socket, "SO_PEERCRED") else None  # Linux; 3.11 lacks it

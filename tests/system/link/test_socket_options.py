@@ -19,6 +19,8 @@ from transport.aio.wire import Wire
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="Linux' limits")
 
+TCP_NOTSENT_LOWAT = 25  # of linux/tcp.h; not every Python has the name
+
 RTO_MAX_MS = 44
 
 
@@ -73,7 +75,7 @@ def test_less_waits_in_the_kernel_on_a_near_path() -> None:
 
     def unsent_bytes(connection: socket.socket) -> int:
         tune(connection, wanted)
-        return connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT)
+        return connection.getsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT)
 
     with socket.socket() as unconnected:
         assert unsent_bytes(unconnected) == 200_000
