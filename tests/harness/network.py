@@ -329,11 +329,14 @@ class Network:
         far = type(near)()
         near.region, far.region = source, target
         near.opened = self._loop.create_future()
+        is_open = False
 
         def knock(piece: Piece) -> None:
-            if piece is not Mark.OPEN:
+            nonlocal is_open
+            if is_open:
                 far.arrive(piece)
-            elif target in self.doors:
+            elif piece is Mark.OPEN and target in self.doors:  # a reset may have lost that mark
+                is_open = True
                 answer.send(Mark.OPENED)
                 self.doors[target].knock(far)
             else:
