@@ -105,6 +105,8 @@ class Coordinator:
         record, node, request = await self._load(), self._node, self._request
         if step in UNDOING:
             self._check_abort(record)
+            if record.step not in UNDOING:
+                record = await self._win_abort(record)
         elif step in AFTER_PROMOTION and self._promoted != record.topics:
             raise InvalidChangeError("step", step.value, "the topics are not promoted yet")
         elif step is not Step.STANDBY and (names := record.unreversed):
@@ -125,6 +127,28 @@ class Coordinator:
             answer.warnings += await self._fence_target(record)
         answer.warnings += await self._carry_out(record)
         return answer
+
+    async def _win_abort(self, record: Record) -> Record:
+        """Stop a command that may run on another node, and return the record as it has left it.
+
+        That command stores the step `promote` and then looks for an abort. An abort does the
+        reverse, so at least one of them sees the other.
+        """
+        journal = self._node.journal
+        latest = await journal.announce_abort(record)
+        self._promoted = self._promoted_topics(latest)
+        try:
+            self._check_abort(latest)
+        except InvalidChangeError:
+            await journal.withdraw_abort(record)
+            raise
+        return await self._load()
+
+    def _promoted_topics(self, record: Record) -> list[str]:
+        # A topic that waits for its reversal may still be promoted from an earlier round trip.
+        rules = match_rules(self._node.rules.of(self._source), record.topics)
+        unreversed = {*record.unreversed}
+        return [name for name, rule in rules.items() if rule.promoted and name not in unreversed]
 
     def _needs_handover(self, record: Record, step: Step) -> bool:
         """Refuse a command that would promote unknown to a source which may lift its fence."""
@@ -180,9 +204,7 @@ class Coordinator:
         elif record is None or record.step not in AFTER_PROMOTION or request.begin:
             record = await self._with_present_topics(record)
             record.unreversed = sorted({*record.topics} & {*self._returning.unreversed})
-        # A topic that waits for its reversal may still be promoted from an earlier round trip.
-        rules, unreversed = match_rules(node.rules.of(source), record.topics), {*record.unreversed}
-        self._promoted = [n for n, rule in rules.items() if rule.promoted and n not in unreversed]
+        self._promoted = self._promoted_topics(record)
         given = {name: value for name in _REMEMBERED if (value := getattr(request, name))}
         record = record.model_copy(update=given | {"reverse": request.reverse})
         record.add_choices(request.stranded_topics)
@@ -190,7 +212,7 @@ class Coordinator:
         record.moved = sorted({*record.moved, *request.moved})
         if request.begin and request.step not in UNDOING:
             await self._begin(record)
-        record.failback = sorted({*record.failback, *unreversed} & {*record.topics})
+        record.failback = sorted({*record.failback, *record.unreversed} & {*record.topics})
         return record
 
     async def _begin(self, record: Record) -> None:

@@ -88,6 +88,17 @@ class Journal:
         if not abort and self._is_aborted(record.source, record.topic):
             raise AbortedError(record.topic)
 
+    async def announce_abort(self, record: Record) -> Record:
+        """Make a cutover's next step fail, and return the last step that it has stored."""
+        key = f"{record.source}/{record.topic}"
+        await self._view.save({ABORTS + key: record.began_ms})
+        stored = self._cutovers.get(key)
+        return Record.from_stored(stored) if stored else record
+
+    async def withdraw_abort(self, record: Record) -> None:
+        """Let a cutover go on, because its abort came too late."""
+        await self._view.delete([f"{ABORTS}{record.source}/{record.topic}"])
+
     async def confirm(self, source: str, target: str, topic: str) -> None:
         """Raise AbortedError unless a cutover still runs, as far as its target can be asked."""
         query, reply = {"topic": topic}, {}
