@@ -18,9 +18,10 @@ from typing import Any
 
 from aiohttp import web
 
-from schemas.errors import InvalidChangeError
+from schemas.errors import InvalidChangeError, MoveError
 from streams.move.mover import Mover
 from streams.move.status import MoveOptions, MoveOrder
+from streams.web.server.access import json_error
 from streams.web.server.body import read_json
 
 
@@ -38,7 +39,11 @@ def add_routes(app: web.Application, mover: Mover) -> None:
 
     async def cancel(request: web.Request) -> web.Response:
         fields = _texts(await read_json(request), ("id",))
-        return web.json_response((await mover.cancel(fields["id"])).to_json())
+        try:
+            move = await mover.cancel(fields["id"])
+        except MoveError as error:  # it came too late, and the node is well
+            return json_error(409, error.reason, str(error))
+        return web.json_response(move.to_json())
 
     app.router.add_get("/moves", show)
     app.router.add_post("/moves", begin)

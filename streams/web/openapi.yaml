@@ -263,6 +263,7 @@ paths:
       responses:
         "200": {json: [Move]}
         "400": {json: [Error], description: "`InvalidChange`"}
+        "409": {json: [Error], description: "`Move`: the guest was handed over"}
   /federation:
     get:
       summary: Every other region, with its addresses and the links to it
