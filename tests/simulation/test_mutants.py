@@ -8,6 +8,7 @@ import streams.state.partitions.appender as importer
 from streams.state.crdt.entity import Entity
 from streams.state.records.replication import replica_records
 from tests.harness.mutants import mutants
+from tests.harness.mutants.guard_mutants import GUARDS
 from tests.harness.mutants.mutants import MUTANTS, Verdict, hunt, record_seeds
 from tests.harness.mutants.planting import Mutant, NotPlantedError, planted
 
@@ -28,6 +29,14 @@ def test_a_planted_fault_is_found(name: str) -> None:
     verdict = hunt(mutant, range(1, 101))
 
     assert verdict.killed_by, f"{name} survived {verdict.seeds_needed} schedules"
+
+
+@pytest.mark.parametrize("mutant", GUARDS, ids=lambda mutant: mutant.name)
+def test_a_guard_and_its_test_still_exist(mutant: Mutant) -> None:
+    test = GUARDS[mutant]
+
+    with planted(mutant):
+        assert f"def {test.name}(" in test.path.read_text()
 
 
 def test_a_hunt_begins_with_the_recorded_seed(

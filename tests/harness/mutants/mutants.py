@@ -11,13 +11,14 @@ from pathlib import Path
 from typing import Final
 
 from tests.harness.mutants.flow_mutants import FLOWING
+from tests.harness.mutants.guard_mutants import GUARDS, GuardReport
 from tests.harness.mutants.mirror_mutants import MIRRORING
 from tests.harness.mutants.planting import Mutant, planted
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport, run_flow
 from tests.harness.simulated.mirror import MirrorReport, run_mirror
 
-Simulation = Callable[[int], Report | FlowReport | MirrorReport]
+Simulation = Callable[[int], Report | FlowReport | MirrorReport | GuardReport]
 
 _SEEDS: Final = Path(__file__).with_name("seeds.json")
 _ENTITY: Final = "streams.state.crdt.entity:Entity"
@@ -164,6 +165,7 @@ MUTANTS: Final = (
     *STRIPING,
     *FLOWING,
     *MIRRORING,
+    *GUARDS,
     Mutant(
         "equal stamps: the later arrival wins",
         f"{_ENTITY}.put",
@@ -442,7 +444,7 @@ class Control:
     seed: int
     unmasked_by: Mutant | None
 
-    def run(self) -> Report | FlowReport | MirrorReport:
+    def run(self) -> Report | FlowReport | MirrorReport | GuardReport:
         """Run it."""
         with planted(self.unmasked_by):
             return self.simulation(self.seed)
@@ -467,6 +469,8 @@ def hunt(mutant: Mutant, seeds: Iterable[int]) -> Verdict:
         for count, seed in enumerate(sorted(seeds, key=lambda seed: seed != recorded), 1):
             if check := _simulation(mutant)(seed).check:
                 return Verdict(mutant, check, seed, count)
+            if mutant in GUARDS:  # another seed would only repeat its test
+                break
     return Verdict(mutant, "", seed, count)
 
 
@@ -482,4 +486,6 @@ def control_of(verdict: Verdict) -> Control:
 
 
 def _simulation(mutant: Mutant) -> Simulation:
+    if mutant in GUARDS:
+        return GUARDS[mutant]
     return run_mirror if mutant in MIRRORING else run_flow if mutant in FLOWING else run_schedule

@@ -17,6 +17,7 @@ from rich.table import Table
 from rich.text import Text
 
 from dwcp.cli.output import console, emit_json, json_option
+from tests.harness.mutants.guard_mutants import GuardReport
 from tests.harness.mutants.mutants import MUTANTS, Control, Verdict, control_of, hunt, record_seeds
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport
@@ -153,13 +154,15 @@ def check_mutants(seeds: range, jobs: int, *, record: bool) -> dict[str, Any]:
     }
 
 
-def failure(report: Report | FlowReport | MirrorReport) -> dict[str, Any]:
+def failure(report: Report | FlowReport | MirrorReport | GuardReport) -> dict[str, Any]:
     """Return what a machine has to know of a broken promise."""
     replay = f'make simulate ARGS="--schedules 1 --seed {report.seed}"'
     if isinstance(report, MirrorReport):
         replay = f'make simulate ARGS="--mirror --schedules 1 --seed {report.seed}"'
     if isinstance(report, FlowReport):
         replay = f"tests.harness.simulated.flows.run_flow({report.seed})"
+    if isinstance(report, GuardReport):
+        replay = f"pytest {report.test_id}"
     return {"seed": report.seed, "what": report.what, "replay": replay}
 
 

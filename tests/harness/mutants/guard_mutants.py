@@ -1,0 +1,91 @@
+"""Guards that random schedules seldom reach, each with the test that fails without it."""
+
+import contextlib
+import io
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import pytest
+
+from tests.harness.mutants.planting import Mutant
+
+_SIMULATION: Final = Path(__file__).parents[2] / "simulation"
+
+
+class GuardReport(NamedTuple):
+    """As a simulation's report: `check` is empty unless the test failed."""
+
+    seed: int
+    check: str
+    what: str
+    test_id: str
+
+
+@dataclass(frozen=True, slots=True)
+class GuardTest:
+    """A test below `tests/simulation`, in the place of a simulation. It ignores the seed."""
+
+    file: str
+    name: str
+
+    @property
+    def path(self) -> Path:
+        return _SIMULATION / self.file
+
+    def __call__(self, seed: int) -> GuardReport:
+        """Run it in this process, where the mutant is planted."""
+        test_id = f"{self.path}::{self.name}"
+        with contextlib.redirect_stdout(io.StringIO()) as output:
+            # Assertions cannot be rewritten in the modules that are already imported.
+            code = pytest.main([test_id, "-qx", "--assert=plain", "-p", "no:cacheprovider"])
+        if code not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED):
+            raise RuntimeError(f"{test_id} did not run:\n{output.getvalue()}")
+        check = self.name if code == pytest.ExitCode.TESTS_FAILED else ""
+        return GuardReport(seed, check, output.getvalue(), test_id)
+
+
+GUARDS: Final = {
+    Mutant(
+        "a takeover checks only once that it loses nothing",
+        "streams.service_logs.io.takeover:Takeover._carry_out",
+        "survey.check_lossless(best, best.lineage.epoch.origin)",
+        "pass",
+    ): GuardTest("races/test_log_races.py", "test_a_takeover_that_is_cut_off_loses_no_entry"),
+    Mutant(
+        "an append overlooks one that came in between",
+        "streams.service_logs.io.appends:append",
+        "if history.index.new_entries(batch):",
+        "if False:",
+    ): GuardTest("races/test_log_races.py", "test_appends_of_two_leaders"),
+    Mutant(
+        "an abort and a handover look for each other only before they are stored",
+        "streams.mirror.cutover.departures:Departures.record",
+        "request.action)\n        self._check(departure, request)",
+        "request.action)",
+    ): GuardTest("races/test_cutover_races.py", "test_an_abort_and_a_handover_never_both_succeed"),
+    Mutant(  # found in the real code
+        "an abort overlooks a promotion on another node of the target",
+        "streams.mirror.cutover.coordinator:Coordinator.enter",
+        "record = await self._win_abort(record)",
+        "pass",
+    ): GuardTest("races/test_cutover_races.py", "test_an_abort_and_a_handover_never_both_succeed"),
+    Mutant(
+        "a table's sum leaves out the keys",
+        "streams.mirror.inspection.table_sum:TablePass.add",
+        "shared + hashing.value(value)",
+        "hashing.value(value)",
+    ): GuardTest("test_binary_keys.py", "test_a_failback_and_verify_compare_whole_tables"),
+    Mutant(
+        "a node's earlier probes do not count against the budget",
+        "streams.links.io.probe_budget:ProbeBudget.reserve",
+        "counts.get(self._own_key, 0)",
+        "0",
+    ): GuardTest("network/test_probe_budget.py", "test_the_probes_of_one_node_add_up"),
+    Mutant(
+        "tickets ignore that the former leader's clock was ahead",
+        "streams.consensus.lock_queues:LockQueues.next_ticket",
+        "max(now_us, queue[-1].ticket + 1)",
+        "now_us",
+    ): GuardTest("test_lock_tickets.py", "test_the_order_outlasts_a_clock_that_was_ahead"),
+}
