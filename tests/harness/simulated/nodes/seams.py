@@ -21,6 +21,7 @@ from streams.worker.app import AgentMonitor
 from streams.worker.faust_driver import PromptTransport
 from tests.harness.simulated.nodes.group import Member
 from tests.harness.simulated.nodes.process import pausable_processes
+from tests.harness.unix_sockets import unix_sockets
 from tests.harness.virtual_time import OWNER
 
 RARE_S = 60
@@ -66,6 +67,7 @@ def replaced(seed, timers):
     with contextlib.ExitStack() as stack:
         for replacement in (*_kafka(), *_clocks(), *_process(), *_chance(seed), *_slower(timers)):
             stack.enter_context(replacement)
+        stack.enter_context(unix_sockets())
         stack.callback(random.setstate, random_state)
         random.seed(seed)
         yield
@@ -92,6 +94,14 @@ def _clocks():
     for module in _CLOCK_IMPORTS:
         yield patch(f"{module}.monotonic", time.monotonic)
     yield patch.dict(Service.itertimer.__kwdefaults__, clock=time.monotonic)
+    yield patch.object(PromptTransport.Consumer, "sleep", _sleep)
+
+
+def _sleep(consumer, seconds):
+    """Faust's fetcher spins after a crash, and virtual time would stand still."""
+    if seconds:
+        return Service.sleep(consumer, seconds)
+    return asyncio.sleep(0.1 if consumer.crashed else 0)
 
 
 def _slower(timers):

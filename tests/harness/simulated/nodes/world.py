@@ -259,7 +259,7 @@ class World(contextlib.AsyncExitStack):
         for node in self.lives:
             if node.error and not node.may_fail:
                 raise AssertionError(f"{node} has crashed: {node.error!r}") from node.error
-        assert not self.crashes, self.crashes
+        assert not self.crashes, "{event}\n{exception}".format_map(self.crashes[0])
 
     async def until(self, condition, within_s, what):
         """Wait for a condition; returns how long that took."""
