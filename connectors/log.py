@@ -725,6 +725,9 @@ class Log(Protocol):
         A name is blocked while a partition of its last transaction takes no writes. Then the next
         spare name is taken. That fences nobody of the other names: `AtomicWriter.claim` does.
 
+        Without spare names, it gets past a transaction that the broker has ended in all partitions
+        but never completes. Its transactional id then only begins with `name`.
+
         Raises:
             LogUnavailableError: No broker answered.
             NoTransactionsError: The cluster has none.

@@ -252,7 +252,11 @@ class KafkaLog:
         with mapped(f"take {name}"):
             try:
                 async with asyncio.timeout(2 * self._client["request_timeout_ms"] / 1_000):
-                    await self._markers.start(producer, names)
+                    # The mirror has spare names of its own, and sharing is never needed.
+                    if len(names) > 1 or kind is KafkaSharedWriter:
+                        await self._markers.start(producer, names)
+                    else:
+                        await self._markers.start_alone(producer, name)
                     await producer.check(together)
             except TimeoutError as error:
                 await producer.close()

@@ -183,6 +183,10 @@ def test_nothing_is_lost_or_duplicated(tmp_path, version):
             "answers": load.answers,
             "mirrored": sum(map(len, source.records("orders").values())),
             "markers_restored": logs.count("transaction.marker_restored"),
+            "spares_taken": sum(
+                "transactional_id.blocked" in line and "-mirror-" not in line
+                for line in logs.splitlines()
+            ),
             "missing": len(expected.keys() - documents(cluster.regions["west"]).keys()),
         }
         sys.stderr.write(f"{json.dumps(report)}\n")

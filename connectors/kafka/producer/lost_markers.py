@@ -35,6 +35,7 @@ from connectors.kafka.producer.outcomes import (
     Purpose,
     TransactionState,
 )
+from connectors.kafka.producer.spare_ids import Sighting, SpareIds
 from connectors.kafka.producer.transactions import Transactions
 from connectors.kafka.producer.writer import KafkaWriter
 from connectors.log import OpenTransaction, Outcome, TopicPartition, Undecided
@@ -85,6 +86,7 @@ class LostMarkers:
         self._new_cluster = new_cluster
         self._timeout_ms = timeout_ms
         self._outcomes = Outcomes()
+        self._sightings: dict[str, Sighting] = {}
         self._id_locks = defaultdict[str, asyncio.Lock](asyncio.Lock)
         self._repeated: dict[str, tuple[Transactions, Outcome]] = {}  # by `repeat_last`
 
@@ -92,10 +94,20 @@ class LostMarkers:
         """Return a producer that shares what is known of outcomes; it is not started yet."""
         return Transactions(self._new_cluster(), self._timeout_ms, self._outcomes)
 
-    async def start(self, producer: Transactions, names: Sequence[str]) -> None:
+    async def start(self, producer: Transactions, names: Sequence[str]) -> bool:
         """Start a producer, but not during a repair under its id, which that could abort."""
         async with self._id_locks[names[0]]:
-            await producer.start(names)
+            return await producer.start(names)
+
+    async def start_alone(self, producer: Transactions, name: str) -> None:
+        """Start the only writer of a name, under a spare id if it must; see `spare_ids`."""
+        producer.spares = SpareIds(producer.cluster, name, self._sightings)
+        while not await self.start(producer, [producer.spares.own]):
+            await self.end_hanging_of(producer.spares.own, producer.together)
+        while awaited := await producer.take_over_spares():
+            for other in awaited:
+                await self.end_hanging_of(other, producer.together)
+            await asyncio.sleep(RETRY_S)
 
     async def end_hanging(self, ends: CommittedEnds, id_prefix: str) -> dict[TopicPartition, int]:
         """See `Log.end_hanging_transactions`."""

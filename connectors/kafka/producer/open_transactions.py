@@ -2,14 +2,15 @@
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
 from aiokafka import errors
+from aiokafka.client import CoordinationType
 
 from connectors.batches.record_batch import BatchHeader, read_header, read_records, split_batches
 from connectors.kafka.cluster import Cluster
-from connectors.kafka.connections import FAILURES, Address
+from connectors.kafka.connections import FAILURES, Address, gather_or_cancel
 from connectors.kafka.consumer.offsets import (
     Leaders,
     all_or_raise,
@@ -50,6 +51,19 @@ async def open_transactions(
 ) -> list[OpenTransaction]:
     """Return those of all producers; raises `LogError`. If there are any, it needs READ."""
     return await _open_within(cluster, await held_back(cluster, partitions))
+
+
+async def has_ended(
+    cluster: Cluster, producer_id: int, partitions: Collection[TopicPartition]
+) -> bool:
+    """Tell whether a producer holds back no reader of these partitions; raises `LogError`."""
+    hidden = await held_back(cluster, partitions)
+    transactions = await _open_within(cluster, hidden)
+    if any(transaction.producer_id == producer_id for transaction in transactions):
+        return False
+    # A leader no longer lists a transaction whose marker its followers still lack.
+    starts = {(transaction.tp, transaction.first_offset) for transaction in transactions}
+    return all((tp, offsets.start) in starts for tp, offsets in hidden.items())
 
 
 async def _open_within(
@@ -166,18 +180,40 @@ async def describe_transaction(
     cluster: Cluster, coordinator: Address, transactional_id: str
 ) -> Description | None:
     """Return None if the id is new or Kafka does not tell, as before 3.0; raises what may pass."""
+    descriptions = await describe_transactions(cluster, coordinator, [transactional_id])
+    return descriptions.get(transactional_id)
+
+
+async def describe_transactions(
+    cluster: Cluster, coordinator: Address, names: Sequence[str]
+) -> dict[str, Description]:
+    """As `describe_transaction`, for ids that probably have the coordinator of the first."""
     try:
-        response = await cluster.ask(coordinator, DescribeTransactions([transactional_id], {}))
-        ((code, _, state, timeout_ms, _, producer_id, epoch, topics, _),) = response.transactions
-        raise_for(code, transactional_id)
+        response = await cluster.ask(coordinator, DescribeTransactions([*names], {}))
     except errors.BrokerResponseError as error:
         if is_transient(error):
             raise
-        return None
-    partitions = frozenset((topic, number) for topic, numbers, _ in topics for number in numbers)
-    return Description(
-        TransactionState(state), producer_id, epoch, partitions, Purpose.of(timeout_ms)
-    )
+        return {}
+
+    async def ask_elsewhere(name: str) -> dict[str, Description]:
+        address = await cluster.coordinator(CoordinationType.TRANSACTION, name)
+        return await describe_transactions(cluster, address, [name])
+
+    descriptions, elsewhere = {}, []
+    for row in response.transactions:
+        code, name, state, timeout_ms, began_ms, producer_id, epoch, topics, _ = row
+        if not code:
+            tps = frozenset((topic, number) for topic, numbers, _ in topics for number in numbers)
+            descriptions[name] = Description(
+                TransactionState(state), producer_id, epoch, tps, Purpose.of(timeout_ms), began_ms
+            )
+        elif code == errors.NotCoordinatorError.errno and name != names[0]:
+            elsewhere.append(name)
+        elif is_transient(refusal := broker_error(code, name)):
+            raise refusal
+    for described in await gather_or_cancel(map(ask_elsewhere, elsewhere)):
+        descriptions |= described
+    return descriptions
 
 
 async def transactional_id_of(cluster: Cluster, producer_id: int) -> str | None:

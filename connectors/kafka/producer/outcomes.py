@@ -85,6 +85,7 @@ class Description(NamedTuple):
     epoch: int
     partitions: frozenset[TopicPartition]  # of a transaction that is not complete
     purpose: Purpose
+    began_ms: int  # tells the transactions of one epoch apart
 
     @property
     def is_about_to_restore(self) -> bool:
@@ -163,7 +164,7 @@ class Outcomes:
         """Note a coordinator's answer, if it gave one."""
         if description is None:
             return
-        state, producer_id, epoch, _, purpose = description
+        state, producer_id, epoch, _, purpose, _ = description
         if state.is_abort:
             self._epoch(producer_id, epoch).last_outcome = Outcome.UNKNOWN
             if purpose is Purpose.RECORDS:

@@ -129,3 +129,4 @@ class KafkaSharedWriter(KafkaWriter):
         for producer in producers:
             if identities.get(producer.name) != (producer.producer_id, producer.epoch):
                 raise errors.ProducerFenced
+            await producer.check_spares(coordinator)

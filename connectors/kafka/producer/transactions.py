@@ -46,6 +46,7 @@ from connectors.kafka.producer.open_transactions import (
 )
 from connectors.kafka.producer.outcomes import Outcomes, Purpose
 from connectors.kafka.producer.producer_errors import partition_error, raise_for_producer
+from connectors.kafka.producer.spare_ids import SpareIds, SupersededError
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from connectors.kafka.protocol.requests import AddPartitionsToTxn, EndTxn, InitProducerId, by_topic
 from connectors.kafka.protocol.topic_ids import TopicQuestion
@@ -76,6 +77,7 @@ class Transactions(IdempotentProducer):
     Attributes:
         together: Partitions that are checked for hanging transactions together, whichever of them
             is written next.
+        spares: The ids of its name, if it must be the only writer of them all.
         first_epoch: The one that it was started with.
         committed_s: When it sent its last commit that succeeded, by the event loop's clock.
     """
@@ -86,6 +88,7 @@ class Transactions(IdempotentProducer):
         self.committed_s = -math.inf
         self._outcomes = outcomes or Outcomes()
         self.together: Collection[TopicPartition] = ()
+        self.spares: SpareIds | None = None
         self._coordinator: Address | None = None
         self._is_blocked = False  # the coordinator's last answer was `ConcurrentTransactions`
         self._needs_new_epoch = False
@@ -115,6 +118,8 @@ class Transactions(IdempotentProducer):
     @property
     def obstacle(self) -> str:
         """What an operator should check if `start` does not return."""
+        if self.spares is not None and self.spares.awaited:
+            return f"the last transaction of {self.spares.awaited[0]} is still open"
         if not self._is_blocked or self._coordinator is None:
             return "has it as many brokers as transaction.state.log.replication.factor says?"
         host, port = self._coordinator
@@ -123,8 +128,11 @@ class Transactions(IdempotentProducer):
             f"leader and enough in-sync replicas, restart its coordinator, {host}:{port}"
         )
 
-    async def start(self, names: Sequence[str], purpose: Purpose = Purpose.RECORDS) -> None:
+    async def start(self, names: Sequence[str], purpose: Purpose = Purpose.RECORDS) -> bool:
         """Take the first transactional id whose last transaction ends; its last owner is fenced.
+
+        Returns:
+            Whether it has one. It waits for the last, unless `spares` pass over that.
 
         Raises:
             NoTransactionsError: The cluster has none that we can use.
@@ -140,12 +148,32 @@ class Transactions(IdempotentProducer):
             try:
                 await self._take_epoch(has_spare=name != names[-1])
             except errors.ConcurrentTransactions:
-                log.warning("transactional_id.blocked", id=name)
+                log.warning("transactional_id.blocked", id=name, coordinator=self._coordinator)
             except errors.UnsupportedVersionError as error:
                 raise NoTransactionsError(explain(error)) from error
             else:
                 self.first_epoch = self.epoch
-                return
+                return True
+        return False
+
+    async def take_over_spares(self) -> list[str]:
+        """Return the other ids of its name whose transactions must end before it may write."""
+        assert self.spares is not None
+        while True:
+            try:
+                coordinator = await self._find_coordinator()
+                await self.spares.take_over(coordinator, self.together)
+            except FAILURES as error:
+                await self._forget_coordinator(error)
+            else:
+                return self.spares.awaited
+
+    async def check_spares(self, coordinator: Address) -> None:
+        """See `SpareIds.check`."""
+        if self.spares is not None:
+            await self.spares.check(coordinator)
+            if self.spares.own != self.name:  # it has given its id up
+                raise SupersededError
 
     async def begin(self, partitions: Collection[TopicPartition], *, is_patient: bool) -> None:
         """Begin a transaction.
@@ -182,8 +210,14 @@ class Transactions(IdempotentProducer):
             self._unmarked = {tp: sent[0].header.base_offset for tp, sent in self.receipts.items()}
             self._wake_timers.append(loop.call_later(LOOK_S, self._look_for_markers))
             self._outcomes.note_committing(*self._identity)
-            await self._end(commit=True)
+            try:
+                await self._end(commit=True)
+            except SupersededError:
+                await self.end(commit=False)
+                raise
             self.committed_s = sent_s
+            if self.spares is not None:
+                self.spares.trust_from(sent_s)
             self._outcomes.note_committed(*self._identity)
             for tp, receipts in self.receipts.items():
                 self._committed_ends[tp] = receipts[-1].header.next_offset
@@ -379,28 +413,45 @@ class Transactions(IdempotentProducer):
         blocked_s = 0.0
         while True:
             try:
-                if self._coordinator is None:
-                    kind = CoordinationType.TRANSACTION
-                    self._coordinator = await self.cluster.coordinator(kind, self.name)
+                coordinator = await self._find_coordinator()
                 if isinstance(request, InitProducerId):  # even a fenced producer's aborts
-                    await self._prepare_takeover(self._coordinator)
-                response = await self._send(self._coordinator, request, Lane.QUICK)
+                    await self._prepare_takeover(coordinator)
+                elif isinstance(request, EndTxn) and self._purpose is Purpose.RECORDS:
+                    await self.check_spares(coordinator)
+                response = await self._send(coordinator, request, Lane.QUICK)
                 check(response)
             except errors.ConcurrentTransactions:
                 self._is_blocked = True
                 if has_spare and blocked_s > BLOCKED_S:
                     raise
+                if blocked_s > RETRY_S and await self._pass_over():
+                    raise
                 wait_s = min(RETRY_S, MARKERS_S + blocked_s / 2)
                 blocked_s += wait_s
                 await (asyncio.sleep(wait_s) if wait_s < RETRY_S else self._back_off())
             except FAILURES as error:
-                if not is_transient(error):
-                    raise
-                self._coordinator = None
-                await self._back_off()
+                await self._forget_coordinator(error)
             else:
                 self._is_blocked = False
                 return response
+
+    async def _find_coordinator(self) -> Address:
+        if self._coordinator is None:
+            kind = CoordinationType.TRANSACTION
+            self._coordinator = await self.cluster.coordinator(kind, self.name)
+        return self._coordinator
+
+    async def _forget_coordinator(self, error: BaseException) -> None:
+        """Prepare another try, or raise an error that would only recur."""
+        if not is_transient(error):
+            raise error
+        self._coordinator = None
+        await self._back_off()
+
+    async def _pass_over(self) -> bool:
+        if self.spares is None or self._coordinator is None:
+            return False
+        return await self.spares.pass_over(self._coordinator)
 
     async def _prepare_takeover(self, coordinator: Address) -> None:
         """Taking an id aborts its open transaction, and makes Kafka forget how the last ended."""

@@ -67,6 +67,9 @@ class _Transaction:
     is_commit: bool | None = None  # None until the transaction is decided
     partitions: set = field(default_factory=set)  # those that have no marker yet
     timer: asyncio.TimerHandle | None = None
+    name: str = ""
+    began_ms: int = -1
+    unnoticed: set = field(default_factory=set)  # those whose marker the coordinator has missed
 
     @property
     def is_ongoing(self):
@@ -76,14 +79,14 @@ class _Transaction:
     def state(self):
         if self.is_commit is None:
             return "Ongoing" if self.partitions else "Empty"
-        phase = "Prepare" if self.partitions else "Complete"
+        phase = "Prepare" if self.partitions or self.unnoticed else "Complete"
         return phase + ("Commit" if self.is_commit else "Abort")
 
     def require(self, *, epoch=None, fenced="PRODUCER_FENCED"):
         """Refuse an old epoch, and everything while markers are being written."""
         if epoch not in (None, self.epoch):
             raise _RefusedError(fenced)
-        if self.partitions and self.is_commit is not None:
+        if (self.partitions or self.unnoticed) and self.is_commit is not None:
             raise _RefusedError("CONCURRENT_TRANSACTIONS")
 
 
@@ -105,6 +108,9 @@ class FakeBroker:
         abort_losses: Times `failures`, the share of abort markers that a restart loses.
         unmarked: Partitions whose next marker is lost in a restart.
         skips_leaderless: As Kafka 4.4.0, it drops the marker of a partition without a leader.
+        stuck: Transactional ids whose next transaction gets its markers, but does not complete
+            until `restart_coordinator`.
+        stuck_share: The share of all transactions to which `dice` do that.
         unsupported: Names of requests that it lacks.
         produce_errors: Names of error codes, with which the next batches are refused.
         unanswered: Names of requests whose next answer is lost; `on_unanswered` is called then.
@@ -122,6 +128,7 @@ class FakeBroker:
         self.abort_losses = 1.0
         self.unmarked = []
         self.skips_leaderless = False
+        self.stuck, self.stuck_share = set(), 0.0
         self.unsupported = set()
         self.produce_errors = []
         self.unanswered, self.on_unanswered = set(), lambda: None
@@ -145,6 +152,15 @@ class FakeBroker:
         """Whether no request is on its way, and each transaction has its markers."""
         is_open = any(transaction.partitions for transaction in self._transactions.values())
         return not is_open and asyncio.get_running_loop().time() > self._last_arrival_s
+
+    def restart_coordinator(self):
+        """Complete the stuck transactions; their markers are written once more."""
+        self.break_count += 1
+        for transaction in self._transactions.values():
+            marked = transaction.unnoticed - transaction.partitions
+            transaction.unnoticed = set()
+            transaction.partitions |= marked
+            self._write_markers(transaction, sorted(marked))
 
     def attach(self, log):
         """Let a `MemoryLog` open real writers, as a process of its own; returns it."""
@@ -266,7 +282,7 @@ class FakeBroker:
         return SimpleNamespace(error_code=0, host=ADDRESS[0], port=ADDRESS[1])
 
     def _init_producer_id(self, request):
-        fresh = _Transaction(producer_id=next(self._producer_ids))
+        fresh = _Transaction(producer_id=next(self._producer_ids), name=request.transactional_id)
         if request.transactional_id is None:
             return SimpleNamespace(error_code=0, producer_id=fresh.producer_id, producer_epoch=0)
         transaction = self._transactions.setdefault(request.transactional_id, fresh)
@@ -302,6 +318,7 @@ class FakeBroker:
                 expiry_s = transaction.timeout_s + self.dice.random() * 50 * self.failures
                 loop = asyncio.get_running_loop()
                 transaction.timer = loop.call_later(expiry_s, self._fence, transaction)
+                transaction.began_ms = round(loop.time() * 1_000)
             transaction.is_commit = None
             transaction.partitions |= partitions
 
@@ -329,6 +346,10 @@ class FakeBroker:
         transaction.timer.cancel()
         transaction.is_commit = is_commit
         partitions = sorted(transaction.partitions)
+        is_unlucky = self.stuck_share and self.dice.random() < self.stuck_share
+        if is_unlucky or transaction.name in self.stuck:
+            self.stuck.discard(transaction.name)
+            transaction.unnoticed = {*partitions}
         if self._happens(0.2):  # long enough for a successor to take a spare id
             late = [partitions.pop(self.dice.randrange(len(partitions)))]
             loop.call_later(self.dice.uniform(0, 6), self._write_markers, transaction, late)
@@ -378,9 +399,11 @@ class FakeBroker:
         def row(name):
             code = 0 if name in self._transactions else CODES["TRANSACTIONAL_ID_NOT_FOUND"]
             known = self._transactions.get(name, _Transaction(-1))
-            topics = [(*row, {}) for row in by_topic({tp: tp[1] for tp in known.partitions})]
+            waiting = known.partitions | known.unnoticed
+            topics = [(*row, {}) for row in by_topic({tp: tp[1] for tp in waiting})]
+            times_ms = (round(known.timeout_s * 1_000), known.began_ms)
             identity = (known.producer_id, known.epoch)
-            return code, name, known.state, round(known.timeout_s * 1_000), 0, *identity, topics, {}
+            return code, name, known.state, *times_ms, *identity, topics, {}
 
         return SimpleNamespace(transactions=[*map(row, request.ids)])
 
