@@ -18,7 +18,7 @@ import pytest
 
 from tests.harness.network import Network, Path, VirtualSocket, virtual_sockets
 from tests.harness.virtual_time import OWNER, VirtualCondition, virtual_process
-from tests.harness.waiting import until
+from tests.harness.waiting import pause_s, until
 
 
 class Loopback(Network):
@@ -48,7 +48,7 @@ class Loopback(Network):
 
     async def connect(self, near, address):
         if getattr(near.owner, "is_killed", False):
-            await asyncio.sleep(0.1)
+            await pause_s(0.1)
             raise ConnectionRefusedError("the process has ended")
         host = getattr(near.owner, "address", "127.0.0.1")
         self.dial(near, near.region or (host, next(self.ports)), address[:2])

@@ -23,6 +23,7 @@ from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport
 from tests.harness.simulated.lost_region import run_round_trips
 from tests.harness.simulated.mirror import MirrorReport, run_mirror
+from tests.harness.simulated.together.run import run_together
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -36,6 +37,7 @@ R = TypeVar("R")
 @click.option("--record", is_flag=True, help="With --mutants: keep the seeds, to be tried first.")
 @click.option("--mirror", is_flag=True, help="Copies of topics instead, without the network.")
 @click.option("--round-trips", is_flag=True, help="Lose a region and fail back instead.")
+@click.option("--together", is_flag=True, help="Use every feature at once instead.")
 @json_option
 def main(  # noqa: PLR0913 - one a command-line option
     *,
@@ -46,11 +48,13 @@ def main(  # noqa: PLR0913 - one a command-line option
     record: bool,
     mirror: bool,
     round_trips: bool,
+    together: bool,
     as_json: bool,
 ) -> None:
     """Run federations of three or five regions on a virtual network, each from one seed."""
     seeds = range(seed, seed + schedules)
     check = check_round_trips if round_trips else check_mirror if mirror else check_schedules
+    check = check_together if together else check
     verdict = check_mutants(seeds, jobs, record=record) if mutants else check(seeds, jobs)
     if as_json:
         emit_json(verdict)
@@ -116,6 +120,25 @@ def check_round_trips(seeds: range, jobs: int) -> dict[str, Any]:
     for text in failures:
         console.print(text, markup=False, style="red")
     return totals | {"failures": failures}
+
+
+def check_together(seeds: range, jobs: int) -> dict[str, Any]:
+    """Use every feature under faults, and report."""
+    reports = sorted(tracked("together", run_together, seeds, jobs))
+    failures = [report for report in reports if report.check]
+    for report in reports if len(reports) == 1 else failures:
+        console.print(report.describe(), markup=False, soft_wrap=True)
+    counts = {
+        "faults": sum((report.faults for report in reports), Counter()),
+        "judged": sum((report.judged for report in reports), Counter()),
+    }
+    for title, counted in counts.items():
+        console.print(
+            f"{title}:", ", ".join(f"{n:,} {name}" for name, n in sorted(counted.items()))
+        )
+    console.print(f"{len(seeds):,} schedules, {len(failures):,} violations")
+    totals = {"schedules": len(seeds), "violations": len(failures)}
+    return totals | counts | {"failures": [report._asdict() for report in failures]}
 
 
 def check_mutants(seeds: range, jobs: int, *, record: bool) -> dict[str, Any]:

@@ -6,6 +6,7 @@ up everything and joins again. One that stays away is expelled, and goes on as a
 
 import asyncio
 import contextlib
+import itertools
 from unittest.mock import patch
 
 from faust.types import TP
@@ -29,6 +30,7 @@ class Group:
         self._joins = {}  # the answer that each member waits for
         self._deadline = None  # of the rebalance in progress
         self._placed = {}
+        self._member_numbers = itertools.count()
 
     @property
     def is_stable(self):
@@ -56,6 +58,8 @@ class Group:
             self._complete()
 
     async def join(self, member):
+        if member not in self._sessions:
+            member.id = f"{member.node.name}-{next(self._member_numbers)}"
         answer = self._joins[member] = asyncio.get_running_loop().create_future()
         self._renew(member)
         self.rebalance()
@@ -124,7 +128,7 @@ class Member(Service):
     def __init__(self, consumer, **options):
         super().__init__(**options)
         self.node = node = OWNER.get()
-        self.id = f"{node.name}-{node.number}"
+        self.id = None
         self.settings = node.config.group
         self.assignor = consumer.transport.assignor
         self.metadata = None

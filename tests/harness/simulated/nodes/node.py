@@ -134,7 +134,7 @@ class Node(Process):
 
     async def _run(self):
         try:
-            self.product = RegionNode(self.config)
+            self.product = self.product or RegionNode(self.config)
             await self.product.run(self._stop)
         except Exception as error:  # noqa: BLE001 - the world raises it
             self.error = error
