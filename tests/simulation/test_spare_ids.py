@@ -75,6 +75,8 @@ def refuse_spares(broker, code, *, is_alone_too):
             for number, (_, name, *rest) in enumerate(response.transactions):
                 if name != ("id" if is_alone_too else request.ids[0]):
                     response.transactions[number] = (CODES[code], name, *rest)
+        elif is_alone_too and SPARE in vars(request).values():
+            response.error_code = CODES[code]
         return response
 
     broker.send = send
@@ -232,6 +234,88 @@ async def test_a_writer_needs_no_permission_for_spare_ids(broker):
     await write(writer, "a")
 
     assert await committed(broker) == "a"
+
+
+async def test_the_coordinator_is_named_when_spare_ids_are_not_allowed(broker):
+    refuse_spares(broker, "TRANSACTIONAL_ID_AUTHORIZATION_FAILED", is_alone_too=True)
+    await get_stuck(broker)
+
+    with pytest.raises(LogError, match="restart its coordinator"):
+        await open_writer(broker)
+
+
+async def test_the_coordinator_is_named_when_a_stuck_id_has_also_lost_a_marker(broker):
+    broker.cluster.create(TopicSpec("other", 1))
+    broker.unmarked.append(CHANGES)
+    await get_stuck(broker)
+    broker._transactions["id"].unnoticed = {("other", 0)}
+
+    with pytest.raises(LogError, match="restart its coordinator"):
+        await broker.new_process().open_writer_of("id", [CHANGES])
+
+
+async def test_a_writer_goes_on_when_an_unused_spare_id_expires(broker):
+    await get_stuck(broker)
+    await open_writer(broker)
+    broker.restart_coordinator()
+    writer = await open_writer(broker)
+    await pause_s(STUCK_S)
+    del broker._transactions[SPARE]
+
+    await write(writer, "b")
+
+    assert await committed(broker) == "ab"
+
+
+async def test_a_zombie_does_not_commit_when_its_question_fails(broker):
+    zombie = await get_stuck(broker)
+    await write(await open_writer(broker), "b")
+    broker.restart_coordinator()
+    broker.unsupported.add("DescribeTransactions")
+
+    with pytest.raises(WriterFencedError):
+        await write(zombie, "z")
+
+    assert await committed(broker) == "ab"
+
+
+@pytest.mark.parametrize("unmarked", [[], [CHANGES]])
+async def test_a_commit_that_is_superseded_before_its_answer_stays_possible(broker, unmarked):
+    await get_stuck(broker)
+    spare = await open_writer(broker)
+    broker.unmarked += unmarked
+    broker.unanswered.add("EndTxn")
+    broker.on_unanswered = broker._transactions["id"].unnoticed.clear
+
+    with pytest.raises(WriterFencedError) as failure:
+        await write(spare, "b")
+    await (await broker.new_process().open_writer_of("id", [CHANGES])).close()
+
+    assert not failure.value.is_definite
+    assert await committed(broker) == "ab"
+
+
+async def test_used_spare_ids_do_not_make_a_writer_wait_for_strangers(broker):
+    async def send(address, request, lane):
+        await pause_s(0.1 if type(request).__name__ == "DescribeProducers" else 0.01)
+        return await FakeBroker.send(broker, address, request, lane)
+
+    async def keep_writing(stranger):
+        while not opening.done():
+            await write(stranger, "s")
+
+    for _ in range(8):
+        await get_stuck(broker)
+    broker.restart_coordinator()
+    strangers = [await broker.open_writer(name) for name in ("shop", "billing")]
+    broker.send = send
+    opening = asyncio.ensure_future(broker.new_process().open_writer_of("id", [CHANGES]))
+
+    async with asyncio.timeout(2), asyncio.TaskGroup() as tasks:
+        for stranger in strangers:
+            tasks.create_task(keep_writing(stranger))
+            await pause_s(0.02)  # so that one always has an open transaction
+        await (await opening).close()
 
 
 async def test_the_audit_log_goes_on(broker):

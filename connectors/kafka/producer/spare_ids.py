@@ -7,7 +7,7 @@ Kafka fences only within one id. Across a name's ids, which have a fixed order, 
 
 - A writer passes over an id only if it is stuck, and its last owner keeps these rules.
 - Once it has an id, it waits for the transactions of the others, and notes their producer epochs.
-- It commits only if, after its records are written, those epochs are the same and the ids that it
+- It commits only if, after its records are written, there is no new epoch and the ids that it
   passed over are still stuck. So a successor either waits for these records, or they are aborted.
 
 The owner of the first id need not ask soon after its last commit: nobody can have seen its id stuck
@@ -23,10 +23,15 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from aiokafka import errors
+from aiokafka.client import CoordinationType
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import FAILURES, Address
-from connectors.kafka.producer.open_transactions import describe_transactions, has_ended
+from connectors.kafka.producer.open_transactions import (
+    describe_transactions,
+    has_ended,
+    open_transactions,
+)
 from connectors.kafka.producer.outcomes import Description, Purpose, TransactionState
 from connectors.log import TopicPartition
 from schemas.errors import LogError, LogUnavailableError
@@ -72,6 +77,7 @@ class SpareIds:
         self._sightings = sightings
         self._stuck: dict[str, Description] = {}
         self._epochs: dict[str, tuple[int, int]] = {}  # of the other ids, with their producer ids
+        self._is_described = False  # not before Kafka 3.0
         self._trusted_until_s = -math.inf
         self._trusted_at_break = 0
 
@@ -79,6 +85,11 @@ class SpareIds:
     def own(self) -> str:
         """The id that the producer has, or should try next."""
         return self._names[len(self._stuck)]
+
+    @property
+    def awaits_stuck(self) -> bool:
+        """Whether the first awaited id is stuck, so that nobody can restore its lost marker."""
+        return bool(self.awaited) and self.awaited[0] in self._stuck
 
     async def pass_over(self, coordinator: Address) -> bool:
         """Move `own` past the ids that are stuck; tell whether it has moved."""
@@ -88,6 +99,9 @@ class SpareIds:
             while len(self._stuck) < SPARE_COUNT and (last := descriptions.get(self.own)):
                 if last.purpose is Purpose.OTHER or not await self._is_stuck(last, asked_s):
                     break
+                spare = self._names[len(self._stuck) + 1]
+                # This raises if the ACLs do not cover the spare.
+                await self._cluster.coordinator(CoordinationType.TRANSACTION, spare)
                 self._stuck[self.own] = last
         return self.own != blocked
 
@@ -99,15 +113,16 @@ class SpareIds:
         """
         self.trust_from(asyncio.get_running_loop().time())
         others = await self._describe(coordinator)
-        others.pop(self.own, None)
+        self._is_described = others.pop(self.own, None) is not None
         if not self._stuck.items() <= others.items():
             raise LogUnavailableError(f"a transaction of {self._names[0]} has just ended; retry")
         self._epochs = _epochs(others)
+        transactions = await open_transactions(self._cluster, partitions) if others else []
+        open_ids = {transaction.producer_id for transaction in transactions}
         self.awaited = [
             name
             for name, last in others.items()
-            if last.state in (TransactionState.ONGOING, TransactionState.OTHER)
-            or not await has_ended(self._cluster, last.producer_id, {*last.partitions, *partitions})
+            if last.producer_id in open_ids or await self._is_in_progress(name, last)
         ]
 
     async def check(self, coordinator: Address) -> None:
@@ -118,14 +133,22 @@ class SpareIds:
         if is_recent and is_unbroken and not self._stuck:
             return
         others = await self._describe(coordinator)
-        others.pop(self.own, None)
-        if _epochs(others) != self._epochs or not self._stuck.items() <= others.items():
+        if others.pop(self.own, None) is None and self._is_described:
+            raise SupersededError  # a refused question does not show that there is no successor
+        # An id that nobody uses expires, by default after a week.
+        new_epochs = _epochs(others).items() - self._epochs.items()
+        if new_epochs or not self._stuck.items() <= others.items():
             raise SupersededError
 
     def trust_from(self, moment_s: float) -> None:
         """Note a moment at which the producer had no successor, and its id was not stuck."""
         self._trusted_until_s = moment_s + TRUSTED_S
         self._trusted_at_break = self._cluster.connections.break_count
+
+    async def _is_in_progress(self, name: str, last: Description) -> bool:
+        if last.state in _PREPARING and name not in self._stuck:
+            return not await has_ended(self._cluster, last.producer_id, last.partitions)
+        return last.state in (TransactionState.ONGOING, TransactionState.OTHER)
 
     async def _is_stuck(self, last: Description, asked_s: float) -> bool:
         sighting = self._sightings.get(self.own)

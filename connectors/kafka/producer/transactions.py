@@ -118,13 +118,16 @@ class Transactions(IdempotentProducer):
     @property
     def obstacle(self) -> str:
         """What an operator should check if `start` does not return."""
+        name, is_blocked = self.name, self._is_blocked
         if self.spares is not None and self.spares.awaited:
-            return f"the last transaction of {self.spares.awaited[0]} is still open"
-        if not self._is_blocked or self._coordinator is None:
+            name, is_blocked = self.spares.awaited[0], self.spares.awaits_stuck
+            if not is_blocked:
+                return f"the last transaction of {name} is still open"
+        if not is_blocked or self._coordinator is None:
             return "has it as many brokers as transaction.state.log.replication.factor says?"
         host, port = self._coordinator
         return (
-            f"the last transaction of {self.name} does not complete. If all partitions have a "
+            f"the last transaction of {name} does not complete. If all partitions have a "
             f"leader and enough in-sync replicas, restart its coordinator, {host}:{port}"
         )
 
