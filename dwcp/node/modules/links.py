@@ -93,6 +93,7 @@ class LinksModule(Module):
             self._hear,
         )
         view.progress.explain_with(partial(obstacle, exchange, state.transactions))
+        self._verifier.has_other_history = exchange.has_other_history
         state.on_moved = partial(exchange.restart, "partitions moved")
         if state.encryption is not None:
             state.encryption.evicted = exchange.evicted

@@ -132,6 +132,7 @@ class Exchange:
         self.givers: dict[StateGiver, str] = {}
         self.legacy = self.tunnels.legacy
         self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
+        self._disputed: dict[tuple[str, OriginPartition], LastRecord] = {}  # with which neighbour
         self._offers: dict[OriginPartition, list[Offer]] = {}
         self._live: set[str] = set()
         self._seen: set[str] = set()
@@ -226,6 +227,15 @@ class Exchange:
             if self.fork(key) != str(error):
                 log.error("gossip.forked", **key._asdict(), text=str(error))
             self._forks[key] = (last, str(error))
+            self._disputed[via or key.origin, key] = last
+
+    def has_other_history(self, peer: str, partition: int) -> bool:
+        """Tell whether a neighbour is known to lack our last record of some origin's log."""
+        owned = self.partitions.active.get(partition)
+        return owned is not None and any(
+            self._disputed.get((peer, OriginPartition(origin, partition))) == last
+            for origin, last in owned.last_records.items()
+        )
 
     def fork(self, key: OriginPartition) -> str:
         """Describe a fork that was noted, unless the log has gone on or was accepted since."""

@@ -61,6 +61,7 @@ class Subscription:
         last: The neighbour's last record, if it names one, until ours has been compared with it.
         reads_switches: False for a release that would pause all origins at a switch of rules.
         takes_previews: See `records.previews`.
+        is_forked: Our latest copy at the offset of `last` is another record.
     """
 
     origin: str
@@ -72,7 +73,7 @@ class Subscription:
     last: LastRecord | None = None
     reads_switches: bool = True
     takes_previews: bool = False
-    _is_forked: bool = False
+    is_forked: bool = False
 
     @property
     def first_needed(self) -> int:
@@ -91,10 +92,10 @@ class Subscription:
                 records.append(copy.record)
             if self.last and copy.covers_from <= self.last.offset <= copy.record.offset:
                 # After `dwcp topics accept` an offset can have two copies, and the later counts.
-                self._is_forked = LastRecord.of(copy.record) != self.last
+                self.is_forked = LastRecord.of(copy.record) != self.last
             if copy.record.offset < self.offset:
                 continue
-            if self._is_forked:
+            if self.is_forked:
                 self.obstacle = Obstacle.FORKED
             elif copy.covers_from > self.offset:
                 self.obstacle = Obstacle.MISSING
@@ -111,7 +112,7 @@ class Subscription:
         return RecordRange(self.alias, first, self.offset, records)
 
     def _is_next_preview(self, copy: Copied) -> bool:
-        if copy.record.offset != PREVIEW_OFFSET or not self.takes_previews or self._is_forked:
+        if copy.record.offset != PREVIEW_OFFSET or not self.takes_previews or self.is_forked:
             return False
         return copy.covers_from <= self.offset and is_wanted(copy.record, self.offset)
 

@@ -44,7 +44,8 @@ class VerifyServer(Channel):
 
     async def run(self) -> None:
         """See `Channel`."""
-        await self._verifier.serve(self._requests, partial(self._port.send, FrameType.VERIFY))
+        answer = partial(self._port.send, FrameType.VERIFY)
+        await self._verifier.serve(self._port.peer, self._requests, answer)
 
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""

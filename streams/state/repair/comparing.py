@@ -82,11 +82,19 @@ class Comparing:
     Args:
         store: What it holds.
         on_repaired: Told of each entity that was repaired here.
+        is_forked: Tells whether the peer has other writes than we at the same offsets of a
+            partition. A repair would mix the two histories.
     """
 
-    def __init__(self, store: StateStore, on_repaired: Callable[[Entity], None]) -> None:
+    def __init__(
+        self,
+        store: StateStore,
+        on_repaired: Callable[[Entity], None],
+        is_forked: Callable[[int], bool] = lambda _: False,
+    ) -> None:
         self._store = store
         self._on_repaired = on_repaired
+        self._is_forked = is_forked
         self._inventory = Inventory()  # of the partition that a peer asks about
 
     def compare(self, partitions: Sequence[int]) -> Steps[Verdict]:
@@ -131,12 +139,15 @@ class Comparing:
     def _state(self, partition: int) -> PartitionState | None:
         """Return a partition that is what its vector says."""
         state = self._store.partitions.get(partition)
-        return None if state is None or state.buckets_ahead else state
+        return None if state is None or state.buckets_ahead or self._is_forked(partition) else state
 
     def _repair(
         self, state: PartitionState, certain: Mapping[int, tuple[int, int]], verdict: Verdict
     ) -> Steps[None]:
         """Let both regions join their copies, some at a time."""
+        if self._is_forked(state.partition):  # it became known during the comparison
+            verdict.unsettled += len(certain)
+            return
         left = dict(certain)
         while left:
             repairs: list[Record] = []

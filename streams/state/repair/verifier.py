@@ -10,6 +10,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import structlog
@@ -115,10 +116,12 @@ class Verifier:
 
     Attributes:
         repaired: Entities that were repaired here since the start.
+        has_other_history: Given a peer and a partition, tells whether they must not be compared.
     """
 
     def __init__(self, view: StateView, interval_s: float, *, is_shared: bool = True) -> None:
         self.repaired = 0
+        self.has_other_history: Callable[[str, int], bool] = lambda _peer, _partition: False
         self._view = view
         self._store = view.store if is_shared else StateStore(view.region, 0, {})
         self._interval_s = interval_s
@@ -131,7 +134,7 @@ class Verifier:
         begun: Callable[[Asking], None],
     ) -> None:
         """Compare within a session that takes a log in; `begun` is told who takes the answers."""
-        asking = Asking(self._comparing(), session, flush)
+        asking = Asking(self._comparing(session.peer_region), session, flush)
         begun(asking)
         self._asking.add(asking)
         try:
@@ -140,10 +143,10 @@ class Verifier:
             self._asking.remove(asking)
 
     async def serve(
-        self, requests: "asyncio.Queue[Record]", answer: Callable[[Record], None]
+        self, peer: str, requests: "asyncio.Queue[Record]", answer: Callable[[Record], None]
     ) -> None:
         """Answer what a peer asks within a session that ships our log."""
-        comparing = self._comparing()
+        comparing = self._comparing(peer)
         while True:
             answer(await _run(comparing.answer(await requests.get()), None))
 
@@ -169,8 +172,8 @@ class Verifier:
     def _asks(self, peer: str) -> bool:
         return self._view.region < peer
 
-    def _comparing(self) -> Comparing:
-        return Comparing(self._store, self._on_repaired)
+    def _comparing(self, peer: str) -> Comparing:
+        return Comparing(self._store, self._on_repaired, partial(self.has_other_history, peer))
 
     def _on_repaired(self, entity: Entity) -> None:
         self.repaired += 1

@@ -153,6 +153,9 @@ class Forwarder:
                 self._outbox.add(ranges, is_backlog=part.to_offset < applied - NEAR_RECORDS)
             if subscription.obstacle is not None:
                 self._give_up(subscription, subscription.obstacle)
+            elif subscription.is_forked and part.to_offset >= applied:
+                # No later record has to come first: with equal offsets, a repair would begin now.
+                self._give_up(subscription, Obstacle.FORKED)
 
     def _merge_readers(self) -> None:
         for index, reader in enumerate(self._readers):
