@@ -5,6 +5,6 @@ import pytest
 from tests.harness.simulated.service_logs.schedule import run_schedule
 
 
-@pytest.mark.parametrize("seed", [0, 70])  # in 70 a read meets a trim
+@pytest.mark.parametrize("seed", [0, 70])
 def test_no_promise_is_broken(seed):
     assert run_schedule(seed)["confirmed"]

@@ -9,7 +9,7 @@ from aiohttp import web
 from streams.consensus.scopes import Scope
 from streams.web import openapi
 from tests.harness.memory_region import MemoryRegion
-from tests.harness.simulated.service_logs.regions import World
+from tests.harness.simulated.service_logs.regions import LogWorld
 from tests.harness.web_node import WebNode, put
 
 NAMES = (
@@ -67,7 +67,7 @@ def ignored_dry_runs(route, operation, body):
 
 async def test_every_write_refuses_a_dry_run_that_it_would_ignore(api):
     accepted = []
-    async with World("a") as world:
+    async with LogWorld("a") as world:
         for method, route, operation in write_operations():
             url = world.regions["a"].nodes[0].url if route == "/logs/{log}" else api.url
             for path, valid in DATA_WRITES.get(route, [(re.sub(r"{\w+}", "1", route), {})]):
@@ -123,7 +123,7 @@ async def test_users_data_and_a_declined_dry_run_are_written(api):
 
 
 async def test_a_dry_run_in_the_body_is_pointed_to_the_url(api):
-    async with World("a") as world:
+    async with LogWorld("a") as world:
         for url, route in ((api.url, "/state"), (world.regions["a"].nodes[0].url, "/logs/{log}")):
             for path, valid in DATA_WRITES[route]:
                 body = valid | {"dry_run": True}

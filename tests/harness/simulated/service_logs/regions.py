@@ -1,50 +1,33 @@
-"""Regions whose nodes serve service logs over HTTP, with real mirrors, in virtual time."""
+"""Regions of real nodes that replicate service logs."""
 
 import asyncio
 import contextlib
-import contextvars
 import itertools
-import random
-import socket
-from functools import partial
-
-import aiohttp
-from aiohttp import web
-from prometheus_client import CollectorRegistry
+from unittest.mock import patch
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
-from dwcp.node.region_queries import RegionQueries
 from schemas.access_errors import KafkaAccessError
-from schemas.errors import DwcpError, LogUnavailableError, OutcomeUnknownError
+from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from schemas.registry import encode_event
-from streams.mirror.mirror import Mirror
-from streams.mirror.routes import tunnel as tunnelled
-from streams.mirror.settings import MirrorSettings
-from streams.ownership.assignment import CAPABILITIES, Assignment
-from streams.security.residency import Residency
-from streams.service_logs.io.service import Directory, ServiceLogs
-from streams.state.gossip.tunnels import Tunnels
-from streams.web.routes import add_routes
-from streams.web.server.bounds import Bounds, WebLimits
-from streams.web.service_logs import ServiceLogRoutes
-from tests.harness.memory_region import new_cluster
-from tests.harness.service_federation import link
+from streams import topics
+from tests.harness.simulated.nodes.node import READY_S, Node
+from tests.harness.simulated.nodes.world import LEAN, Region, Timers, World
 from tests.harness.simulated.service_logs.calls import LOG, TOPIC, LogCalls
 from tests.harness.virtual_time import OWNER
 
 
 class NodeLog(MemoryLog):
-    """A node's Kafka client. Calls take time, and writes fail as its region says."""
+    """Once its node is ready, calls take time, and writes fail as its region says."""
 
-    def __init__(self, node):
-        super().__init__(node.region.cluster)
-        self._node = node
-        self._region = node.region
-        self._dice = node.region.world.dice
+    def __init__(self, region):
+        super().__init__(region.cluster)
+        self._region = region
+        self._dice = region.world.dice
 
     async def append(self, topic, partition, records):
-        async with self._writing():
+        is_about_logs = topic.endswith(TOPIC) or topic in (topics.SETTINGS, topics.MIRROR)
+        async with self._writing() if is_about_logs and _is_ready() else contextlib.nullcontext():
             return await super().append(topic, partition, records)
 
     async def delete_records(self, topic, *arguments, **options):
@@ -76,128 +59,75 @@ class NodeLog(MemoryLog):
     @contextlib.asynccontextmanager
     async def _writing(self):
         await self._travel()
-        if not self._node.is_up or self._dice.random() < self._region.failures:
+        if self._dice.random() < self._region.failures:
             raise LogUnavailableError("no broker answers")
         yield
-        self._region.on_write(self._node)
+        self._region.on_write(OWNER.get())
         await self._travel()
         if self._dice.random() < self._region.failures:
             raise OutcomeUnknownError("the answer is lost")
 
     async def _travel(self):
-        is_stalled = self._dice.random() < self._region.failures
-        await asyncio.sleep(self._dice.random() * (0.5 if is_stalled else 0.005))
+        if _is_ready():
+            is_stalled = self._dice.random() < self._region.failures
+            await asyncio.sleep(self._dice.random() * (0.5 if is_stalled else 0.005))
 
 
-class Node:
-    """One process. `name` is its region's, as `link` expects."""
-
-    def __init__(self, region, slot):
-        world = region.world
-        self.region = region
-        self.name = region.name
-        self.is_up = True
-        others = [name for name in world.regions if name != self.name]
-        settings = MirrorSettings(
-            self.name, others, world.node_count, has_window=False, residency=region.residency
-        )
-        self.mirror = Mirror(settings, NodeLog(self))
-        self.mirror.federation = lambda: {name: world.regions[name].residency for name in others}
-        self.mirror.hold(frozenset({slot}))
-        self.tunnels = Tunnels(self.name, lambda _: True, lambda to, _: world.path(self.name, to))
-        self.tunnels.services[tunnelled.SERVICE] = partial(tunnelled.serve, self.mirror)
-        self.queries = RegionQueries(self.tunnels)
-        directory = Directory(lambda: others, lambda: world.evicted)
-        self.logs = ServiceLogs(self.mirror, self.tunnels, self.queries, directory, accepts=True)
-        self.logs.assign(Assignment(frozenset(), capabilities=CAPABILITIES))
-        listener = socket.create_server(("127.0.0.1", 0))
-        self.url = f"http://127.0.0.1:{listener.getsockname()[1]}"
-        self.spawn(self._serve(listener))
-        self.spawn(self.mirror.run())
-        self.spawn(self.logs.run())
-        self.spawn(tunnelled.take_from_distant(self.mirror, self._distant, self.tunnels.open))
-
-    def spawn(self, work):
-        context = contextvars.copy_context()
-        context.run(OWNER.set, self)
-        task = context.run(self.region.world.spawn, work)
-        if not self.is_up:
-            task.cancel()
-        return task
-
-    def kill(self):
-        if self.is_up:
-            self.is_up = False
-            asyncio.get_running_loop().cancel_all_of(self)
-            self.region.world.relink()
-
-    def _distant(self):
-        world = self.region.world
-        return [name for name in world.regions if len(world.path(self.name, name)) > 1]
-
-    async def _serve(self, listener):
-        app = web.Application(client_max_size=2 << 20)
-        add_routes(app, dict, CollectorRegistry(), self.region.residency)
-        Bounds(WebLimits()).add_to(app)
-        ServiceLogRoutes(self.logs).add_to(app)
-        runner = web.AppRunner(app, shutdown_timeout=0.001, access_log=None)
-        await runner.setup()
-        try:
-            await web.SockSite(runner, listener).start()
-            await asyncio.Future()
-        finally:
-            await runner.cleanup()
+def _is_ready():
+    node = OWNER.get()
+    return node is not None and node.product.is_ready
 
 
-class Region(LogCalls):
-    """A Kafka cluster and its nodes. Each call goes to any node that is up.
+class LogNode(Node):
+    @property
+    def logs(self):
+        return self.module("services")._logs
+
+    @property
+    def tunnels(self):
+        return self.exchange.tunnels
+
+
+class LogRegion(Region, LogCalls):
+    """Each call goes to any node that runs.
 
     Attributes:
         failures: The share of Kafka's writes that fail, and of its answers that are late or lost.
         writes_until_crash: Counts down; the node that makes the last write dies before the answer.
     """
 
-    def __init__(self, world, name):
-        super().__init__(world.http, self._any_url)
-        self.world = world
-        self.name = name
-        self.cluster = new_cluster(world.node_count)
-        self.residency = Residency()
-        self.nodes = {}  # by slot
+    node_class = LogNode
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.make_log = lambda _: NodeLog(self)
         self.failures = 0.0
         self.denies_delete = False
         self.writes_until_crash = 0
 
-    def __repr__(self):
-        return self.name
-
-    @property
-    def live_nodes(self):
-        return [node for node in self.nodes.values() if node.is_up]
-
     async def start(self):
-        """Replace the nodes that are down."""
-        for slot in range(self.world.node_count):
-            if self.nodes.get(slot) not in self.live_nodes:
-                self.nodes[slot] = Node(self, slot)
-        self.world.relink()
-        await asyncio.sleep(0.1)
+        """Replace the nodes that are down, and wait for their links."""
+        for node in self.group.nodes:
+            if not node.is_running:
+                self.group.expel(node)
+        await super().start()
+        await self.world.linked()
 
-    def stop(self):
-        for node in self.live_nodes:
-            node.kill()
-
-    async def restart(self):
-        self.stop()
+    async def restart(self, **sections):
+        self.kill()
+        self.configure(**sections)
         await self.start()
 
     def lose_kafka(self):
-        """Leave only the topics that nodes create at their start, empty and with new ids."""
-        self.stop()
+        """Leave only the topics that nodes create at their start, empty and with new ids.
+
+        Those of state stay as they are: peers refuse all links of a region that has lost them.
+        """
+        self.kill()
         for topic in self.cluster.topics():
             if topic.endswith(TOPIC):
                 self.cluster.delete(topic)
-            else:
+            elif topic not in (*topics.APPLIED, topics.SNAPSHOTS):
                 self.cluster.recreate(topic)
 
     def on_write(self, node):
@@ -222,99 +152,90 @@ class Region(LogCalls):
         return [record.value for record in self.cluster.read(topic, 0, *offsets).records]
 
     def troubles(self):
-        rows = [row for node in self.live_nodes for row in node.logs.status()]
+        rows = [row for node in self.nodes if node.app for row in node.logs.status()]
         return "; ".join(sorted({text for row in rows for text in row["troubles"]}))
 
-    def _any_url(self):
-        return self.world.dice.choice(self.live_nodes or [self.nodes[0]]).url
+    def any_url(self):
+        return self.world.dice.choice([node.url for node in self.nodes] or self.urls)
 
 
-class World:
-    """All regions and their links. It needs the virtual loopback.
+class LogWorld(World):
+    """Entering it starts all nodes.
 
     Attributes:
-        cuts: Pairs of names; the second region can neither mirror from the first nor ask it.
-        forwards: Whether tunnels go around a cut, as with gossip.
+        blocked: Pairs of names. A firewall rejects the first region's connections to the second,
+            which can then neither mirror from the first nor ask it.
     """
 
-    def __init__(self, names="abc", node_count=1, seed=0):
-        self.dice = random.Random(seed)
-        self.node_count = node_count
-        self.http = aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, force_close=True))
-        self.regions = {name: Region(self, name) for name in names}
-        self.cuts = set()
-        self.forwards = False
-        self.evicted = []
-        self._links = {}
-        self._tasks = set()
-        self._crashes = []
+    region_class = LogRegion
 
-    def __iter__(self):
-        return iter(self.regions.values())
+    def __init__(self, names="abc", node_count=1, seed=0, *, has_gossip=False):
+        settings = LEAN | {
+            "mirror": {"encoding": "raw"},
+            "state": {"partition_count": node_count},
+            "gossip": {"enabled": has_gossip},
+            # These only save CPU: no link here fails silently, and a single node never rebalances.
+            "link": {"heartbeat_ms": 4_000, "silence_ms": 20_000},
+            "group": {"heartbeat_s": 2} if node_count == 1 else {},
+            "hde": {"enabled": False},
+        }
+        super().__init__(
+            names, node_count=node_count, settings=settings, seed=seed, delay_ms=1, rare=Timers.ALL
+        )
+        self.blocked = set()
 
     async def __aenter__(self):
-        await self.heal()
+        await super().__aenter__()
+        self.enter_context(patch.object(asyncio.get_running_loop(), "sock_connect", self._connect))
+        for region in self:
+            LogCalls.__init__(region, self.http, region.any_url)
+        try:
+            await self.start()
+        except BaseException:
+            await self.aclose()
+            raise
         return self
 
-    async def __aexit__(self, *_):
-        for region in self:
-            region.stop()
-        await self.http.close()
-        await asyncio.sleep(1)
-        if self._crashes:
-            raise self._crashes[0]
-        assert not self._tasks, "tasks outlive their node"
+    def block(self, source, target):
+        self.blocked.add((source.name, target.name))
+        for pair in self.network.connections:
+            if self._is_blocked(*(end.region[0] for end in pair)):
+                for end in pair:
+                    end.reset()
 
-    def spawn(self, work):
-        task = asyncio.create_task(work)
-        self._tasks.add(task)
-        task.add_done_callback(self._on_done)
-        return task
-
-    async def cut(self, *side):
+    async def separate(self, *side):
         """Separate some regions from all others."""
         for source, target in itertools.permutations(self, 2):
             if (source in side) != (target in side):
-                self.cuts.add((source.name, target.name))
-        self.relink()
+                self.block(source, target)
         await asyncio.sleep(0.01)
 
-    async def heal(self):
-        """End all cuts, and start all nodes."""
-        self.cuts.clear()
-        await asyncio.gather(*(region.start() for region in self))
+    async def reunite(self):
+        """Let all connections pass, and start all nodes."""
+        self.blocked.clear()
+        await self.start()
 
-    def path(self, start, end):
-        """Return the hops of a tunnel."""
-        if self.forwards and (end, start) in self.cuts:
-            for via in self:
-                if via.live_nodes and not self.cuts & {(end, via.name), (via.name, start)}:
-                    return [via.name, end]
-        return [end]
+    async def linked(self):
+        """Wait until each node has a session with all nodes that it can reach."""
 
-    def relink(self):
-        nodes = [node for region in self for node in region.live_nodes]
-        wanted = [
-            (source, target)
-            for source, target in itertools.permutations(nodes, 2)
-            if source.name != target.name and (source.name, target.name) not in self.cuts
-        ]
-        self.dice.shuffle(wanted)  # a tunnel takes the oldest link
-        for ends in [ends for ends in self._links if ends not in wanted]:
-            self._links.pop(ends).cancel()
-        for ends in wanted:
-            if ends not in self._links:
-                self._links[ends] = contextvars.Context().run(self.spawn, _keep_linked(*ends))
+        def is_linked(source, target):
+            if source.region is target.region or self._is_blocked(source.address, target.address):
+                return True
+            links = (sender.status for sender in source.module("links").senders.senders)
+            return any(link.node == target.name and link.state == "up" for link in links)
 
-    def _on_done(self, task):
-        self._tasks.remove(task)
-        if not task.cancelled() and task.exception():
-            self._crashes.append(task.exception())
+        def are_all_linked():
+            nodes = [node for region in self for node in region.nodes if node.is_ready]
+            return all(itertools.starmap(is_linked, itertools.permutations(nodes, 2)))
 
+        await self.until(are_all_linked, READY_S, "links")
 
-async def _keep_linked(source, target):
-    while not asyncio.current_task().cancelling():
-        try:
-            await asyncio.create_task(link(source, target))
-        except* DwcpError:
-            await asyncio.sleep(0.1)
+    async def _connect(self, near, address):
+        if near.owner is not None and self._is_blocked(near.owner.address, address[0]):
+            await asyncio.sleep(0.002)
+            raise ConnectionRefusedError("a firewall rejects it")
+        await self.network.connect(near, address)
+
+    def _is_blocked(self, *hosts):
+        names = {region.subnet: region.name for region in self}
+        return tuple(names.get(host.rpartition(".")[0]) for host in hosts) in self.blocked

@@ -10,11 +10,8 @@ import itertools
 import random
 from collections import Counter, defaultdict
 
-from structlog.testing import capture_logs
-
 from schemas.errors import first_error
 from streams.service_logs.records import parse
-from tests.harness.loopback import on_loopback
 from tests.harness.oracles.service_log import (
     BrokenPromiseError,
     LogModel,
@@ -23,7 +20,7 @@ from tests.harness.oracles.service_log import (
     require,
 )
 from tests.harness.simulated.service_logs.leader import Leader
-from tests.harness.simulated.service_logs.regions import World
+from tests.harness.simulated.service_logs.regions import LogWorld
 from tests.harness.virtual_time import run
 
 PATIENCE_S = 90
@@ -39,7 +36,6 @@ class Schedule:
         self.counts = Counter()
         self._leaders = {}  # the latest of each region
         self._turns = defaultdict(asyncio.Lock)  # a region's service stands still during promote
-        world.forwards = self.dice.random() < 0.5
 
     @property
     def leader(self):
@@ -116,14 +112,13 @@ class Schedule:
         self.counts[kind] += 1
         match kind:
             case "cut":
-                await self.world.cut(region)
+                await self.world.separate(region)
             case "one-sided":
-                self.world.cuts.add((region.name, self._any_region(but=region).name))
-                self.world.relink()
+                self.world.block(region, self._any_region(but=region))
             case "heal":
-                await self.world.heal()
+                await self.world.reunite()
             case "restart":
-                self.dice.choice(region.nodes).kill()
+                self.dice.choice(region.slots).kill()
                 await region.start()
             case "crash":
                 self.leader.region.writes_until_crash = self.dice.randint(1, 6)
@@ -140,7 +135,7 @@ class Schedule:
                 await self._split(region)
 
     async def _split(self, region):
-        await self.world.cut(region, self._any_region())
+        await self.world.separate(region, self._any_region())
         for rival in dict.fromkeys((region, self._any_region())):
             await self._promote(rival, force=True)
 
@@ -154,27 +149,26 @@ class Schedule:
         """Either the service cannot ship, or a target misses records that are then trimmed."""
         away = self.dice.choice([self.leader.region, self._any_region()])
         self.note("outage", away)
-        away.stop()
+        away.kill()
         await self._compact()
         await asyncio.sleep(2)
         await away.start()
 
     async def _lose_origin(self):
         if self.dice.random() < 0.6:
-            await self.world.heal()
+            await self.world.reunite()
         lost = self.leader.region
         heir = self._any_region(but=lost)
         if self.dice.random() < 0.5:  # the heir has to get the last entries from another target
-            self.world.cuts.add((lost.name, heir.name))
-            self.world.relink()
+            self.world.block(lost, heir)
         await asyncio.sleep(2)
         self.note("lost", lost)
-        await self.world.cut(lost)
+        await self.world.separate(lost)
         if self.dice.random() < 0.3:
-            lost.stop()
+            lost.kill()
         rival = self._any_region(but=heir)
         if self.dice.random() < 0.3:
-            await self.world.cut(rival)
+            await self.world.separate(rival)
             await self._promote(rival, force=self.dice.random() < 0.7)
         await self._move_to(heir)
 
@@ -205,7 +199,7 @@ class Schedule:
     async def _restore_service(self, region, answers, *, force):
         """A takeover may have happened although its call failed."""
         async for _ in self._attempts("an origin reads its log"):
-            if not region.live_nodes:
+            if not region.nodes:
                 await region.start()
             page = await region.read(origin=region.name, limit=1)
             if page.status == 404:
@@ -232,7 +226,7 @@ class Schedule:
             region.failures = 0.0
             region.denies_delete = False
             region.writes_until_crash = 0
-        await self.world.heal()
+        await self.world.reunite()
 
     async def _settle(self):
         """End all faults; then there must be one origin, whose history all regions hold."""
@@ -316,8 +310,8 @@ class Schedule:
             stored = b"".join(region.records(leader.region))
             is_kept = all(entry.data in stored for entry in leader.history[-2:])
             require(is_kept, "nothing above a snapshot is deleted", region)
-            region.stop()
-        await self.world.heal()
+            region.kill()
+        await self.world.reunite()
         await self._check_copies()
         for old in deposed:
             await self._check_deposed(old)
@@ -352,14 +346,13 @@ def run_schedule(seed):
 
     async def simulate():
         names = "abcd" if seed % 4 == 3 else "abc"
-        async with on_loopback(), World(names, node_count=2, seed=seed) as world:
+        has_gossip = random.Random(f"{seed} gossip").random() < 0.5
+        async with LogWorld(names, node_count=2, seed=seed, has_gossip=has_gossip) as world:
             schedule = Schedule(world)
             await schedule.run()
         return schedule.counts + Counter(confirmed=len(schedule.model.confirmations))
 
-    random.seed(seed)  # for the product's own pauses
     try:
-        with capture_logs():
-            return run(simulate())
+        return run(simulate())
     except ExceptionGroup as group:
         raise first_error(group) from None

@@ -3,12 +3,12 @@
 import pytest
 
 from tests.harness.simulated.service_logs.calls import entries
-from tests.harness.simulated.service_logs.regions import World
+from tests.harness.simulated.service_logs.regions import LogWorld
 
 
 @pytest.fixture
 async def world():
-    async with World() as world:
+    async with LogWorld() as world:
         yield world
 
 

@@ -84,10 +84,10 @@ async def test_a_takeover_keeps_what_several_slips_cover(opted_in):
 async def test_a_takeover_prefers_the_copy_with_the_replacement(opted_in):
     a, _, c = opted_in
     (await slip(a, 20)).ok()
-    await opted_in.cut(c)
+    await opted_in.separate(c)
     (await a.store_snapshot(entries(1, 20), wait="one")).ok()
-    a.stop()
-    opted_in.cuts.clear()
+    a.kill()
+    opted_in.blocked.clear()
     await c.start()
 
     (await c.promote()).ok()

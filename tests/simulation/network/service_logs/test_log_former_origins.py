@@ -67,7 +67,7 @@ async def test_a_stranded_tail_stays(opted_in, first):
     a, b, c = opted_in
     await append_each(a, entries(11, 14))
     (await a.append(entries(15, 15), wait="all")).ok()
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     stranded = entries(first, 18, term=2)
     await append_each(a, stranded)
     (await b.promote()).ok()
@@ -75,7 +75,7 @@ async def test_a_stranded_tail_stays(opted_in, first):
     await trim(b, entries(1, 30))
 
     assert not kept(c, a, entries(1, 14))
-    await opted_in.heal()
+    await opted_in.reunite()
     await check_health(opted_in)
     for region in opted_in:
         assert kept(region, a, entries(1, 14) + stranded) == stranded
@@ -91,7 +91,7 @@ async def test_a_target_that_was_away_reports_no_gap(opted_in, loses_copy):
     a, b, c = opted_in
     await append_each(a, entries(11, 12))
     await c.comes_to_hold(entries(1, 12))
-    c.stop()
+    c.kill()
     await append_each(a, entries(13, 20))
     (await b.promote(force=True)).ok()
     await trim(b, entries(1, 20))
@@ -111,8 +111,8 @@ async def test_what_is_left_never_becomes_the_log(opted_in):
     await append_each(a, entries(11, 12))
     (await b.promote()).ok()
     await trim(b, entries(1, 12))
-    await opted_in.cut(c)
-    c.stop()
+    await opted_in.separate(c)
+    c.kill()
 
     c.cluster.delete(f"b.{TOPIC}")
 
@@ -138,7 +138,7 @@ async def test_a_missing_permission_is_named(opted_in):
 @pytest.mark.parametrize("overwriter", "ab")
 async def test_the_stranded_range_outlasts_trims_and_takeovers(opted_in, overwriter):
     a, b, c = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     (await b.promote()).ok()
     region = opted_in.regions[overwriter]
     (await region.append(entries(8, 10, term=2))).ok()
@@ -146,9 +146,9 @@ async def test_the_stranded_range_outlasts_trims_and_takeovers(opted_in, overwri
     await trim(region, entries(1, 7) + entries(8, 10, term=2))
     await region.restart()
     (await c.promote(force=True)).ok()
-    b.stop()
+    b.kill()
 
-    opted_in.cuts.clear()
+    opted_in.blocked.clear()
     await a.restart()
 
     await a.comes_to_hold((await c.restore()).history)
@@ -159,11 +159,11 @@ async def test_a_late_snapshot_of_the_old_origin_does_not_end_the_trims(opted_in
     a, b, _ = opted_in
     await append_each(a, entries(11, 19))
     (await a.append(entries(20, 20), wait="all")).ok()
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     (await a.store_snapshot(entries(1, 5))).ok()
     (await b.promote()).ok()
     await trim(b, entries(1, 12))
-    await opted_in.heal()
+    await opted_in.reunite()
     await until(lambda: b.records(a)[-1] == a.records(a)[-1], 60, "the late records")
 
     await trim(b, entries(1, 18))
@@ -173,11 +173,11 @@ async def test_a_late_snapshot_of_the_old_origin_does_not_end_the_trims(opted_in
 
 async def test_a_region_stores_an_epoch_before_it_confirms_its_entries(opted_in):
     a, b, _ = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     for region in opted_in:
         del region.nodes[0].tunnels.services[WATCH]  # so that no notice tells of the epoch
     (await b.promote()).ok()
-    await opted_in.heal()
+    await opted_in.reunite()
 
     (await b.append(entries(11, 11), wait="all")).ok()
 

@@ -37,12 +37,12 @@ async def test_large_entries_outlast_a_trim_and_a_takeover(opted_in):
     a, b, c = opted_in
     # The first fills an append. With the later term, a takeover needs one byte more for it.
     large = [Entry(1, 11, b"x" * (10_000_000 - 17)), Entry(1_000, 12, b"y" * 1_200_000)]
-    await opted_in.cut(c)
+    await opted_in.separate(c)
     for entry in large:
         (await a.append([entry])).ok()
     (await a.store_snapshot(entries(1, 10), trim="true", wait="one")).ok()
-    a.stop()
-    opted_in.cuts.clear()
+    a.kill()
+    opted_in.blocked.clear()
     await b.restart()
 
     (await c.promote()).ok()
@@ -119,7 +119,7 @@ async def test_a_long_poll_ends_when_what_it_read_is_overwritten(opted_in):
 
 async def test_a_slow_upload_does_not_replace_another_snapshot_of_its_index(opted_in):
     a, *_ = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     before = a.records(a)
     first = asyncio.create_task(a.store_snapshot(entries(1, 10), padding=4_000_000))
     await until(lambda: a.records(a) != before, 1, "the first chunk")

@@ -11,7 +11,7 @@ from tests.harness.waiting import until
 
 async def test_a_service_goes_on_elsewhere_and_its_old_leader_is_refused(opted_in):
     a, b, _ = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     refused = await b.append(entries(11, 21, term=3))
     assert refused.reason == "NotOrigin"
     assert "promote" in refused["error"]["message"]
@@ -20,7 +20,7 @@ async def test_a_service_goes_on_elsewhere_and_its_old_leader_is_refused(opted_i
     (await b.append(entries(11, 21, term=3), wait="one")).ok()
     waiting = asyncio.create_task(a.append(entries(11, 15, term=2), wait="one", wait_s=50))
     await asyncio.sleep(1)
-    await opted_in.heal()
+    await opted_in.reunite()
 
     assert (await waiting).reason == "NotOrigin"
     for region in opted_in:
@@ -32,12 +32,12 @@ async def test_a_service_goes_on_elsewhere_and_its_old_leader_is_refused(opted_i
 @pytest.mark.parametrize("heir", "bc")
 async def test_entries_that_one_region_confirmed_spread_without_their_origin(opted_in, heir):
     a, _, c = opted_in
-    await opted_in.cut(c)
+    await opted_in.separate(c)
     (await a.append(entries(11, 20), wait="one")).ok()
-    a.stop()
+    a.kill()
     assert (await c.promote()).reason == "ForceNeeded"
-    opted_in.cuts.clear()
-    opted_in.relink()
+    opted_in.blocked.clear()
+    await opted_in.linked()
     await asyncio.sleep(1)
 
     assert (await opted_in.regions[heir].promote()).ok()["taken_from"] == "b"
@@ -47,11 +47,11 @@ async def test_entries_that_one_region_confirmed_spread_without_their_origin(opt
 
 async def test_two_takeovers_in_a_cut_show_until_one_is_forced(opted_in):
     _, b, c = opted_in
-    await opted_in.cut(b)
+    await opted_in.separate(b)
     for region, term in ((b, 2), (c, 3)):
         (await region.promote(force=True)).ok()
         (await region.append(entries(9, 12, term))).ok()
-    await opted_in.heal()
+    await opted_in.reunite()
 
     await b.comes_to_hold(entries(1, 8) + entries(9, 12, term=3))
     await until(lambda: "force" in b.troubles() and "force" in c.troubles(), 60, "the conflict")
@@ -63,10 +63,10 @@ async def test_two_takeovers_in_a_cut_show_until_one_is_forced(opted_in):
 
 async def test_entries_that_were_sent_again_to_the_new_origin_are_not_stranded(opted_in):
     a, b, _ = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     (await a.append(entries(11, 15))).ok()
     (await b.promote()).ok()
-    await opted_in.heal()
+    await opted_in.reunite()
 
     (await b.append(entries(11, 13), wait="all")).ok()
 
@@ -79,7 +79,7 @@ async def test_entries_that_were_sent_again_to_the_new_origin_are_not_stranded(o
 )
 async def test_an_origin_that_lost_its_data_takes_the_log_back(opted_in, lost, is_taken_over):
     a, b, _ = opted_in
-    a.stop()
+    a.kill()
     match lost:
         case "kafka":
             a.lose_kafka()
@@ -144,10 +144,10 @@ async def test_a_deleted_copy_is_made_again(opted_in):
 
 async def test_the_first_origins_residency_holds_after_a_takeover(world):
     a, b, c = world
-    a.residency.topics[TOPIC] = ["b"]
+    await a.restart(residency={"topics": {TOPIC: ["b"]}})
     (await a.append(entries(1, 10), failover=True, regions=["b"], wait="all")).ok()
     assert (await c.promote(force=True)).status != 200
-    a.stop()
+    a.kill()
     (await b.promote()).ok()
 
     refused = await b.append(entries(11, 11), regions=["c"])
@@ -161,12 +161,14 @@ async def test_the_first_origins_residency_holds_after_a_takeover(world):
 @pytest.mark.parametrize("may_pass", [True, False])
 async def test_the_first_origins_residency_holds_for_regions_on_the_way(world, may_pass):
     a, b, _ = world
-    a.residency.topics[TOPIC] = ["b", "c"] if may_pass else ["b"]
+    for region in world:
+        await region.restart(gossip={"enabled": True})
+    await a.restart(residency={"topics": {TOPIC: ["b", "c"] if may_pass else ["b"]}})
     (await a.append(entries(1, 10), failover=True, regions=["b"], wait="all")).ok()
     (await b.promote()).ok()
-    world.forwards = True
-    world.cuts |= {("a", "b"), ("b", "a")}
-    world.relink()
+    world.block(a, b)
+    world.block(b, a)
+    await asyncio.sleep(2)
 
     assert ((await b.append(entries(11, 11), wait="all")).status == 200) == may_pass
     (await b.append(entries(12, 12))).ok()
@@ -175,11 +177,11 @@ async def test_the_first_origins_residency_holds_for_regions_on_the_way(world, m
 
 async def test_a_snapshot_of_entries_that_the_new_origin_lacks_is_stranded(opted_in):
     a, b, _ = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     (await a.append(entries(10, 10, term=2))).ok()
     (await a.store_snapshot(entries(1, 9) + entries(10, 10, term=2), trim="true")).ok()
     (await b.promote()).ok()
-    await opted_in.heal()
+    await opted_in.reunite()
 
     await a.comes_to_hold(entries(1, 10))
 

@@ -28,24 +28,24 @@ def downgrade(region):
     node = region.nodes[0]
     for name in node.tunnels.services.keys() - {"query", "mirror"}:
         del node.tunnels.services[name]
-    answer = node.queries.handlers["service-log"]
+    answer = node.logs.member.queries.handlers["service-log"]
 
     async def answer_as_released(origin, query):
         reply = await answer(origin, {key: query[key] for key in ("log", "index", "subscribe")})
         return {key: reply[key] for key in ("has_rule", "last_index", "checksum", "reason")}
 
-    node.queries.handlers["service-log"] = answer_as_released
+    node.logs.member.queries.handlers["service-log"] = answer_as_released
 
 
 async def test_a_hundred_appends_wait_at_once(opted_in):
     a, *_ = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
     waiting = []
     for entry in entries(11, 110):
         waiting.append(asyncio.create_task(a.append([entry], wait="all", wait_s=50)))
         await asyncio.sleep(0.03)
 
-    await opted_in.heal()
+    await opted_in.reunite()
 
     assert {answer.status for answer in await asyncio.gather(*waiting)} == {200}
 
@@ -56,7 +56,7 @@ async def test_a_hundred_appends_wait_at_once(opted_in):
         ("a", add_old_node, "FailoverUnsupported"),
         ("c", add_old_node, "FailoverUnsupported"),
         ("c", downgrade, "FailoverUnsupported"),
-        ("c", lambda region: region.stop(), "RegionUnreachable"),
+        ("c", lambda region: region.kill(), "RegionUnreachable"),
     ],
 )
 async def test_a_refused_opt_in_changes_nothing(world, name, fault, reason):
@@ -79,7 +79,7 @@ async def test_an_existing_log_opts_in(world):
     (await a.append(failover=True)).ok()
 
     (await a.store_snapshot(entries(1, 5), trim="true", wait="all")).ok()
-    a.stop()
+    a.kill()
     (await b.promote()).ok()
     (await b.append(entries(11, 11), wait="one")).ok()
     await c.comes_to_hold(entries(1, 11))
@@ -95,7 +95,7 @@ async def test_a_target_that_cannot_push_confirms_a_plain_log(world):
 
 async def test_a_log_that_is_written_only_to_kafka_reaches_the_permitted_regions(world):
     a, b, c = world
-    a.residency.topics[TOPIC] = ["b"]
+    await a.restart(residency={"topics": {TOPIC: ["b"]}})
     a.cluster.create(TopicSpec(TOPIC, 1, settings=FOR_EVER))
 
     for entry in entries(1, 10):
@@ -188,7 +188,7 @@ async def test_a_dry_run_is_refused_as_the_append_would_be(world):
 
     assert await refusal(a, previous_index=0) == "NotOptedIn"
     assert not await refusal(a, previous_index=0, failover=True, epoch=1)
-    c.stop()
+    c.kill()
     assert await refusal(a, failover=True) == "RegionUnreachable"
     assert TOPIC not in a.cluster.topics()
     (await a.append(entries(1, 1), failover=True, regions=["b"], wait="all")).ok()
@@ -221,7 +221,7 @@ async def test_a_repeated_append_is_not_confirmed_by_a_deleted_copy(world, failo
 
 async def test_errors_name_the_cause(opted_in):
     a, *_ = opted_in
-    await opted_in.cut(a)
+    await opted_in.separate(a)
 
     too_large = await a.append([entries(11, 11)[0]._replace(data=bytes(11 << 20))])
     cut_off = await a.append(entries(11, 11), wait="one", wait_s=3)
@@ -268,6 +268,6 @@ async def test_a_client_repeats_an_append_after_silence_but_not_after_an_answer(
         Client([str(silent.make_url("")), a.nodes[0].url]) as client,
     ):
         assert (await client.append_log(LOG, entries(11, 11), **options))["appended"] == 1
-        await opted_in.cut(a)
+        await opted_in.separate(a)
         with pytest.raises(DwcpError, match="confirmed by only"):
             await asyncio.wait_for(client.append_log(LOG, failover=True, wait="all", wait_s=1), 2)

@@ -57,7 +57,7 @@ async def test_only_a_forced_promotion_continues_the_history_before_it(world, fa
 async def test_the_rest_outlasts_the_new_origins_trim(opted_in):
     a, b, _ = opted_in
     await produce_unknown(a)
-    a.stop()
+    a.kill()
     assert (await b.promote()).reason == "ForceNeeded"
     (await b.promote(force=True)).ok()
     await a.start()
@@ -138,7 +138,7 @@ async def test_a_read_past_the_readable_end_is_refused(opted_in):
 async def test_force_opts_in_without_a_silent_target(world):
     a, _, c = world
     (await a.append(entries(1, 10), wait="all")).ok()
-    c.stop()
+    c.kill()
     await produce_unknown(a)
     plan = (await a.call("POST", "/promote", b'{"force": true}', dry_run="true")).ok()
 
@@ -148,7 +148,7 @@ async def test_force_opts_in_without_a_silent_target(world):
     (await a.append(entries(11, 11), regions=["b", "c"], wait="one")).ok()
     await c.start()
     assert (await a.append(entries(12, 12), wait="all", wait_s=50)).ok()["held_by"] == ["b", "c"]
-    a.stop()
+    a.kill()
     (await c.promote()).ok()
     await c.comes_to_hold(entries(1, 12))
 
@@ -158,7 +158,7 @@ async def test_a_silent_target_keeps_its_own_log_of_that_name(world):
     (await c.append(entries(1, 2), regions=[])).ok()
     (await a.append(entries(1, 10), wait="all")).ok()
     await produce_unknown(a)
-    c.stop()
+    c.kill()
 
     (await a.promote(force=True)).ok()
 

@@ -6,11 +6,9 @@ b took over, wrote 7 to 9 in term 2, trimmed at 5, and wrote 12 after a gap.
 
 import pytest
 
-from connectors.memory import MemoryCluster
-from tests.harness.memory_region import wall_ms
 from tests.harness.releases import SIXTH
 from tests.harness.simulated.service_logs.calls import entries
-from tests.harness.simulated.service_logs.regions import World
+from tests.harness.simulated.service_logs.regions import LogWorld
 from tests.harness.upgrade.recorded import load_cluster
 from tests.harness.waiting import pause_s
 
@@ -19,9 +17,8 @@ HISTORY = entries(1, 6) + entries(7, 9, term=2) + entries(12, 12, term=2)
 
 @pytest.fixture
 async def upgraded():
-    world = World()
+    world = LogWorld()
     for region in world:
-        region.cluster = MemoryCluster(wall_ms)
         await load_cluster(region.cluster, SIXTH, f"log-{region.name}")
     async with world:
         await pause_s(10)
@@ -44,7 +41,7 @@ async def test_every_region_reads_what_that_release_read(upgraded):
 async def test_its_origin_goes_on_and_can_be_replaced(upgraded):
     a, b, c = upgraded
     (await b.append(entries(13, 13, term=2), wait="all")).ok()
-    b.stop()
+    b.kill()
 
     assert (await c.promote()).ok()["epoch"] == 3
 
