@@ -3,7 +3,7 @@
     python -m benchmarks.gossip [--regions 3,5,10] [--topologies mesh,ring] [--rate 200] [--json]
     python -m benchmarks.gossip --real
 
-By default the product's links run in virtual time, with Kafka in memory and 33 ms one way. Bytes
+By default the product's nodes run in virtual time, with Kafka in memory and 33 ms one way. Bytes
 are exact (frames, before TLS and TCP); times leave out Kafka and CPU. The load is the demo's
 documents. The mesh is the rival: it needs no forwarding.
 
@@ -39,8 +39,9 @@ from schemas.changes import dump_text
 from schemas.partitioning import partition_of
 from streams import topics
 from streams.state.records.replication import decode_batch
+from tests.harness import virtual_time
 from tests.harness.events import event, put
-from tests.harness.simulated.topology import Federation, simulate
+from tests.harness.simulated.topology import Federation, federate, simulated
 from transport.frame import Frame, FrameType
 from transport.session.control import ControlConnection
 
@@ -73,7 +74,9 @@ def main() -> None:
             (t, int(n)) for n in options.regions.split(",") for t in options.topologies.split(",")
         ]
         rows = [
-            simulate(measure(*case, options.rate, options.seconds, with_cut=not options.no_cut))
+            virtual_time.run(
+                measure(*case, options.rate, options.seconds, with_cut=not options.no_cut)
+            )
             for case in track(cases, "simulating", console=console)
         ]
     if options.json:
@@ -111,13 +114,14 @@ def counting() -> Iterator[Counter[str]]:
         yield totals
 
 
+@simulated
 async def measure(
     topology: str, count: int, rate: int, seconds: int, *, with_cut: bool = True
 ) -> dict[str, Any]:
     """Write at a steady rate; then again with a link cut, where the topology can spare one."""
     names = [f"region-{number}" for number in range(count)]
-    federation = Federation(linked_pairs(topology, names), PARTITIONS)
-    federation.start()
+    federation = await federate(linked_pairs(topology, names), PARTITIONS)
+    await federation.start()
     await federation.sleep(WARM_UP_S)
     links = [sender.status for name in names for sender in federation[name].node.senders]
     wire_before = sum(link.wire_bytes for link in links)

@@ -7,18 +7,15 @@ import pytest
 
 from schemas.errors import BadUnitError, LinkClosedError, LogUnavailableError, PeerRefusedError
 from streams import topics
-from streams.federation.peers import EVICTED, LEFT, Peer
-from streams.security.residency import Residency
 from streams.state.gossip.directory import RegionEntry, Update
 from streams.state.gossip.receiving import replica_writer
 from streams.state.gossip.sending.forwarder import Forwarder
 from streams.state.gossip.status import origins_json
 from streams.state.repair.transfer import StateTaker
 from tests.harness.simulated.topology import (
-    Federation,
     converged,
+    federate,
     random_schedule,
-    simulate,
     simulated,
 )
 
@@ -32,14 +29,14 @@ def expire(region, topic):
 
 
 @pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7])))
-def test_a_random_connected_graph_converges_with_links_cut_for_good(seed, region_count):
-    simulate(random_schedule(seed, region_count))
+async def test_a_random_connected_graph_converges_with_links_cut_for_good(seed, region_count):
+    await random_schedule(seed, region_count)
 
 
-def test_the_simulation_fails_without_forwarding(monkeypatch):
+async def test_the_simulation_fails_without_forwarding(monkeypatch):
     monkeypatch.setattr(Forwarder, "subscribe", lambda *_: None)
     with pytest.raises(AssertionError, match="no convergence"):
-        simulate(random_schedule(0, 3))
+        await random_schedule(0, 3)
 
 
 @simulated
@@ -73,9 +70,10 @@ async def test_each_change_crosses_into_a_region_once(edges, monkeypatch):
 
 @simulated
 async def test_nodes_with_different_partitions_or_none_all_have_sessions():
-    line = Federation(LINE[:2], partition_count=3)
-    line["a"].shares, line["b"].shares = [(0,), (1, 2)], [(0, 1), (2,), ()]
-    line.start()
+    line = await federate(LINE[:2], partition_count=3)
+    line["a"].share([0], [1, 2])
+    line["b"].share([0, 1], [2], [])
+    await line.start()
     await line.write_everywhere(12)
     await line.converge()
 
@@ -92,7 +90,7 @@ async def test_a_subscriber_resumes_deep_in_the_neighbour_s_topic_after_the_orig
     await line.write("a", 700)
     await line.converge()
     line.kill("a")
-    line.start("c")
+    await line.start("c")
     await line.converge()
 
     assert sum(b"/a-" in (r.key or b"") for r in line["c"].records(topics.REPLICA)) == 1_404
@@ -100,10 +98,10 @@ async def test_a_subscriber_resumes_deep_in_the_neighbour_s_topic_after_the_orig
 
 @simulated
 async def test_transaction_markers_are_not_mistaken_for_missing_records():
-    line = Federation(LINE)
+    line = await federate(LINE)
     for region in line.regions.values():
-        region.configure(gives_snapshots=False)
-    line.start()
+        region.configure(residency={"key_spaces": {"unused": []}})  # so it gives no snapshots
+    await line.start()
     writer = await line["a"].node.log.open_writer("service")
     for _ in range(3):
         await line.write("a", 4, log=writer)
@@ -132,15 +130,15 @@ async def test_forwarding_resumes_after_a_unit_was_refused(monkeypatch):
 @pytest.mark.parametrize("is_origin_gone", [False, True])
 @simulated
 async def test_late_joiners_get_entities_whose_records_have_expired(is_origin_gone):
-    line = Federation(LINE)
-    line.start("a", "b")
+    line = await federate(LINE)
+    await line.start("a", "b")
     await line.write("a", 10)
     await line.converge()
     if is_origin_gone:
         line.kill("a")
         await line.sleep(1)
     expire(line["b"], topics.REPLICA)
-    line.start("c", "d")
+    await line.start("c", "d")
     await line.converge(within_s=25)
 
     await line.write("b" if is_origin_gone else "a", 4)
@@ -149,9 +147,9 @@ async def test_late_joiners_get_entities_whose_records_have_expired(is_origin_go
 
 @simulated
 async def test_an_origin_that_is_known_but_not_received_names_the_remedy():
-    line = Federation(LINE[:2])
-    line["c"].configure(is_gossip_enabled=False)
-    line.start()
+    line = await federate(LINE[:2])
+    line["c"].configure(gossip={"enabled": False})
+    await line.start()
     await line.write("a", 4)
     await line.sleep(10)
 
@@ -168,7 +166,7 @@ async def test_a_node_restarted_without_links_still_waits_for_every_origin():
     line = await converged(LINE)
     line.kill("a")
     line.kill("b")
-    line.start("a")
+    await line.start("a")
     await line.sleep(1)
 
     assert line["a"].node.manager.view.regions == line["a"].node.manager.view.members == set("abcd")
@@ -176,9 +174,9 @@ async def test_a_node_restarted_without_links_still_waits_for_every_origin():
 
 @simulated
 async def test_eviction_is_not_suggested_for_a_linked_peer_that_holds_no_partition_yet():
-    pair = Federation(["ab"])
-    pair["b"].shares = [()]
-    pair.start()
+    pair = await federate(["ab"])
+    pair["b"].share([])
+    await pair.start()
     await pair.sleep(3)
 
     assert pair["a"].origin("b")["reason"].startswith("its link is up")
@@ -186,9 +184,9 @@ async def test_eviction_is_not_suggested_for_a_linked_peer_that_holds_no_partiti
 
 @simulated
 async def test_eviction_is_not_suggested_for_a_peer_that_has_yet_to_connect():
-    pair = Federation(["ab"])
+    pair = await federate(["ab"])
     pair.cut("a", "b")
-    pair.start()
+    await pair.start()
     await pair.sleep(3)
 
     assert pair["a"].origin("b")["reason"].startswith("it has not connected to a yet")
@@ -197,9 +195,7 @@ async def test_eviction_is_not_suggested_for_a_peer_that_has_yet_to_connect():
 @simulated
 async def test_no_region_is_told_to_evict_one_that_answers_but_cannot_dial():
     line = await converged(LINE[:2])
-    (sender,) = line["a"].node.senders
-    sender.status.address = sender.status.address.replace("b-0", "b-2")  # no node runs there
-    line["b"].node.exchange.restart("a test")
+    await line["a"].change_peer("join", "b", addresses=["127.0.2.9:7400"])  # no node runs there
     await line.sleep(20)
 
     assert line["b"].origin("a")["reason"].startswith("a answers, but has no link to this node")
@@ -223,12 +219,12 @@ async def test_both_ends_of_a_slow_state_transfer_name_it(monkeypatch):
         return [row["reason"] for row in origins_json(pair[name].node.exchange)]
 
     monkeypatch.setattr(StateTaker, "take", take_slowly)
-    pair = Federation(["ab"])
-    pair.start("a")
+    pair = await federate(["ab"])
+    await pair.start("a")
     await pair.write("a", 8)
     await pair.sleep(3.5)
     expire(pair["a"], topics.STATE)
-    pair.start("b")
+    await pair.start("b")
     await pair.sleep(3)
     pair["b"].node.manager.is_leaving = True  # it is too busy to mark the time
     await pair.sleep(25)
@@ -241,9 +237,9 @@ async def test_both_ends_of_a_slow_state_transfer_name_it(monkeypatch):
     assert reasons("a") == reasons("b") == [""]
 
 
-@pytest.mark.parametrize(("state", "members"), [(LEFT, "abcd"), (EVICTED, "abc")])
+@pytest.mark.parametrize(("command", "members"), [("leave", "abcd"), ("evict", "abc")])
 @simulated
-async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, members):
+async def test_a_dead_region_counts_until_its_neighbours_remove_it(command, members):
     line = await converged(LINE)
     manager = line["a"].node.manager
     line.kill("d")
@@ -251,7 +247,7 @@ async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, member
     assert "no neighbour receives them" in line["a"].origin("d")["reason"]
     assert "d" in manager.view.regions
 
-    line["c"].peers.known["d"] = Peer(state=state)
+    await line["c"].change_peer(command, "d")
     await line.sleep(3)
     assert (manager.view.regions, manager.view.members) == (set("abc"), set(members))
 
@@ -259,7 +255,7 @@ async def test_a_dead_region_counts_until_its_neighbours_remove_it(state, member
 @simulated
 async def test_a_region_that_we_evicted_does_not_come_in_through_a_neighbour():
     line = await converged(LINE[:2])
-    line["c"].peers.known["a"] = Peer(state=EVICTED)
+    await line["c"].change_peer("evict", "a")
     await line.sleep(1)
     later = await line.write("a", 4)
     await line.sleep(8)
@@ -270,9 +266,9 @@ async def test_a_region_that_we_evicted_does_not_come_in_through_a_neighbour():
 
 @simulated
 async def test_nothing_waits_for_a_region_that_keeps_its_state_and_it_still_forwards():
-    line = Federation(LINE)
-    line["b"].configure(is_replicated=False, gives_snapshots=False)
-    line.start()
+    line = await federate(LINE)
+    line["b"].configure(state={"replicated": False})
+    await line.start()
     shared = await line.write("a", 4)
     await line.write("b", 4)
     await line.sleep(12)
@@ -289,9 +285,9 @@ async def test_nothing_waits_for_a_region_that_keeps_its_state_and_it_still_forw
 @pytest.mark.parametrize(("allowed", "holders"), [("", "a"), ("b", "ab"), ("bc", "abc")])
 @simulated
 async def test_the_origin_s_residency_holds_on_hops_that_have_no_rule(allowed, holders):
-    line = Federation(LINE)
-    line["a"].configure(residency=Residency(key_spaces={"patients": tuple(allowed)}))
-    line.start()
+    line = await federate(LINE)
+    line["a"].configure(residency={"key_spaces": {"patients": tuple(allowed)}})
+    await line.start()
     await line.write("a", 4, "patients")
     public = await line.write("a", 4)
     await line.sleep(8)  # the first comparisons have run
@@ -304,14 +300,14 @@ async def test_the_origin_s_residency_holds_on_hops_that_have_no_rule(allowed, h
 
 @simulated
 async def test_restricted_changes_take_a_route_that_may_hold_them_or_status_says_why_not():
-    ring = Federation(RING)
-    ring["a"].configure(residency=Residency(key_spaces={"patients": ("c", "d")}))
-    ring.start("a", "b", "c")
+    ring = await federate(RING)
+    ring["a"].configure(residency={"key_spaces": {"patients": ("c", "d")}})
+    await ring.start("a", "b", "c")
     await ring.write("a", 8, "patients")
     await ring.sleep(5)
     assert "b may not hold" in ring["c"].origin("a")["reason"]
 
-    ring.start("d")
+    await ring.start("d")
     await ring.sleep(5)
     assert (ring["b"].entities(), ring["c"].entities()) == (set(), ring.written)
     assert ring["c"].origin("a")["path"] == list("adc")
@@ -331,12 +327,12 @@ async def test_an_unreadable_state_topic_ends_no_session(monkeypatch):
     async def unavailable(*_):
         raise LogUnavailableError("no leader")
 
-    line = Federation(LINE[:2])
-    line.start("a", "b")
+    line = await federate(LINE[:2])
+    await line.start("a", "b")
     await line.write("b", 4)
     await line.sleep(1)
     monkeypatch.setattr(line["b"].node.log, "end_offsets", unavailable)
-    line.start("c")
+    await line.start("c")
     forwarded = await line.write("a", 4)
     await line.sleep(15)
     assert line["c"].entities() == forwarded
@@ -349,9 +345,9 @@ async def test_an_unreadable_state_topic_ends_no_session(monkeypatch):
 
 @simulated
 async def test_an_untrusted_neighbour_cannot_rewrite_a_peer_s_entry():
-    line = Federation(LINE[:2])
-    line["b"].configure(is_gossip_enabled=False)
-    line.start()
+    line = await federate(LINE[:2])
+    line["b"].configure(gossip={"enabled": False})
+    await line.start()
     await line.sleep(2)
     wrong = RegionEntry(is_replicated=False).model_dump_json()
     line["c"].node.exchange.store.merge(Update("a", 1 << 62, wrong))

@@ -24,7 +24,7 @@ from streams.state.snapshots.format import encode_bucket
 from streams.topics import MERGED, SNAPSHOTS
 from tests.harness.events import delete, put
 from tests.harness.reviewed_regions import World
-from tests.harness.simulated.merged import PARTITIONS, REGION, Region
+from tests.harness.simulated.merged import PARTITIONS, REGION, new_region
 from tests.harness.simulated.merged_watch import changes, watched
 from tests.harness.simulated.topology import simulated
 from tests.harness.waiting import pause_s
@@ -59,7 +59,7 @@ async def search(region, others=(), residency=None):
 )
 @simulated
 async def test_only_holders_of_the_key_read_a_subject_and_nobody_after_an_erasure(patches):
-    region = Region()
+    region = await new_region()
     await region.restart()
     log, manager = MemoryLog(region.cluster), region.node.manager
     async with (
@@ -131,7 +131,7 @@ def test_a_field_that_only_has_the_name_of_the_parts_is_left_alone(parts):
 
 @simulated
 async def test_the_search_reads_the_topic_and_copies_even_when_it_is_off():
-    region = Region()
+    region = await new_region()
     for topic in (MERGED, f"gone.{MERGED}"):
         region.cluster.create(TopicSpec(topic, 1))
         for value in (value_of({"name": "Ann"}), b"undecodable", None):
@@ -147,7 +147,7 @@ async def test_the_search_reads_the_topic_and_copies_even_when_it_is_off():
 @pytest.mark.parametrize("has_takeover", [False, True])
 @simulated
 async def test_an_idle_partition_gets_one_more_record_so_that_kafka_compacts_it(has_takeover):
-    region = Region()
+    region = await new_region()
     await region.restart()
     for change in (put(ANN, '{"name": "Ann"}'), delete(ANN)):
         region.write(change)

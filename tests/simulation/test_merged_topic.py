@@ -1,6 +1,5 @@
 """`dwcp.merged` equals the entities, and neither versions nor documents go back."""
 
-import asyncio
 import json
 import math
 import time
@@ -22,7 +21,6 @@ from streams.ownership.assignment import (
     CAPABILITIES,
     MERGED_TOPIC,
     MIRROR,
-    Assignment,
     Member,
     assign,
 )
@@ -31,10 +29,12 @@ from streams.state.admin.offset_reset import accept
 from streams.state.crdt.entity_records import entity_record, load_entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.merged import publisher as merged_publisher
+from streams.state.partitions.maintenance import Maintenance
 from streams.state.snapshots.format import MERGED_KEY, encode_bucket
 from streams.web.state.merged_metrics import merged_metrics
 from tests.harness.events import delete, patch, put
-from tests.harness.simulated.merged import AGREED, PARTITIONS, REGION, SETTINGS, Region, add
+from tests.harness.partitions import DrivenManager
+from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, MergedWorld, add
 from tests.harness.waiting import pause_s
 
 NAMES = [f"vm-{number}" for number in range(12)]
@@ -43,19 +43,18 @@ PARTITION = partition_of("a", len(PARTITIONS))
 
 @pytest.fixture
 async def region():
-    yield Region()
-    for task in asyncio.all_tasks() - {asyncio.current_task()}:  # of all nodes, also a peer's
-        task.cancel()
+    async with MergedWorld() as world:
+        yield world[REGION]
 
 
 def health(node):
     ownership = {"holds": node.manager.announced, "troubles": {}}
     status = {"ownership": ownership, "contradictions": {}, "is_ready": True}
-    return "; ".join(_state(status | {"merged_topic": node.status})[1])
+    return "; ".join(_state(status | {"merged_topic": node.publishing})[1])
 
 
 def metric(node, name):
-    return next(m.samples[0].value for m in merged_metrics(node.status) if m.name == name)
+    return next(m.samples[0].value for m in merged_metrics(node.publishing) if m.name == name)
 
 
 async def write_slowly(region, *changes):
@@ -110,11 +109,11 @@ async def test_a_type_is_published_even_if_its_write_is_hidden(region):
 
 async def test_it_is_filled_once_and_restarts_write_nothing(region):
     region.write(*(add(f"vm-{number}") for number in range(1_200)))
-    await region.restart(None)
-    assert (topics.MERGED in region.cluster.topics(), region.node.status) == (False, None)
+    await region.restart(is_on=False)
+    assert (topics.MERGED in region.cluster.topics(), region.node.publishing) == (False, None)
 
     await region.restart()
-    await region.node.manager.snapshot_all()
+    await region.node.snapshot()
     await region.restart()
 
     region.check()
@@ -124,15 +123,18 @@ async def test_it_is_filled_once_and_restarts_write_nothing(region):
 async def test_what_happened_while_it_was_off_is_made_good(region):
     region.write(put("same"), put("changed"), put("forgotten"))
     await region.restart()
-    await region.restart(None)
+    await region.restart(is_on=False)
     await write_slowly(region, add("changed"), delete("forgotten"), put("new"))
+    region.kill()
     await pause_s(40 * 86_400)
-    await region.node.manager.maintenance.mark_time()
+    await region.restart(is_on=False)
+    maintenance = Maintenance(region.node.manager)
+    await maintenance.mark_time()
     await pause_s(1)
     for _ in range(64):
-        region.node.manager.maintenance.collect_garbage()
+        maintenance.collect_garbage()
     assert region.node.manager.view.store.get("forgotten") is None
-    await region.node.manager.snapshot_all()
+    await region.node.snapshot()
 
     await region.restart()
 
@@ -172,13 +174,18 @@ def test_its_acl_is_listed_only_when_it_is_on():
 
 async def test_it_waits_for_the_other_nodes_and_says_so(region):
     region.write(add("a"))
-    await region.restart(Assignment(frozenset()))
+    dissenter = await region.add_dissenter()
+    await region.restart()
     assert region.table() == {}
     assert "until every node" in health(region.node)
     assert metric(region.node, "dwcp_merged_waiting_partitions") == len(PARTITIONS)
 
-    for assignment in (AGREED, Assignment(frozenset()), AGREED):
-        region.node.merged.assign(assignment)
+    for is_agreed in (True, False, True):
+        if is_agreed:
+            await dissenter.stop()
+        else:
+            dissenter = await region.add_dissenter()
+        await region.settled()
         await pause_s(1)
         await write_slowly(region, add("a"))
 
@@ -189,12 +196,14 @@ async def test_it_waits_for_the_other_nodes_and_says_so(region):
 async def test_a_successor_publishes_no_less_than_a_zombie_has(region):
     await region.restart()
     await write_slowly(region, add("a"))
-    successor = region.start(Assignment(frozenset()))
+    region.expel_node()
+    dissenter = await region.add_dissenter()
+    successor = region.replace_node()
     successor.is_folding.clear()
-    await pause_s(1)
+    await successor.ready()
     await write_slowly(region, add("a"))  # only the zombie folds it
 
-    successor.merged.assign(AGREED)
+    await dissenter.stop()
     await pause_s(10)
     successor.is_folding.set()
     await write_slowly(region, add("a"), add("a"))
@@ -209,7 +218,7 @@ async def test_a_zombie_neither_writes_nor_fences_back(region):
     zombie.is_awake.clear()
     await write_slowly(region, add("a"))
     zombie.is_folding.clear()
-    region.start()
+    region.replace_node()
     await write_slowly(region, add("a"), add("a"))
     epochs = dict(region.cluster._epochs)
 
@@ -246,8 +255,8 @@ async def test_aborted_records_are_remembered_until_all_are_superseded(region):
     region.write(*map(delete, names))
 
     with mock.patch.object(merged_publisher, "TRANSACTION_RECORDS", 1):
-        node = region.start()
-        while not node.status or not node.status["written"]:
+        node = region.replace_node()
+        while not node.publishing or not node.publishing["written"]:
             await pause_s(0.0001)
         assert region.table(is_committed=False)
         await region.restart()
@@ -289,9 +298,9 @@ async def test_another_producer_s_record_is_superseded(region, kind, is_busy):
     await pause_s(2 * merged_publisher.CHECK_S)
 
     region.check()
-    written = region.node.status["written"]
+    written = region.node.publishing["written"]
     await pause_s(60)
-    assert region.node.status["written"] == written
+    assert region.node.publishing["written"] == written
 
 
 @pytest.mark.parametrize("has_takeover", [False, True])
@@ -381,7 +390,7 @@ async def test_no_version_is_used_before_it_is_reserved(region):
 async def test_versions_rise_through_an_offset_reset(region):
     await region.restart()
     await write_slowly(region, add("a"), add("a"))
-    await region.node.manager.snapshot_all()
+    await region.node.snapshot()
     region.node.kill()
     region.cluster.recreate(topics.STATE)
     for partition in PARTITIONS:
@@ -396,11 +405,11 @@ async def test_versions_rise_through_an_offset_reset(region):
 
 async def peer_state(*changes):
     """Return the partition of entity `a` in a region that has applied more."""
-    peer = Region()
+    peer = MergedWorld()[REGION]
     peer.write(*changes)
-    await peer.restart(None)
-    peer.node.kill()
-    state = peer.node.manager.view.store.partitions[PARTITION]
+    manager = DrivenManager(REGION, len(PARTITIONS), MemoryLog(peer.cluster))
+    await manager.recover(PARTITION)
+    state = manager.view.store.partitions[PARTITION]
     return state, state.entities["a"]
 
 
@@ -451,7 +460,7 @@ async def test_merge_functions_apply_and_a_new_one_rewrites_what_it_changes(regi
 
     await region.restart(merges={"vm": lambda _, values: set(values)})
     assert "'a' is no JSON" in health(region.node)
-    assert not region.failures
+    region.world.check()
 
 
 @pytest.mark.parametrize("result", [math.nan, math.inf, {"low": [-math.inf]}])
@@ -481,11 +490,17 @@ async def test_a_document_that_is_too_large_holds_up_no_other(region):
 
 async def test_without_its_acl_state_goes_on_and_nothing_piles_up(region):
     denial = KafkaAccessError("Kafka does not allow us DESCRIBE on topic dwcp.merged")
-    with mock.patch.object(MemoryLog, "create_topics", side_effect=denial):
+
+    async def create_others(log, specs, create=MemoryLog.create_topics):
+        if any(spec.name == topics.MERGED for spec in specs):
+            raise denial
+        return await create(log, specs)
+
+    with mock.patch.object(MemoryLog, "create_topics", create_others):
         await region.restart()
         await write_slowly(region, *map(put, NAMES))
         assert len(region.node.documents()) == len(NAMES)
-        assert await region.node.manager.snapshot_all()
+        assert await region.node.snapshot()
         assert "does not allow us" in health(region.node)
         assert not any(
             state.listeners for state in region.node.manager.view.store.partitions.values()
@@ -533,7 +548,7 @@ async def test_a_foreign_topic_is_left_alone(region, partition_count, policy, ca
 async def test_kills_zombies_and_aborts_at_random(region, seed):
     region.dice.seed(seed)
     dice, region.lag_s = region.dice, 0.02
-    nodes = [region.start()]
+    nodes = [region.replace_node()]
     for _ in range(60):
         for name in dice.choices(NAMES, k=5):
             region.write(dice.choice([add, add, add, put, delete])(name))
@@ -541,7 +556,7 @@ async def test_kills_zombies_and_aborts_at_random(region, seed):
         node, fault = dice.choice(nodes[-3:]), dice.randrange(10)
         if fault <= 2:
             (region.node.kill, region.node.is_awake.clear, lambda: None)[fault]()
-            nodes.append(region.start(dice.choice([AGREED, AGREED, AGREED, None])))
+            nodes.append(region.replace_node(is_on=dice.random() < 0.75))
         elif fault == 3:
             node.is_awake.set()
         elif fault == 4:
@@ -549,7 +564,7 @@ async def test_kills_zombies_and_aborts_at_random(region, seed):
         elif fault == 5:
             event = node.is_folding
             (event.set, event.clear)[event.is_set()]()
-    region.start()
+    region.replace_node()
     await pause_s(60)
 
     region.check()

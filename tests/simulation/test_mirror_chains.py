@@ -80,5 +80,5 @@ async def test_small_units_and_tunnels_count_as_received_bytes():
         await line.sleep(0.3)
 
     for region, peer, copies in (("b", "a", 2), ("c", "b", 1)):
-        (link,) = (s for s in line[region].node.listener.status.values() if s.peer == peer)
-        assert link.wire_bytes == pytest.approx(copies * 105_000, rel=0.05)
+        (link,) = (s for s in line[region].node.status()["links_in"] if s["peer"] == peer)
+        assert link["wire_bytes"] == pytest.approx(copies * 105_000, rel=0.05)

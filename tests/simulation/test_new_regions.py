@@ -9,26 +9,20 @@ from connectors.memory import MemoryLog
 from schemas.errors import NotYetError
 from schemas.state_records import MARK
 from streams import topics
-from streams.federation.peers import Peers
 from streams.ownership.assignment import NEW_LOGS
 from streams.state.gossip.beginning import Beginning
-from streams.state.gossip.rules_switch import REACH_S, RulesSwitch
-from tests.harness.simulated.switches import OLD, assigned, member, start, waits
-from tests.harness.simulated.topology import Federation, Node, simulated
+from streams.state.gossip.rules_switch import REACH_S
+from tests.harness.simulated.switches import OLD, launch, start, waits
+from tests.harness.simulated.topology import Federation, federate, simulated
 
 
-async def start_new(federation, name, colleagues=()):
+async def start_new(federation, name):
     """Start a region's nodes with `merge_rules: 2`, and return their switches."""
     region = federation[name]
     federation.kill(name)
-    await Beginning(MemoryLog(region.cluster), federation.partition_count).load(2)
-    federation.start(name)
-    switches = [RulesSwitch(node.exchange, 2) for node in region.nodes]
-    for node, switch in zip(region.nodes, switches, strict=True):
-        await switch.load()
-        switch.assign(assigned(member(node.host, 2), *colleagues))
-        node.spawn(switch.run())
-    return switches
+    nodes = [launch(region, 2) for _ in range(region.node_count)]
+    await federation.until(lambda: all(node.app for node in nodes), 1, "loaded nodes")
+    return [node.switch for node in nodes]
 
 
 async def rules_when_ready(federation, switches, within_s=REACH_S + 2):
@@ -39,19 +33,19 @@ async def rules_when_ready(federation, switches, within_s=REACH_S + 2):
 
 @simulated
 async def test_it_begins_without_its_peer_and_names_one_that_turns_out_old():
-    federation = Federation(["ab"])
-    federation["a"].shares = [(0,), (1,), ()]
+    federation = await federate(["ab"])
+    federation["a"].share([0], [1], [])
     *holders, idle = await start_new(federation, "a")
     assert "the log is new" in waits(idle)
     await idle.begun()
     assert await rules_when_ready(federation, holders) == {2}
-    start(federation, b=OLD)
+    await start(federation, b=OLD)
     await federation.until(lambda: "no state of a: upgrade it" in waits(holders[0]), 5, "trouble")
 
 
 @simulated
 async def test_regions_that_start_together_do_not_wait():
-    federation = Federation(["ab"])
+    federation = await federate(["ab"])
     for switches in [await start_new(federation, name) for name in "ab"]:
         assert await rules_when_ready(federation, switches, REACH_S / 2) == {2}
 
@@ -63,9 +57,9 @@ async def test_regions_that_start_together_do_not_wait():
 @simulated
 async def test_it_follows_a_peer_that_it_reaches(setting, peers, expected):
     """The peer may not dial it yet, and may be waiting for it or for a third region."""
-    federation = Federation(["ab", "bc"], partition_count=1)
-    federation["b"].peers = Peers("b", dict.fromkeys(peers, ()))
-    start(federation, b=setting)
+    federation = await federate(["ab", "bc"], partition_count=1)
+    federation["b"].peers = list(peers)
+    await start(federation, b=setting)
     await federation.sleep(2)
     switches = await start_new(federation, "a")
     assert await rules_when_ready(federation, switches, REACH_S / 2) == {expected}
@@ -77,11 +71,13 @@ async def test_it_follows_a_peer_that_it_reaches(setting, peers, expected):
 @pytest.mark.parametrize("setting", [OLD, 1, 2])
 @simulated
 async def test_a_node_that_cannot_begin_blocks_nobody(setting):
-    federation = Federation(["ab"])
-    other = member("other", setting)
+    federation = await federate(["ab"])
+    region = federation["a"]
+    node, other = launch(region, 2), launch(region, setting)
     if setting != 1:
-        other = other._replace(capabilities=other.capabilities - {NEW_LOGS})
-    (switch,) = await start_new(federation, "a", [other])
+        other.lacking |= {NEW_LOGS}
+    await federation.until(lambda: other.is_ready, REACH_S - 2, "group")
+    switch = node.switch
     assert not switch.is_beginning
     await federation.sleep(REACH_S + 2)
     assert switch.to_json()["in_force"] == 1
@@ -89,22 +85,21 @@ async def test_a_node_that_cannot_begin_blocks_nobody(setting):
 
 @simulated
 async def test_it_goes_on_after_crashes_before_and_between_its_partitions():
-    federation = Federation(["ab"])
+    federation = await federate(["ab"])
     await start_new(federation, "a")
     await federation.sleep(2)
     assert federation["a"].records(topics.STATE)
-    federation["a"].shares = [(0,)]
+    federation["a"].share([0])
     (switch,) = await start_new(federation, "a")
     with pytest.raises(NotYetError, match="/ready"):
         await switch.begun()
     assert switch.to_json()["in_force"] == 2
-    start(federation, b=1)
-    federation["a"].shares = [(0, 1)]
+    await start(federation, b=1)
+    federation["a"].share([0, 1])
     assert await rules_when_ready(federation, await start_new(federation, "a")) == {2}
 
 
 @pytest.mark.parametrize("topic", [topics.STATE, topics.SNAPSHOTS])
-@simulated
 async def test_a_log_that_had_records_is_not_new(topic):
     cluster = Federation(["ab"])["a"].cluster
     log = MemoryLog(cluster)
@@ -114,7 +109,6 @@ async def test_a_log_that_had_records_is_not_new(topic):
     assert not beginning.is_open
 
 
-@simulated
 async def test_nodes_that_vote_at_once_agree():
     log = MemoryLog(Federation(["ab"])["a"].cluster)
     nodes = [Beginning(log, 2), Beginning(log, 2)]
@@ -126,22 +120,19 @@ async def test_nodes_that_vote_at_once_agree():
 @pytest.mark.parametrize("setting", [None, 1])
 @simulated
 async def test_only_an_absent_setting_is_a_trouble_among_peers_on_rules_2(setting):
-    federation = Federation(["ab"], partition_count=1)
+    federation = await federate(["ab"], partition_count=1)
     await rules_when_ready(federation, await start_new(federation, "a"))
-    switch = start(federation, b=setting)["b"]
+    switch = (await start(federation, b=setting))["b"]
     await federation.sleep(3)
     assert ("add `state: {merge_rules: 2}`" in waits(switch)) is (setting is None)
 
 
 @simulated
 async def test_a_peer_stays_on_rules_1_when_a_node_without_partitions_joins_it():
-    federation = Federation(["ab", "bc"], partition_count=1)
-    holder = start(federation, b=2, c=1)["b"]
+    federation = await federate(["ab", "bc"], partition_count=1)
+    holder = (await start(federation, b=2, c=1))["b"]
     await federation.sleep(3)
-    idle = Node(federation, federation["b"], "b-1", ())
-    switch = RulesSwitch(idle.exchange, 2)
-    switch.assign(assigned(member(idle.host, 2)))
-    idle.spawn(switch.run())
+    launch(federation["b"], 2)
     await federation.sleep(3)
     assert holder.to_json()["in_force"] == 1
     assert await rules_when_ready(federation, await start_new(federation, "a")) == {1}

@@ -5,19 +5,20 @@ import itertools
 import pytest
 
 from streams import topics
-from streams.security.residency import Residency
-from tests.harness.simulated.topology import Federation, simulated
+from tests.harness.simulated.topology import federate, simulated
 
 
-def mesh(names, relays):
-    federation = Federation(itertools.combinations(names, 2))
+async def mesh(names, relays):
+    federation = await federate(itertools.combinations(names, 2))
     for name in names:
-        federation[name].configure(is_gossip_enabled=False, relays=tuple(relays.get(name, "")))
+        federation[name].configure(
+            gossip={"enabled": False}, fallback={"relays": [*relays.get(name, "")]}
+        )
     return federation
 
 
-def pair_with_fallback():
-    federation = mesh("ab", {})
+async def pair_with_fallback():
+    federation = await mesh("ab", {})
     federation["b"].reads_kafka_of = ("a",)
     federation.cut("a", "b")
     return federation
@@ -26,15 +27,15 @@ def pair_with_fallback():
 @pytest.mark.parametrize("legacy", ["", "b", "abcd"])
 @simulated
 async def test_relays_on_a_line_do_not_wait_for_each_other(legacy):
-    line = mesh("abcd", {"a": "b", "b": "ac", "c": "bd", "d": "c"})
+    line = await mesh("abcd", {"a": "b", "b": "ac", "c": "bd", "d": "c"})
     for name in legacy:
         line[name].is_legacy = True
     for pair in ("ac", "ad", "bd"):
         line.cut(*pair)
     await line.write_everywhere()
-    line.start("c", "d")  # c's first relay has nothing of a
+    await line.start("c", "d")  # c's first relay has nothing of a
     await line.sleep(4)
-    line.start("a", "b")
+    await line.start("a", "b")
 
     await line.converge()
 
@@ -42,9 +43,9 @@ async def test_relays_on_a_line_do_not_wait_for_each_other(legacy):
 @pytest.mark.parametrize("is_legacy", [False, True])
 @simulated
 async def test_each_record_arrives_once_while_the_link_comes_and_goes(is_legacy):
-    federation = mesh("abc", {"c": "b"})
+    federation = await mesh("abc", {"c": "b"})
     federation["b"].is_legacy = is_legacy
-    federation.start()
+    await federation.start()
     for change in (federation.cut, federation.heal, federation.cut):
         change("a", "c")
         for _ in range(20):
@@ -56,10 +57,10 @@ async def test_each_record_arrives_once_while_the_link_comes_and_goes(is_legacy)
 
 @simulated
 async def test_only_the_named_relays_forward():
-    federation = mesh("abcd", {"c": "d", "d": "c"})
+    federation = await mesh("abcd", {"c": "d", "d": "c"})
     federation.cut("a", "c")
     federation.cut("a", "d")
-    federation.start()
+    await federation.start()
     await federation.write("a", 4)
     await federation.sleep(15)
 
@@ -68,10 +69,10 @@ async def test_only_the_named_relays_forward():
 
 @simulated
 async def test_the_peer_s_kafka_takes_over_from_a_relay():
-    federation = mesh("abc", {"c": "b"})
+    federation = await mesh("abc", {"c": "b"})
     federation["c"].reads_kafka_of = ("a",)
     federation.cut("a", "c")
-    federation.start()
+    await federation.start()
     for route in ("forwarded", "kafka"):
         await federation.write("a", 4)
         await federation.sleep(2.8)
@@ -81,13 +82,13 @@ async def test_the_peer_s_kafka_takes_over_from_a_relay():
 
 @simulated
 async def test_the_fallback_stops_when_the_source_stops_replicating():
-    federation = pair_with_fallback()
-    federation.start()
+    federation = await pair_with_fallback()
+    await federation.start()
     shared = await federation.write("a", 4)
     await federation.converge()
     federation.kill("a")
-    federation["a"].configure(is_replicated=False)
-    federation.start("a")
+    federation["a"].configure(state={"replicated": False})
+    await federation.start("a")
     await federation.sleep(1)
     await federation.write("a", 4)
     await federation.sleep(15)
@@ -98,9 +99,9 @@ async def test_the_fallback_stops_when_the_source_stops_replicating():
 
 @simulated
 async def test_the_fallback_applies_the_source_s_residency():
-    federation = pair_with_fallback()
-    federation["a"].configure(residency=Residency(key_spaces={"patients": ()}))
-    federation.start()
+    federation = await pair_with_fallback()
+    federation["a"].configure(residency={"key_spaces": {"patients": ()}})
+    await federation.start()
     await federation.write("a", 4, "patients")
     public = await federation.write("a", 4)
     await federation.sleep(5)
@@ -110,8 +111,8 @@ async def test_the_fallback_applies_the_source_s_residency():
 
 @simulated
 async def test_deleted_records_stop_only_their_partition_of_the_fallback():
-    federation = pair_with_fallback()
-    federation.start()
+    federation = await pair_with_fallback()
+    await federation.start()
     await federation.write("a", 10)
     await federation.sleep(1)
     federation["a"].cluster.truncate(topics.STATE, 1, 2)
@@ -119,5 +120,5 @@ async def test_deleted_records_stop_only_their_partition_of_the_fallback():
 
     source, target = federation["a"].node, federation["b"].node
     assert federation["b"].entities() == source.manager.view.store.partitions[0].entities.keys()
-    assert target.fallbacks[0].status.state == "copying"
-    assert "dwcp.state/1" in target.fallbacks[0].status.error
+    assert target.status()["fallbacks"]["a"]["state"] == "copying"
+    assert "dwcp.state/1" in target.status()["fallbacks"]["a"]["error"]

@@ -22,8 +22,9 @@ from streams.service_logs.reader import Entry, LogReader
 from tests.harness.acls import APPLICATIONS, acls, stored
 from tests.harness.releases import FIFTH, FOURTH, SIXTH
 from tests.harness.simulated.lost_region import Loss
-from tests.harness.simulated.merged import Region, add
+from tests.harness.simulated.merged import add, new_region
 from tests.harness.simulated.planned_move import abort, cut_over
+from tests.harness.simulated.topology import simulated
 from tests.harness.stepped_sites import Site, sync
 from tests.harness.upgrade.recorded import load_cluster
 from tests.harness.waiting import pause_s
@@ -63,8 +64,9 @@ async def test_its_fence_can_be_removed(upgraded):
     assert await stored(upgraded.east) == acls(*APPLICATIONS)
 
 
+@simulated
 async def test_its_state_is_restored_and_merged_versions_keep_rising():
-    region = Region()
+    region = await new_region()
     await load_cluster(region.cluster, FOURTH, "state")
     for partition, bounds in enumerate(region.cluster.offsets(topics.STATE)):
         last = region.cluster.read(topics.STATE, partition, *bounds).records[-1].offset
@@ -78,12 +80,11 @@ async def test_its_state_is_restored_and_merged_versions_keep_rising():
         "e": ("vm", {"owner": ["ann"], "tags": ["b"], "n": 1_112}),
         "vm": ("vm", {"power": "on", "disks": [1, 2]}),
     }
-    region.node.kill()
-    await pause_s(1)
 
 
+@simulated
 async def test_its_keys_erasures_and_service_logs_are_read():
-    cluster = Region().cluster
+    cluster = (await new_region()).cluster
     await load_cluster(cluster, FOURTH, "state")
 
     async with Encryption(MemoryLog(cluster), lambda: [Key("master", bytes(32))], []) as keys:

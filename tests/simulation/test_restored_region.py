@@ -11,21 +11,19 @@ from connectors.producer import ProducerSettings, StateProducer
 from schemas.errors import ConfigError
 from schemas.log_trouble import LogStoppedError
 from streams import topics
-from streams.federation.peers import EVICTED, Peer, Peers
-from streams.security.residency import Residency
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.salvage import salvage
 from tests.harness.partitions import DrivenManager
-from tests.harness.simulated.topology import Federation, simulated
+from tests.harness.simulated.topology import federate, simulated
 from tests.harness.statuses import health
 
 REMEDY = "dwcp topics salvage"
 
 
 async def started(edges, **settings):
-    federation = Federation(edges, partition_count=1)
+    federation = await federate(edges, partition_count=1)
     federation["a"].configure(**settings)
-    federation.start()
+    await federation.start()
     await federation.sleep(2)
     return federation
 
@@ -59,7 +57,7 @@ async def forked(federation, new_count=7):
     region = federation["a"]
     await add(region, 5)
     await federation.sleep(1)
-    await region.node.manager.snapshot_all()
+    await region.node.snapshot()
     backup = back_up(region)
     await add(region, 30)
     await federation.sleep(1)
@@ -73,15 +71,15 @@ async def forked(federation, new_count=7):
 
 async def restart(federation, name, *, has_snapshot=True):
     if has_snapshot:
-        await federation[name].node.manager.snapshot_all()
+        await federation[name].node.snapshot()
     federation.kill(name)
-    federation.start(name)
+    await federation.start(name)
     await federation.sleep(1)
 
 
-def evict(federation, name, *peers):
+async def evict(federation, name, *peers):
     for peer in peers:
-        federation[peer].peers.known[name] = Peer(state=EVICTED)
+        await federation[peer].change_peer("evict", name)
 
 
 def logs(federation, *names):
@@ -101,12 +99,12 @@ async def test_the_region_is_stopped_and_its_peer_takes_nothing(new_count, peer)
     await forked(pair, new_count)
     if peer != "runs":
         await restart(pair, "b", has_snapshot=peer == "restarts")
-    pair.start("a")
+    await pair.start("a")
     await pair.sleep(40)
 
     assert shown(pair["b"]) == {"n": 35}
     assert_alarm(pair["b"])
-    assert REMEDY in pair["a"].node.losses[0]
+    assert REMEDY in pair["a"].node.status()["ownership"]["troubles"]["0"]["message"]
     with pytest.raises(LogStoppedError, match=REMEDY):
         await DrivenManager("a", 1, *logs(pair, "a")).recover_all()
 
@@ -115,10 +113,10 @@ async def test_the_region_is_stopped_and_its_peer_takes_nothing(new_count, peer)
 async def test_a_peer_remembers_after_its_copies_have_expired():
     pair = await started(["ab"])
     await forked(pair, 100)
-    await pair["b"].node.manager.snapshot_all()
+    await pair["b"].node.snapshot()
     pair["b"].cluster.truncate(topics.REPLICA, 0, 10_000)
     await restart(pair, "b")
-    pair.start("a")
+    await pair.start("a")
     await pair.sleep(10)
 
     assert shown(pair["b"]) == {"n": 35}
@@ -145,9 +143,9 @@ async def test_a_restore_under_an_open_link_is_noticed():
 @pytest.mark.parametrize("is_reading", [False, True])
 @simulated
 async def test_a_peer_that_reads_its_kafka_takes_nothing(new_count, is_reading):
-    pair = Federation(["ab"], partition_count=1)
+    pair = await federate(["ab"], partition_count=1)
     pair["b"].reads_kafka_of = ("a",)
-    pair.start()
+    await pair.start()
     await pair.sleep(2)
     backup = back_up(pair["a"])
     await add(pair["a"], 30)
@@ -159,19 +157,19 @@ async def test_a_peer_that_reads_its_kafka_takes_nothing(new_count, is_reading):
     await pair.sleep(30)
 
     assert shown(pair["b"]) == {"n": 30}
-    assert REMEDY in pair["b"].node.fallbacks[0].status.error
+    assert REMEDY in pair["b"].node.status()["fallbacks"]["a"]["error"]
 
 
-async def split_histories(new_count):
-    """Region b has the old history, and c, which was cut off since the backup, the new one."""
+async def split_histories(new_count, old="b", new="c"):
+    """One peer has the old history. The other was cut off since the backup, and has the new one."""
     ring = await started(["ab", "ac", "bc"])
-    ring.kill("c")
+    ring.kill(new)
     await forked(ring, new_count)
-    ring.cut("a", "b")
-    ring.cut("b", "c")
-    ring.start("a", "c")
+    ring.cut("a", old)
+    ring.cut(old, new)
+    await ring.start("a", new)
     await ring.sleep(3)
-    ring.heal("b", "c")
+    ring.heal(old, new)
     await ring.sleep(45)
     return ring
 
@@ -186,6 +184,16 @@ async def test_a_neighbour_does_not_forward_the_other_history(new_count):
 
 
 @simulated
+async def test_the_peer_with_the_new_history_does_not_repair_the_old_one():
+    """Time marks take it past the old end, where the vectors are equal. The first by name asks."""
+    ring = await split_histories(7, old="c", new="b")
+
+    assert ring["b"].node.status()["contradictions"]
+    assert (shown(ring["c"]), shown(ring["b"])) == ({"n": 35}, {"n": 12})
+    assert_alarm(ring["c"])
+
+
+@simulated
 async def test_a_dry_run_shows_who_has_taken_the_new_history():
     ring = await split_histories(100)
     (old,) = await salvage(*logs(ring, "a", "b"), is_dry_run=True)
@@ -194,8 +202,8 @@ async def test_a_dry_run_shows_who_has_taken_the_new_history():
     assert new.from_offset is None or new.from_offset > old.from_offset
 
     ring.kill("c")
-    evict(ring, "a", "b")
-    evict(ring, "c", "b")
+    await evict(ring, "a", "b")
+    await evict(ring, "c", "b")
     await ring.sleep(1)
     await salvage(*logs(ring, "a", "b"))
     await ring.sleep(1)
@@ -205,9 +213,9 @@ async def test_a_dry_run_shows_who_has_taken_the_new_history():
 @pytest.mark.parametrize("merge_rules", [1, 2])
 @simulated
 async def test_the_remedy_keeps_the_writes_of_both_histories_once(merge_rules):
-    line = Federation(["ab", "bc", "bd"], partition_count=1)
+    line = await federate(["ab", "bc", "bd"], partition_count=1)
     a, b = line["a"], line["b"]
-    line.start("a", "b", "c")
+    await line.start("a", "b", "c")
     await line.sleep(2)
     for name in "abc" if merge_rules == 2 else "":
         await line[name].node.manager.get(0).switch_rules()
@@ -220,16 +228,16 @@ async def test_the_remedy_keeps_the_writes_of_both_histories_once(merge_rules):
         await write(a, {"insert": {"/tags": ["new", "brief"]}})
         await write(a, {"patch": {"/owner": "a", "/os": "x"}})
         await (await producer.write_fields("vm/1", {"discard": {"/tags": ["gone", "brief"]}}))
-    line.start("a")
+    await line.start("a")
     await line.sleep(5)
     await write(b, {"patch": {"/owner": "b"}})
     with pytest.raises(ConfigError, match="dwcp federation evict a"):
         await salvage(*logs(line, "a", "b"))
 
-    evict(line, "a", "b")
+    await evict(line, "a", "b")
     await line.sleep(1)
     (first,), (second,) = [await salvage(*logs(line, "a", "b")) for _ in range(2)]
-    line.start("d")  # its successor
+    await line.start("d")  # its successor
     await line.sleep(20)
 
     assert (first.is_forked, first.saved, first.unsaved, second.saved) == (True, 11, {}, 0)
@@ -240,10 +248,10 @@ async def test_the_remedy_keeps_the_writes_of_both_histories_once(merge_rules):
 
 @simulated
 async def test_the_remedy_names_what_it_cannot_save():
-    pair = await started(["ab"], residency=Residency(key_spaces={"home": ()}))
+    pair = await started(["ab"], residency={"key_spaces": {"home": ()}})
     await forked(pair, 1)
     await write(pair["a"], {"entity": "home/1", "document": {}}, {"add": {"/n": 1}, "__faust": {}})
-    evict(pair, "a", "b")
+    await evict(pair, "a", "b")
     await pair.sleep(1)
 
     (result,) = await salvage(*logs(pair, "a", "b"))
@@ -252,8 +260,8 @@ async def test_the_remedy_names_what_it_cannot_save():
     assert "not converted yet" in unconverted
     assert not any(b"home/1" in record.value for record in pair["b"].records(topics.STATE))
 
-    pair["a"].peers = Peers("a", {})
-    pair.start("a")
+    pair["a"].peers = []
+    await pair.start("a")
     await pair.sleep(1)
     (result,) = await salvage(*logs(pair, "a", "b"))
     await pair.sleep(1)
@@ -263,7 +271,7 @@ async def test_the_remedy_names_what_it_cannot_save():
 @pytest.mark.parametrize("last", ["marker", "withheld", "converted", "expired", "transferred"])
 @simulated
 async def test_an_intact_log_raises_no_alarm(last):
-    residency = Residency(key_spaces={"home": ()} if last == "withheld" else {})
+    residency = {"key_spaces": {"home": ()} if last == "withheld" else {}}
     line = await started(["ab", "bc"], residency=residency)
     a = line["a"]
     a.node.manager.is_leaving = True  # no marks, so that this record stays the last
@@ -279,12 +287,12 @@ async def test_an_intact_log_raises_no_alarm(last):
     if last == "transferred":
         await line.write("a", 2)
         await line.sleep(1)
-    await a.node.manager.snapshot_all()
+    await a.node.snapshot()
     if last in ("expired", "transferred"):
         a.cluster.truncate(topics.STATE, 0, 10_000)
     line.kill("a")
     await line.sleep(10)
-    line.start("a", "b")
+    await line.start("a", "b")
     await line.sleep(10)
     for name in "bc":
         await restart(line, name)
@@ -299,16 +307,16 @@ async def test_an_intact_log_raises_no_alarm(last):
 async def test_peers_go_on_once_an_operator_has_accepted_the_log():
     pair = await started(["ab"])
     await forked(pair, 100)
-    pair.start("a")
+    await pair.start("a")
     await pair.sleep(5)
     (found,) = await salvage(*logs(pair, "a", "b"), is_dry_run=True)
-    await pair["b"].node.manager.snapshot_all()
+    await pair["b"].node.snapshot()
     pair.kill("a")
     pair.kill("b")
 
     await accept(*logs(pair, "b"), "b", 0, {"a": found.from_offset})
     await accept(*logs(pair, "a"), "a", 0, {})
-    pair.start()
+    await pair.start()
     written = await pair.write("a")
     await pair.sleep(4)
 

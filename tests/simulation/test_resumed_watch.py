@@ -8,7 +8,7 @@ from schemas.errors import InvalidChangeError
 from streams.topics import MERGED, merged_spec
 from streams.web.state.positions import Cursor, Position, PositionExpiredError, hash_of
 from tests.harness.events import delete, put
-from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, Region, add
+from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, add, new_region
 from tests.harness.simulated.merged_watch import changes, lines_of, until_caught_up, watched
 from tests.harness.simulated.topology import simulated
 from tests.harness.waiting import pause_s
@@ -18,7 +18,7 @@ KEPT_S = 300
 
 
 async def filled_region():
-    region = Region()
+    region = await new_region()
     await region.restart()
     region.write(*(put(name) for name in NAMES))
     await pause_s(1)
@@ -63,8 +63,8 @@ async def test_a_watch_has_not_caught_up_with_a_topic_that_is_not_filled():
     region = await filled_region()
     region.node.kill()
     region.cluster.recreate(MERGED)
+    region.replace_node().is_awake.clear()
     watching = asyncio.ensure_future(watched(region, "start"))
-    region.start().is_awake.clear()
     await pause_s(40)
     assert not watching.done()
 

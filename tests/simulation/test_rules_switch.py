@@ -1,5 +1,7 @@
 """Regions switch to merge rules 2 when all their state nodes ask for it, and not before."""
 
+import asyncio
+
 import pytest
 
 from connectors.log import NewRecord
@@ -9,17 +11,16 @@ from schemas.errors import ConfigError
 from schemas.field_writes import set_field
 from schemas.registry import decode_event
 from streams import topics
-from streams.federation.peers import Peers
 from streams.ownership.assignment import MIRROR
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import skip_record
 from streams.state.gossip.agreement import agreed_rules, awaited_nodes, awaited_regions
 from streams.state.gossip.directory import RegionEntry
 from streams.state.gossip.origins import Standing
-from streams.state.gossip.rules_switch import FIRST_SESSION_S, RulesSwitch
+from streams.state.gossip.rules_switch import FIRST_SESSION_S
 from tests.harness.events import event, patch, put
-from tests.harness.simulated.switches import OLD, assigned, member, start, waits
-from tests.harness.simulated.topology import Federation, simulated
+from tests.harness.simulated.switches import OLD, assigned, launch, member, start, waits
+from tests.harness.simulated.topology import federate, simulated
 
 
 async def write_array(log):
@@ -57,17 +58,17 @@ def test_only_an_evicted_region_is_not_waited_for(standing, entries):
 
 @simulated
 async def test_all_wait_for_a_distant_region_and_then_switch():
-    federation = Federation(["ab", "bc"])
-    switches = start(federation, a=2, b=2)
+    federation = await federate(["ab", "bc"])
+    switches = await start(federation, a=2, b=2)
     await federation.sleep(2 * FIRST_SESSION_S)
     assert "region c has not announced its rules" in waits(switches["a"])
-    switches |= start(federation, c=1)
+    switches |= await start(federation, c=1)
     await federation.sleep(20)
     assert in_force(switches) == {"a": 1, "b": 1, "c": 1}
     assert "region c has a node that has `state.merge_rules: 1`" in waits(switches["a"])
     assert not waits(switches["c"])
 
-    switches |= start(federation, c=2)
+    switches |= await start(federation, c=2)
     await federation.write_everywhere()
     await federation.sleep(20)
     await federation.converge()
@@ -85,12 +86,12 @@ async def test_all_wait_for_a_distant_region_and_then_switch():
 
 @simulated
 async def test_a_region_without_peers_switches_and_does_not_switch_back():
-    federation = Federation(["ab"])
-    federation["a"].peers = Peers("a", {})
-    switches = start(federation, a=2)
+    federation = await federate(["ab"])
+    federation["a"].peers = []
+    switches = await start(federation, a=2)
     await federation.sleep(1)
     assert in_force(switches) == {"a": 2}
-    switches = start(federation, a=1)
+    switches = await start(federation, a=1)
     await federation.sleep(1)
     assert in_force(switches) == {"a": 2}
     assert "does not switch back" in switches["a"].to_json()["notes"][0]
@@ -98,13 +99,13 @@ async def test_a_region_without_peers_switches_and_does_not_switch_back():
 
 @simulated
 async def test_an_entry_from_before_a_rollback_does_not_count():
-    federation = Federation(["ab"])
-    start(federation, a=1, b=2)
+    federation = await federate(["ab"])
+    await start(federation, a=1, b=2)
     await federation.sleep(5)
     federation.kill("b")
-    switches = start(federation, a=2)
+    switches = await start(federation, a=2)
     await federation.sleep(2)
-    start(federation, b=OLD)
+    await start(federation, b=OLD)
     await federation.sleep(2 * FIRST_SESSION_S)
     assert federation["a"].node.exchange.directory.entries["b"].merge_rules == 2
     assert in_force(switches) == {"a": 1}
@@ -113,19 +114,28 @@ async def test_an_entry_from_before_a_rollback_does_not_count():
 
 @simulated
 async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_old_node():
-    federation = Federation(["ab"])
-    start(federation, a=1, b=2)
+    federation = await federate(["ab"])
+    await start(federation, a=1, b=2)
     await federation.sleep(5)
     federation.kill("b")
-    federation.start("b")
+    node = launch(federation["b"], 2)
+    may_join = asyncio.Event()
+
+    async def delay_joining(call):
+        if call.name == "group.join":
+            await may_join.wait()
+
+    node.on_call = delay_joining
     await federation.sleep(10)
-    entries = federation["a"].node.exchange.directory.entries
+    entries, exchange = federation["a"].node.exchange.directory.entries, node.exchange
     assert entries["b"].merge_rules == 2
-    switch = RulesSwitch(exchange := federation["b"].node.exchange, 2)
-    switch.assign(assigned(member("new", 2), member("old", OLD)))
+    may_join.set()
+    old = launch(federation["b"], OLD)
+    await federation["b"].settled()
     await federation.sleep(2)
     assert entries["b"].merge_rules == 0
-    switch.assign(assigned(member("new", 2)))
+    await old.stop()
+    await federation["b"].settled()
     await federation.sleep(2)
     exchange.directory.announce("b", RegionEntry(neighbours=("a",)), 0)  # as an old node writes it
     await federation.sleep(2)
@@ -134,14 +144,14 @@ async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_old_node():
 
 async def switched_pair_and(setting):
     """Let c join a and b after they have switched."""
-    federation = Federation(["ab", "bc"])
-    peers, federation["b"].peers = federation["b"].peers, Peers("b", {"a": ()})
-    switches = start(federation, a=2, b=2)
+    federation = await federate(["ab", "bc"])
+    peers, federation["b"].peers = federation["b"].peers, ["a"]
+    switches = await start(federation, a=2, b=2)
     await federation.sleep(5)
     assert in_force(switches) == {"a": 2, "b": 2}
     await federation.write_everywhere()
     federation["b"].peers = peers
-    return federation, switches | start(federation, b=2, c=setting)
+    return federation, switches | await start(federation, b=2, c=setting)
 
 
 @simulated
@@ -156,8 +166,8 @@ async def test_a_region_that_joins_with_rules_1_converges_and_is_named():
 
 @simulated
 async def test_neither_the_switch_nor_an_amendment_can_be_skipped():
-    federation = Federation(["ab"], partition_count=1)
-    start(federation, a=2, b=2)
+    federation = await federate(["ab"], partition_count=1)
+    await start(federation, a=2, b=2)
     await federation.sleep(5)
     log = MemoryLog(federation["a"].cluster)
     await write_array(log)
@@ -172,31 +182,33 @@ async def test_neither_the_switch_nor_an_amendment_can_be_skipped():
 
 @simulated
 async def test_a_partition_that_is_recovered_later_is_switched_too():
-    federation = Federation(["ab"])
-    federation["a"].peers, federation["a"].shares = Peers("a", {}), [(0,)]
-    switches = start(federation, a=2)
+    federation = await federate(["ab"])
+    federation["a"].peers = []
+    federation["a"].share([0])
+    switches = await start(federation, a=2)
     await federation.sleep(2)
-    await (manager := federation["a"].node.manager).recover(1)
+    federation["a"].share([0, 1])
+    manager = federation["a"].node.manager
+    await manager.view.progress.until(lambda: 1 in manager.active, 5)
     assert switches["a"].to_json()["unswitched"] == [1]
     await federation.sleep(2)
-    await manager.get(1).catch_up()
     assert in_force(switches) == {"a": 2}
 
 
 @simulated
 async def test_a_log_that_was_replaced_is_switched_again():
-    federation = Federation(["ab"], partition_count=1)
+    federation = await federate(["ab"], partition_count=1)
     region = federation["a"]
-    region.peers, log = Peers("a", {}), MemoryLog(region.cluster)
-    start(federation, a=2)
+    region.peers, log = [], MemoryLog(region.cluster)
+    await start(federation, a=2)
     await federation.sleep(20)
-    await region.node.manager.snapshot_all()
+    await region.node.snapshot()
     federation.kill("a")
     region.cluster.delete(topics.STATE)
     specs = topics.topic_specs(topics.TopicSettings(1))
     region.cluster.create(next(spec for spec in specs if spec.name == topics.STATE))
     await accept(log, "a", 0, {}, has_peers=False)
-    switches = start(federation, a=2)
+    switches = await start(federation, a=2)
     await federation.sleep(2)
     assert in_force(switches) == {"a": 2}
     await write_array(log)
@@ -208,14 +220,14 @@ async def test_a_log_that_was_replaced_is_switched_again():
 @simulated
 async def test_an_old_release_gets_nothing_from_a_switch_on_until_its_upgrade(is_legacy):
     """It gets b's log by link, a's forwarded or polled, and d's, which has not switched."""
-    federation = Federation(["ab", "bc", "cd"], partition_count=1)
+    federation = await federate(["ab", "bc", "cd"], partition_count=1)
     peers = federation["b"].peers
-    federation["b"].peers = Peers("b", {"a": ()})
-    start(federation, a=2, b=2)
+    federation["b"].peers = ["a"]
+    await start(federation, a=2, b=2)
     await federation.sleep(2)
     federation["b"].peers = peers
     federation["c"].is_legacy = is_legacy
-    start(federation, b=2, c=OLD, d=OLD)
+    await start(federation, b=2, c=OLD, d=OLD)
     await federation.write_everywhere()
     await federation.sleep(5)
     assert {entity[3] for entity in federation["c"].entities()} == {"c", "d"}
@@ -223,5 +235,5 @@ async def test_an_old_release_gets_nothing_from_a_switch_on_until_its_upgrade(is
     assert federation["a"].entities() == federation.written
 
     federation["c"].is_legacy = False
-    start(federation, c=2, d=2)
+    await start(federation, c=2, d=2)
     await federation.converge(within_s=30)

@@ -20,7 +20,7 @@ from streams.topics import MERGED
 from streams.web.state.live import feed, watch
 from streams.web.state.positions import PositionExpiredError
 from tests.harness.memory_region import cancel
-from tests.harness.simulated.merged import PARTITIONS, Region
+from tests.harness.simulated.merged import PARTITIONS, new_region
 from tests.harness.simulated.merged_watch import lines_from, watches_of
 from tests.harness.simulated.topology import simulated
 from tests.harness.waiting import pause_s
@@ -39,7 +39,7 @@ class Fleet:
         monkeypatch.setattr(watch, "WRITE_BYTES", 1_000)
 
     async def start(self):
-        region = Region()
+        region = await new_region()
         await region.restart()
         await pause_s(1)
         region.node.kill()

@@ -1,14 +1,15 @@
 """Health says what holds state back, and is well again once nothing does."""
 
+import asyncio
+
 import pytest
 
 from dwcp.node.links import obstacle
 from streams import topics
-from streams.federation.peers import LEFT, Peer, Peers
+from streams.federation.peers import Peer, Peers
 from streams.state.gossip.status import directory_json
-from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.web.metrics import _open_transactions
-from tests.harness.simulated.topology import Federation, converged, simulated
+from tests.harness.simulated.topology import converged, federate, simulated
 from tests.harness.statuses import health
 
 PARTITION = (topics.STATE, 1)
@@ -16,9 +17,7 @@ PARTITION = (topics.STATE, 1)
 
 async def monitored():
     federation = await converged(["ab"])
-    node = federation["a"].node
-    monitor = TransactionMonitor("a", node.log, lambda: node.manager.active)
-    node.spawn(monitor.run())
+    monitor = federation["a"].node.module("state").transactions
     return federation, federation["a"].cluster, monitor
 
 
@@ -97,7 +96,7 @@ async def test_a_check_that_fails_or_hangs_is_not_shown_as_fine():
     await federation.sleep(3)
     assert state_health(monitor) is None
 
-    log.partition_offsets = lambda _: federation.loop.create_future()
+    log.partition_offsets = lambda _: asyncio.Future()
     await federation.sleep(13)
     assert state_health(monitor)[1].endswith("(Kafka does not answer): 0, 1")
 
@@ -123,9 +122,10 @@ async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
 
 @simulated
 async def test_a_release_that_writes_no_marks_may_be_silent():
-    pair = Federation(["ab"])
+    pair = await federate(["ab"])
     pair["a"].is_legacy = True
-    pair.start()
+    await pair.start()
+    await pair["a"].settled()
     pair["a"].node.manager.is_leaving = True
     await pair.sleep(30)
 
@@ -135,15 +135,15 @@ async def test_a_release_that_writes_no_marks_may_be_silent():
 @simulated
 async def test_a_distant_region_that_rejoins_is_reached_by_gossip_again():
     line = await converged(["ab", "bc"])
-    peers = line["a"].peers
-    peers.learn("c", Peer(state=LEFT).to_json())
+    peers = line["a"].node.exchange.peers
+    await line["a"].change_peer("leave", "c")
     await line.sleep(2)
     await line.write("c", 4)
     await line.sleep(2)
     assert line["a"].entities() != line.written
 
     for _ in range(2):  # a caller may repeat it
-        peers.learn("c", peers.joined("c", [], ["b", "c"]).to_json())
+        await line["a"].change_peer("join", "c", addresses=[])
         await line.converge()
         await line.sleep(2)
         assert sorted(peers.known) == ["b"]
@@ -154,9 +154,9 @@ async def test_a_distant_region_that_rejoins_is_reached_by_gossip_again():
 
 @simulated
 async def test_a_node_without_partitions_also_sees_the_route_to_a_distant_region():
-    line = Federation(["ab", "bc"])
-    line["a"].shares = [(0, 1), ()]
-    line.start()
+    line = await federate(["ab", "bc"])
+    line["a"].share([0, 1], [])
+    await line.start()
     await line.sleep(5)
 
     for node in line["a"].nodes:

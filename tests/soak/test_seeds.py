@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.harness import virtual_time
 from tests.harness.simulated import consensus, federation, flows, topology
 
 
@@ -22,4 +23,4 @@ def test_consensus_is_linearizable_and_answers(seed):
 
 
 def test_twelve_regions_converge_with_links_cut_for_good():
-    topology.simulate(topology.random_schedule(4, 12))
+    virtual_time.run(topology.random_schedule(4, 12))

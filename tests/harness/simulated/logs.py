@@ -2,7 +2,6 @@
 
 import contextlib
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from random import Random
 
 from connectors.log import Appended, NewRecord, RecordRange
@@ -111,42 +110,6 @@ class SlowWriter(MemoryWriter):
         return await self._log.append_at_once(
             topic, partition, records, lambda: self._check([(topic, partition)])
         )
-
-
-class DelayedLog(MemoryLog):
-    """Never fails, but `pause` is awaited before a write, and before any answer."""
-
-    def __init__(self, cluster, pause):
-        super().__init__(cluster)
-        self.pause = pause
-
-    async def append(self, topic, partition, records):
-        return await self.delayed(super().append, topic, partition, records)
-
-    async def end_offsets(self, topic, partitions=None):
-        return await self.delayed(super().end_offsets, topic, partitions)
-
-    async def high_watermarks(self, topic, partitions):
-        return await self.delayed(super().high_watermarks, topic, partitions)
-
-    async def open_writer(self, name, *_spare_names):
-        await self.pause()
-        writer = MemoryWriter(MemoryLog(self._cluster), self._cluster, name)
-        writer.append = partial(self.delayed, writer.append)
-        writer.append_all = partial(self.delayed, writer.append_all)
-        return writer
-
-    async def tail(self, topic, positions, **options):
-        async with contextlib.aclosing(super().tail(topic, positions, **options)) as tail:
-            async for ranges in tail:
-                await self.pause()
-                yield ranges
-
-    async def delayed(self, request, *arguments, **options):
-        await self.pause()
-        answer = await request(*arguments, **options)
-        await self.pause()
-        return answer
 
 
 class ShippedLog(MemoryLog):

@@ -1,29 +1,22 @@
 """One region that publishes `dwcp.merged`, its nodes, and a consumer that reads uncommitted."""
 
 import asyncio
-import contextlib
 import json
-import time
-from random import Random
 
 from connectors.log import NewRecord
-from connectors.memory import MemoryCluster
-from schemas.errors import OutcomeUnknownError
+from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from schemas.partitioning import partition_of
 from schemas.registry import decode_event
 from streams import topics
-from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.merged.topic import MergedTopic
 from tests.harness.events import event, patch
-from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.logs import SlowLog
-from tests.harness.virtual_time import OWNER
+from tests.harness.simulated.nodes.world import LEAN, Timers, World
+from tests.harness.simulated.topology import StateNode, StateRegion, enter
 from tests.harness.waiting import pause_s
 
 REGION = "ams"
 PARTITIONS = range(2)
 SETTINGS = topics.TopicSettings(len(PARTITIONS))
-AGREED = Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC}))
 
 
 class MergedLog(SlowLog):
@@ -63,82 +56,82 @@ class MergedLog(SlowLog):
             await pause_s(1)
 
 
-class Node:
-    """The product's partition manager and publishers; `_fold_all` stands in for Faust.
+class MergedNode(StateNode):
+    """A node that a test can hold up.
 
     Attributes:
-        is_awake: Cleared, its requests to Kafka hang.
+        is_awake: Cleared, its requests about topics hang.
         is_folding: Cleared, its consumer delivers nothing.
+        is_zombie: It does not reach its group, so it never learns that it was expelled.
+        merges: Merge functions without the guard that `state.merges` puts around them.
     """
 
-    def __init__(self, region, assignment, merges):
-        self.region = region
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
         self.is_awake, self.is_folding = asyncio.Event(), asyncio.Event()
         self.is_awake.set()
         self.is_folding.set()
-        self.log = MergedLog(region.cluster, region.dice, self._pause)
-        self.manager = DrivenManager(
-            REGION, len(PARTITIONS), self.log, self._on_moved, region.failures.append, merges=merges
-        )
-        self.merged = MergedTopic(self.manager, region.failures.append)
-        self._assignment = assignment
-        owner = OWNER.set(self)
-        self._task = asyncio.ensure_future(self._run())
-        OWNER.reset(owner)
+        self.is_zombie = False
+        self.merges = {}
+        self.log.pause = self._pause
+        self.on_call = self._keep_from_group
+        asyncio.get_running_loop().call_soon(self._on_built)
 
     @property
-    def status(self):
-        return self.merged.to_json()
+    def merged(self):
+        return self.module("state")._merged
 
-    def kill(self):
-        self.is_awake.clear()
-        asyncio.get_running_loop().cancel_all_of(self)
+    @property
+    def publishing(self):
+        """Its status `merged_topic`."""
+        return self.product and self.merged.to_json()
+
+    async def bury(self):
+        self.is_awake.set()
+        self.is_folding.set()
+        await super().bury()
 
     def documents(self):
         """Return what HTTP would."""
         visible = (entity for entity in self.manager.view.store.entities() if entity.is_visible)
         return {e.entity_id: (e.entity_type, self.manager.view.document(e)) for e in visible}
 
-    def _on_moved(self):
-        self.merged.follow_partitions()
+    def _on_built(self):
+        apply = self.manager.apply
+
+        async def apply_when_folding(*delivery):
+            await self.is_folding.wait()
+            await apply(*delivery)
+
+        self.manager.apply = apply_when_folding
+        self.manager.view.merges = self.merges
 
     async def _pause(self):
         await pause_s(self.region.dice.expovariate(1 / self.region.lag_s))
         await self.is_awake.wait()
 
-    async def _run(self):
-        if self._assignment is not None:
-            await self.merged.start(topics.merged_spec(SETTINGS))
-            self.merged.assign(self._assignment)
-        self.manager.assign(PARTITIONS, self._confirm)
-        await asyncio.gather(*map(self._fold_all, PARTITIONS))
-
-    async def _confirm(self):
-        if self.region.node is not self:
-            raise OutcomeUnknownError("expelled")
-
-    async def _fold_all(self, partition):
-        start = self.region.cluster.offsets(topics.STATE)[partition][1]
-        async with contextlib.aclosing(self.log.tail(topics.STATE, {partition: start})) as tail:
-            async for (part,) in tail:
-                for record in part.records:
-                    await self.is_folding.wait()
-                    await self.manager.apply(topics.STATE, partition, [record])
+    async def _keep_from_group(self, call):
+        if self.is_zombie and call.name.startswith("group."):
+            await pause_s(1)
+            raise LogUnavailableError("the coordinator does not answer")
 
 
-class Region:
-    """Its Kafka, and the node that the group counts on.
+class MergedRegion(StateRegion):
+    """One node holds all partitions.
 
     Attributes:
+        node: The last that was given them.
         seen: By entity, version and document of all that a consumer could ever have read.
     """
 
-    def __init__(self, seed=0):
-        self.dice, self.lag_s = Random(seed), 0.002
-        self.cluster = MemoryCluster(lambda: time.time_ns() // 1_000_000)
-        for spec in topics.topic_specs(SETTINGS):
-            self.cluster.create(spec)
-        self.failures, self.seen, self.node = [], {}, None
+    node_class = MergedNode
+    node = None
+
+    def __init__(self, world, *arguments):
+        super().__init__(world, *arguments)
+        self.dice, self.lag_s = world.dice, 0.002
+        self.make_log = lambda cluster: MergedLog(cluster, self.dice, None)
+        self.seen = {}
         append = self.cluster.append
 
         def watched(topic, partition, record, **options):
@@ -149,15 +142,28 @@ class Region:
 
         self.cluster.append = watched
 
-    def start(self, assignment=AGREED, merges=None):
-        """Start a node, without stopping the last one; without an assignment, the topic is off."""
-        self.node = Node(self, assignment, merges or {})
+    def replace_node(self, *, is_on=True, merges=None):
+        """Start a node; the last one goes on as a zombie, unless it was killed."""
+        self.expel_node()
+        self.node = self.launch(state={"merged_topic": is_on})
+        self.node.merges = merges or {}
+        self.group.place({self.node.name: PARTITIONS})
         return self.node
 
-    async def restart(self, *arguments, **options):
+    def expel_node(self):
+        if self.node is not None:
+            self.node.is_zombie = True
+            self.group.expel(self.node)
+
+    async def add_dissenter(self):
+        """Start a node that has the topic off, and gets no partition."""
+        self.group.place({self.node and self.node.name: PARTITIONS})
+        return await self.launch().ready()
+
+    async def restart(self, **options):
         if self.node is not None:
             self.node.kill()
-        self.start(*arguments, **options)
+        self.replace_node(**options)
         await pause_s(3)
 
     def write(self, *changes):
@@ -179,17 +185,38 @@ class Region:
 
     def check(self):
         """Assert that both kinds of consumer have what HTTP has, and that no version fell."""
-        assert not self.failures
+        self.world.check()
         assert self.table() == self.node.documents()
         assert self.table(is_committed=False) == self.node.documents()
-        assert self.node.status["troubles"] == []
-        assert self.node.status["publishing"] == [*PARTITIONS]
+        assert self.node.publishing["troubles"] == []
+        assert self.node.publishing["publishing"] == [*PARTITIONS]
         for entity, records in self.seen.items():
             versions = [version for version, _ in records]
             assert versions == sorted(set(versions)), entity
 
     def counts(self, entity):
         return [document.get("n", 0) for _, document in self.seen[entity] if document is not None]
+
+
+class MergedWorld(World):
+    """The watches that a test leaves open end with it."""
+
+    region_class = MergedRegion
+    partition_count = len(PARTITIONS)
+
+    def __init__(self):
+        state = {"partition_count": self.partition_count}
+        super().__init__([REGION], settings=LEAN | {"state": state}, rare=Timers.ALL)
+
+    async def _end(self):
+        await super()._end()
+        for task in asyncio.all_tasks() - {asyncio.current_task()}:
+            task.cancel()
+
+
+async def new_region():
+    """Return a region without nodes, for a test that is `topology.simulated`."""
+    return (await enter(MergedWorld()))[REGION]
 
 
 def add(entity, amount=1):

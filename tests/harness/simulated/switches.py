@@ -1,8 +1,10 @@
 """Gives the regions of a simulated `Federation` their `state.merge_rules`."""
 
+from connectors.log import NewRecord
+from schemas.state_records import MARK
+from streams import topics
 from streams.ownership import assignment
 from streams.ownership.assignment import CAPABILITIES, MERGE_RULES, NEW_LOGS, ROLES, Member
-from streams.state.gossip.rules_switch import RulesSwitch
 from transport.messages import RULES_SWITCH
 
 OLD = 0
@@ -21,20 +23,24 @@ def assigned(*members):
     return assignment.decode_assignment(data, ())
 
 
-def start(federation, **settings):
-    """Start regions, each with its `state.merge_rules`, and return their switches."""
-    switches = {}
+def launch(region, setting):
+    """Start one more node. With `None` its file lacks the setting; `OLD` is an earlier release."""
+    node = region.launch(state={"merge_rules": setting} if setting else {})
+    if setting == OLD:
+        node.lacking |= {RULES_SWITCH, NEW_LOGS, *MERGE_RULES.values()}
+    return node
+
+
+async def start(federation, **settings):
+    """Restart regions whose logs are not new, and return their switches."""
     for name, setting in settings.items():
-        federation.kill(name)
-        federation.start(name)
-        node = federation[name].node
-        if setting == OLD:
-            node.lacking = {RULES_SWITCH}
-            continue
-        switches[name] = switch = RulesSwitch(node.exchange, setting)
-        switch.assign(assigned(member(node.host, setting or 1)))
-        node.spawn(switch.run())
-    return switches
+        region = federation[name]
+        region.kill()
+        if not region.slots:
+            region.cluster.append(topics.STATE, 0, NewRecord(None, MARK))
+        launch(region, setting)
+    await federation.sleep(0)
+    return {name: federation[name].node.switch for name in settings}
 
 
 def waits(switch):

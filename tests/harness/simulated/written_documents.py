@@ -5,11 +5,10 @@ import copy
 from unittest.mock import patch
 
 from streams import topics
-from streams.security.residency import Residency
 from tests.harness.events import batch
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.sequential_writes import Via
-from tests.harness.simulated.serving import serving
+from tests.harness.simulated.serving import ServingFederation
 
 PAIR = ["ab"]
 LINE = ["ab", "bc"]
@@ -25,8 +24,8 @@ AMENDED = (
 
 
 async def behind_a_forwarder(seed):
-    async with serving(LINE, seed, partition_count=2) as federation:
-        federation[federation.dice.choice("abc")].shares = [(0,), (1,)]
+    async with ServingFederation(LINE, seed, partition_count=2) as federation:
+        federation[federation.dice.choice("abc")].share([0], [1])
         async with federation.judged("abc") as load:
             load.start_writing(map(load.add_writer, "abca"))
             await federation.sleep(3)
@@ -34,7 +33,7 @@ async def behind_a_forwarder(seed):
 
 async def kills_and_cuts(seed):
     edges = (LINE, MESH)[seed % 2]
-    async with serving(edges, seed) as federation, federation.judged("abc") as load:
+    async with ServingFederation(edges, seed) as federation, federation.judged("abc") as load:
         load.start_writing(map(load.add_writer, "abca"))
         for _ in range(2):
             await federation.sleep(1)
@@ -46,7 +45,7 @@ async def kills_and_cuts(seed):
 
 async def hot_entity(seed):
     """Changes come faster than a transaction ends, so an amendment is always due."""
-    async with serving(LINE, seed) as federation, federation.judged("abc") as load:
+    async with ServingFederation(LINE, seed) as federation, federation.judged("abc") as load:
         federation.lag_s = 0.015
         writer = load.add_writer("a")
         await writer.produce([{"document": VM}])
@@ -60,7 +59,7 @@ async def hot_entity(seed):
 
 async def kafka_fallback(seed):
     """No link joins `a` and `b` at first; `b` forwards to `c` what it reads from Kafka."""
-    async with serving(LINE, seed) as federation:
+    async with ServingFederation(LINE, seed) as federation:
         federation["a"].reads_kafka_of = ("b",)
         federation["b"].reads_kafka_of = ("a",)
         federation.cut("a", "b")
@@ -72,7 +71,7 @@ async def kafka_fallback(seed):
             await federation.sleep(1)
             await _restart(federation, federation.dice.choice("aab"))
             await load.settle(30)
-            assert federation["b"].node.fallbacks[0].status.state == "copying"
+            assert federation["b"].node.status()["fallbacks"]["a"]["state"] == "copying"
             load.start_writing(writer for writer in load.writers if not writer.is_in_doubt)
             federation.heal("a", "b")
             await federation.sleep(2)
@@ -84,7 +83,7 @@ async def backlog(seed):
 
     The backlog is more than a sender keeps in memory.
     """
-    async with serving(LINE, seed) as federation:
+    async with ServingFederation(LINE, seed) as federation:
         federation["b"].reads_kafka_of = ("a",) if seed % 2 else ()
         async with federation.judged("abc") as load:
             writers = await _written_vms(load)
@@ -92,14 +91,14 @@ async def backlog(seed):
             for writer in writers * 20:
                 await writer.write(Via.KAFKA)
                 await federation.sleep(0.1 if seed % 2 else 0.01)  # a fallback needs time
-            federation.start("a")
+            await federation.start("a")
             await federation.sleep(federation.dice.uniform(0, 40 * federation.lag_s))
             federation.kill("a")
-            federation.start("a")
+            await federation.start("a")
 
 
 async def open_transactions(seed):
-    async with serving(PAIR, seed) as federation, federation.judged("ab") as load:
+    async with ServingFederation(PAIR, seed) as federation, federation.judged("ab") as load:
         load.start_writing(map(load.add_writer, "aaab"))
         for _ in range(3):
             await federation.sleep(0.7)
@@ -111,7 +110,7 @@ async def open_transactions(seed):
 
 async def hidden_amendments(seed):
     """Others restart and write the entities while a transaction hides only the amendments."""
-    async with serving(LINE, seed) as federation, federation.judged("abc") as load:
+    async with ServingFederation(LINE, seed) as federation, federation.judged("abc") as load:
         writers = await _written_vms(load)
         await _produce_amended(federation, load, writers, seed)
         with federation.open_transaction("a"):
@@ -125,7 +124,10 @@ async def hidden_amendments(seed):
 
 async def state_transfer(seed):
     """`c` joins when the logs have lost their beginning, and amendments are on their way."""
-    async with serving((LINE, MESH)[seed % 2], seed) as federation, federation.judged("ab") as load:
+    async with (
+        ServingFederation((LINE, MESH)[seed % 2], seed) as federation,
+        federation.judged("ab") as load,
+    ):
         writers = await _written_vms(load)
         await _expire_logs(federation, "ab")
         await _produce_amended(federation, load, writers, seed)
@@ -145,7 +147,7 @@ async def state_transfer(seed):
 async def lost_origin(seed):
     """No amendment ever leaves `a`. Its changes count wholly or not at all, and others write on."""
     async with (
-        serving((LINE, MESH)[seed % 2], seed) as federation,
+        ServingFederation((LINE, MESH)[seed % 2], seed) as federation,
         federation.judged("abc") as load,
     ):
         writers = await _written_vms(load)
@@ -171,9 +173,9 @@ async def lost_origin(seed):
 
 async def residency(seed):
     """`c` may not have patients, also where they share a record with other entities."""
-    async with serving((LINE, MESH)[seed % 2], seed) as federation:
+    async with ServingFederation((LINE, MESH)[seed % 2], seed) as federation:
         for name in "ab":
-            federation[name].configure(residency=Residency(key_spaces={"patients": ("a", "b")}))
+            federation[name].configure(residency={"key_spaces": {"patients": ("a", "b")}})
         async with (
             federation.judged("abc") as load,
             federation.judged("ab", prefix="patients/") as patients,
@@ -233,7 +235,7 @@ async def _restart(federation, name):
     await federation.sleep(dice.uniform(0, 30 * federation.lag_s))
     federation.kill(name)
     await federation.sleep(dice.uniform(0.01, 0.3))
-    federation.start(name)
+    await federation.start(name)
     await federation.sleep(dice.uniform(0.1, 1))
 
 

@@ -22,7 +22,8 @@ from streams import topics
 from streams.state.records.replication import Origin, origin_headers
 from tests.harness.events import patch
 from tests.harness.events import put as put_event
-from tests.harness.simulated.topology import Federation, simulated
+from tests.harness.simulated import topology
+from tests.harness.simulated.topology import simulated
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.web_node import hear
 
@@ -73,7 +74,19 @@ async def test_a_cut_delays_only_the_first_add():
 
 async def switched_pair():
     """`b` has `fallback.kafka` for `a`."""
-    federation = Federation(["ab"], 1)
+    if not hasattr(topology, "federate"):
+        return await switched_pair_of_the_release()
+    federation = await topology.federate(["ab"], 1)
+    federation["b"].reads_kafka_of = ("a",)
+    for region in federation:
+        region.configure(state={"merge_rules": 2})
+    await federation.start()
+    await federation.sleep(5)
+    return federation
+
+
+async def switched_pair_of_the_release():
+    federation = topology.Federation(["ab"], 1)
     federation["b"].reads_kafka_of = ("a",)
     federation.start()
     await federation.sleep(2)
