@@ -6,10 +6,11 @@ from unittest.mock import patch
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from tests.harness.broker_pool import broker_pool
 from tests.harness.kafka import kafka_broker
 from tests.harness.kafka_versions import CHOSEN_KAFKA, use_chosen_kafka
 
-__all__ = ["kafka_broker"]
+__all__ = ["broker_pool", "kafka_broker"]
 pytest_plugins = ["tests.harness.file_times", "tests.harness.isolation", "tests.harness.skips"]
 
 # Seeded, so that a run fails only for a change; `--hypothesis-profile=soak` draws new examples.

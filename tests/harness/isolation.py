@@ -51,7 +51,8 @@ def _isolated(request):
         if inspect.iscoroutinefunction(request.function):
             request.getfixturevalue("_own_loop")
         yield
-    request.node.funcargs.clear()
+    if request.node.funcargs:  # None after Ctrl-C
+        request.node.funcargs.clear()
     gc.collect()
     gc.freeze()  # what survives is not searched again after each later test
 

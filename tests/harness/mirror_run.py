@@ -13,6 +13,7 @@ import tempfile
 import urllib.error
 import urllib.request
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -130,7 +131,9 @@ class TwoClusters:
     @contextlib.contextmanager
     def mirror_maker(self, path, *options):
         """Start real MirrorMaker 2, once for a file, and yield its `GuardedProcess`."""
-        process = call(start_mm2(path.parent, *options))
+        # It runs too briefly to repay Java's optimising compiler.
+        with patch.dict(os.environ, JDK_JAVA_OPTIONS="-XX:TieredStopAtLevel=1"):
+            process = call(start_mm2(path.parent, *options))
         try:
             yield process
         finally:
@@ -141,7 +144,15 @@ class TwoClusters:
         source = Path(__file__).with_name("AskMirrorClient.java")
         class_path = os.pathsep.join(map(str, (self._folder, *mm2_jars())))
         if not (self._folder / "AskMirrorClient.class").exists():
-            compiler = ["javac", "--release", "17", "-proc:none", "-cp", class_path]
+            compiler = [
+                "javac",
+                "-J-XX:TieredStopAtLevel=1",
+                "--release",
+                "17",
+                "-proc:none",
+                "-cp",
+                class_path,
+            ]
             subprocess.run([*compiler, "-d", self._folder, source], check=True)
         bootstrap = f"bootstrap.servers={self.b.config['bootstrap.servers']}"
         command = [find_java().executable, "-XX:TieredStopAtLevel=1", "-cp", class_path]
@@ -181,6 +192,7 @@ def running_clusters(folder):
 
 
 @pytest.fixture(scope="module")
-def two_clusters(tmp_path_factory):
-    with running_clusters(tmp_path_factory.mktemp("two-clusters")) as clusters:
-        yield clusters
+def two_clusters(tmp_path_factory, broker_pool):
+    a, b = broker_pool.lend(), broker_pool.lend()
+    with running(a, b):
+        yield TwoClusters(tmp_path_factory.mktemp("two-clusters"), a.bootstrap, b.bootstrap)

@@ -6,6 +6,7 @@ import functools
 import inspect
 import os
 import tempfile
+import threading
 from pathlib import Path
 from unittest.mock import patch
 
@@ -18,7 +19,7 @@ from dwcp.client.http import post_json
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.node import NodeProcess
 from tests.harness.kafka_versions import CHOSEN_KAFKA, DEFAULT_KAFKA, HAS_ZOOKEEPER
-from tests.harness.releases import unpack_release
+from tests.harness.releases import RELEASES, cached_release, unpack_release
 from tests.harness.servers import call, entered, pinned
 from tests.harness.zookeeper import ZooKeeperKafka
 
@@ -27,6 +28,7 @@ NO_RETENTION_CHECKS = {
     "log.initial.task.delay.ms": "86400000",
     "log.retention.check.interval.ms": "86400000",
 }
+_FORMATTING = threading.Lock()
 
 
 class _Broker(KafkaBroker):
@@ -117,7 +119,9 @@ def running_regions(folder, names=("east", "west"), *, release=None, **options):
     """Start `Regions` and yield them; their nodes run the code of the commit `release`, if any."""
     with contextlib.ExitStack() as stack:
         if release:
-            stack.enter_context(patch.dict(os.environ, unpack_release(release, folder).env))
+            is_cached = release in RELEASES
+            tree = cached_release(release) if is_cached else unpack_release(release, folder)
+            stack.enter_context(patch.dict(os.environ, tree.env))
         yield stack.enter_context(running(Regions(folder, names, **options)))
 
 
@@ -157,7 +161,8 @@ def _formatted(version):
 
 
 def _copy_formatted(data, version):
-    cluster_id, files = _formatted(version)
+    with _FORMATTING:  # brokers that start together would each run the tool
+        cluster_id, files = _formatted(version)
     for name, content in files.items():
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).write_bytes(content)

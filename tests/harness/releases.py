@@ -1,13 +1,16 @@
 """Earlier releases, unpacked from git history and run with today's interpreter and packages."""
 
+import fcntl
 import io
 import os
 import subprocess
 import sys
 import tarfile
+import tempfile
 from dataclasses import dataclass
 from pathlib import Path
 
+from connectors.embedded.host import cache_folder
 from tests.harness.repository import ROOT
 
 FIRST = "635789f"
@@ -56,3 +59,16 @@ def unpack_release(commit, parent):
     with tarfile.open(fileobj=io.BytesIO(archive.stdout)) as files:
         files.extractall(root, filter="data")
     return Release(root)
+
+
+def cached_release(commit):
+    """Return a release that tests share with its bytecode, and therefore must not edit."""
+    assert commit in RELEASES, "the name of a branch would go stale"
+    folder = cache_folder() / "releases"
+    folder.mkdir(parents=True, exist_ok=True)
+    with (folder / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / commit).exists():
+            with tempfile.TemporaryDirectory(dir=folder) as unfinished:
+                unpack_release(commit, unfinished).root.rename(folder / commit)
+    return Release(folder / commit)

@@ -7,13 +7,20 @@ import pytest
 from tests.harness.regions import running_regions
 
 HANG_S = 900
+# These run until pytest ends. Even idle, two regions take a quarter of a core.
+SHARED_SERVERS = ("kafka_broker", "broker_pool", "_shared_regions")
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(items):
-    """Run the users of the shared regions last: even idle, these take a quarter of a core."""
-    users = {item.path for item in items if "_shared_regions" in item.fixturenames}
-    items.sort(key=lambda item: item.path in users)
+    """Order the files so that shared servers start late, and the costliest last."""
+    ranks = {
+        item.path: rank
+        for rank, fixture in enumerate(SHARED_SERVERS, start=1)
+        for item in items
+        if fixture in item.fixturenames
+    }
+    items.sort(key=lambda item: ranks.get(item.path, 0))
     for item in items:
         is_ours = item.path.is_relative_to(Path(__file__).parent)
         if is_ours and not item.get_closest_marker("timeout"):
@@ -21,9 +28,10 @@ def pytest_collection_modifyitems(items):
 
 
 @pytest.fixture(scope="session")
-def _shared_regions(tmp_path_factory):
+def _shared_regions(tmp_path_factory, broker_pool):
+    folder = tmp_path_factory.mktemp("cluster")
     config = {"consensus": {"scopes": {"shared": "global"}}}
-    with running_regions(tmp_path_factory.mktemp("cluster"), node_config=config) as regions:
+    with running_regions(folder, make_broker=broker_pool.lend, node_config=config) as regions:
         yield regions
 
 

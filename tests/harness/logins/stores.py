@@ -56,5 +56,6 @@ class Stores:
 
     def _keytool(self, arguments):
         keytool = find_java().executable.with_name("keytool")
-        command = [keytool, *arguments.split(), "-noprompt", "-storepass", STORE_PASSWORD]
+        command = [keytool, "-J-XX:TieredStopAtLevel=1"]
+        command += [*arguments.split(), "-noprompt", "-storepass", STORE_PASSWORD]
         subprocess.run(command, cwd=self.folder, check=True, capture_output=True)

@@ -28,6 +28,7 @@ async def read_after(delay_s, bootstrap):
     return {(p, record.value) for p, records in partitions.items() for record in records}
 
 
+@pytest.mark.long("every test that reads with `StockKafka`, though without elections")
 async def test_acknowledged_records_are_read_right_after_an_election(tmp_path):
     brokers = ThreeBrokers(tmp_path)
     cluster = Cluster({"bootstrap_servers": brokers.bootstrap, "request_timeout_ms": 60_000})

@@ -3,6 +3,7 @@
 import json
 from asyncio import to_thread
 
+import pytest
 from click.testing import CliRunner
 
 from dwcp.cli import main
@@ -123,6 +124,7 @@ def values(first, end):
     return [b"%d" % number for number in range(first, end)]
 
 
+@pytest.mark.long("test_console.py and test_moves.py")
 async def test_a_mirror_is_added_stops_is_repaired_and_a_group_fails_over(tmp_path, monkeypatch):
     web = {}
     for right, token in TOKENS.items():

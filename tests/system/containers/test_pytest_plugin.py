@@ -31,6 +31,7 @@ def python(tmp_path_factory):
     return install_wheel(tmp_path_factory.mktemp("venv"), "testing")
 
 
+@pytest.mark.long("programs/test_pytest_plugin.py, on the embedded Kafka")
 def test_the_examples_and_a_go_and_faust_service_pass(kafka_image, project, python, engine):
     def containers_and_volumes():
         return docker(engine, "ps", "--all", "--quiet"), docker(engine, "volume", "ls", "--quiet")

@@ -25,6 +25,8 @@ from tests.harness.servers import call, pinned
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
 
+pytestmark = pytest.mark.long("test_lost_keys.py and simulation/test_log_trouble.py")
+
 PARTITIONS = 2
 WAIT_S = 60.0
 

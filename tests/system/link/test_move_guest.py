@@ -46,7 +46,7 @@ from tests.harness.bare_guests import (
 )
 from tests.harness.guest import BOOT_SECTOR, QEMU
 from tests.harness.links import WAIT_S
-from tests.harness.releases import FIFTH, SIXTH, unpack_release
+from tests.harness.releases import FIFTH, SIXTH, cached_release
 from tests.harness.waiting import pause_s, until
 from transport.messages import MOVE_LOOKUPS
 
@@ -68,13 +68,13 @@ EXTRA_DEVICE = ["-device", "virtio-rng"]
 
 
 @pytest.fixture(scope="module")
-def old_mover(tmp_path_factory):
-    return released_mover(unpack_release(FIFTH, tmp_path_factory.mktemp("release")))
+def old_mover():
+    return released_mover(cached_release(FIFTH))
 
 
 @pytest.fixture(scope="module")
-def sixth_mover(tmp_path_factory):
-    return released_mover(unpack_release(SIXTH, tmp_path_factory.mktemp("release")))
+def sixth_mover():
+    return released_mover(cached_release(SIXTH))
 
 
 @pytest.fixture

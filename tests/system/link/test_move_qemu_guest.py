@@ -11,6 +11,7 @@ MISSING = why_missing()
 
 @pytest.mark.timeout(900)  # software emulation is slow on a busy machine
 @pytest.mark.skipif(MISSING is not None, reason=str(MISSING))
+@pytest.mark.long("test_move_guest.py, whose guests run no Linux")
 def test_a_guest_moves_there_and_back_under_faults_with_all_its_writes():
     faults = [
         ("target killed", Phase.DISKS),

@@ -273,6 +273,7 @@ def mirroring(clusters, broker, stores, topic, logins):
     assert "s3cret" not in run.log_path.read_text()
 
 
+@pytest.mark.long("the other tests of tokens, here and in test_tokens.py")
 def test_mirror_run_outlasts_the_token_server(clusters, broker, stores, issuer, tmp_path):
     issuer.lifetime_s = 4
     logins = java_oauth("A", stores, issuer) + java_oauth("B", stores, issuer)

@@ -59,6 +59,7 @@ def test_two_pods_share_a_mirrormaker_file(two_clusters, tmp_path):
         assert second.succeeds("dwcp mirror verify orders --from A --to B")
 
 
+@pytest.mark.long("the test above, and repository/test_chart.py")
 def test_the_nodes_of_two_releases_link(two_clusters, tmp_path):
     target = two_clusters.b
     for name in {name for name in target.topics() if name.startswith("dwcp.")}:

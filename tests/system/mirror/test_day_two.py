@@ -6,7 +6,10 @@ from tests.harness.mirror_run import TwoClusters
 from tests.harness.polling import eventually
 from tests.harness.regions import new_broker, running
 
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.timeout(400),
+    pytest.mark.long("test_doctor.py and simulation/test_mirror_lost_positions.py"),
+]
 
 UNFIT_AS_TARGET = {
     "transaction.state.log.replication.factor": "3",

@@ -26,8 +26,6 @@ from tests.harness.secured_kafka import NODE, NODE_PASSWORD, secured_kafka
 from tests.harness.servers import call
 from tests.harness.stock import StockKafka
 
-pytestmark = pytest.mark.timeout(600)
-
 APPLICATIONS = acls(
     "shop WRITE topic orders",
     "shop WRITE transactional-id shop-*",
@@ -212,7 +210,6 @@ def check_drill_against_a_loss(clusters, run):
     assert login(a, "shop").write("orders", [b"the fence is lifted"])
 
 
-@pytest.mark.long("the next test, and simulation/test_mirror_cutover.py")
 def test_cut_over_under_producers_that_never_stop_and_then_lose_the_new_source(clusters):
     a, b = clusters.secured.values()
     assert [call(as_admin(kafka)).is_open for kafka in (a, b)] == [None, False]
@@ -298,6 +295,7 @@ def check_a_group_with_another_home_is_not_ready(clusters, run):
     run.post("/mirror/groups/remove", {"group": "app-*"})
 
 
+@pytest.mark.long("the test above, test_fences.py and simulation/test_added_acls.py")
 def test_grants_and_fences_hit_only_the_applications_and_are_missed_when_they_vanish(clusters):
     a, b = clusters.secured.values()
     like_a_node = acls("shop WRITE topic dwcp.*", "deny shop ALL transactional-id dwcp-*")

@@ -11,6 +11,7 @@ from tests.harness.mirror_run import IDENTITY, WAIT_S, two_clusters
 
 __all__ = ["two_clusters"]
 pytestmark = [
+    pytest.mark.long("simulation/test_application_moves.py"),
     pytest.mark.timeout(900),
     pytest.mark.skipif(not shutil.which("javac"), reason="needs javac"),
 ]

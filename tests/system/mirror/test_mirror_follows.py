@@ -196,6 +196,7 @@ async def test_records_are_read_with_the_registry_of_their_region(sites):
 
 
 @pytest.mark.parametrize("choice", ["replay", "skip"])
+@pytest.mark.long("the test above, and simulation/test_failback_schemas.py")
 async def test_a_failback_appends_with_the_survivors_schema_ids(sites, tmp_path, choice):
     regions, here, there = sites
     urls, east, west = regions.cluster.urls, regions.source.kafka, regions.target.kafka

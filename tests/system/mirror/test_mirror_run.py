@@ -25,7 +25,7 @@ from streams.mirror.protocol.mirrormaker_records import read_checkpoint
 from streams.topics import TopicSettings, topic_specs
 from tests.harness.mirror_run import IDENTITY, MirrorRun, two_clusters
 from tests.harness.polling import eventually
-from tests.harness.releases import THIRD, unpack_release
+from tests.harness.releases import THIRD, cached_release
 from tests.harness.surface.observed import GETS
 
 __all__ = ["two_clusters"]
@@ -128,6 +128,7 @@ def test_both_directions_with_a_failover_and_a_failback(two_clusters):
     assert {row["target"]: row["state"] for row in rows} == {"A.events": "up", "B.events": "up"}
 
 
+@pytest.mark.long("simulation/test_group_kinds.py")
 def test_a_reader_outside_its_group_holds_up_a_move_and_leaves_no_lag(two_clusters):
     a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
     a.create("clicks")
@@ -302,11 +303,11 @@ def offered(run):
     return entries
 
 
-def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_clusters, tmp_path):
+def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_clusters):
     a, b = two_clusters.a, two_clusters.b
     a.create("lean", 4)
     forget_state(b)
-    path, old = two_clusters.properties("topics = lean"), unpack_release(THIRD, tmp_path).prefix
+    path, old = two_clusters.properties("topics = lean"), cached_release(THIRD).prefix
 
     def write_and_wait(run):
         for partition in range(4):
@@ -365,12 +366,13 @@ async def test_state_topics_are_created_later_only_if_they_fit(two_clusters):
     eventually(lambda: own_topics(b) == {spec.name for spec in specs}, "all topics")
 
 
-def test_different_files_share_the_work_beside_the_last_release(two_clusters, tmp_path):
+@pytest.mark.long("simulation/test_several_files.py")
+def test_different_files_share_the_work_beside_the_last_release(two_clusters):
     a, b = two_clusters.a, two_clusters.b
     names = ("kept", "added", "other")
     for name in names:
         a.create(name, 4)
-    old = unpack_release(THIRD, tmp_path).prefix
+    old = cached_release(THIRD).prefix
 
     def file(*selected):
         return two_clusters.properties(f"topics = {', '.join(selected)}")
@@ -399,6 +401,7 @@ def test_different_files_share_the_work_beside_the_last_release(two_clusters, tm
                 assert owned(third) == {"other": 4}
 
 
+@pytest.mark.long("simulation/test_file_loops.py")
 def test_two_aliases_for_one_cluster_make_no_loop(two_clusters):
     b = two_clusters.b
     b.create("round")

@@ -103,6 +103,7 @@ def test_a_migration_from_zookeeper_with_old_formats_aborted_records_and_a_group
     assert consume(b, "billing", "A.payments", 4) == [b"early-True-2", *numbered("late-True-", 3)]
 
 
+@pytest.mark.long("simulation/test_without_topic_ids.py")
 def test_a_recreated_topic_without_an_id_is_stopped(site):
     b, c = site.b, site.c
     # The old topics have 5 records; the new ones fewer, as many, or more.
@@ -140,14 +141,11 @@ def test_a_recreated_topic_without_an_id_is_stopped(site):
 @pytest.mark.parametrize(
     ("profile", "warnings"),
     [
-        pytest.param(
-            "REDPANDA_24_3",
-            ["b: its topics have no ids"],
-            marks=pytest.mark.long("the same profile as a target, and a source without ids above"),
-        ),
+        ("REDPANDA_24_3", ["b: its topics have no ids"]),
         ("EVENT_HUBS", ["has no DescribeAcls request", "b: it has no leader epochs"]),
     ],
 )
+@pytest.mark.long("the same profiles as targets, and simulation/test_without_topic_ids.py")
 def test_a_service_is_mirrored_to_kafka_2_8(site, profile, warnings):
     with site.b_as(profile):
         said = migrate(site, "B", "A")

@@ -83,6 +83,7 @@ def clusters(source, tmp_path):
         yield TwoClusters(tmp_path, source.broker.bootstrap, target.bootstrap)
 
 
+@pytest.mark.long("the tests above, and test_chart.py")
 def test_a_bad_pod_takes_no_work_and_a_restarted_one_fails_over(
     source, clusters, other_ca, tmp_path
 ):

@@ -19,7 +19,7 @@ from connectors.embedded.jars import (
 from dwcp.cli.jars import fetch_jars_for
 from dwcp.cli.kafka import _TOOLS, kafka
 from tests.harness.kafka_versions import DEFAULT_KAFKA
-from tests.harness.releases import CURRENT, SIXTH, unpack_release
+from tests.harness.releases import CURRENT, SIXTH, cached_release
 from tests.harness.stock import StockKafka
 
 
@@ -94,13 +94,13 @@ def take_turns(folder, releases):
 
 
 def test_a_released_folder_stays_on_its_kafka(tmp_path):
-    releases = [unpack_release(SIXTH, tmp_path), CURRENT]
+    releases = [cached_release(SIXTH), CURRENT]
 
     assert take_turns(tmp_path / "kafka", releases) == [UNRECORDED_VERSION] * 2
 
 
 @pytest.mark.long("test_a_released_folder_stays_on_its_kafka")
 def test_a_new_folder_survives_a_rollback(tmp_path):
-    releases = [CURRENT, unpack_release(SIXTH, tmp_path), CURRENT]
+    releases = [CURRENT, cached_release(SIXTH), CURRENT]
 
     assert take_turns(tmp_path / "kafka", releases) == [KAFKA_VERSION, "4.4.0", KAFKA_VERSION]

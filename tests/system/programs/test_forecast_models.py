@@ -22,7 +22,7 @@ from streams.forecast.features import FEATURES
 from streams.forecast.links import LinkForecasts
 from streams.forecast.models import load_lstm, load_river
 from tests.harness.forecasts import link_sample
-from tests.harness.releases import SECOND, unpack_release
+from tests.harness.releases import SECOND, cached_release
 from transport.amst.capacity import Capacity
 
 WAVE = [(second, 80 + 30 * math.sin(second / 4)) for second in range(900)]
@@ -102,13 +102,13 @@ def test_damaged_river_state_costs_only_that_state(model):
     assert experts(record)["river"]["model"] == [[0.0] * 20] * 4
 
 
-def test_stored_forecast_survives_a_rollback_and_an_upgrade(tmp_path):
+def test_stored_forecast_survives_a_rollback_and_an_upgrade():
     record = teach(node(load_river()), WAVE[:100])
     script = (
         "from streams.forecast.forecaster import LinkForecaster\n"
         "link = LinkForecaster(); link.load(input()); link.observe(0, 80.0); print(link.dump())"
     )
-    state = python("-c", script, input=record["state"], env=unpack_release(SECOND, tmp_path).env)
+    state = python("-c", script, input=record["state"], env=cached_release(SECOND).env)
     upgraded = node(load_river())
 
     assert "experts" not in state

@@ -73,6 +73,7 @@ async def holds_half(port):
         return response.ok and len((await response.json())["ownership"]["holds"]) == 2
 
 
+@pytest.mark.long("the workers in mirror/test_mirror_run.py")
 async def test_workers_share_partitions_restart_and_end_with_their_supervisor(tmp_path):
     port = free_port()
     while free_port(port + 1) != port + 1:

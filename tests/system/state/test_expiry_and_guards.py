@@ -23,8 +23,10 @@ RACK = {"where": ["/rack=7"]}
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    with running_regions(tmp_path_factory.mktemp("expiry"), node_config=CONFIG) as cluster:
+def cluster(tmp_path_factory, broker_pool):
+    with running_regions(
+        tmp_path_factory.mktemp("expiry"), make_broker=broker_pool.lend, node_config=CONFIG
+    ) as cluster:
         call(cluster.wait_for_rules())
         yield cluster
 

@@ -1,7 +1,6 @@
 """The link is cut under load: the peer's Kafka takes its place, and hands back."""
 
 import asyncio
-from pathlib import Path
 from typing import Any
 
 from connectors.kafka.log import KafkaLog
@@ -30,9 +29,9 @@ async def write(region: DemoRegion, written: list[bytes], stop: asyncio.Event) -
             await pause_s(WRITES_S)
 
 
-async def test_a_cut_link_is_replaced_and_nothing_is_lost_or_repeated(tmp_path: Path) -> None:
+async def test_a_cut_link_is_replaced_and_nothing_is_lost_or_repeated(tmp_path, broker_pool):
     fallback: dict[str, Any] = {"after_s": 3}
-    cluster = Regions(tmp_path, node_config={"fallback": fallback})
+    cluster = Regions(tmp_path, make_broker=broker_pool.lend, node_config={"fallback": fallback})
     fallback["kafka"] = {name: {"bootstrap": at} for name, at in cluster.bootstraps.items()}
     east, west = cluster.regions.values()
     source, target = map(StockKafka, cluster.bootstraps.values())

@@ -14,9 +14,11 @@ pytestmark = pytest.mark.timeout(400)
 
 
 @pytest.fixture(scope="module")
-def region(tmp_path_factory):
+def region(tmp_path_factory, broker_pool):
     folder = tmp_path_factory.mktemp("regions")
-    with running_regions(folder, ("east",), node_config=WITH_MERGED_TOPIC) as regions:
+    with running_regions(
+        folder, ("east",), make_broker=broker_pool.lend, node_config=WITH_MERGED_TOPIC
+    ) as regions:
         yield regions.regions["east"]
 
 
@@ -34,6 +36,7 @@ def test_orders_count_once_while_workers_join_stop_and_are_killed(shop):
     eventually(lambda: not lag(shop.kafka, "dwcp-east", "dwcp.state"), "no lag of the node")
 
 
+@pytest.mark.long("test_faust_app.py and test_faust_tables.py")
 def test_a_table_follows_a_recreated_merged_topic(shop, region):
     def put(**by_id):
         for name, document in by_id.items():
@@ -54,6 +57,7 @@ def test_a_table_follows_a_recreated_merged_topic(shop, region):
     shop.until_table(expected)
 
 
+@pytest.mark.long("test_faust_app.py and test_faust_tables.py")
 def test_odd_entities_pass_through_a_table_and_a_dump(shop, region, tmp_path):
     def write(changes):
         for change in changes:

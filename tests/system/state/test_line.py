@@ -27,7 +27,7 @@ from tests.soak.kills import counts
 
 
 @pytest.fixture(scope="module")
-def line(tmp_path_factory):
+def line(tmp_path_factory, broker_pool):
     folder = tmp_path_factory.mktemp("line")
     add_master_key(folder / "keys.json")
     encryption = {"key_spaces": ["staff"], "keys": str(folder / "keys.json")}
@@ -37,6 +37,7 @@ def line(tmp_path_factory):
         "abc",
         make_link=lambda port: FaultyLink("127.0.0.1", port, delay_ms=2.0),
         partition_count=2,
+        make_broker=broker_pool.lend,
         node_config=config,
         topology="line",
         gossip=True,
@@ -127,6 +128,7 @@ async def test_a_region_says_that_the_far_end_is_cut_off(line):
     assert (code, "c" in json.loads(output)["waiting"]) == (1, True)
 
 
+@pytest.mark.long("test_kills.py and simulation/test_merged_topic.py")
 async def test_a_stock_consumer_s_table_equals_http_in_each_region(line):
     strikes = [
         Strike(0, 0.0, "cut links", "c", 2.0),
@@ -153,6 +155,7 @@ async def take_out(client, url):
     await shown(url, "/status", lambda status: status["origins"][-1]["state"] == "left")
 
 
+@pytest.mark.long("test_node.py and simulation/test_gossip.py")
 async def test_a_distant_region_rejoins_from_every_client(line):
     url = line.urls["a"]
     async with Client(url) as client:

@@ -39,8 +39,14 @@ GRAPH = {
 
 
 @pytest.fixture(scope="module")
-def region(tmp_path_factory):
-    cluster = Regions(tmp_path_factory.mktemp("lone"), ("ams",), partition_count=1, is_plain=True)
+def region(tmp_path_factory, broker_pool):
+    cluster = Regions(
+        tmp_path_factory.mktemp("lone"),
+        ("ams",),
+        make_broker=broker_pool.lend,
+        partition_count=1,
+        is_plain=True,
+    )
     cluster.regions["ams"].peers["iad"] = [f"127.0.0.1:{free_port()}"]  # nobody is there
     with running(cluster):
         yield cluster.regions["ams"]
@@ -114,6 +120,7 @@ async def test_a_node_places_what_is_written_and_an_operator_balances(region, lo
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="it needs prlimit")
+@pytest.mark.long("programs/test_out_of_memory.py")
 async def test_a_node_that_runs_out_of_memory_exits_and_loses_nothing(region, log):
     pid, count = region.node.pid, 150
     limit_bytes = psutil.Process(pid).memory_info().data + (24 << 20)

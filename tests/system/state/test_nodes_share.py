@@ -35,9 +35,11 @@ CONFIG = {
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
+def cluster(tmp_path_factory, broker_pool):
     folder = tmp_path_factory.mktemp("nodes")
-    with running_regions(folder, node_count=2, node_config=CONFIG) as cluster:
+    with running_regions(
+        folder, node_count=2, make_broker=broker_pool.lend, node_config=CONFIG
+    ) as cluster:
         yield cluster
 
 
@@ -180,6 +182,7 @@ async def test_a_node_that_stops_hands_over_and_comes_back(
     assert_in_order(west)
 
 
+@pytest.mark.long("the next test, and simulation/network/test_guarded_writes.py")
 async def test_a_node_that_is_killed_is_replaced(east: DemoRegion, west: DemoRegion) -> None:
     first, second = west.nodes
     await write(east, "c/", 40, 1)

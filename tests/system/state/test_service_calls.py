@@ -162,6 +162,7 @@ async def test_a_filling_consensus_group_shows_in_health_and_metrics(regions):
     assert 'dwcp_consensus_used_chars{group="regional-0"} 3.50' in metrics
 
 
+@pytest.mark.long("service_calls/test_raft_adapter.py")
 def test_go_raft_log_is_equal_after_a_cut_and_a_leader_change(regions):
     urls, lines = [region.url for region in regions.values()], []
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "bufsize": 1}

@@ -15,7 +15,7 @@ from streams.state.records.replication import replica_records
 from tests.harness.conversions import Origin, exact, faust_json, framed
 from tests.harness.events import event
 from tests.harness.partitions import DrivenManager
-from tests.harness.releases import SECOND, THIRD, unpack_release
+from tests.harness.releases import SECOND, THIRD, cached_release
 from tests.harness.repository import ROOT
 from tests.harness.reviewed_regions import avro_change
 
@@ -23,8 +23,8 @@ ADD = add_to_field("/n", 1)
 
 
 @pytest.fixture(scope="module", params=[SECOND, THIRD])
-def released(request, tmp_path_factory):
-    release = unpack_release(request.param, tmp_path_factory.mktemp("release"))
+def released(request):
+    release = cached_release(request.param)
 
     def fold(region, topic, records):
         command = [sys.executable, str(ROOT / "tests/harness/upgrade/fold_records.py")]

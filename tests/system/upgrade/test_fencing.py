@@ -8,7 +8,7 @@ import pytest
 
 from streams import topics
 from tests.harness.kafka import unique_topic
-from tests.harness.releases import SECOND, unpack_release
+from tests.harness.releases import SECOND, cached_release
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
 
@@ -48,11 +48,11 @@ KILLS = [
 
 
 @pytest.mark.parametrize("steps", [ZOMBIES, KILLS], ids=["zombies", "kills"])
-def test_each_record_is_copied_once_while_writers_change(kafka_broker, tmp_path, steps):
+def test_each_record_is_copied_once_while_writers_change(kafka_broker, steps):
     kafka, topic = StockKafka(kafka_broker.bootstrap), unique_topic("copy")
     kafka.create(topics.MIRROR, settings={"cleanup.policy": "compact"})
     kafka.create(topic, 2)
-    old_env = unpack_release(SECOND, tmp_path).env
+    old_env = cached_release(SECOND).env
     script = ROOT / "tests/harness/upgrade/slot_writer.py"
 
     with contextlib.ExitStack() as stack:

@@ -19,7 +19,7 @@ from streams.topics import BASELINES, TopicSettings, topic_specs
 from streams.web.deprecated import deprecated_metrics
 from tests.harness.clusters import InMemory
 from tests.harness.regions import running
-from tests.harness.releases import CURRENT, FIRST, RELEASES, unpack_release
+from tests.harness.releases import CURRENT, FIRST, RELEASES, cached_release
 from tests.harness.servers import call
 from tests.harness.surface import observed
 from tests.harness.surface.recorded import OBSERVED_KINDS, load_surface
@@ -122,7 +122,7 @@ async def test_the_old_baselines_topic_is_altered_or_accepted(may_alter, policy,
 def upgraded(tmp_path_factory):
     """Two regions that have run the first release, and now run this one."""
     folder = tmp_path_factory.mktemp("upgraded")
-    cluster = released_regions(folder, unpack_release(FIRST, folder), "region", OLD_SECTIONS)
+    cluster = released_regions(folder, cached_release(FIRST), "region", OLD_SECTIONS)
 
     async def upgrade(east, west):
         await observed.write_state(east, west)

@@ -13,10 +13,12 @@ from tests.harness.repository import ROOT
 
 
 @pytest.fixture(scope="module")
-def url(tmp_path_factory):
+def url(tmp_path_factory, broker_pool):
     folder = tmp_path_factory.mktemp("old")
     config = {"state": {"partition_count": 1, "merged_topic": True}}
-    with running_regions(folder, ["east"], release=FOURTH, node_config=config) as cluster:
+    with running_regions(
+        folder, ["east"], release=FOURTH, make_broker=broker_pool.lend, node_config=config
+    ) as cluster:
         yield cluster.regions["east"].url
 
 

@@ -8,7 +8,7 @@ from streams.mirror.rules.patterns import Pattern
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.stored import RULES, RuleLoader, stored_rule
-from tests.harness.releases import SECOND, THIRD, unpack_release
+from tests.harness.releases import SECOND, THIRD, cached_release
 
 EXTENDED = [
     Rule("east", "a.*", regex=True),
@@ -48,22 +48,22 @@ def settings_after_plain_rules():
     return [setting for rule in rules for setting in stored_rule(rule.key, rule).items()]
 
 
-def test_it_ignores_new_rules_and_keeps_a_promoted_topic_paused(tmp_path):
+def test_it_ignores_new_rules_and_keeps_a_promoted_topic_paused():
     patterns = [str(Pattern("g.*", regex=True)), str(Pattern("*", exclude=("g*",)))]
     output = subprocess.check_output(
         [sys.executable, "-c", READER],
         input=json.dumps([settings_after_plain_rules(), patterns]).encode(),
-        env=unpack_release(SECOND, tmp_path).env,
+        env=cached_release(SECOND).env,
     )
     assert json.loads(output) == [{"e": True}, False]
 
 
-def test_release_0_2_ignores_a_rule_without_transactions_and_can_remove_it(tmp_path):
+def test_release_0_2_ignores_a_rule_without_transactions_and_can_remove_it():
     settings = settings_after_plain_rules()
     output = subprocess.check_output(
         [sys.executable, "-c", THIRD_READER],
         input=json.dumps(settings).encode(),
-        env=unpack_release(THIRD, tmp_path).env,
+        env=cached_release(THIRD).env,
     )
     topics, removal = json.loads(output)
     assert topics == ["a.*", "b*", "c", "d", "e"]

@@ -12,7 +12,7 @@ from streams.mirror.positions import slot_contents
 from streams.mirror.positions.records import Position
 from streams.mirror.positions.slot_contents import PendingWrite
 from tests.harness.position_stores import lone_store
-from tests.harness.releases import SECOND, unpack_release
+from tests.harness.releases import SECOND, cached_release
 
 PLACE = ("orders", 0)
 READER = """
@@ -44,9 +44,9 @@ def read_by(release, cluster):
     return offset, [*map(tuple, spans)]
 
 
-async def test_a_rollback_finds_the_whole_map_or_after_a_kill_its_beginning(tmp_path, monkeypatch):
+async def test_a_rollback_finds_the_whole_map_or_after_a_kill_its_beginning(monkeypatch):
     monkeypatch.setattr(slot_contents, "MAP_S", 0)
-    release, cluster = unpack_release(SECOND, tmp_path), MemoryCluster(lambda: 0)
+    release, cluster = cached_release(SECOND), MemoryCluster(lambda: 0)
     log = MemoryLog(cluster)
     await log.create_topics([TopicSpec(topics.MIRROR, 1), TopicSpec("copy", 1)])
     store = lone_store(log, "west", "east")

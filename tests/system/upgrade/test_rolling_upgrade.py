@@ -15,7 +15,7 @@ from dwcp.client.http import get_json, post_json
 from schemas.errors import NodeError
 from tests.harness.asking import eventually
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FIFTH, FOURTH, SECOND, SIXTH, THIRD, unpack_release
+from tests.harness.releases import FIFTH, FOURTH, SECOND, SIXTH, THIRD, cached_release
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import Load, StateLoad, TopicLoad
 
@@ -128,9 +128,7 @@ async def restart(region, number, version):
 
 
 async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
-    environments = {
-        version: unpack_release(commit, tmp_path).env for version, commit in COMMITS.items()
-    }
+    environments = {version: cached_release(commit).env for version, commit in COMMITS.items()}
     # On a busy machine, 0.1.0 cannot commit a backlog within the default 10 s, and never recovers.
     patient = {"group": {"transaction_timeout_s": 30}}
     cluster = Regions(tmp_path, node_count=2, node_config=patient)

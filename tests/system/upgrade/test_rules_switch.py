@@ -4,12 +4,14 @@ import contextlib
 import os
 from unittest.mock import patch
 
+import pytest
+
 from dwcp.client.http import get_json, post_json
 from schemas.partitioning import partition_of
 from streams import topics
 from tests.harness.asking import shown, until_document
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FIFTH, FOURTH, unpack_release
+from tests.harness.releases import FIFTH, FOURTH, cached_release
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import TopicLoad
 from tests.harness.upgrade.rules_switch import Writer, documents, until_verified
@@ -31,9 +33,10 @@ async def roll_back_and_upgrade(region, peer, writer, environment):
         await until_verified(peer)
 
 
+@pytest.mark.long("test_rolling_upgrade.py and simulation/test_rules_switch.py")
 async def test_an_old_node_gets_no_state_goes_on_mirroring_and_continues_when_upgraded(tmp_path):
     """Of partition 0 it would need a state transfer; in partition 1 it would meet the switch."""
-    old, state = unpack_release(FOURTH, tmp_path).env, {"merge_rules": 2}
+    old, state = cached_release(FOURTH).env, {"merge_rules": 2}
     cluster = Regions(tmp_path, ("east",), partition_count=2, node_config={"state": state})
     east = cluster.regions["east"]
     async with contextlib.AsyncExitStack() as stack:
@@ -82,4 +85,4 @@ async def test_an_old_node_gets_no_state_goes_on_mirroring_and_continues_when_up
             await until_document(west, entity, {"n": 99})
 
         state["merge_rules"] = 2
-        await roll_back_and_upgrade(east, west, writer, unpack_release(FIFTH, tmp_path).env)
+        await roll_back_and_upgrade(east, west, writer, cached_release(FIFTH).env)
