@@ -10,6 +10,10 @@ INSTALL = $(BIN)/python -m pip install --quiet --disable-pip-version-check -c re
 PARALLEL = -n $(JOBS) --dist loadfile --no-loadscope-reorder
 # Tests start hundreds of Python processes; each would compile our source again.
 unexport PYTHONDONTWRITEBYTECODE
+# A seed repeats its run only if sets of strings keep their order.
+test test-simulation test-soak simulate simulate-gossip consensus mutants: export PYTHONHASHSEED ?= 0
+# Simulated nodes are driven through the Python client.
+simulate simulate-gossip mutants bench-gossip: export PYTHONPATH := $(CURDIR)/clients/python
 
 .DEFAULT_GOAL := help
 .PHONY: $(shell sed -nE 's/^([a-z0-9-]+):.*/\1/p' $(MAKEFILE_LIST))
@@ -19,7 +23,7 @@ unexport PYTHONDONTWRITEBYTECODE
 demo: $(VENV)/.kernel ## Three regions on this machine: each stage of the pipeline at work, checked.
 	@$(BIN)/dwcp demo $(ARGS)
 
-test: warm-up ## Unit, simulation and repository tests, and a short pass on real Kafka.
+test: warm-up ## Unit and repository tests, and short passes on simulated nodes and real Kafka.
 	$(BIN)/python -m pytest $(PARALLEL) $(ARGS)
 
 check: $(VENV)/.dev ## Format, lint, types, import contracts, spelling.
@@ -37,14 +41,18 @@ setup: $(VENV)/.dev ## Install everything into .venv; .venv/bin/dwcp is the comm
 
 ##@ More tests
 
+test-simulation: $(VENV)/.quick-tests ## The tests in virtual time, with Kafka in memory.
+	$(BIN)/python -m pytest -n $(JOBS) --dist loadfile tests/simulation -m "not long" $(ARGS)
+
 test-slow: $(VENV)/.dev warm-up ## The system tests: real brokers, sockets and processes.
 	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness --ignore tests/system/smoke -m "not containers and not long" $(ARGS)
 
-test-soak: $(VENV)/.dev warm-up ## Long system tests and kill runs, more seeds, and property tests with new examples; not in CI.
+test-soak: $(VENV)/.dev warm-up ## Before a release, not in CI: the tests marked long, kill runs, more seeds and examples.
 	$(BIN)/python -m pytest $(PARALLEL) tests/soak tests/unit --hypothesis-profile soak --timeout 900 $(ARGS)
-	$(BIN)/python -m pytest $(PARALLEL) tests/system -m long $(ARGS) || test $$? = 5 # ARGS chose none
+	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness tests/simulation -m long $(ARGS) || test $$? = 5 # ARGS chose none
+	RACES=all $(BIN)/python -m pytest $(PARALLEL) tests/simulation/races --timeout 0 $(ARGS) || test $$? = 5
 
-test-go: $(VENV)/.dev warm-up ## The Go client and its examples against real regions; part of test-slow.
+test-go: $(VENV)/.dev warm-up ## The Go client and its examples against real regions.
 	$(BIN)/python -m pytest tests/system/state/test_service_calls.py tests/system/state/test_fleet_example.py tests/system/service_calls -k "test_go or fleet" $(ARGS)
 	$(BIN)/python -m pytest tests/system/web/test_client_contract.py $(ARGS)
 
