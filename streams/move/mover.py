@@ -18,7 +18,7 @@ from schemas.registry import Record
 from streams.links.questions import AskCapacity, Question, unknown_capacity
 from streams.move import status
 from streams.move.host import qmp
-from streams.move.host.notes import Note, read_notes
+from streams.move.host.notes import WITHDRAWALS, Note, read_notes
 from streams.move.host.paths import path_below
 from streams.move.images.files import SourceImage
 from streams.move.images.receiving import Halves
@@ -29,6 +29,7 @@ from streams.move.model.phases import Phase
 from streams.move.receiver import MoveReceiver
 from streams.move.source.departure import Departure
 from streams.move.source.ordering import Line, Place
+from streams.move.source.withdrawal import resume_withdrawal
 from streams.move.status import MoveOptions, MoveOrder, MoveStatus
 from streams.move.target.arrivals import Arrivals
 
@@ -96,9 +97,15 @@ class Mover:
     def resume(self) -> None:
         """Go on with guests that were on their way when the node ended; once, at its start."""
         self._arrivals.resume()
-        for move_id, note in read_notes(self._folder) if self._folder is not None else ():
+        if (folder := self._folder) is None:
+            return
+        for move_id, note in read_notes(folder):
             move = MoveStatus(move_id, note.order, is_given=note.is_given)
             self._begin(move, self._move_guest(move, note))
+        for move_id, note in read_notes(folder, WITHDRAWALS):
+            if move_id not in self._moves:  # else its undo is unfinished, and withdraws it again
+                work = resume_withdrawal(folder, move_id, note, self._sessions)
+                self._start_withdrawal(move_id, work)
 
     def _begin(self, move: MoveStatus, work: Coroutine[Any, Any, None]) -> None:
         self._moves[move.id] = move
@@ -237,8 +244,11 @@ class Mover:
                 self._withdraw(move, guest)
 
     def _withdraw(self, move: MoveStatus, guest: Departure) -> None:
-        task = self._withdrawing[move.id] = asyncio.ensure_future(guest.withdraw())
-        task.add_done_callback(lambda _: self._withdrawing.pop(move.id))
+        self._start_withdrawal(move.id, guest.withdraw())
+
+    def _start_withdrawal(self, move_id: str, work: Coroutine[Any, Any, None]) -> None:
+        task = self._withdrawing[move_id] = asyncio.ensure_future(work)
+        task.add_done_callback(lambda _: self._withdrawing.pop(move_id))
 
     async def _undo(self, guest: Departure) -> str:
         """Say what became of a guest that stays. A busy monitor must not hold up other moves."""

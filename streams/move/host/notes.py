@@ -13,6 +13,7 @@ from streams.move.host.qmp import Moment
 from streams.move.host.survey import own_host_ids, serves_one_host
 from streams.move.status import MoveOrder
 
+WITHDRAWALS: Final = ".dwcp-withdrawals"
 _NOTES: Final = ".dwcp-guests"
 _ARRIVALS: Final = ".dwcp-arrivals"
 _STARTED: Final = ".dwcp-started"
@@ -65,19 +66,19 @@ class Note(BaseModel):
         return self.order._replace(node=max(self.order.node, self.node, key=len))
 
 
-def read_notes(folder: Path) -> Iterator[tuple[str, Note]]:
+def read_notes(folder: Path, subfolder: str = _NOTES) -> Iterator[tuple[str, Note]]:
     """Yield id and note of the moves that a restart of this node interrupted."""
-    for path in sorted((folder / _NOTES).glob("*[!~]")):
+    for path in sorted((folder / subfolder).glob("*[!~]")):
         yield path.name, Note.model_validate_json(path.read_text())
 
 
 class Journal:
     """The source's note of one move."""
 
-    def __init__(self, folder: Path, move_id: str, note: Note) -> None:
+    def __init__(self, folder: Path, move_id: str, note: Note, subfolder: str = _NOTES) -> None:
         self.move_id = move_id
         self.note = note
-        self._path = folder / _NOTES / move_id
+        self._path = folder / subfolder / move_id
 
     def record(self, **changes: object) -> None:
         """Change fields of the note durably, or raise `MoveError`."""

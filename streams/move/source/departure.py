@@ -18,7 +18,7 @@ from streams.move.host.survey import survey_qemu
 from streams.move.host.tasks import Tasks
 from streams.move.link.session import Conversation, LinkBrokeError, MoveLink, RefusedError
 from streams.move.link.sessions import Sessions
-from streams.move.link.tunnel import OUTAGE_S, Tunnel
+from streams.move.link.tunnel import Tunnel
 from streams.move.model.disks import Survey, parse_disks
 from streams.move.model.messages import BLOCK_BYTES, Handover, Resumed, from_body, to_body
 from streams.move.model.phases import Event, Phase, advance
@@ -29,6 +29,7 @@ from streams.move.source.mirrors import Mirrors
 from streams.move.source.progress import Progress
 from streams.move.source.route import Route, TunnelRoute
 from streams.move.source.undo import undo
+from streams.move.source.withdrawal import withdraw
 from streams.move.status import MoveStatus
 
 _WATCH_S: Final = 0.1
@@ -85,19 +86,8 @@ class Departure:
         return outcome
 
     async def withdraw(self) -> None:
-        """Tell the target that the guest stays, for as long as it would wait for us."""
-        with contextlib.suppress(TimeoutError, MoveError):
-            async with asyncio.timeout(OUTAGE_S):
-                while (link := await self._binding.wait()).has_tunnels:
-                    with (
-                        contextlib.closing(Conversation(link, self._move.id)) as target,
-                        contextlib.suppress(LinkBrokeError),
-                    ):
-                        link.outbox.drop(self._move.id)
-                        target.send("withdraw")
-                        while not (await target.answer(timeout_s=None))["is_done"]:
-                            pass
-                        return
+        """Tell the target that the guest stays."""
+        await withdraw(self._folder, self._move.id, self._journal.note, self._binding)
 
     def _advance(self, event: Event) -> None:
         self.phase = self._move.phase = advance(self.phase, event)

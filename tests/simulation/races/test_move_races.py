@@ -34,7 +34,8 @@ async def carry_out(move):
 
 
 async def test_a_cancel_at_any_point_of_a_move(world):
-    races = Races(only="after|before [^q]", blocked_s=0.1)  # a query itself changes nothing
+    changes = " (migrate|stop|cont|quit)"
+    races = Races(only=f"{changes}|after query-(status|migrate|block)$", blocked_s=0.1)
     outcomes = set()
     for attempt in races:
         move = new_move(world, races, attempt)
@@ -92,6 +93,7 @@ async def test_a_late_cancel_is_a_conflict(world):
 async def kill(region):
     region.kill()
     await region.start()
+    await asyncio.sleep(1)  # for its link
 
 
 async def restart(region):
@@ -116,6 +118,23 @@ async def test_a_fault_at_any_point_of_a_move(world, fault, name):
         await races.run(partial(carry_out, move), partial(fault, world[name]))
 
         await move.judge()
+    assert move.shown["state"] == "done"  # so the last attempt has passed every point
+
+
+@pytest.mark.parametrize("faults", [[restart], [kill, kill]], ids=["stopped", "killed twice"])
+async def test_the_target_learns_of_a_failure_after_the_source_s_restart(world, faults):
+    move = GuestMove("vm", world["east"].node, world["west"].node)
+    release = await start_until_loaded(move)
+    world.cut("east", "west")
+    await release()
+
+    for fault in faults:
+        await fault(world["east"])
+    world.heal()
+
+    await move.judge()
+    assert (move.source.state, move.target.state) == (RunState.RUNNING, RunState.ENDED)
+    await world.until(lambda: not [*world.folder.glob("*/.dwcp-*/*")], 1, "end of the notes")
 
 
 @pytest.mark.parametrize(
