@@ -41,7 +41,7 @@ from streams import topics
 from streams.state.records.replication import decode_batch
 from tests.harness import virtual_time
 from tests.harness.events import event, put
-from tests.harness.simulated.topology import Federation, federate, simulated
+from tests.harness.simulated.topology import Federation
 from transport.frame import Frame, FrameType
 from transport.session.control import ControlConnection
 
@@ -114,13 +114,21 @@ def counting() -> Iterator[Counter[str]]:
         yield totals
 
 
-@simulated
 async def measure(
     topology: str, count: int, rate: int, seconds: int, *, with_cut: bool = True
 ) -> dict[str, Any]:
     """Write at a steady rate; then again with a link cut, where the topology can spare one."""
     names = [f"region-{number}" for number in range(count)]
-    federation = await federate(linked_pairs(topology, names), PARTITIONS)
+    async with Federation(linked_pairs(topology, names), PARTITIONS) as federation:
+        figures = await measure_in(federation, names, rate, seconds, with_cut=with_cut)
+    return {"topology": topology, "regions": count, **figures}
+
+
+async def measure_in(
+    federation: Federation, names: list[str], rate: int, seconds: int, *, with_cut: bool
+) -> dict[str, Any]:
+    """Return the figures of one federation; the link between the first two regions is cut."""
+    count = len(names)
     await federation.start()
     await federation.sleep(WARM_UP_S)
     links = [sender.status for name in names for sender in federation[name].node.senders]
@@ -131,8 +139,6 @@ async def measure(
     data = sum(link.wire_bytes for link in links) - wire_before
     wire_bytes = totals["control"] + data
     row = {
-        "topology": topology,
-        "regions": count,
         "converge_s": converge_s,
         "copies": round(totals["received"] / written / (count - 1), 2),
         "bytes_per_change": round(data / (rate * seconds) / (count - 1)),
