@@ -335,7 +335,10 @@ class Network:
             nonlocal is_open
             if is_open:
                 far.arrive(piece)
-            elif piece is Mark.OPEN and target in self.doors:  # a reset may have lost that mark
+            elif piece is not Mark.OPEN:  # a reset has lost that mark, so nobody will close it
+                far.arrive(piece)
+                self.remove(far)
+            elif target in self.doors:
                 is_open = True
                 answer.send(Mark.OPENED)
                 self.doors[target].knock(far)
