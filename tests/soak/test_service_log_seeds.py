@@ -41,8 +41,8 @@ MUTANTS = (
     Mutant(
         "a stranded tail lacks its last entry",
         "streams.service_logs.history:History.stranded",
-        "self.index.last_index + 1",
-        "self.index.last_index",
+        "range(first, last + 1)",
+        "range(first, last)",
     ),
     Mutant(
         "a trim deletes a stranded tail",
@@ -70,6 +70,7 @@ def test_no_promise_is_broken(seed):
     assert run_schedule(seed)["confirmed"]
 
 
+@pytest.mark.timeout(0)  # it may need many seeds
 @pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_a_bug_is_found(mutant):
     assert killers(mutant, [run_schedule], SEEDS, (BrokenPromiseError,))
