@@ -90,6 +90,12 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         tasks = [task for task in asyncio.all_tasks(self) if isinstance(task, _Task)]
         return [task for task in sorted(tasks, key=hash) if task.owner is owner and task.cancel()]
 
+    def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
+        """Timers fire up to a nanosecond early. One that is then set again must not stop time."""
+        if 0 < when - self._clock.now_s < 1e-9:
+            self._clock.now_s = when
+        return super().call_at(when, callback, *args, context=context)
+
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         return self.call_soon(callback, *args, context=context)
 
