@@ -17,7 +17,8 @@ from typing import Any, Final
 from aiohttp import web
 
 from connectors.log import Log
-from schemas.changes import dump_text
+from schemas.changes import dump_text, dump_value
+from schemas.registry import MAGIC
 from streams.security.audit import read_acts, write_act
 from streams.web.server.access import READING
 from streams.web.server.body import is_dry_run, read_json
@@ -30,6 +31,22 @@ _DATA: Final = re.compile(
     re.DOTALL,
 )
 _BAD: Final = 400
+
+
+async def _content(request: web.Request) -> Any:
+    """Return what the audit log keeps of a request's body."""
+    body = await request.read()
+    if request.path == "/placements" and body.startswith(MAGIC):
+        return f"an Avro event of {len(body):,} bytes"
+    return await read_json(request) if body else None
+
+
+def _check_values(content: Any) -> None:
+    """Raise InvalidChangeError for what Python reads but JSON cannot hold, such as NaN."""
+    if isinstance(content, dict):
+        for name, value in content.items():
+            dump_value(name, value)
+    dump_value("body", content)
 
 
 def add_audit(
@@ -66,8 +83,12 @@ def add_audit(
             or (is_dry_run(request) and resource.canonical in DRY_RUN_ROUTES)
         ):
             return await handler(request)
-        content = await read_json(request) if await request.read() else None
-        number = await write(request, f"{request.method} {request.path}", content)
+        content = await _content(request)
+        try:
+            number = await write(request, f"{request.method} {request.path}", content)
+        except (ValueError, RecursionError):
+            _check_values(content)
+            raise
         try:
             response = await handler(request)
         except Exception as error:
