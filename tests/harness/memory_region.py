@@ -1,4 +1,4 @@
-"""The one region whose Kafka is in memory; `links.py` gives it links, and `web_node.py` HTTP."""
+"""A Kafka in memory with one partition manager, for tests of that component and of `links.py`."""
 
 import asyncio
 import contextlib

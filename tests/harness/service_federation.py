@@ -1,125 +1,76 @@
-"""Regions on in-memory logs, with real mirrors, consensus groups and HTTP routes."""
+"""Three linked regions with mirrors and consensus groups, as services see them."""
 
-import asyncio
-import contextlib
 import itertools
-import random
-from types import SimpleNamespace
 
 import pytest
-from aiohttp import web
 from dwcp_client import Client
 
-from dwcp.node.region_queries import RegionQueries
-from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import Queries
-from streams.mirror.settings import MirrorSettings
-from streams.ownership.assignment import CAPABILITIES, Assignment
-from streams.resources.io.lending import Lending
-from streams.service_logs.io.regions import Directory
-from streams.service_logs.io.service import ServiceLogs
-from streams.state.gossip.tunnels import Tunnels, TunnelTable
-from streams.web import resources
-from streams.web.own_keys import OwnKeys
-from streams.web.service_logs import ServiceLogRoutes
-from tests.harness.memory_region import (
-    MemoryRegion,
-    cancel,
-)
-from tests.harness.simulated.mirror import session
-from tests.harness.web_node import WebNode
+from tests.harness.web_node import ON, web_world
 
 NAMES = ("east", "west", "south")
 
 
-class ServiceRegion(MemoryRegion):
-    """State is not replicated here. The node with the links does not lead; `leader` does."""
+class ServiceRegion:
+    """A region's node, and a service's client of it."""
 
-    def __init__(self, name, stack):
-        super().__init__(name)
-        self._stack = stack
-        others = [other for other in NAMES if other != name]
-        self.mirror = Mirror(MirrorSettings(name, others, 4), self.log)
-        self.tunnels = Tunnels(name, lambda _: True, lambda region, _: [region])
-        self.queries = RegionQueries(self.tunnels)
-        self.logs = ServiceLogs(self.mirror, self.tunnels, self.queries, Directory(lambda: others))
-        self.logs.assign(Assignment(frozenset(), capabilities=CAPABILITIES))
+    def __init__(self, region):
+        self.name = region.name
+        self.cluster = region.cluster
+        (self.url,) = region.urls
+        self.client = Client(self.url, timeout_s=90)
+        self._region = region
 
-    def spawn(self, work):
-        task = asyncio.create_task(work)
-        self._stack.push_async_callback(cancel, task)
-        return task
+    @property
+    def node(self):
+        return self._region.node
 
-    async def start(self):
-        self.spawn(self.mirror.run())
-        self.spawn(self.logs.run())
-        _, self.leader = await self._node(WebNode(self, name="leader"), Queries())
-        self.url, self.client = await self._node(WebNode(self, is_folding=False), self.queries)
+    @property
+    def log(self):
+        return self.node.log
 
-    async def _federation(self, _):
-        return web.json_response({"region": self.name})
-
-    async def _node(self, node, queries):
-        await node.join_group(node.url, {})
-        lending = Lending(
-            self.name, OwnKeys(node.keys), node.entities.document, node.producer, queries
-        )
-        resources.add_routes(node.app, lending, lambda: NAMES)
-        ServiceLogRoutes(self.logs).add_to(node.app)
-        node.app.router.add_get("/federation", self._federation)
-        await self._stack.enter_async_context(node)
-        node.spawn(lending.run())
-        return node.url, await node.enter_async_context(Client(node.url, timeout_s=90))
-
-
-async def link(source, target):
-    """Run a mirror session, and carry the tunnels that the target opens."""
-
-    def table_to(region):
-        def deliver(record):
-            empty = dict.fromkeys(("opening", "body", "closed"))
-            if tunnel := tables[region].on_record(empty | record):
-                source.spawn(source.tunnels.serve(tunnel, target.name))
-
-        def send(_, message):
-            asyncio.get_running_loop().call_soon(deliver, *message["tunnels"])
-
-        return TunnelTable(SimpleNamespace(peer=region.name, partitions=(), send=send))
-
-    tables = {source: table_to(target), target: table_to(source)}
-    target.tunnels.tables.append(tables[target])
-    try:
-        ends = source.mirror, target.mirror
-        await session(random.Random(1), *ends, source.mirror.slots, is_calm=True)
-    finally:
-        target.tunnels.tables.remove(tables[target])
-        for table in tables.values():
-            table.close()
+    @property
+    def mirror(self):
+        return self.node.mirror
 
 
 class Federation:
-    def __init__(self, stack):
-        self.regions = self.east, self.west, self.south = [
-            ServiceRegion(name, stack) for name in NAMES
-        ]
-        self._links = {}
+    def __init__(self, world):
+        self.regions = self.east, self.west, self.south = [*map(ServiceRegion, world)]
+        self._world = world
 
     async def heal(self, without=()):
         linked = [region for region in self.regions if region not in without]
-        for source, target in itertools.permutations(linked, 2):
-            if (source, target) not in self._links:
-                self._links[source, target] = source.spawn(link(source, target))
-        await asyncio.sleep(0)
+        self._world.heal(*(region.name for region in linked))
+        await self._world.until(lambda: all(_links(itertools.combinations(linked, 2))), 60, "links")
 
     async def cut(self, region):
-        for ends in [ends for ends in self._links if region in ends]:
-            await cancel(self._links.pop(ends))
+        """Isolate a region, and wait until all have noticed."""
+        pairs = [(region, other) for other in self.regions if other is not region]
+        for _, other in pairs:
+            self._world.cut(region.name, other.name)
+        await self._world.until(lambda: not any(_links(pairs)), 60, "end of the links")
+
+    async def restart(self, region, **sections):
+        await self._world[region.name].restart(**sections)
+        await self.heal()
+
+
+def _links(pairs):
+    """Yield, for both ends of each pair, whether its mirror and its tunnels reach the other."""
+    for pair in pairs:
+        for near, far in (pair, pair[::-1]):
+            yield near.mirror.is_linked(far.name)
+            yield far.name in near.node.exchange.linked
 
 
 @pytest.fixture
 async def world():
-    async with contextlib.AsyncExitStack() as stack:
-        federation = Federation(stack)
-        await asyncio.gather(*(region.start() for region in federation.regions))
+    async with web_world(NAMES) as world:
+        for region in world:
+            region.configure(mirror=ON, consensus=ON, state={"partition_count": 1})
+        await world.start()
+        federation = Federation(world)
+        for region in federation.regions:
+            await world.enter_async_context(region.client)
         await federation.heal()
         yield federation

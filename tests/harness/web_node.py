@@ -1,157 +1,230 @@
-"""The HTTP API of a node of a region in memory."""
+"""Real nodes for tests of the HTTP API: in virtual time, or on real sockets in `tests/system`."""
 
 import asyncio
 import contextlib
 import json
-import socket
-from types import SimpleNamespace
+from functools import cached_property
+from unittest.mock import patch
 
+import aiohttp
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestClient, TestServer
-from faust.sensors.monitor import Monitor
-from prometheus_client import CollectorRegistry
 
 from connectors.log import LogRecord, NewRecord
-from connectors.producer import StateProducer
+from dwcp.config.encryption import add_master_key
 from schemas.ids import Version
 from streams import topics
-from streams.consensus.agent import GroupAgent
-from streams.consensus.io.topic import TopicLog
-from streams.consensus.scopes import KeySpaces, Scope
-from streams.ownership.assignment import Owner
+from streams.consensus.scopes import Scope
 from streams.state.crdt.entity import Entity
+from streams.state.partitions.maintenance import Maintenance
 from streams.state.records.replication import Origin, origin_headers
-from streams.web.consensus import KeyRoutes
-from streams.web.console import Console, ConsoleSettings, Sources
-from streams.web.console.deadletters import add_dead_letters
-from streams.web.console.entities import add_entities
-from streams.web.metrics import StatusCollector
-from streams.web.routes import add_routes
-from streams.web.server.forwarding import Forwarder, Neighbours
-from streams.web.state.global_keys import GlobalKeys
-from streams.web.state.resuming import ResumableWatches
-from streams.web.state.routes import StateRoutes
+from streams.web.server.guard import Guard
 from tests.harness.clocks import Clock
 from tests.harness.events import event
-from tests.harness.memory_region import MemoryRegion, cancel, new_cluster
-from tests.harness.waiting import until
+from tests.harness.memory_region import cancel, new_cluster
+from tests.harness.simulated.nodes.node import Node
+from tests.harness.simulated.nodes.on_sockets import SocketNode, SocketRegion, SocketWorld
+from tests.harness.simulated.nodes.seams import Timers
+from tests.harness.simulated.nodes.world import LEAN, OFF, Region, World
+from tests.harness.virtual_time import VirtualTimeLoop
+from tests.harness.waiting import pause_s, until
 
-BODY_BYTES_MAX = 200_000
+ON = {"enabled": True}
+SCOPES = {"shared": "global", "host": "local"}
 
 
-class WebNode(contextlib.AsyncExitStack):
-    """Has the routes of the state; more are added to `app` before it is entered.
+class WebNode(Node):
+    @cached_property
+    def client(self):
+        """An aiohttp session that takes paths."""
+        connector = aiohttp.TCPConnector(limit=0)
+        return aiohttp.ClientSession(self.url, connector=connector)
 
-    Args:
-        region: Whose log and partitions it serves.
-        neighbours: The nodes that it forwards to.
-        is_folding: Whether it recovers the partitions and applies records; only one node does.
-        merged: A `MergedTopic`, for watches with `from`.
-        indexes: As `state.indexes`.
-        body_bytes_max: Of a request.
-        producer: Options of its `StateProducer`.
-    """
+    @cached_property
+    def maintenance(self):
+        """Does the work of `Timers.STATE`, when a test says so."""
+        return Maintenance(self.manager)
 
-    def __init__(
-        self,
-        region,
-        neighbours=None,
-        *,
-        is_folding=True,
-        merged=None,
-        indexes=(),
-        body_bytes_max=2 << 20,
-        **producer,
-    ):
-        super().__init__()
-        self.region, self.log, self.manager = region, region.log, region.manager
-        self.neighbours, self._is_folding = neighbours or Neighbours(), is_folding
-        self._socket = self.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.url = f"http://127.0.0.1:{self._socket.getsockname()[1]}"
-        self.status = {"region": region.name}
-        producer = {"name": "http", "clock_of": self.manager.view.staleness.clock} | producer
-        self.producer = StateProducer(self.log, region=region.name, **producer)
-        registry = CollectorRegistry()
-        registry.register(StatusCollector(lambda: self.status))
-        self.app = web.Application(client_max_size=body_bytes_max)
-        add_routes(self.app, lambda: self.status, registry, self.neighbours.residency)
-        self.routes = StateRoutes(self.manager, self.producer, Forwarder(self.neighbours), indexes)
-        if merged is not None:
-            parts = self.log, self.manager.view, self.routes.forwarder, merged.to_json
-            self.routes.resumable = ResumableWatches(*parts)
-        self.routes.add_to(self.app)
+    @property
+    def producer(self):
+        return self.module("state").producer
 
-    async def __aenter__(self):
-        if self._is_folding:
-            await self.manager.recover_all()
-            await self.enter_async_context(self.region.folding())
-        await self.enter_async_context(self.producer)
-        self.push_async_callback(self.routes.forwarder.close)
-        server = TestServer(self.app, socket_factory=lambda *_: self._socket)
-        self.client = await self.enter_async_context(TestClient(server))
-        return self
+    @property
+    def routes(self):
+        """Its `StateRoutes`."""
+        routes = self.app.web.web_app.router.routes()
+        return next(r.handler.__self__ for r in routes if r.resource.canonical == "/watch")
+
+    @property
+    def connections(self):
+        return self.app.web._runner.server.connections
+
+    @property
+    def agent(self):
+        """Its member of the regional consensus group."""
+        return self.module("consensus")._groups[Scope.REGIONAL][0]
+
+    async def request(self, method, path, **options):
+        """Keep the connection, which costs less."""
+        async with self.client.request(method, path, **options) as response:
+            assert response.content_type == "application/json", await response.text()
+            return response.status, await response.json()
+
+    async def write(self, *changes):
+        """Post changes and wait until they are applied."""
+        status, body = await self.post("/state", {"changes": changes})
+        assert status == 200, body
+        await until(lambda: all(map(self._is_applied, body["stored"])), 60, "the changes")
+        return body["stored"]
+
+    def _is_applied(self, dot):
+        store = self.region.owner(dot["partition"]).manager.view.store
+        return store.partitions[dot["partition"]].vector.get(self.region.name, 0) > dot["offset"]
+
+
+class StateRegion(Region):
+    """A region whose state partitions a test looks into, and moves."""
+
+    node_class = WebNode
+
+    def partition_of(self, entity_id):
+        return self.node.manager.view.store.partition_of(entity_id)
+
+    def owner(self, partition):
+        return next(node for node in self.group.nodes if partition in node.manager.assigned)
+
+    def other(self, partition):
+        return next(node for node in self.nodes if node is not self.owner(partition))
+
+    def stored(self, topic, partition=0):
+        start, end = self.cluster.offsets(topic)[partition]
+        return self.cluster.read(topic, partition, start, end).records
+
+    def count(self, topic):
+        return sum(len(self.stored(topic, p)) for p in range(len(self.cluster.offsets(topic))))
+
+    def shown(self, entity_id):
+        entity = self.owner(self.partition_of(entity_id)).manager.view.store.get(entity_id)
+        return None if entity is None else entity.materialise()
+
+    def place(self, *shares):
+        """Give each host its partitions."""
+        self.group.place({f"{self.name}-{slot}": share for slot, share in enumerate(shares)})
+
+    async def document(self, entity_id):
+        await pause_s(0.1)
+        status, body = await self.owner(self.partition_of(entity_id)).get(f"/state/{entity_id}")
+        assert status in (200, 404), body
+        return body.get("document")
+
+    async def produce(self, change):
+        """Write as a Kafka producer does."""
+        record = NewRecord(change["entity"].encode(), json.dumps(change).encode())
+        await self.open_log().append(topics.STATE, self.partition_of(change["entity"]), [record])
+
+    async def move(self, partition, *, with_snapshot=False, leaves_zombie=False):
+        """Rebalance a region of two nodes. A zombie never hears from its group again."""
+        previous, successor = self.owner(partition), self.other(partition)
+        if with_snapshot:
+            await previous.manager.get(partition).snapshot()
+        self.place(*(node.manager.assigned ^ {partition} for node in self.nodes))
+        if leaves_zombie:
+            previous.on_call = self._hold_group_requests
+            self.group.expel(previous)
+        await until(lambda: partition in successor.manager.announced, 60, "the new owner")
+
+    async def restart(self, **sections):
+        """Stop and start all nodes; return the first."""
+        await self.stop()
+        self.configure(**sections)
+        await self.start()
+        return self.node
+
+    async def elected(self):
+        """Return the leader of the regional consensus group, once all nodes know it."""
+        agents = [node.agent for node in self.nodes]
+        await until(lambda: all(a.is_leader or a.leader_url for a in agents), 60, "a leader")
+        await until(lambda: any(agent.is_leader for agent in agents), 60, "a running leader")
+        return next(node for node in self.nodes if node.agent.is_leader)
+
+    async def _hold_group_requests(self, call):
+        if call.name.startswith("group."):
+            await until(lambda: self.world.has_ended, 3_600, "the end of the world")
+
+
+class WebWorld(World):
+    region_class = StateRegion
 
     def spawn(self, work):
+        """Run a client until the world ends, and then raise what it has failed with."""
         task = asyncio.ensure_future(work)
         self.push_async_callback(cancel, task)
         return task
 
-    def add_console(self, status, urls, *, mirror=None, kafka_ui="", modules_off=()):
-        faust = SimpleNamespace(monitor=Monitor(), agents={})
-        sources = Sources(faust, self.region.name, lambda: status, mirror)
-        sources.watchers = self.manager.view.watchers
-        add_entities(self.app, self.manager.view, self.routes.search, self.neighbours)
-        add_dead_letters(self.app, self.region.name, self.log)
-        settings = ConsoleSettings(urls, kafka_ui, 3_600, modules_off)
-        Console(sources, self.neighbours, settings).add_to(self.app)
-
-    async def join_group(self, name, scopes, encrypted=()):
-        """Serve keys and locks, and wait until the region's group has a leader."""
-        await self.log.create_topics(topics.log_specs(1, 1))
-        self.agent = agent = GroupAgent("regional-0", TopicLog(self.log, 0), name, self.url, scopes)
-        self.keys = KeyRoutes(KeySpaces(scopes, 1), {Scope.REGIONAL: [agent]}, encrypted)
-        self.entities = GlobalKeys(self.manager, self.routes.writer, self.routes.forwarder)
-        self.keys.add_to(self.app, self.entities)
-        self._leading = self.spawn(agent.run())
-        await until(lambda: agent.is_leader or bool(agent.leader_url), 60, "a leader")
-
-    async def leave_group(self):
-        await cancel(self._leading)
-
-    async def get(self, path):
-        async with self.client.get(path) as response:
-            return response.status, await _json_of(response)
-
-    async def read(self, path):
-        status, body = await self.get(path)
-        assert status == 200, body
-        return body
-
-    async def post(self, path, body=None, headers=None):
-        async with self.client.post(path, json=body, headers=headers) as response:
-            return response.status, await _json_of(response)
-
-    async def lines(self, path):
-        async with self.client.get(path) as response:
-            assert (response.status, response.content_type) == (200, "application/x-ndjson")
-            return [json.loads(line) for line in (await response.text()).splitlines()]
-
-    async def write(self, *changes):
-        """Post changes and wait until they are folded."""
-        status, body = await self.post("/state", {"changes": changes})
-        assert status == 200
-        await until(lambda: all(map(self._is_folded, body["stored"])), 60, "the fold")
-        return body["stored"]
-
-    def _is_folded(self, dot):
-        vector = self.manager.view.store.partitions[dot["partition"]].vector
-        return vector.get(self.region.name, 0) > dot["offset"]
+    async def _end(self):
+        for node in self.lives:
+            if "client" in vars(node):
+                await node.client.close()
+        await super()._end()
 
 
-async def _json_of(response):
-    assert response.content_type == "application/json"
-    return await response.json()
+class _WebNodeOnSockets(WebNode, SocketNode):
+    pass
+
+
+class _RegionOnSockets(StateRegion, SocketRegion):
+    node_class = _WebNodeOnSockets
+
+
+class _WorldOnSockets(WebWorld, SocketWorld):
+    region_class = _RegionOnSockets
+
+
+def web_world(names=(), rare=Timers.ALL, **options):
+    """Return a world of `LEAN` nodes that suits the running loop."""
+    is_virtual = isinstance(asyncio.get_running_loop(), VirtualTimeLoop)
+    world_class = WebWorld if is_virtual else _WorldOnSockets
+    return world_class(names, settings=LEAN, rare=rare, **options)
+
+
+@contextlib.asynccontextmanager
+async def one_region(name="eu-west", cluster=None, *, shares=(), rare=Timers.ALL, **sections):
+    """Run a node for each of `shares`, or a single one; `sections` are those of their file."""
+    async with web_world(rare=rare) as world:
+        region = world.add_region(name, len(shares) or 1, cluster)
+        region.configure(**sections)
+        region.place(*shares)
+        await region.start()
+        yield region
+
+
+@contextlib.asynccontextmanager
+async def one_node(*arguments, **options):
+    async with one_region(*arguments, **options) as region:
+        yield region.node
+
+
+def silent_peers(*names):
+    """Return the settings for peers that no link reaches."""
+    return {"peers": dict.fromkeys(names, "127.0.0.1:1"), "link": OFF}
+
+
+def encrypted(folder, *key_spaces):
+    """Return the settings for encryption, with a master key in `folder`."""
+    if not (path := folder / "keys.json").exists():
+        add_master_key(path)
+    return {"encryption": {"keys": path, "key_spaces": key_spaces}, "mirror": ON}
+
+
+def added_middleware(middleware, *, is_outermost=True):
+    """Return a context manager within which starting nodes get one more middleware."""
+    add_to = Guard.add_to
+
+    def add_both(guard, server):
+        add_to(guard, server)
+        middlewares = server.web_app.middlewares
+        middlewares.insert(0 if is_outermost else len(middlewares), middleware)
+
+    return patch.object(Guard, "add_to", add_both)
 
 
 async def hear(node, offset, change, ago_s=0.0):
@@ -179,32 +252,29 @@ def entity(name, document):
 
 @pytest.fixture
 async def node():
-    async with WebNode(MemoryRegion("eu-west"), body_bytes_max=BODY_BYTES_MAX) as node:
+    async with one_node() as node:
         yield node
 
 
 @pytest.fixture
 async def two_nodes():
     """Two nodes of a region: the first holds the even partitions, the second the odd ones."""
-    cluster, owners, nodes = new_cluster(limits={topics.STATE: 100_000}), {}, []
-    async with contextlib.AsyncExitStack() as stack:
-        for number in range(2):
-            name, region = f"node-{number}", MemoryRegion("eu-west", cluster)
-            region.partitions = region.partitions[number::2]
-            await region.manager.recover_all(region.partitions)
-            await stack.enter_async_context(region.folding())
-            node = WebNode(region, Neighbours(name, lambda: owners), is_folding=False, name=name)
-            nodes.append(await stack.enter_async_context(node))
-            owners.update(dict.fromkeys(region.partitions, Owner(name, node.url)))
-        yield nodes
+    cluster = new_cluster(limits={topics.STATE: 100_000})
+    async with one_region(cluster=cluster, shares=[(0, 2), (1, 3)]) as region:
+        yield region.nodes
+
+
+@pytest.fixture
+async def leader():
+    """One node that also serves keys and locks."""
+    async with one_region(consensus=ON | {"scopes": SCOPES}) as region:
+        yield await region.elected()
 
 
 @pytest.fixture
 async def nodes():
     """Two nodes that serve keys and locks; the first one leads."""
-    region, scopes = MemoryRegion("eu-west"), {"shared": Scope.GLOBAL, "host": Scope.LOCAL}
-    nodes = [WebNode(region), WebNode(region, is_folding=False)]
-    for number, node in enumerate(nodes):
-        await node.join_group(f"node-{number}", scopes, ["patients"])
-    async with nodes[0], nodes[1]:
-        yield nodes
+    sections = {"consensus": ON | {"scopes": SCOPES}, "state": {"partition_count": 1}}
+    async with one_region(shares=[(0,), ()], **sections) as region:
+        leader = await region.elected()
+        yield sorted(region.nodes, key=lambda node: node is not leader)

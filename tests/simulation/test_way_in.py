@@ -1,11 +1,9 @@
 """Nothing is lost on the way in: what writers learn, what waits, and what can be tried again."""
 
-import contextlib
-
 import pytest
 
 from connectors.log import NewRecord
-from connectors.producer import ProducerSettings, StateProducer
+from connectors.producer import StateProducer
 from connectors.regions import claim_region, region_of
 from schemas import registry
 from schemas.changes import AGE_MS_MAX
@@ -14,21 +12,15 @@ from schemas.field_writes import add_to_field, write_concurrent
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams import topics
-from streams.ownership.assignment import Owner
 from streams.state.admin.operators import dead_letters, replay_letter, skip_record
-from streams.web.server.forwarding import Neighbours
 from tests.harness.events import batch, event, patch, put
-from tests.harness.loopback import loopback
 from tests.harness.memory_region import (
     MemoryRegion,
     new_cluster,
     wall_ms,
 )
 from tests.harness.partitions import DrivenManager
-from tests.harness.web_node import WebNode
-
-__all__ = ["loopback"]  # the fixture
-
+from tests.harness.web_node import one_region
 
 PARTITION_COUNT = 8
 UNKNOWN = b"\xc3\x01" + bytes(range(8)) + b"what comes later"
@@ -215,29 +207,11 @@ async def test_only_what_cannot_be_read_is_skipped(site: MemoryRegion) -> None:
         await skip_record(site.log, partition, offset)
 
 
-@contextlib.asynccontextmanager
-async def five_nodes(site):
-    """Start the HTTP API of five nodes that share the partitions."""
-    owners, clients = {}, []
-    settings = ProducerSettings(diff_bytes=1 << 20, linger_ms=1)
-    async with contextlib.AsyncExitStack() as stack:
-        for number in range(5):
-            name, region = f"node-{number}", MemoryRegion("ams", site.cluster)
-            mine = range(number, PARTITION_COUNT, 5)
-            await region.manager.recover_all(mine)
-            neighbours = Neighbours(name, lambda: owners)
-            node = WebNode(region, neighbours, is_folding=False, name=name, settings=settings)
-            clients.append((await stack.enter_async_context(node)).client)
-            owners.update(dict.fromkeys(mine, Owner(name, node.url)))
-        yield clients
-
-
-@pytest.mark.usefixtures("loopback")
-async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents(
-    site: MemoryRegion,
-) -> None:
+async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents() -> None:
     text = "x" * 500
-    async with five_nodes(site) as clients:
+    shares = [range(number, PARTITION_COUNT, 5) for number in range(5)]
+    async with one_region(shares=shares, state={"partition_count": PARTITION_COUNT}) as region:
+        clients = [node.client for node in region.nodes]
         for number in range(30):
             body = {"entity": "e", "document": {"text": text, "n": number}}
             async with clients[number % 5].post("/state", json=body) as answer:
@@ -245,10 +219,9 @@ async def test_nodes_behind_a_load_balancer_build_on_each_other_s_documents(
         changes = [{"entity": f"vm-{n}", "document": {"n": n}} for n in range(20)]
         async with clients[0].post("/state", json={"changes": changes}) as answer:
             stored = (await answer.json())["stored"]
-    await site.fold()
 
-    assert site.manager.letters.written == {}
-    assert site.shown("e") == {"text": text, "n": 29}
+        assert await region.document("e") == {"text": text, "n": 29}
+        assert region.count(topics.DEADLETTER) == 0
     assert [one["partition"] for one in stored] == [
         partition_of(f"vm-{n}", PARTITION_COUNT) for n in range(20)
     ]

@@ -5,9 +5,9 @@ import inspect
 import pytest
 
 from tests.harness.loopback import loopback
-from tests.harness.web_node import node, nodes, two_nodes
+from tests.harness.web_node import leader, node, nodes, two_nodes
 
-__all__ = ["loopback", "node", "nodes", "two_nodes"]
+__all__ = ["leader", "loopback", "node", "nodes", "two_nodes"]
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ from dwcp_client import Client
 from streams import topics
 from tests.harness.events import change
 from tests.harness.simulated.web_region import WebRegion
-from tests.harness.web_node import hear, put
+from tests.harness.web_node import hear, put, silent_peers
 
 HOST = put("h", {"rack": 1}) | {"ttl_s": 2}
 IN_RACK = {"where": {"/rack": 1}}
@@ -17,9 +17,7 @@ IN_RACK = {"where": {"/rack": 1}}
 @pytest.fixture
 async def region():
     """Its peer `us-east` is silent."""
-    async with WebRegion() as region:
-        for node in region.nodes:
-            node.manager.view.set_regions({"us-east"}, set())
+    async with WebRegion(**silent_peers("us-east")) as region:
         yield region
 
 
@@ -29,14 +27,13 @@ async def end_silence(region, how):
         other = next(name for name in map(str, range(99)) if region.partition_of(name) == partition)
         await hear(owner, 0, change(other, operation="delete"))
     elif how == "evicted":
-        for node in region.nodes:
-            node.manager.view.set_regions(set(), set())
+        assert (await owner.post("/federation/evict", {"region": "us-east"}))[0] == 200
     else:
         await region.produce(put("h", None if how == "deleted" else {"rack": 2}))
 
 
 def published(region):
-    records = region.nodes[0].region.stored(topics.MERGED, region.partition_of("h"))
+    records = region.stored(topics.MERGED, region.partition_of("h"))
     return [dict(r.headers).get("dwcp.absence", b"").decode() for r in records if r.key == b"h"]
 
 
@@ -51,14 +48,14 @@ async def collect(items, into, note=lambda entity: entity.absence):
 )
 async def test_every_reader_learns_what_became_of_an_unheard_entity(region, how, outcome):
     node = region.other(region.partition_of("h"))
-    client = await region.enter_async_context(Client(node.url))
+    client = await region.world.enter_async_context(Client(node.url))
     plain, resuming, filtered, live, elsewhere, tables = ([] for _ in range(6))
-    node.spawn(collect(client.watch("h"), plain))
-    node.spawn(collect(client.watch("h", start="now"), resuming))
-    node.spawn(collect(client.watch("h", **IN_RACK), filtered))
-    node.spawn(collect(client.watch("h", start="start", **IN_RACK), live))
-    node.spawn(collect(client.watch("h", start="start", type="pod"), elsewhere))
-    node.spawn(collect(client.follow(keep_unheard=True, **IN_RACK), tables, dict))
+    node.world.spawn(collect(client.watch("h"), plain))
+    node.world.spawn(collect(client.watch("h", start="now"), resuming))
+    node.world.spawn(collect(client.watch("h", **IN_RACK), filtered))
+    node.world.spawn(collect(client.watch("h", start="start", **IN_RACK), live))
+    node.world.spawn(collect(client.watch("h", start="start", type="pod"), elsewhere))
+    node.world.spawn(collect(client.follow(keep_unheard=True, **IN_RACK), tables, dict))
     await asyncio.sleep(1)
     await region.produce(HOST)
     await asyncio.sleep(4)

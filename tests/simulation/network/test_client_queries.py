@@ -20,8 +20,11 @@ async def server():
 
 
 @pytest.fixture(params=["node", "fake"])
-async def dwcp(request, server):
-    async with Client(server.url) if request.param == "node" else FakeClient(merge_rules=2) as dwcp:
+async def dwcp(request):
+    if request.param == "fake":
+        yield FakeClient(merge_rules=2)
+        return
+    async with WebRegion() as region, Client(region.node.url) as dwcp:
         yield dwcp
 
 

@@ -1,66 +1,64 @@
 """A session or version of one consensus log means nothing in another."""
 
-import asyncio
-import contextlib
+from unittest.mock import patch
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestServer
 from dwcp_client import Client, DwcpError
 
-from connectors.embedded.host import LOOPBACK, free_port
 from connectors.memory import MemoryLog
-from streams.consensus.agent import GroupAgent
+from streams import topics
 from streams.consensus.group import Entry
+from streams.consensus.io import raft
 from streams.consensus.io.topic import TopicLog, prepare_topics
 from streams.consensus.machine import Command
-from streams.consensus.scopes import KeySpaces, Scope
-from streams.web.consensus import KeyRoutes
-from streams.web.routes import errors_as_json
-from streams.web.state.global_keys import GlobalKeys
-from tests.harness.memory_region import cancel, new_cluster
+from streams.consensus.scopes import Scope
+from tests.harness.memory_region import new_cluster
+from tests.harness.web_node import ON, web_world
 
 LOCK = "jobs/lock"
 MOVES = [(Scope.REGIONAL, Scope.LOCAL), (Scope.LOCAL, Scope.REGIONAL)]
 
 
-class RestartedNode(contextlib.AsyncExitStack):
+class LocalLog(TopicLog):
+    """Stands in for Raft, which needs real sockets."""
+
+    async def close(self):
+        pass
+
+
+class RestartedNode:
     """Has a regional and a local group, and keeps its address."""
 
-    def __init__(self, global_keys):
-        super().__init__()
-        self.global_keys = global_keys
-        self.port = free_port()
-        self.url = f"http://{LOOPBACK}:{self.port}"
+    def __init__(self, region):
+        self.region = region
+        (self.url,) = region.urls
         self.logs = {}
+        region.configure(
+            consensus=ON | {"local": {"listen": "127.0.0.1:1"}}, state={"partition_count": 1}
+        )
 
     async def replace_logs(self, *, by_older_release=False):
-        await self.aclose()
-        for scope in (Scope.REGIONAL, Scope.LOCAL):
-            kafka = MemoryLog(new_cluster())
+        await self.region.stop()
+        for topic in (topics.LOG, topics.LOG_SNAPSHOTS) if self.logs else ():
+            self.region.cluster.delete(topic)
+        for scope, log_class, kafka in (
+            (Scope.REGIONAL, TopicLog, self.region.open_log()),
+            (Scope.LOCAL, LocalLog, MemoryLog(new_cluster())),
+        ):
             await prepare_topics(kafka, 1, 1)
-            self.logs[scope] = TopicLog(kafka, 0)
+            self.logs[scope] = log_class(kafka, 0)
             if by_older_release:
                 await self.logs[scope].append(Entry(1, 1, "old/a", "", 0, ()).to_bytes())
 
     async def restart(self, jobs=Scope.REGIONAL):
-        await self.aclose()
-        await asyncio.sleep(1)
-        scopes = {"jobs": jobs}
-        groups = {}
-        for scope, log in self.logs.items():
-            agent = GroupAgent(scope, log, "node", self.url, scopes)
-            self.push_async_callback(cancel, asyncio.create_task(agent.run()))
-            groups[scope] = [agent]
-        app = web.Application(middlewares=[errors_as_json])
-        KeyRoutes(KeySpaces(scopes, 1), groups).add_to(app, self.global_keys)
-        await self.enter_async_context(TestServer(app, port=self.port))
+        with patch.object(raft, "RaftLog", return_value=self.logs[Scope.LOCAL]):
+            return await self.region.restart(consensus={"scopes": {"jobs": jobs}})
 
 
 @pytest.fixture(params=[False, True], ids=["new logs", "logs of an older release"])
-async def server(node, request):
-    global_keys = GlobalKeys(node.manager, node.routes.writer, node.routes.forwarder)
-    async with RestartedNode(global_keys) as server:
+async def server(request):
+    async with web_world(["eu-west"]) as world:
+        server = RestartedNode(world["eu-west"])
         await server.replace_logs(by_older_release=request.param)
         yield server
 
@@ -162,20 +160,18 @@ async def test_a_client_of_a_formerly_global_key_space_opens_a_session(server, c
 
 
 @pytest.mark.parametrize("limit", [1, 2, 1_000])
-async def test_a_list_spans_groups_without_what_a_change_of_scope_left(
-    server, clients, node, limit
-):
+async def test_a_list_spans_groups_without_what_a_change_of_scope_left(server, clients, limit):
     keys, _ = clients
     await server.restart()
     await keys.put("jobs/left", 1)
-    await server.restart(Scope.LOCAL)
+    node = await server.restart(Scope.LOCAL)
     names = ["a/1", "a/2", "a/3", "jobs/1", "jobs/2", "jobs/3", "z/1"]
     written = {name: (await keys.put(name, name)).version for name in names}
 
     listed, after = [], ""
     while after is not None:
         params = {"limit": limit, "after": after}
-        async with node.client.session.get(f"{server.url}/kv", params=params) as response:
+        async with node.client.get("/kv", params=params) as response:
             page = await response.json()
         assert 0 < len(page["keys"]) <= limit
         listed += [(key["key"], key["version"]) for key in page["keys"]]
@@ -195,15 +191,15 @@ async def test_other_key_spaces_keep_their_sessions_and_versions(server, clients
 
 
 @pytest.mark.parametrize("server", [True], indirect=True)
-async def test_old_and_new_leaders_accept_the_same_sessions(server, node):
+async def test_old_and_new_leaders_accept_the_same_sessions(server):
     """An older leader passes a client's numbers to the state machine as they are."""
     log = server.logs[Scope.REGIONAL]
     commands = (Command("open"), Command("add", "jobs/n", "1", session=1, sequence=1))
     await log.append(Entry(1, 2, "old/a", "", 0, commands).to_bytes())
-    await server.restart()
+    node = await server.restart()
 
     async def post(path, **body):
-        async with node.client.session.post(server.url + path, json=body) as response:
+        async with node.client.post(path, json=body) as response:
             return await response.json()
 
     repeated = await post("/kv/jobs/n", add=1, session=1, sequence=1)

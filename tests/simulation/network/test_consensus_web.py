@@ -9,8 +9,13 @@ from connectors.embedded.host import LOOPBACK, free_port
 from dwcp.client.keys import ConflictError, Found, Keys
 from schemas.consensus_errors import UnavailableError
 from schemas.errors import NodeError
+from streams import topics
 from tests.harness.waiting import pause_s, until
-from tests.harness.web_node import WebNode
+from tests.harness.web_node import ON, WebNode, encrypted, one_node
+
+
+def lose_log(nodes):
+    nodes[0].region.cluster.leaderless.add((topics.LOG, 0))
 
 
 async def test_any_node_answers_and_the_leader_decides(nodes: list[WebNode]) -> None:
@@ -28,8 +33,11 @@ async def test_any_node_answers_and_the_leader_decides(nodes: list[WebNode]) -> 
         assert await ours.put("jobs/a", None) == await theirs.get("jobs/a") == Found(None, 0)
 
 
-async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(nodes: list[WebNode]) -> None:
-    async with Keys(nodes[1].url) as keys:
+async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(tmp_path) -> None:
+    async with (
+        one_node(consensus=ON, **encrypted(tmp_path, "patients")) as node,
+        Keys(node.url) as keys,
+    ):
         for write in (keys.put("patients/17", "ill"), keys.add("patients/17", 1)):
             with pytest.raises(NodeError, match=r"set consensus\.scopes\.patients to global"):
                 await write
@@ -60,15 +68,15 @@ async def test_a_client_goes_on_with_another_node(nodes: list[WebNode]) -> None:
     gone = f"http://{LOOPBACK}:{free_port()}"
     async with Keys(f"{gone},{nodes[0].url}, {nodes[1].url}") as keys:
         assert (await keys.add("jobs/a", 1)).value == 1
-        await nodes[0].leave_group()
+        await nodes[0].stop()
         assert (await keys.add("jobs/a", 1)).value == 2
 
 
 async def test_what_cannot_be_promised_is_refused_or_says_its_age(nodes: list[WebNode]) -> None:
     async with Keys(nodes[1].url) as keys:
         await keys.put("jobs/a", 1)
-    for node in nodes:
-        await node.leave_group()
+    lose_log(nodes)
+    await pause_s(3)  # the leader's lease
     status, body = await nodes[1].get("/kv/jobs/a")
     _, stale = await nodes[1].get("/kv/jobs/a?stale=true")
 
@@ -88,7 +96,7 @@ async def test_one_holder_at_a_time_with_a_growing_fence(nodes: list[WebNode]) -
             waiting = asyncio.create_task(fence_of(second))
         assert await waiting > held.fence
 
-    assert shown["leader"].startswith("node-0/")
+    assert shown["leader"].startswith(f"{nodes[0].name}/")
     assert [(lock["name"], lock["fence"]) for lock in shown["locks"]] == [
         ("locks/scheduler", held.fence)
     ]
@@ -125,15 +133,13 @@ async def test_a_forgotten_session_is_opened_anew(nodes: list[WebNode]) -> None:
 
 async def test_a_holder_learns_that_its_lock_is_lost(nodes: list[WebNode]) -> None:
     async with Keys(nodes[0].url) as keys, keys.lock("scheduler", ttl_s=0.6) as held:
-        for node in nodes:
-            await node.leave_group()
+        lose_log(nodes)
         async with asyncio.timeout(5):
             await held.lost.wait()
 
 
 async def test_global_keys_converge_and_promise_no_more(nodes: list[WebNode]) -> None:
-    for node in nodes:
-        await node.leave_group()
+    lose_log(nodes)
     async with Keys(nodes[0].url) as keys:
         await keys.put("shared/a", [1])
 
@@ -160,7 +166,7 @@ async def test_global_keys_converge_and_promise_no_more(nodes: list[WebNode]) ->
         {"unknown": 1},
     ],
 )
-async def test_a_wrong_body_is_explained(nodes: list[WebNode], body: Any) -> None:
-    status, answer = await nodes[0].post("/kv/jobs/a", body)
+async def test_a_wrong_body_is_explained(leader: WebNode, body: Any) -> None:
+    status, answer = await leader.post("/kv/jobs/a", body)
 
     assert (status, answer["error"]["reason"]) == (400, "InvalidChange")

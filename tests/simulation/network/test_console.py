@@ -1,35 +1,25 @@
 """The console's routes over a log in memory: entities, versions, dead letters, description."""
 
+import asyncio
 import time
 
 import pytest
 
 from connectors.log import NewRecord
-from connectors.regions import claim_region
 from schemas.clocks import pack_stamp
 from schemas.registry import encode_event
 from streams import topics
 from streams.state.records.replication import Origin, origin_headers
-from streams.web.server.access import Access, AccessSettings
-from streams.web.server.forwarding import Neighbours
-from tests.harness.console import status
-from tests.harness.memory_region import (
-    MemoryRegion,
-    new_cluster,
-)
+from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.waiting import until
-from tests.harness.web_node import WebNode, put
+from tests.harness.web_node import WebNode, one_node, put, web_world
 
 REGION = "east"
 
 
 @pytest.fixture
 async def node():
-    node = WebNode(MemoryRegion(REGION, new_cluster(1)), Neighbours("east-1"))
-    await claim_region(node.log, REGION)
-    node.add_console(status(5, 5), {}, kafka_ui="http://127.0.0.1:1")
-    Access(AccessSettings("test", {}), lambda _: None).add_to(node.app)
-    async with node:
+    async with one_node(REGION, state={"partition_count": 1}) as node:
         yield node
 
 
@@ -75,7 +65,7 @@ async def test_a_dead_letter_is_shown_and_replayed_once_its_reason_is_gone(node:
     }
     batch = {"producer": "http", "changes": [ahead | {"hybrid_timestamp": None}, ahead]}
     await node.log.append(topics.STATE, 0, [NewRecord(b"late", encode_event("StateBatch", batch))])
-    await until(lambda: bool(node.manager.letters.written), 5, "the dead letter")
+    await until(lambda: bool(node.manager.context.letters.written), 5, "the dead letter")
 
     (letter,) = (await node.read("/deadletters"))["letters"]
     path = f"/deadletters/{letter['number']}"
@@ -96,7 +86,7 @@ async def test_a_dead_letter_is_shown_and_replayed_once_its_reason_is_gone(node:
 async def test_what_another_region_wrote_is_not_replayed_here(node: WebNode) -> None:
     headers = origin_headers(Origin("west", 0, 0))
     await node.log.append(topics.REPLICA, 0, [NewRecord(None, b"poison", headers)])
-    await until(lambda: bool(node.manager.letters.written), 5, "the dead letter")
+    await until(lambda: bool(node.manager.context.letters.written), 5, "the dead letter")
 
     code, answer = await node.post("/deadletters/0/replay")
 
@@ -113,13 +103,22 @@ async def test_a_dry_run_checks_a_change_and_stores_nothing(node: WebNode) -> No
     assert (await node.log.end_offsets(topics.STATE))[0] == 0
 
 
-async def test_the_overview_and_the_agents_answer_alone(node: WebNode) -> None:
+@pytest.fixture
+async def linked():
+    async with web_world([REGION, "west"], Timers.ALL & ~Timers.CONSOLE) as world:
+        await world.start()
+        await asyncio.sleep(2)
+        yield world[REGION].node
+
+
+async def test_the_overview_and_the_agents_answer_alone(linked: WebNode) -> None:
+    node = linked
     overview = await node.read("/overview")
     (agents,) = (await node.read("/stats"))["nodes"]
     history = await node.read("/history?from=east&to=west")
 
-    assert [link["to"] for link in overview["links"]] == ["west"]
-    assert agents["node"] == "east-1"
-    assert history["east"]["behind_records"] == [0]
+    assert [link["to"] for link in overview["links"]] == ["west", "east"]
+    assert agents["node"] == node.name
+    assert history["east"]["behind_records"][-1] == 0
     async with node.client.get("/history?from=east&to=nowhere") as answer:
         assert answer.status == 400

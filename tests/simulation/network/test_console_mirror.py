@@ -13,11 +13,14 @@ from dwcp.cli import main
 from dwcp.client import http
 from dwcp.client.http import post_json
 from schemas.errors import NodeError
+from streams.mirror.mirror import Mirror
 from streams.web.console.routes import Console
 from tests.harness.console_nodes import Regions
 from tests.harness.described import published
+from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.waiting import pause_s, until
 
+RARE = Timers.ALL & ~Timers.CONSOLE
 ORDERS = "from=east&to=west&topic=orders"
 
 
@@ -53,7 +56,7 @@ def at_risk(records):
 @pytest.fixture
 async def regions():
     """Both partitions of `orders` have 10 records, of which `billing` has read 4."""
-    async with Regions() as regions:
+    async with Regions(RARE) as regions:
         regions.east.create(TopicSpec("orders", 2))
         for partition in range(2):
             regions.write("orders", partition, 10)
@@ -82,8 +85,7 @@ async def test_every_node_and_the_cli_agree_until_the_source_is_lost(regions):
     assert at_risk(12)(printed)
     assert "topic orders, east to west: paused, lag 12" in (await cli(west, as_json=False))[1]
 
-    await regions.link.aclose()
-    await regions.source.aclose()
+    regions.source.kill()
     readiness = await answer(
         west, "/mirror/readiness", lambda r: at_risk(None)(r) and r["silent"] == ["east"]
     )
@@ -113,9 +115,9 @@ async def test_details_join_all_nodes_and_a_silent_one_makes_them_unknown(region
     with pytest.raises(NodeError, match="not mirrored from east to west"):
         await get_json(west.url, f"/mirror/topic?{ORDERS}-typo")
 
-    await other.aclose()
+    other.kill()
     readiness = await answer(west, "/mirror/readiness", at_risk(None))
-    assert "west-2" in readiness["groups"][0]["standbys"][0]["reason"]
+    assert other.name in readiness["groups"][0]["standbys"][0]["reason"]
     assert (await get_json(west.url, f"/mirror/history?{ORDERS}"))["lag_records"][-1] is None
 
 
@@ -142,14 +144,13 @@ async def test_a_shortened_list_says_how_much_it_omits(regions):
 async def test_no_status_rows_are_built_each_second_without_a_viewer(monkeypatch):
     looks, builds, look = [], [], Console._look
     monkeypatch.setattr(Console, "_look", lambda console: looks.append(look(console)))
-    regions = Regions()
-    monkeypatch.setattr(regions.source.mirror, "to_json", lambda: builds.append(1) or [])
-    async with regions:
+    monkeypatch.setattr(Mirror, "to_json", lambda mirror: builds.append(mirror) or [])
+    async with Regions(RARE) as regions:
         await until(lambda: len(looks) >= 5 * len(regions.nodes), 30, "four more looks")
-        assert len(builds) == 1
+        assert builds.count(regions.source.mirror) == 1
 
         await asyncio.gather(*(get_json(regions.source.url, "/overview") for _ in range(5)))
-        assert len(builds) == 2
+        assert builds.count(regions.source.mirror) == 2
 
 
 async def test_what_is_left_out_reaches_readiness_and_status_on_every_node(regions, monkeypatch):

@@ -41,7 +41,7 @@ def token_of_first_write(region):
 
 async def dead_letter_count(region):
     await asyncio.sleep(1)
-    return owner(region).region.count(topics.DEADLETTER)
+    return region.count(topics.DEADLETTER)
 
 
 def open_transaction(region):
@@ -64,9 +64,10 @@ def open_transaction(region):
 async def test_the_loser_of_a_race_appends_nothing(region, monkeypatch, first, second):
     monkeypatch.setattr(patch_review, "VALUE_BYTES_MAX", 1_000)
     await post(region, {"document": {"a": [1]}})
+    region.kafka.delay_s = lambda: 0.005
 
-    winner = owner(region).spawn(post(region, first))
-    await asyncio.sleep(0.005)  # it lingers in the producer
+    winner = region.world.spawn(post(region, first))
+    await asyncio.sleep(0.005)  # it is on its way to Kafka
 
     assert [(await answer)[0] for answer in (post(region, second), winner)] == [409, 200]
     assert await dead_letter_count(region) == 0
@@ -89,10 +90,11 @@ async def test_concurrent_random_writes_leave_no_dead_letter(region, seed):
 async def test_writes_that_cannot_refuse_each_other_share_records(region):
     changes = [ADD, {"patch": {"/a/-": 1}}, {"document": {"a": []}}, {"ttl_s": 9}] * 8
     await post(region, {"document": {"a": []}})
+    region.kafka.delay_s = lambda: 0.005
 
     answers = await asyncio.gather(*(post(region, change) for change in changes))
 
-    assert len({body["stored"][0]["offset"] for _, body in answers}) <= 3
+    assert len({body["stored"][0]["offset"] for _, body in answers}) <= 4  # the first goes alone
 
 
 @pytest.mark.parametrize(("open_s", "reason"), [(1, "EntityDeleted"), (8, "NotYet")])
@@ -100,7 +102,7 @@ async def test_a_patch_waits_for_what_an_open_transaction_hides(region, open_s, 
     open_transaction(region)
     await region.produce(put("e", None))
 
-    adding = owner(region).spawn(post(region, ADD))
+    adding = region.world.spawn(post(region, ADD))
     await asyncio.sleep(open_s)
     region.cluster.open_transactions.clear()
 
@@ -121,7 +123,7 @@ async def test_a_patch_sees_an_acknowledged_record_that_is_converted(region, mon
 async def test_a_put_waits_neither_for_an_open_transaction_nor_for_the_patches_that_do(region):
     open_transaction(region)
     await post(region, {"document": {}})
-    adding = owner(region).spawn(post(region, ADD))
+    adding = region.world.spawn(post(region, ADD))
     await asyncio.sleep(1)
 
     assert (await post(region, {"document": {}}))[0] == 200
@@ -143,7 +145,7 @@ async def test_a_put_waits_neither_for_an_open_transaction_nor_for_the_patches_t
 )
 async def test_every_operation_waits_for_its_token(rules, change, expected):
     async with WebRegion(rules) as region:
-        writing = owner(region).spawn(post(region, change | token_of_first_write(region)))
+        writing = region.world.spawn(post(region, change | token_of_first_write(region)))
         await asyncio.sleep(1)
         assert not writing.done()
         await hear(owner(region), 0, put_event("e", '{"s":[1,2]}', hybrid_timestamp=None), ago_s=2)

@@ -115,7 +115,7 @@ async def test_under_load_it_bounds_a_real_loss(regions):
         await pause_s(5)
         is_ok, lost, skipped, repeated = counts(await drill(regions))
         await pause_s(1.37)
-        await regions.link.aclose()
+        regions.source.kill()
     assert counts(await drill(regions)) == (False, None, None, None)
     await post_json(regions.url, "/mirror/failover", {"group": "billing", "force": True})
 

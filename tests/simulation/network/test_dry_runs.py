@@ -2,15 +2,14 @@
 
 import json
 import re
+from unittest.mock import AsyncMock
 
 import pytest
 from aiohttp import web
 
-from streams.consensus.scopes import Scope
+from schemas.registry import encode_event
 from streams.web import openapi
-from tests.harness.memory_region import MemoryRegion
-from tests.harness.simulated.service_logs.regions import LogWorld
-from tests.harness.web_node import WebNode, put
+from tests.harness.web_node import ON, SCOPES, added_middleware, one_node, put
 
 NAMES = (
     "dry_run",
@@ -39,18 +38,23 @@ def write_operations():
 
 @pytest.fixture
 async def api():
-    """A node with all write routes. Most only answer 200, as if they had ignored everything."""
+    """Most of its write routes only answer 200, as if they had ignored everything."""
 
-    async def carry_out(_):
+    @web.middleware
+    async def carry_out(request, handler):
+        route = request.match_info.route.resource.canonical
+        if route in DATA_WRITES or route.startswith("/sessions"):
+            return await handler(request)
         return web.json_response({})
 
-    node = WebNode(MemoryRegion("eu-west"))
-    for method, route, _ in write_operations():
-        if route not in DATA_WRITES and not route.startswith("/sessions"):
-            node.app.router.add_route(method, route, carry_out)
-    await node.join_group("node-0", {"shared": Scope.GLOBAL})
-    async with node:
-        yield node
+    with added_middleware(carry_out, is_outermost=False):
+        async with one_node(
+            consensus=ON | {"scopes": SCOPES},
+            mirror=ON,
+            placement=ON,
+            web={"demo": "http://127.0.0.1:1"},
+        ) as node:
+            yield node
 
 
 def ignored_dry_runs(route, operation, body):
@@ -67,15 +71,12 @@ def ignored_dry_runs(route, operation, body):
 
 async def test_every_write_refuses_a_dry_run_that_it_would_ignore(api):
     accepted = []
-    async with LogWorld("a") as world:
-        for method, route, operation in write_operations():
-            url = world.regions["a"].nodes[0].url if route == "/logs/{log}" else api.url
-            for path, valid in DATA_WRITES.get(route, [(re.sub(r"{\w+}", "1", route), {})]):
-                for name, query, body in ignored_dry_runs(route, operation, valid):
-                    asking = api.client.session.request(method, url + path, params=query, json=body)
-                    async with asking as answer:
-                        if answer.status != 400 or f"{name} = " not in await answer.text():
-                            accepted.append((method, path, query, body))
+    for method, route, operation in write_operations():
+        for path, valid in DATA_WRITES.get(route, [(re.sub(r"{\w+}", "1", route), {})]):
+            for name, query, body in ignored_dry_runs(route, operation, valid):
+                async with api.client.request(method, path, params=query, json=body) as answer:
+                    if answer.status != 400 or f"{name} = " not in await answer.text():
+                        accepted.append((method, path, query, body))
 
     assert accepted == []
 
@@ -123,18 +124,20 @@ async def test_users_data_and_a_declined_dry_run_are_written(api):
 
 
 async def test_a_dry_run_in_the_body_is_pointed_to_the_url(api):
-    async with LogWorld("a") as world:
-        for url, route in ((api.url, "/state"), (world.regions["a"].nodes[0].url, "/logs/{log}")):
-            for path, valid in DATA_WRITES[route]:
-                body = valid | {"dry_run": True}
-                async with api.client.session.post(url + path, json=body) as answer:
-                    assert "?dry_run=true" in await answer.text()
+    for path, valid in (*DATA_WRITES["/state"], *DATA_WRITES["/logs/{log}"]):
+        async with api.client.post(path, json=valid | {"dry_run": True}) as answer:
+            assert "?dry_run=true" in await answer.text()
 
 
 async def test_a_dry_run_in_the_url_may_be_repeated_in_the_body(api):
     assert (await api.post("/mirror/reconcile?dry_run=true", {"dry_run": True}))[0] == 200
 
 
-async def test_an_avro_graph_may_have_a_task_of_that_name(api):
-    async with api.client.post("/placements", data=b"\xc3\x01\x0edry_run") as answer:
-        assert answer.status == 200
+async def test_an_avro_graph_may_have_a_task_of_that_name(monkeypatch):
+    monkeypatch.setattr("streams.placement.agent.look_at_due", AsyncMock())  # it starts a process
+    graph = encode_event("TaskGraph", {"name": "g", "tasks": [{"name": "dry_run"}], "files": []})
+    async with one_node(placement=ON) as node:
+        answer = await node.request("POST", "/placements", data=graph)
+
+        assert answer == (202, {"graph": "g", "tasks": 1})
+        assert (await node.lines("/audit"))[-1]["act"] == "POST /placements"

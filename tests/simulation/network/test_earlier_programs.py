@@ -167,6 +167,9 @@ async def test_clients_of_both_kinds_get_a_busy_lock(nodes):
         workers.append(node.spawn(lock_with_the_client(node, f"client-{number}", work)))
         workers.append(node.spawn(lock_with_plain_puts(node, f"plain-{number}", work)))
     ended, _ = await asyncio.wait(workers, timeout=15)
+    for worker in workers:
+        worker.cancel()
+    await asyncio.wait(workers)
 
     assert not ended
     assert min(turns["plain-0"], turns["plain-1"]) >= 8, turns

@@ -1,14 +1,13 @@
 """Lists and watches keep tokens and staleness bounds as single reads do, at any node."""
 
 import asyncio
+import itertools
 import json
 
 import pytest
 
-from streams.web.server.forwarding import Neighbours
 from tests.harness.events import put as put_event
-from tests.harness.memory_region import MemoryRegion
-from tests.harness.web_node import WebNode, hear, put
+from tests.harness.web_node import hear, put, silent_peers, web_world
 
 PARTITION = 1  # of the entity "vm-12"; the second node holds it
 AHEAD = f"token={PARTITION}.us-east.1"
@@ -16,22 +15,25 @@ AHEAD = f"token={PARTITION}.us-east.1"
 
 async def mark(nodes):
     for node in nodes:
-        await node.manager.maintenance.mark_time()
+        await node.maintenance.mark_time()
     await asyncio.sleep(0.1)
 
 
-@pytest.mark.parametrize("asked", [0, 1])
 @pytest.mark.parametrize("path", ["/state", "/watch"])
 @pytest.mark.parametrize("demand", [AHEAD, f"token=0.eu-west.0&{AHEAD}", "max_staleness_s=3"])
-@pytest.mark.parametrize("on_stale", ["wait", "fail"])
-async def test_what_is_not_met_is_refused_before_any_line(two_nodes, asked, path, demand, on_stale):
-    await mark(two_nodes)
-    two_nodes[1].manager.view.set_regions({"us-east"}, set())
+async def test_what_is_not_met_is_refused_before_any_line(path, demand):
+    async with web_world(["eu-west"]) as world:
+        (region,) = world
+        region.place((0, 2), (1, 3))
+        nodes = [region.launch(), region.launch(**silent_peers("us-east"))]
+        await region.settled()
+        for node, on_stale in itertools.product(nodes, ["wait", "fail"]):
+            await mark(nodes)
 
-    status, body = await two_nodes[asked].get(f"{path}?{demand}&on_stale={on_stale}")
+            status, body = await node.get(f"{path}?{demand}&on_stale={on_stale}")
 
-    assert (status, body["error"]["reason"]) == (503, "NotYet")
-    assert await two_nodes[asked].lines(f"/state?{demand}&on_stale=serve") == []
+            assert (status, body["error"]["reason"]) == (503, "NotYet")
+            assert await node.lines(f"/state?{demand}&on_stale=serve") == []
 
 
 @pytest.mark.parametrize("asked", [0, 1])
@@ -44,11 +46,12 @@ async def test_a_list_waits_for_the_write_that_its_token_names(two_nodes, asked)
 
 
 async def test_a_list_is_forwarded_to_the_region_that_is_ahead():
-    async with WebNode(MemoryRegion("us-east")) as east:
-        await east.write(put("vm-12", {"n": 1}))
-        neighbours = Neighbours(regions={"us-east": east.url}, region="eu-west")
-        async with WebNode(MemoryRegion("eu-west"), neighbours) as west:
-            lines = await west.lines(f"/state?{AHEAD}&on_stale=forward")
+    async with web_world(["us-east", "eu-west"], edges=()) as world:
+        east, west = world
+        west.configure(web={"regions": {"us-east": east.urls[0]}})
+        await world.start()
+        await east.node.write(put("vm-12", {"n": 1}))
+        lines = await west.node.lines(f"/state?{AHEAD}&on_stale=forward")
 
     assert [line["document"] for line in lines] == [{"n": 1}]
 

@@ -14,7 +14,6 @@ from dwcp.client.keys import Keys
 from dwcp.client.writes import write_changes
 from schemas.consensus_errors import AnswerLostError, UnavailableError
 from schemas.errors import InvalidChangeError, NodeError
-from streams.ownership.assignment import Owner
 from tests.harness.web_node import put
 
 FOREIGN_BODIES = [
@@ -62,9 +61,9 @@ class Gateway:
 
 
 @pytest.fixture
-async def gateway(nodes, monkeypatch):
+async def gateway(leader, monkeypatch):
     monkeypatch.setattr("dwcp.client.writes.RETRY_S", 0.2)
-    gateway = Gateway(nodes[0])
+    gateway = Gateway(leader)
     app = web.Application()
     app.router.add_route("*", "/{path:.*}", gateway.handle)
     async with TestServer(app) as server:
@@ -147,15 +146,17 @@ async def test_a_foreign_answer_leaves_a_write_unknown(gateway, client, keys, st
 
 
 @pytest.mark.parametrize("status", [200, 404, 503])
-@pytest.mark.parametrize("body", FOREIGN_BODIES)
-async def test_a_foreign_answer_fails_a_read(gateway, client, keys, status, body):
-    gateway.own_answer = (status, body)
+async def test_a_foreign_answer_fails_a_read(gateway, client, keys, status):
+    for body in FOREIGN_BODIES:
+        gateway.own_answer = (status, body)
 
-    await errors_of(DwcpError, client.get("vm"), client.health(), listed(client.entities()))
-    await errors_of(
-        NodeError, get_json(gateway.url, "/status"), listed(get_lines(gateway.url, "/state", {}))
-    )
-    await errors_of(UnavailableError, keys.get("jobs/a"))
+        await errors_of(DwcpError, client.get("vm"), client.health(), listed(client.entities()))
+        await errors_of(
+            NodeError,
+            get_json(gateway.url, "/status"),
+            listed(get_lines(gateway.url, "/state", {})),
+        )
+        await errors_of(UnavailableError, keys.get("jobs/a"))
 
 
 @pytest.mark.parametrize("lines_kept", [0, 1, 2])
@@ -174,12 +175,13 @@ async def test_a_watch_that_is_cut_off_fails(gateway, client):
     await errors_of(NodeError, listed(get_lines(gateway.url, "/watch", {})))
 
 
-async def test_a_list_fails_if_another_nodes_part_is_cut_off(gateway, two_nodes):
-    gateway.node = two_nodes[1]
+async def test_a_list_fails_if_another_nodes_part_is_cut_off(gateway, leader):
+    gateway.node = leader.region.launch(web={"advertise": gateway.url})
+    gateway.node.url = f"http://{gateway.node.address}:6066"
+    await leader.region.settled()
     gateway.lines_kept = 0
-    two_nodes[0].neighbours.owners()[1] = Owner("node-1", gateway.url)
 
-    (line,) = await two_nodes[0].lines("/state")
+    (line,) = await leader.lines("/state")
 
     assert "cut off" in line["error"]["message"]
 

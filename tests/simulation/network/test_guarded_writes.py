@@ -155,7 +155,7 @@ async def test_a_write_that_kafka_has_lost_is_stored_by_its_repeat():
         _, first = await node.post("/state", add(), KEY)
         node.manager.get(partition).note_progress()  # stores the receipt
         await asyncio.sleep(0.1)
-        await node.manager.release(partition)
+        region.kill()
     region.cluster.cut_end(topics.STATE, partition, first["stored"][0]["offset"])
     await accept(node.log, "eu-west", partition, {})
 
@@ -266,22 +266,25 @@ async def test_an_older_node_gets_one_attempt_and_no_condition(two_nodes, monkey
     assert [line["document"] for line in await node.lines(f"/state?token={token}")] == [{"n": 1}]
 
 
-@pytest.mark.parametrize(
-    ("headers", "body"),
-    [
-        ({"Idempotency-Key": ""}, add()),
-        ({"Idempotency-Key": "k" * 256}, add()),
-        ({"If-Match": "abc"}, add()),
-        ({"If-Match": 'W/"abc"'}, add()),
-        ({"If-Match": '"",' * 2_000 + " x"}, add()),
-        ({"If-None-Match": '"abc"'}, add()),
-        ({"If-Match": "*"} | ABSENT, add()),
-        (ABSENT, {"changes": [add(), add()]}),
-        ({}, add() | {"guarded": True}),
-    ],
-)
-async def test_a_guard_that_cannot_be_kept_is_refused(node, headers, body):
-    status, answer = await node.post("/state", body, headers)
+BAD_GUARDS = [
+    ({"Idempotency-Key": ""}, add()),
+    ({"Idempotency-Key": "k" * 256}, add()),
+    ({"If-Match": "abc"}, add()),
+    ({"If-Match": 'W/"abc"'}, add()),
+    ({"If-Match": '"",' * 2_000 + " x"}, add()),
+    ({"If-None-Match": '"abc"'}, add()),
+    ({"If-Match": "*"} | ABSENT, add()),
+    (ABSENT, {"changes": [add(), add()]}),
+    ({}, add() | {"guarded": True}),
+]
 
-    assert (status, answer["error"]["message"].split()[0]) == (400, next(iter(headers), "guarded"))
-    assert node.region.count(topics.STATE) == 0
+
+async def test_a_guard_that_cannot_be_kept_is_refused(node):
+    for headers, body in BAD_GUARDS:
+        status, answer = await node.post("/state", body, headers)
+
+        assert (status, answer["error"]["message"].split()[0]) == (
+            400,
+            next(iter(headers), "guarded"),
+        )
+        assert node.region.count(topics.STATE) == 0

@@ -17,14 +17,14 @@ async def ask(node, path, body=None, headers=None):
 async def assert_refused(node, name, path, body=None, headers=None):
     status, answer = await ask(node, path, body, headers)
 
-    assert status == 400
+    assert status == 400, path
     assert answer["error"]["message"].startswith(f"{name} = ")
     assert (await node.get("/state/e"))[0] == 404
     assert (await node.read("/kv/jobs/e"))["value"] is None
 
 
 @pytest.mark.parametrize(("path", "body"), WRITES)
-async def test_a_condition_in_a_header_refuses_a_write(nodes, path, body):
+async def test_a_condition_in_a_header_refuses_a_write(leader, path, body):
     for name, value in {
         "If-None-Match": "*",
         "If-Match": '"1"',
@@ -32,13 +32,13 @@ async def test_a_condition_in_a_header_refuses_a_write(nodes, path, body):
     }.items():
         if path == "/state" and name in ("If-None-Match", "If-Match"):
             continue
-        await assert_refused(nodes[0], name, path, body, {name: value})
+        await assert_refused(leader, name, path, body, {name: value})
 
 
 @pytest.mark.parametrize(("path", "body"), WRITES)
-async def test_headers_that_set_no_condition_do_not_refuse_a_write(nodes, path, body):
+async def test_headers_that_set_no_condition_do_not_refuse_a_write(leader, path, body):
     for name in ("Idempotency-Key", "X-Idempotency-Key", "If-Modified-Since", "If-Range"):
-        assert (await ask(nodes[0], path, body, {name: "0"}))[0] == 200
+        assert (await ask(leader, path, body, {name: "0"}))[0] == 200
 
 
 async def test_both_names_of_an_idempotency_key_are_honoured_at_any_node(two_nodes):
@@ -97,65 +97,65 @@ async def test_a_weakened_etag_is_refused_with_the_place_of_the_strong_one(node)
     assert "`etag` in a read's body" in answer["error"]["message"]
 
 
-async def test_no_cache_may_keep_an_answer(nodes):
+async def test_no_cache_may_keep_an_answer(leader):
     for path in ("/kv/jobs/e", "/kv", "/state/absent", "/state", "/ready"):
-        async with nodes[0].client.get(path) as answer:
+        async with leader.client.get(path) as answer:
             assert answer.headers.get("Cache-Control") == "no-store", path
 
 
-async def test_a_read_refuses_only_the_conditions_that_a_whole_answer_does_not_meet(nodes):
-    await assert_refused(nodes[0], "If-Match", "/state", headers={"If-Match": '"1"'})
+async def test_a_read_refuses_only_the_conditions_that_a_whole_answer_does_not_meet(leader):
+    await assert_refused(leader, "If-Match", "/state", headers={"If-Match": '"1"'})
     cached = {"If-None-Match": '"1"', "Idempotency-Key": "a1"}
 
-    assert (await ask(nodes[0], "/state", headers=cached))[0] == 200
+    assert (await ask(leader, "/state", headers=cached))[0] == 200
 
 
-@pytest.mark.parametrize(
-    ("target", "body"),
-    [
-        (f"/kv/shared/e?token={AHEAD}", None),
-        ("/kv/shared/e?changed_from=1", None),
-        ("/kv/jobs/e?max_staleness_s=1&stale=true", None),
-        (f"/kv/shared/e?token={AHEAD}", {"value": 2}),
-        ("/state/e?changed_from=1", None),
-        ("/state/e?max_staleness=1", None),
-        ("/state/e?maxStalenessMs=1", None),
-        ("/state?staleness_s=1", None),
-        (f"/state/e?tokens={AHEAD}", None),
-        (f"/state/e?after={AHEAD}", None),
-        ("/watch?on-stale=fail", None),
-        ("/kv/jobs/e?dry_run=true", {"value": 2}),
-        ("/kv/jobs/e?expected=0", {"value": 2}),
-        ("/state?dry_run=1", put("e", {})),
-        ("/state?dry_run", put("e", {})),
-        ("/state?dryRun=true", put("e", {})),
-        ("/state?ttl_s=3", put("e", {})),
-        ("/state?ttl=3", {"changes": [put("e", {})]}),
-        ("/kv/jobs/e?ttl_ms=3000", {"value": 2}),
-    ],
-)
-async def test_a_misspelt_or_inapplicable_parameter_is_refused(nodes, target, body):
-    await assert_refused(nodes[0], target.partition("?")[2].partition("=")[0], target, body)
+REFUSED = [
+    (f"/kv/shared/e?token={AHEAD}", None),
+    ("/kv/shared/e?changed_from=1", None),
+    ("/kv/jobs/e?max_staleness_s=1&stale=true", None),
+    (f"/kv/shared/e?token={AHEAD}", {"value": 2}),
+    ("/state/e?changed_from=1", None),
+    ("/state/e?max_staleness=1", None),
+    ("/state/e?maxStalenessMs=1", None),
+    ("/state?staleness_s=1", None),
+    (f"/state/e?tokens={AHEAD}", None),
+    (f"/state/e?after={AHEAD}", None),
+    ("/watch?on-stale=fail", None),
+    ("/kv/jobs/e?dry_run=true", {"value": 2}),
+    ("/kv/jobs/e?expected=0", {"value": 2}),
+    ("/state?dry_run=1", put("e", {})),
+    ("/state?dry_run", put("e", {})),
+    ("/state?dryRun=true", put("e", {})),
+    ("/state?ttl_s=3", put("e", {})),
+    ("/state?ttl=3", {"changes": [put("e", {})]}),
+    ("/kv/jobs/e?ttl_ms=3000", {"value": 2}),
+]
 
 
-@pytest.mark.parametrize(
-    ("target", "body"),
-    [
-        ("/state?_=1700000000&utm_source=x&access_token=a.b.1&stale=true", None),
-        ("/status?token=secret&on_stale=wait&dry_run=true", None),
-        (f"/status?token={AHEAD}&max_staleness_s=1", None),
-        (f"/kv/jobs/e?token={AHEAD}&max_staleness_s=1", None),
-        (f"/kv/jobs/e?token={AHEAD}&max_staleness_s=1", {"value": 2}),
-        ("/state?max_staleness_s=1", put("e", {})),
-        ("/state?limit=100000", None),
-        ("/state?limit=2147483647", None),
-        ("/kv/jobs/e?token=&max_staleness_s=", None),
-        ("/kv/jobs/e?dry_run=false&trace=1", {"value": 2}),
-        ("/kv/jobs/e?ttl_ms=3000", {"value": 2, "ttl_ms": 3000}),
-        ("/state?ttl_s=", put("e", {})),
-        ("/state?ttl_s=3", {"entity": "e", "document": None}),
-        ("/state?ttl_s=3", None),
-    ],
-)
-async def test_harmless_parameters_are_accepted(nodes, target, body):
-    assert (await ask(nodes[0], target, body))[0] == 200
+async def test_a_misspelt_or_inapplicable_parameter_is_refused(leader):
+    for target, body in REFUSED:
+        await assert_refused(leader, target.partition("?")[2].partition("=")[0], target, body)
+
+
+HARMLESS = [
+    ("/state?_=1700000000&utm_source=x&access_token=a.b.1&stale=true", None),
+    ("/status?token=secret&on_stale=wait&dry_run=true", None),
+    (f"/status?token={AHEAD}&max_staleness_s=1", None),
+    (f"/kv/jobs/e?token={AHEAD}&max_staleness_s=1", None),
+    (f"/kv/jobs/e?token={AHEAD}&max_staleness_s=1", {"value": 2}),
+    ("/state?max_staleness_s=1", put("e", {})),
+    ("/state?limit=100000", None),
+    ("/state?limit=2147483647", None),
+    ("/kv/jobs/e?token=&max_staleness_s=", None),
+    ("/kv/jobs/e?dry_run=false&trace=1", {"value": 2}),
+    ("/kv/jobs/e?ttl_ms=3000", {"value": 2, "ttl_ms": 3000}),
+    ("/state?ttl_s=", put("e", {})),
+    ("/state?ttl_s=3", {"entity": "e", "document": None}),
+    ("/state?ttl_s=3", None),
+]
+
+
+async def test_harmless_parameters_are_accepted(leader):
+    for target, body in HARMLESS:
+        assert (await ask(leader, target, body))[0] == 200, target

@@ -5,18 +5,13 @@ import json
 
 import pytest
 
-from connectors.ciphertext.jwe import Key
-from connectors.encryption import Encryption
-from connectors.memory import MemoryLog
-from connectors.producer import ProducerSettings
 from dwcp.inputs.documents import read_jsonl
 from streams import topics
 from streams.clear_text.entities import holds_clear_text
 from streams.security.residency import Residency
 from streams.state.admin.dump_restorer import DumpRestorer
-from tests.harness.memory_region import new_cluster
 from tests.harness.simulated.web_region import WebRegion
-from tests.harness.web_node import put
+from tests.harness.web_node import encrypted, put
 
 HOST = put("h", {"cpus": 8}) | {"ttl_s": 5}
 
@@ -58,7 +53,7 @@ async def test_a_new_owner_keeps_the_deadline_and_revives_nothing(with_snapshot)
             await region.move(partition, with_snapshot=with_snapshot)
             assert (await region.owner(partition).get("/state/h"))[0] == status
         await asyncio.sleep(2)
-        published = region.nodes[0].region.stored(topics.MERGED, partition)
+        published = region.stored(topics.MERGED, partition)
 
     assert [record.value is None for record in published] == [False, True]
 
@@ -76,7 +71,7 @@ async def test_nothing_expires_while_its_renewals_wait_in_the_log(monkeypatch):
 
 
 async def test_a_lifetime_survives_chained_patches_and_a_dump():
-    async with WebRegion(settings=ProducerSettings(diff_bytes=1 << 20)) as region:
+    async with WebRegion() as region:
         node = region.nodes[0]
         for n, ttl_s in enumerate((None, 5, None, None)):
             await (await node.producer.put("h", {"text": "x" * 999, "n": n}, ttl_s=ttl_s))
@@ -90,12 +85,9 @@ async def test_a_lifetime_survives_chained_patches_and_a_dump():
     assert {line["entity"]: line["document"] for line in lines} == {"h": None, "copy": None}
 
 
-async def test_a_lifetime_is_no_clear_text():
-    cluster, rules = new_cluster(), Residency(clear_text=["patients"])
-    async with (
-        Encryption(MemoryLog(cluster), lambda: [Key("m", bytes(32))], ["patients"]) as keys,
-        WebRegion(cluster=cluster, encryption=keys) as region,
-    ):
+async def test_a_lifetime_is_no_clear_text(tmp_path):
+    rules = Residency(clear_text=["patients"])
+    async with WebRegion(**encrypted(tmp_path, "patients")) as region:
         node = region.owner(partition := region.partition_of("patients/1"))
         await region.produce({"entity": "patients/1", "ttl_s": 7})  # refused, and undone
         for ttl_s in (5, 9):

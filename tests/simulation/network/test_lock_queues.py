@@ -9,29 +9,15 @@ import pytest
 from dwcp_client import Client, DwcpError
 
 from dwcp.client.keys import Keys
+from streams import topics
 from streams.consensus.plain_waiters import WATCHER_S
 from streams.web.lock_waits import ABSENCE_S, FRESH_S, HOLD_S_MAX
-from streams.web.server.bounds import Bounds, WebLimits
-from tests.harness.memory_region import MemoryRegion, cancel
-from tests.harness.web_node import WebNode
+from streams.web.server.bounds import WebLimits
+from tests.harness.memory_region import cancel
 
 PATH = "/kv/locks/a"
 TAKE = {"value": "raw", "expected": 0, "ttl_ms": 600_000}
 HELD = {"Prefer": "wait=5"}
-
-
-@pytest.fixture
-async def nodes():
-    """As in production, requests are bounded, and one whose sender hangs up is not cancelled."""
-    region = MemoryRegion("eu-west")
-    nodes = [WebNode(region), WebNode(region, is_folding=False)]
-    for number, node in enumerate(nodes):
-        await node.join_group(f"node-{number}", {})
-        Bounds(WebLimits()).add_to(node.app)
-    async with nodes[0], nodes[1]:
-        for node in nodes:
-            node.client.server.runner.server.handler_cancellation = False
-        yield nodes
 
 
 class Contenders:
@@ -42,7 +28,9 @@ class Contenders:
 
     async def arrive(self, name, *, url=None, rounds=1, work_s=0.01, **options):
         url = url or self.nodes[len(self.tasks) % 2].url
-        self.tasks.append(self.nodes[0].spawn(self._contend(name, url, rounds, work_s, options)))
+        self.tasks.append(
+            self.nodes[0].world.spawn(self._contend(name, url, rounds, work_s, options))
+        )
         await asyncio.sleep(0.05)
         return self.tasks[-1]
 
@@ -97,7 +85,7 @@ async def test_clients_that_name_no_waiter_get_their_share(nodes, contenders, pa
             await asyncio.sleep(pause_s)
 
     for name, node, pause_s in zip("xy", nodes, pauses_s, strict=True):
-        node.spawn(contend(name, node, pause_s))
+        node.world.spawn(contend(name, node, pause_s))
     for name in "ab":
         await contenders.arrive(name, rounds=8, work_s=0.1)
     turns = await contenders.finished()
@@ -130,7 +118,7 @@ async def test_the_order_is_that_of_arrival(nodes, contenders, count, held_s, mo
 async def test_waiters_take_no_place_from_renewals(nodes, contenders):
     async with Client(nodes[0].url) as client, client.keys.lock("a", ttl_s=1) as lock:
         for number in range(WebLimits().writes_max):
-            nodes[0].spawn(nodes[0].post(f"{PATH}?waiter=w{number}&ticket=1", TAKE, HELD))
+            nodes[0].world.spawn(nodes[0].post(f"{PATH}?waiter=w{number}&ticket=1", TAKE, HELD))
         await contenders.arrive("last")
         await asyncio.sleep(2)
 
@@ -156,8 +144,7 @@ async def test_the_order_outlasts_the_leader(nodes, contenders):
         for number in range(6):
             await contenders.arrive(number, url=f"{nodes[number % 2].url},{nodes[1].url}")
         await asyncio.sleep(2)
-        await nodes[0].client.server.close()
-        await nodes[0].leave_group()
+        await nodes[0].stop()
     await contenders.arrive("late", url=nodes[1].url)
 
     assert await contenders.finished() == [*range(6), "late"]
@@ -179,10 +166,8 @@ async def seconds_until_done(contenders):
 
 @pytest.mark.parametrize("node", [0, 1])
 async def test_a_waiter_that_hangs_up_loses_its_place_at_once(nodes, contenders, node):
-    # As `cancelled_on_hang_up` does for a forwarded waiter; see test_many_connections.py.
-    nodes[1].client.server.runner.server.handler_cancellation = True
     async with held(nodes[0]):
-        killed = nodes[0].spawn(nodes[node].post(f"{PATH}?waiter=killed", TAKE, HELD))
+        killed = nodes[0].world.spawn(nodes[node].post(f"{PATH}?waiter=killed", TAKE, HELD))
         await asyncio.sleep(0.05)
         await contenders.arrive("next")
         await cancel(killed)
@@ -195,7 +180,9 @@ async def test_a_waiter_that_hangs_up_loses_its_place_at_once(nodes, contenders,
 async def test_silent_waiters_are_skipped_and_never_get_the_lock(nodes, contenders, node):
     async with held(nodes[0]):
         for number in range(1, 11):
-            nodes[0].spawn(nodes[node].post(f"{PATH}?waiter=w{number}&ticket={number}", TAKE, HELD))
+            nodes[0].world.spawn(
+                nodes[node].post(f"{PATH}?waiter=w{number}&ticket={number}", TAKE, HELD)
+            )
         await contenders.arrive("next")
         await asyncio.sleep(FRESH_S)
 
@@ -210,7 +197,7 @@ async def test_a_waiter_cancelled_during_its_grant_frees_the_lock(
     _, taken = await nodes[0].post(PATH, TAKE)
     cancelled = await contenders.arrive("cancelled", url=nodes[node].url, work_s=0)
     await contenders.arrive("next", work_s=0)
-    nodes[0].spawn(nodes[0].post(PATH, {"value": None, "expected": taken["version"]}))
+    nodes[0].world.spawn(nodes[0].post(PATH, {"value": None, "expected": taken["version"]}))
     await asyncio.sleep(delay_ms / 1_000)
     await cancel(cancelled)
 
@@ -229,11 +216,12 @@ async def test_a_waiter_that_has_given_up_keeps_no_place(nodes):
 
 
 async def test_a_try_that_had_to_wait_for_a_leader_gets_a_free_lock(nodes):
-    await nodes[0].leave_group()
-    await nodes[1].leave_group()
-    trying = nodes[1].spawn(nodes[1].post(f"{PATH}?waiter=trying&wait_s=0", TAKE))
+    leaderless = nodes[0].region.cluster.leaderless
+    leaderless.add((topics.LOG, 0))
+    await nodes[0].stop()
+    trying = nodes[1].world.spawn(nodes[1].post(f"{PATH}?waiter=trying&wait_s=0", TAKE))
     await asyncio.sleep(FRESH_S)
-    nodes[1].spawn(nodes[1].agent.run())
+    leaderless.clear()
 
     assert (await trying)[0] == 200
 
@@ -276,23 +264,23 @@ async def test_a_request_that_an_older_node_forwards_is_not_held(nodes):
         assert (await answer.json())["ticket"] == 7
 
 
-@pytest.mark.parametrize(
-    ("query", "body", "field"),
-    [
-        ("waiter=", TAKE, "waiter"),
-        (f"waiter={'w' * 65}", TAKE, "waiter"),
-        ("waiter=w", {"value": 1}, "waiter"),
-        ("waiter=w", TAKE | {"value": None}, "waiter"),
-        ("waiter=w&ticket=-1", TAKE, "ticket"),
-        (f"waiter=w&ticket={1 << 53}", TAKE, "ticket"),
-        ("waiter=w&wait_s=nan", TAKE, "wait_s"),
-        ("waiter=w&wait_s=soon", TAKE, "wait_s"),
-    ],
-)
-async def test_a_wrong_wait_is_explained(nodes, query, body, field):
-    status, answer = await nodes[1].post(f"{PATH}?{query}", body)
+WRONG_WAITS = [
+    ("waiter=", TAKE, "waiter"),
+    (f"waiter={'w' * 65}", TAKE, "waiter"),
+    ("waiter=w", {"value": 1}, "waiter"),
+    ("waiter=w", TAKE | {"value": None}, "waiter"),
+    ("waiter=w&ticket=-1", TAKE, "ticket"),
+    (f"waiter=w&ticket={1 << 53}", TAKE, "ticket"),
+    ("waiter=w&wait_s=nan", TAKE, "wait_s"),
+    ("waiter=w&wait_s=soon", TAKE, "wait_s"),
+]
 
-    assert (status, answer["error"]["message"].split()[0]) == (400, field)
+
+async def test_a_wrong_wait_is_explained(nodes):
+    for query, body, field in WRONG_WAITS:
+        status, answer = await nodes[1].post(f"{PATH}?{query}", body)
+
+        assert (status, answer["error"]["message"].split()[0]) == (400, field)
 
 
 async def test_hundreds_watch_keys_and_a_write_answers_only_its_watcher(nodes):

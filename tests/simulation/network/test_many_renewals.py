@@ -39,9 +39,7 @@ async def duration_s(work):
 
 async def test_without_a_leader_a_renewal_waits_for_the_election(nodes, renewal):
     leader, follower = nodes
-    await leader.client.server.close()
-    with mock.patch("streams.consensus.member.Member.resignation", return_value=None):
-        await leader.leave_group()
+    leader.kill()
     forwarder = follower.routes.forwarder
     with mock.patch.object(forwarder, "request", wraps=forwarder.request) as request:
         status, _ = await follower.post(PATH, renewal)
@@ -119,7 +117,6 @@ async def test_a_leader_that_knows_no_batches_gets_single_renewals(nodes, renewa
 
 async def test_batches_outlast_their_leader(nodes, renewal, monkeypatch):
     monkeypatch.setattr("streams.web.leader_calls._BATCH_BYTES_MAX", 1_000)
-    with mock.patch("streams.consensus.member.Member.resignation", return_value=None):
-        await nodes[0].leave_group()
+    nodes[0].kill()
 
     assert 2 < await renew_many(nodes[1], renewal) < 10

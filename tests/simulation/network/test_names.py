@@ -38,7 +38,6 @@ async def test_each_key_names_its_own_value_at_leader_and_follower(nodes, space)
             for key in keys:
                 await client.put(key, [key, node.url])
             await node.write(put("folded", {}))
-            await node.region.fold()
 
             assert [(await client.get(key)).value[0] for key in keys] == keys
 

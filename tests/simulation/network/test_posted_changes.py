@@ -15,8 +15,8 @@ from streams.web.state import writing
 from tests.harness.clocks import HOUR_MS, Clock, set_host_clock
 from tests.harness.events import patch
 from tests.harness.events import put as put_event
-from tests.harness.memory_region import PARTITION_COUNT, MemoryRegion, new_cluster
-from tests.harness.web_node import WebNode, hear, put
+from tests.harness.memory_region import PARTITION_COUNT, new_cluster
+from tests.harness.web_node import hear, one_node, put
 
 OURS, THEIRS = (
     next(f"vm-{n}" for n in range(99) if partition_of(f"vm-{n}", PARTITION_COUNT) == partition)
@@ -136,7 +136,7 @@ async def test_a_demand_beside_the_changes_is_refused(node, beside):
 
 
 async def test_a_token_is_not_ignored_while_the_owner_is_away(two_nodes):
-    await two_nodes[1].client.server.close()
+    two_nodes[1].kill()
     change = put(THEIRS, {})
 
     status, body = await two_nodes[0].post("/state", change | {"token": "1.us-east.1"})
@@ -148,14 +148,14 @@ async def test_a_token_is_not_ignored_while_the_owner_is_away(two_nodes):
 @pytest.mark.parametrize("skew_ms", [2_000, HOUR_MS, -HOUR_MS, -500 * HOUR_MS])
 async def test_writes_take_effect_whatever_the_nodes_clock_says_or_said(monkeypatch, skew_ms):
     host = set_host_clock(monkeypatch)
-    async with WebNode(MemoryRegion("eu-west", new_cluster(clock=Clock()))) as node:
+    async with one_node(cluster=new_cluster(clock=Clock())) as node:
         for n, host.ahead_ms in enumerate([0, skew_ms, skew_ms, 0, 0]):
             assert await shown(node, put("e", {"n": n})) == {"n": n}
 
 
 async def test_after_a_jump_of_the_broker_counters_and_sets_go_on_and_a_put_is_refused():
     broker = Clock(HOUR_MS)
-    async with WebNode(MemoryRegion("eu-west", new_cluster(clock=broker))) as node:
+    async with one_node(cluster=new_cluster(clock=broker)) as node:
         await node.write(put("e", {}))
         broker.ahead_ms = 0
 
@@ -169,11 +169,11 @@ async def test_after_a_jump_of_the_broker_counters_and_sets_go_on_and_a_put_is_r
 
 async def test_once_a_mark_has_shown_the_corrected_clock_a_refusal_stores_nothing():
     broker = Clock(HOUR_MS)
-    async with WebNode(MemoryRegion("eu-west", new_cluster(clock=broker))) as node:
+    async with one_node(cluster=new_cluster(clock=broker)) as node:
         await node.write(put("e", {}))
         broker.ahead_ms = 0
         await asyncio.sleep(1)
-        await node.manager.maintenance.mark_time()
+        await node.maintenance.mark_time()
 
         _, body = await node.post("/state", {"changes": [add("other"), put("e", {})]})
 

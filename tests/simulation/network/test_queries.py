@@ -7,17 +7,14 @@ from urllib.parse import urlencode
 
 import pytest
 
-from connectors.ciphertext.jwe import Key
-from connectors.encryption import Encryption
-from connectors.memory import MemoryLog
 from dwcp.client.http import get_lines
 from schemas.errors import NodeError
 from streams.state.queries import client_table, search
 from streams.web.state import listing, watching
-from tests.harness.memory_region import new_cluster
+from streams.worker.batch_delivery import ROUND_S
 from tests.harness.oracles.json_document import JsonDocument
 from tests.harness.simulated.web_region import WebRegion
-from tests.harness.web_node import put
+from tests.harness.web_node import encrypted, put
 
 IDS = [f"{stem}{n}" for stem in ("vm-", 'v"\\', "é/", "\U0001f600", "\uffee") for n in range(6)]
 VALUES = ["h1", "h1", 'h"é', "1", 1, 1.0, True, None, [1], [True], {"b": 1}]
@@ -44,7 +41,7 @@ class Model:
             assert self.documents[name].write(change)
             self.types[name] = kind
             await region.produce({"entity": name, "type": kind} | change)
-        await asyncio.sleep(0.01)
+        await asyncio.sleep(2 * ROUND_S)
 
     def any_filter(self):
         choose = self.dice.choice
@@ -134,8 +131,9 @@ async def test_resumed_live_queries_equal_the_model(monkeypatch, ids_max):
 
 async def test_many_watches_without_from_get_only_their_own_removals():
     async def collect(answer, lines):
-        async for line in answer.content:
-            lines += [json.loads(line)] if line.strip() else []
+        async with answer:
+            async for line in answer.content:
+                lines += [json.loads(line)] if line.strip() else []
 
     async with WebRegion() as region:
         node, lines_by_host = region.nodes[0], [[] for _ in range(80)]
@@ -143,7 +141,7 @@ async def test_many_watches_without_from_get_only_their_own_removals():
             await region.produce(put(f"vm-{host}", {"host": host}))
         await asyncio.sleep(1)
         for host, lines in enumerate(lines_by_host):
-            node.spawn(collect(await node.client.get(f"/watch?where=/host={host}"), lines))
+            node.world.spawn(collect(await node.client.get(f"/watch?where=/host={host}"), lines))
         for host in range(80):
             await region.produce(put(f"vm-{host}", {"host": host + 1}))
         await asyncio.sleep(1)
@@ -196,19 +194,15 @@ async def test_watchers_see_an_expiry_as_a_delete_and_a_renewal_as_a_put(start, 
 
 
 @pytest.mark.parametrize("indexes", [(), ["/ward"]])
-async def test_a_query_sees_encrypted_values_only_while_a_read_does(indexes):
-    cluster = new_cluster()
-    async with (
-        Encryption(MemoryLog(cluster), lambda: [Key("m", bytes(32))], ["patients"]) as keys,
-        WebRegion(cluster=cluster, indexes=indexes, encryption=keys) as region,
-    ):
+async def test_a_query_sees_encrypted_values_only_while_a_read_does(indexes, tmp_path):
+    async with WebRegion(indexes=indexes, **encrypted(tmp_path, "patients")) as region:
         node, table = region.nodes[0], {}
         await node.post("/state", put("patients/1", {"ward": "w4"}), {"Idempotency-Key": "k"})
         await node.post("/state", {"entity": "patients/2", "patch": {"/ward": "w4"}, "ttl_s": 99})
         await asyncio.sleep(2)
         assert await ids(node, "where=/ward=w4") == ["patients/1", "patients/2"]
 
-        await keys.destroy("patients/1")
+        assert (await node.post("/keys/destroy", {"subject": "patients/1"}))[0] == 200
         await follow(node, "where=/ward=w4&from=start", table)
         assert await ids(node, "where=/ward=w4&limit=9") == list(table) == ["patients/2"]
 

@@ -16,12 +16,12 @@ import pytest
 from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
 from streams.links.io.probe_budget import ProbeBudget
-from tests.harness.memory_region import MemoryRegion, wall_ms
+from tests.harness.memory_region import wall_ms
 from tests.harness.releases import FIFTH, SIXTH
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.upgrade.recorded import load_cluster
-from tests.harness.waiting import pause_s, until
-from tests.harness.web_node import WebNode
+from tests.harness.waiting import pause_s
+from tests.harness.web_node import ON, one_region
 
 VM = {"n": 111, "disks": [7, 8, 9], "tags": ["a", "b"], "power": "on"}
 LOCK = "/kv/locks/scheduler"
@@ -46,7 +46,7 @@ async def test_its_changes_are_amended_once_and_its_rules_stay_in_force(region):
     await region.move(region.partition_of("vm"), with_snapshot=True)
 
     assert await region.document("vm") == VM | {"disks": [0, 8, 9]}
-    assert region.nodes[0].region.count(topics.DEADLETTER) == 1
+    assert region.count(topics.DEADLETTER) == 1
 
 
 @pytest.mark.parametrize(("key", "amount", "offset"), [("in-snapshot", 1, 12), ("in-log", 10, 19)])
@@ -98,11 +98,8 @@ async def leader(request, release):
     await load_cluster(cluster, release, "consensus")
     topic, start = request.param
     cluster.truncate(topic, 0, start)
-    node = WebNode(MemoryRegion("eu-west", cluster))
-    await node.join_group("node-0", {})
-    async with node:
-        await until(lambda: node.agent.is_leader, 60, "the election")
-        yield node
+    async with one_region(cluster=cluster, consensus=ON) as region:
+        yield await region.elected()
 
 
 async def test_its_sessions_answer_a_retry_and_go_on(leader, release):

@@ -1,43 +1,37 @@
 """Staleness is never understated, marks go on, and wrong clocks degrade health."""
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 
-from dwcp.node.status import idle_status
 from schemas.field_writes import add_to_field
 from streams import topics
-from streams.monitoring.health import module_health
-from streams.state.repair.digests import Gossip
-from streams.web.state.synchronising import SyncRoutes
 from tests.harness.clocks import DAY_MS, HOUR_MS, Clock, set_host_clock
 from tests.harness.events import patch
 from tests.harness.events import put as put_event
-from tests.harness.memory_region import MemoryRegion, new_cluster
-from tests.harness.web_node import WebNode, hear, put
+from tests.harness.memory_region import new_cluster
+from tests.harness.simulated.nodes.seams import Timers
+from tests.harness.web_node import hear, one_node, put, silent_peers, web_world
 
 PARTITION = 2  # of the entity "e"
+BESIDE_EAST = pytest.mark.parametrize("peers", [["us-east"]])
 
 
 @pytest.fixture
-async def node():
+def peers():
+    return []
+
+
+@pytest.fixture
+async def node(peers):
     broker = Clock()
-    async with WebNode(MemoryRegion("eu-west", new_cluster(clock=broker))) as node:
+    cluster = new_cluster(clock=broker)
+    async with one_node(cluster=cluster, rare=Timers.BESIDE_STATE, **silent_peers(*peers)) as node:
         node.broker = broker
         yield node
 
 
-async def idle(node, seconds):
-    """Run the node's timer."""
-    for _ in range(seconds):
-        node.manager.maintenance.collect_garbage()
-        await node.manager.maintenance.mark_time()
-        await asyncio.sleep(1)
-
-
 async def hear_east(node, offset, ago_s=0.0):
-    node.manager.view.set_regions({"us-east"}, set())
     await hear(node, offset, put_event("e"), ago_s)
 
 
@@ -50,53 +44,53 @@ async def is_within(node, bound_s):
 
 
 def health(node):
-    view = node.manager.view
-    clocks = view.staleness.clocks_json(view.store.partitions, view.regions)
-    status = idle_status() | {"clocks": clocks, "is_ready": True}
-    status["ownership"]["holds"] = [0]
-    return module_health(status, {})["state"]
+    return node.product.status()["modules"]["state"]
 
 
 @pytest.mark.parametrize("skew_ms", [0, HOUR_MS, -HOUR_MS])
+@BESIDE_EAST
 async def test_the_nodes_clock_does_not_change_the_staleness(node, monkeypatch, skew_ms):
     set_host_clock(monkeypatch, skew_ms)
-    await idle(node, 1)
+    await asyncio.sleep(1)
     await hear_east(node, 0, ago_s=10)
-    await idle(node, 20)
+    await asyncio.sleep(20)
 
     assert 30 <= await staleness_s(node) < 31
     assert (await is_within(node, 29), await is_within(node, 31)) == (False, True)
     assert node.manager.view.staleness.by_region([PARTITION], ["us-east"])["us-east"] >= 30
 
 
+@BESIDE_EAST
 async def test_a_past_jump_of_another_regions_broker_hides_no_cut(node):
-    await idle(node, 1)
+    await asyncio.sleep(1)
     await hear_east(node, 0, ago_s=-3_600)
     await hear_east(node, 1)
-    await idle(node, 20)
+    await asyncio.sleep(20)
 
     assert 20 <= await staleness_s(node) < 21
     assert health(node)["health"] == "ok"
 
 
+@BESIDE_EAST
 async def test_a_cut_during_a_jump_leaves_the_staleness_unknown(node):
-    await idle(node, 1)
+    await asyncio.sleep(1)
     await hear_east(node, 0, ago_s=-60)
     for _ in range(2):  # before and after that time has come
-        await idle(node, 31)
+        await asyncio.sleep(31)
 
         assert (await staleness_s(node), await is_within(node, 30)) == (None, False)
         assert "Kafka in us-east is, or was, 60.0 s ahead" in health(node)["cause"]
 
 
+@BESIDE_EAST
 async def test_a_replayed_record_says_nothing_about_the_staleness(node):
     await hear_east(node, 0, ago_s=-60)
+    node.region.kill()
     await asyncio.sleep(60)
-    async with WebNode(MemoryRegion("eu-west", node.region.cluster)) as restarted:
-        restarted.manager.view.set_regions({"us-east"}, set())
-        await idle(restarted, 1)
+    restarted = await node.region.restart()
+    await asyncio.sleep(2)
 
-        assert await staleness_s(restarted) is None
+    assert await staleness_s(restarted) is None
 
 
 @pytest.mark.parametrize(("host_ms", "broker_ms"), [(HOUR_MS, 0), (-HOUR_MS, 0), (0, HOUR_MS)])
@@ -104,10 +98,10 @@ async def test_idle_logs_are_marked_each_second_during_and_after_a_jump(
     node, monkeypatch, host_ms, broker_ms
 ):
     host = set_host_clock(monkeypatch)
-    await idle(node, 2)
+    await asyncio.sleep(2)
     for host.ahead_ms, node.broker.ahead_ms in (host_ms, broker_ms), (0, 0):
         before = len(node.region.stored(topics.STATE, PARTITION))
-        await idle(node, 10)
+        await asyncio.sleep(10)
 
         assert len(node.region.stored(topics.STATE, PARTITION)) - before == 10
         assert await staleness_s(node) < 1.1
@@ -122,7 +116,6 @@ async def test_skew_degrades_the_health_of_a_busy_node_until_it_ends(
     async def work():
         for _ in range(12):
             await node.write(*({"entity": f"vm-{n}", "add": {"/n": 1}} for n in range(20)))
-            await node.manager.maintenance.mark_time()
             await asyncio.sleep(0.5)
 
     await work()
@@ -139,9 +132,9 @@ async def test_skew_degrades_the_health_of_a_busy_node_until_it_ends(
 async def test_a_jump_of_the_broker_collects_no_tombstone_early(node, is_corrected):
     await node.write(put("e", {}), put("e", None))
     node.broker.ahead_ms = 21 * DAY_MS
-    await idle(node, 2)
+    await asyncio.sleep(2)
     node.broker.ahead_ms *= not is_corrected
-    await idle(node, 130)
+    await asyncio.sleep(130)
 
     assert node.manager.view.store.get("e") is not None
 
@@ -149,15 +142,16 @@ async def test_a_jump_of_the_broker_collects_no_tombstone_early(node, is_correct
 @pytest.mark.parametrize("writer", ["eu-west", "us-east"])
 async def test_sync_waits_for_a_write_that_followed_a_stamp_from_the_future(writer):
     broker = Clock(HOUR_MS)
-    node = WebNode(MemoryRegion("eu-west", new_cluster(clock=broker)))
-    view, peers = node.manager.view, SimpleNamespace(linked=["ap-south"])
-    gossip, forwarder = Gossip(view.store), node.routes.forwarder
-    SyncRoutes(view, node.log, gossip, peers, forwarder, lambda: {"links_out": []}).add_to(node.app)
-    async with node:
+    async with web_world(rare=Timers.BESIDE_STATE) as world:
+        world.add_region("eu-west", cluster=new_cluster(clock=broker))
+        world["eu-west"].peers.append(world.add_region("ap-south").name)
+        await world.start("eu-west")
+        node = world["eu-west"].node
+        gossip = node.module("links")._gossip  # the test speaks for `ap-south`
         await node.write(put("e", {}))
         gossip.hear("ap-south", gossip.digest())
         broker.ahead_ms = 0
-        await idle(node, 1)
+        await asyncio.sleep(2)
         if writer == "eu-west":
             await node.write({"entity": "e", "add": {"/n": 1}})
         else:

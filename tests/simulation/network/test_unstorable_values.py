@@ -10,6 +10,7 @@ from schemas.errors import InvalidChangeError, MalformedEventError
 from streams import topics
 from tests.harness.events import APPENDED_MS, put
 from tests.harness.reviewed_regions import World
+from tests.harness.web_node import one_node
 
 LARGEST = 2**1024 - 2**970 - 1
 NO_JSON = ["9" * 5_000, "1e999", "NaN", '"\\ud800"', '{"\\udc00": 1}']
@@ -26,10 +27,14 @@ FORMS = (
 )
 
 
-@pytest.mark.parametrize("rules", [1, 2])
-async def test_a_request_with_such_a_value_stores_nothing(node, rules):
-    for partition in node.manager.active.values() if rules == 2 else ():
-        await partition.switch_rules()
+@pytest.fixture
+async def node(request):
+    async with one_node(state={"merge_rules": getattr(request, "param", 1)}) as node:
+        yield node
+
+
+@pytest.mark.parametrize("node", [1, 2], indirect=True)
+async def test_a_request_with_such_a_value_stores_nothing(node):
     for text in NO_JSON + TOO_DEEP + TOO_LARGE:
         for form in FORMS:
             change = '{"entity": "vm", ' + form.replace("VALUE", text) + "}"
@@ -47,8 +52,8 @@ async def test_a_request_with_such_a_value_stores_nothing(node, rules):
 
 
 @pytest.mark.parametrize(("key", "stored"), [("shared/k", []), ("jobs/k", TOO_LARGE)])
-async def test_a_key_refuses_what_it_cannot_hold(nodes, key, stored):
-    node, _ = nodes
+async def test_a_key_refuses_what_it_cannot_hold(leader, key, stored):
+    node = leader
     for text in NO_JSON + TOO_DEEP + TOO_LARGE:
         async with node.client.post(f"/kv/{key}", data='{"value": ' + text + "}") as response:
             assert response.status == (200 if text in stored else 400), text[:80]

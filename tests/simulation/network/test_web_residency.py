@@ -1,34 +1,27 @@
 """Nodes that ask each other over HTTP keep to `residency.key_spaces`."""
 
-from typing import Any
+import contextlib
 
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from dwcp.config.region import RegionConfig
-from dwcp.node.access import neighbours_of
-from streams.ownership.io.rebalance_signal import RebalanceSignal
-from tests.harness.console import status
-from tests.harness.memory_region import (
-    MemoryRegion,
-    new_cluster,
-)
-from tests.harness.web_node import WebNode, put
+from tests.harness.web_node import one_node, put, web_world
 
 RULES = {"key_spaces": {"patients": ["north"]}}
+STATE = {"partition_count": 1}
 AHEAD = "token=0.east.1&on_stale=forward"
 
 
-def serving(region: str, residency: Any, **others: Any) -> WebNode:
-    urls = {name: str(server.make_url("")) for name, server in others.items()}
-    config = RegionConfig.model_validate(
-        {"region": region, "residency": residency, "web": {"regions": urls}}
-    )
-    neighbours = neighbours_of(config, dict, RebalanceSignal())
-    node = WebNode(MemoryRegion(region, new_cluster(1)), neighbours)
-    node.add_console(status(5, 5), urls)
-    return node
+@contextlib.asynccontextmanager
+async def east_and(name):
+    """They have no link, and only east has the rules."""
+    async with web_world(["east", name], edges=()) as world:
+        east, other = world
+        east.configure(state=STATE, residency=RULES)
+        other.configure(state=STATE, web={"regions": {"east": east.urls[0]}})
+        await world.start()
+        yield east.node, other.node
 
 
 @pytest.mark.parametrize(
@@ -38,7 +31,7 @@ def serving(region: str, residency: Any, **others: Any) -> WebNode:
 async def test_a_forwarded_read_gets_only_what_its_region_may_have(
     region: str, entity: str, expected: int
 ) -> None:
-    async with serving("east", RULES) as east, serving(region, {}, east=east.client) as other:
+    async with east_and(region) as (east, other):
         await east.write(put(entity, {"name": "Ann"}))
 
         async with other.client.get(f"/state/{entity}?{AHEAD}") as answer:
@@ -49,7 +42,7 @@ async def test_a_forwarded_read_gets_only_what_its_region_may_have(
 @pytest.mark.parametrize("path", ["state/patients%2F1", "state", "entities", "deadletters"])
 @pytest.mark.parametrize("region", ["west", "north"])
 async def test_the_console_gets_only_what_its_region_may_have(region: str, path: str) -> None:
-    async with serving("east", RULES) as east, serving(region, {}, east=east.client) as other:
+    async with east_and(region) as (east, other):
         await east.write(put("patients/1", {"name": "Ann"}))
 
         answers = (await other.read(f"/answers/{path}"))["answers"]
@@ -69,7 +62,12 @@ async def test_a_region_is_not_asked_for_an_entity_that_it_must_not_have(
 
     app = web.Application()
     app.router.add_get("/{path:.+}", note)
-    async with TestServer(app) as east, serving("north", RULES, east=east) as north:
+    async with (
+        TestServer(app) as east,
+        one_node(
+            "north", state=STATE, residency=RULES, web={"regions": {"east": str(east.make_url(""))}}
+        ) as north,
+    ):
         await north.read("/answers/state/vm%2F1")
         await north.read("/answers/state/patients%2F1")
         async with north.client.get(f"/state/patients/1?{AHEAD}") as answer:

@@ -6,13 +6,12 @@ from typing import Any
 
 import pytest
 
-from dwcp.node.merges import load_merges
 from schemas.changes import FieldDelta, StateChange
 from schemas.errors import LogUnavailableError
 from schemas.field_writes import add_to_field, insert_member, write_concurrent
 from schemas.tokens import read_token
 from tests.harness.events import patch
-from tests.harness.web_node import WebNode, hear, put
+from tests.harness.web_node import WebNode, hear, put, silent_peers
 
 
 async def test_every_operation_writes_its_type_of_field(node: WebNode) -> None:
@@ -90,9 +89,9 @@ async def test_who_does_not_want_to_wait_is_told_or_served(node: WebNode) -> Non
 
 
 async def test_an_answer_says_how_old_it_may_be_and_keeps_a_bound(node: WebNode) -> None:
-    node.manager.view.regions = frozenset({"eu-west", "us-east"})
+    node = await node.region.restart(**silent_peers("us-east"))
     await node.write(put("e", {}))
-    await node.manager.maintenance.mark_time()
+    await node.maintenance.mark_time()
     assert (await node.get("/state/e"))[1]["staleness_s"] is None
 
     await hear(node, 0, put_change("e"), ago_s=60)
@@ -110,7 +109,7 @@ def put_change(entity: str) -> StateChange:
 
 
 async def test_a_silent_log_says_that_it_goes_on(node: WebNode) -> None:
-    await node.manager.maintenance.mark_time()
+    await node.maintenance.mark_time()
 
     async def answer() -> Any:
         return (await node.get("/state/e?max_staleness_s=30"))[1]["staleness_s"]
@@ -127,11 +126,11 @@ async def test_silent_partitions_are_marked_together_unless_the_last_marks_faile
         attempts.append(partition)
         raise LogUnavailableError("no broker")
 
-    monkeypatch.setattr(node.manager.context.log, "append", refuse)
+    monkeypatch.setattr(node.log, "append", refuse)
     for expected in (len(node.manager.view.store.partitions), 1):
         attempts.clear()
         with pytest.raises(LogUnavailableError):
-            await node.manager.maintenance.mark_time()
+            await node.maintenance.mark_time()
         assert len(attempts) == expected
 
 
@@ -149,7 +148,7 @@ async def test_the_last_writes_are_shown_with_writer_region_and_time(node: WebNo
     ]
     assert found[0]["fields"] == [{"path": "/x", "operation": "set", "value": [1]}]
     assert found[1]["document"] == {"n": 1}
-    assert found[0]["writer"].startswith("http")
+    assert found[0]["writer"].startswith(f"{node.name}/http")
     assert found[0]["time_ms"] >= found[1]["time_ms"] > 0
 
 
@@ -197,8 +196,12 @@ async def test_the_last_writes_of_a_deleted_entity_say_who_deleted_it(node: WebN
     assert [one["operation"] for one in body["versions"]] == ["delete", "put"]
 
 
+def largest(path, values):
+    return {path: max(values)}
+
+
 async def test_a_service_merges_concurrent_values_of_its_own_entities(node: WebNode) -> None:
-    node.manager.view.merges = {"job": lambda path, values: {path: max(values)}}
+    node = await node.region.restart(state={"merges": {"job": f"{__name__}:largest"}})
     for kind in ("job", "vm"):
         await hear(
             node, int(kind == "vm"), patch(kind, write_concurrent("/n", 3), entity_type=kind)
@@ -216,8 +219,10 @@ def mean_of_none(_path, _values):
 
 
 async def test_a_merged_value_that_is_no_json_shows_the_values(node: WebNode) -> None:
-    node.manager.view.merges = load_merges({"job": f"{__name__}:mean_of_none"})
+    node = await node.region.restart(state={"merges": {"job": f"{__name__}:mean_of_none"}})
     await node.write({"entity": "job", "type": "job", "concurrent": {"/n": 2}})
 
     assert (await node.get("/state/job"))[1]["document"] == {"n": [2]}
     assert (await node.lines("/state"))[0]["document"] == {"n": [2]}
+    assert {entry["event"] for entry in node.world.crashes} == {"merge.failed"}
+    node.world.crashes.clear()

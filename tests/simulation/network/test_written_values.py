@@ -13,31 +13,23 @@ from streams.state.admin.offset_reset import accept
 from tests.harness.clocks import HOUR_MS, Clock
 from tests.harness.events import patch
 from tests.harness.events import put as put_event
-from tests.harness.memory_region import MemoryRegion, new_cluster
 from tests.harness.oracles.json_document import JsonDocument
 from tests.harness.random_changes import any_change
-from tests.harness.web_node import WebNode, hear
+from tests.harness.web_node import hear, one_node
 
 DISKS = {"disks": [{"gb": 10}, {"gb": 20}]}
 
 
 @pytest.fixture
-async def switched(node):
-    await switch(node)
-    return node
+async def switched():
+    async with one_node(state={"merge_rules": 2}) as node:
+        yield node
 
 
 @pytest.fixture(params=[1, 2])
-async def either(node, request):
-    if request.param == 2:
-        await switch(node)
-    return node
-
-
-async def switch(node):
-    for partition in node.manager.active.values():
-        await partition.switch_rules()
-        await partition.catch_up()
+async def either(request):
+    async with one_node(state={"merge_rules": request.param}) as node:
+        yield node
 
 
 async def write(node, *changes):
@@ -156,19 +148,16 @@ async def test_a_patch_behind_an_open_transaction_is_not_acknowledged(switched, 
 
 
 async def test_patches_go_on_in_a_log_that_was_truncated():
-    region = await MemoryRegion("eu-west", new_cluster(1)).restart()
-    async with WebNode(region, is_folding=False) as node:
+    async with one_node(state={"partition_count": 1}) as node:
         for _ in range(5):
-            await node.post("/state", {"entity": "vm", "document": {"ips": []}})
-        await region.fold()
-        await region.manager.snapshot_all()
-        await region.manager.release(0)
+            await node.write({"entity": "vm", "document": {"ips": []}})
+        await node.stop()
 
-        region.cluster.cut_end(topics.STATE, 0, 0)
-        await accept(region.log, "eu-west", 0, {})
-        await region.manager.recover(0)
+        node.region.cluster.cut_end(topics.STATE, 0, 0)
+        await accept(node.log, "eu-west", 0, {})
+        successor = await node.region.restart()
 
-        assert (await node.post("/state", {"entity": "vm", "patch": {"/ips/-": 1}}))[0] == 200
+        assert (await successor.post("/state", {"entity": "vm", "patch": {"/ips/-": 1}}))[0] == 200
 
 
 async def test_a_removed_set_starts_empty(either):
@@ -211,10 +200,10 @@ async def test_a_removal_finds_an_entity_that_an_open_transaction_hides(
 ):
     hold_back(either, monkeypatch, is_hidden=lambda record: b"vm" in (record.value or b""))
     await (await either.producer.put("vm", {"s": [1, 2]}))
-    removal = either.spawn(write(either, change))
+    removal = either.world.spawn(write(either, change))
     await asyncio.sleep(open_s)
     monkeypatch.undo()
-    await either.region.fold()
+    either.region.cluster.appended.set()
 
     status, answer = await removal
     if open_s > 5 and answer == "NotYet":  # under merge rules 2, nothing is stored undecided
@@ -271,7 +260,8 @@ async def test_rules_1_refuse_to_add_to_a_plain_number(node):
     await write(node, {"document": {"free": 100}})
 
     assert await write(node, {"add": {"/free": -1}}) == (409, "Conflict")
-    await switch(node)
+    node = await node.region.restart(state={"merge_rules": 2})
+    await asyncio.sleep(1)
     assert await write(node, {"add": {"/free": -1}}) == (200, {"free": 99})
 
 

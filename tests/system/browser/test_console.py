@@ -7,10 +7,9 @@ from pathlib import Path
 
 from dwcp.demo.steady import steady_load
 from tests.harness.browser import Browser, chromium
-from tests.harness.console import status
-from tests.harness.memory_region import MemoryRegion
 from tests.harness.regions import Regions, running
-from tests.harness.web_node import WebNode, put
+from tests.harness.simulated.nodes.world import OFF
+from tests.harness.web_node import ON, one_node, put
 
 PAGES = {
     "Links": "Link, worst first",
@@ -55,12 +54,7 @@ async def cut_and_heal(browser: Browser) -> None:
 
 
 async def test_pages_of_modules_that_are_off_are_not_offered() -> None:
-    node = WebNode(MemoryRegion("east"))
-    quiet = status(0, 0, other={"links_out": []})
-    node.add_console(
-        quiet, {}, modules_off=("state", "links", "consensus", "service_logs", "placement")
-    )
-    async with node:
+    async with one_node("east", mirror=ON, state=OFF, group={"id": "mirrors"}) as node:
         with chromium(node.url) as browser:
             await browser.open("deadletters")
             await browser.until_text("The state module is off at this node.")
@@ -72,9 +66,7 @@ async def test_pages_of_modules_that_are_off_are_not_offered() -> None:
 async def test_commands_in_messages_become_code_and_names_keep_their_backticks():
     script = """return import("/console/files/kit.js").then(({ prose }) =>
         prose(arguments[0]).map((part) => (part.type ? [part.type, part.props.children] : part)))"""
-    node = WebNode(MemoryRegion("east"))
-    node.add_console(status(0, 0, other={"links_out": []}), {})
-    async with node:
+    async with one_node("east", mirror=ON, consensus=ON, placement=ON) as node:
         with chromium(node.url) as browser:
             await browser.open("events")
             await browser.until_text("newest first")  # else files are still being served at the end
@@ -84,9 +76,7 @@ async def test_commands_in_messages_become_code_and_names_keep_their_backticks()
 
 
 async def test_the_state_page_filters_in_pages():
-    node = WebNode(MemoryRegion("east"))
-    node.add_console(status(0, 0, other={"links_out": []}), {})
-    async with node:
+    async with one_node("east", mirror=ON, consensus=ON, placement=ON) as node:
         documents = ({"host": f"h {n % 2}", "on": True, "note": "<i>text</i>"} for n in range(60))
         await node.write(*(put(f"vm-{n:02}", one) for n, one in enumerate(documents)))
         with chromium(node.url) as browser:
@@ -107,9 +97,7 @@ async def test_an_error_stays_on_its_page_and_control_characters_are_spelled_out
     name, spelled = "it's\n\x1b\u202egnp", r"it's\n\x1b\u202egnp"
     wrong_answer = """const real = fetch; window.fetch = async (path, options) =>
         path.startsWith("/state/odd") ? new Response("{}") : real(path, options)"""
-    node = WebNode(MemoryRegion("east"))
-    node.add_console(status(0, 0, other={"links_out": []}), {})
-    async with node:
+    async with one_node("east", mirror=ON, consensus=ON, placement=ON) as node:
         await node.write(put(name, {"note": "a\tb"}))
         with chromium(node.url) as browser:
             await browser.open("state/%")
@@ -135,9 +123,7 @@ async def test_long_integers_stay_exact_and_the_menu_whole():
     hidden_px = (
         "const nav = document.querySelector('nav'); return nav.scrollWidth - nav.clientWidth"
     )
-    node = WebNode(MemoryRegion("east"))
-    node.add_console(status(0, 0, other={"links_out": []}), {})
-    async with node:
+    async with one_node("east", mirror=ON, consensus=ON, placement=ON) as node:
         await node.write(put("vm-1", ids))
         with chromium(node.url) as browser:
             await browser.open("state")

@@ -6,17 +6,19 @@ from tests.harness.acls import enforce
 from tests.harness.browser import chromium
 from tests.harness.cli import dwcp
 from tests.harness.console_nodes import Regions
+from tests.harness.simulated.nodes.seams import Timers
 
 
 async def test_from_a_failed_drill_to_a_finished_cutover(tmp_path):
-    regions = Regions()
+    regions = Regions(Timers.ALL & ~Timers.CONSOLE)
     regions.east.create(TopicSpec("orders", 1))
     regions.write("orders", 0, 5)
     await enforce(regions.east, "<i>shop WRITE topic orders")
     await enforce(regions.kafka["west"])
-    url = regions.targets[0].url
+    url = regions.world["west"].urls[0]
+    (source_url,) = regions.world["east"].urls
     way = ("--from=east", "--to=west", f"--url={url}")
-    cutover = ("mirror", "cutover", "orders", *way, f"--source-url={regions.source.url}", "--yes")
+    cutover = ("mirror", "cutover", "orders", *way, f"--source-url={source_url}", "--yes")
     with chromium(url) as browser:
         async with regions:
             await post_json(url, "/mirror", {"from": "east", "topic": "orders", "same_name": True})

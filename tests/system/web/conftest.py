@@ -1,4 +1,4 @@
-"""Nodes in memory that serve HTTP on real sockets."""
+"""Nodes on real sockets, with Kafka in memory."""
 
 from tests.harness.web_node import node, nodes
 

@@ -8,17 +8,14 @@ import subprocess
 import pytest
 from aiohttp import web
 
-from streams import topics
-from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.merged.topic import MergedTopic
 from streams.web.server.access import json_error
 from streams.web.server.lines import begin_lines
 from tests.harness.client_drivers import CallFailedError, CommandDriver, GoDriver, PythonDriver
-from tests.harness.memory_region import MemoryRegion, cancel
+from tests.harness.memory_region import cancel
 from tests.harness.nginx import nginx
 from tests.harness.repository import ROOT
 from tests.harness.waiting import until
-from tests.harness.web_node import WebNode, put
+from tests.harness.web_node import ON, added_middleware, one_region, put
 
 NAMES = ["..", "a//b", "a/../b", "a%2Fb", "a?b#c", "ä +&"]
 WAIT_S = 30  # below the minute after which nginx gives up on an answer that it has buffered
@@ -65,7 +62,6 @@ def go_program(tmp_path_factory):
 @pytest.fixture
 async def node():
     """Has entities, live queries and keys. Each of `faults` serves one request."""
-    failures, region = [], MemoryRegion("eu-west")
 
     @web.middleware
     async def fail(request, handler):
@@ -73,20 +69,13 @@ async def node():
             return await node.faults.pop(0)(request, handler)
         return await handler(request)
 
-    async with WebNode(region), contextlib.AsyncExitStack() as stack:
-        merged = MergedTopic(region.manager, failures.append)
-        await merged.start(topics.merged_spec(topics.TopicSettings()))
-        stack.push_async_callback(merged.close)
-        merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
-        region.manager.announced = frozenset(region.manager.active)
-        merged.follow_partitions()
-        await until(lambda: not merged.to_json()["waiting"], WAIT_S, "the filled topic")
-        node = WebNode(region, is_folding=False, merged=merged)
-        node.faults = []
-        node.app.middlewares.insert(0, fail)
-        await node.join_group("node", {})
-        yield await stack.enter_async_context(node)
-    assert not failures
+    with added_middleware(fail):
+        async with one_region(consensus=ON, state={"merged_topic": True}) as region:
+            node = await region.elected()
+            node.faults = []
+            status = node.module("state").status
+            await until(lambda: not status()["merged_topic"]["waiting"], WAIT_S, "the filled topic")
+            yield node
 
 
 @pytest.fixture(params=["direct", "nginx"])
@@ -195,7 +184,7 @@ async def next_match(changes):
 
 
 async def test_waiters_get_a_lock_in_order_and_a_killed_one_is_skipped(node, url, client):
-    waiters, turns = node.keys._locks._queues._waiters, []
+    waiters, turns = node.module("consensus").keys._locks._queues._waiters, []
 
     async def hold(name, driver):
         async with driver.lock("a") as fence:
@@ -205,7 +194,7 @@ async def test_waiters_get_a_lock_in_order_and_a_killed_one_is_skipped(node, url
     async with PythonDriver(url).lock("a"):
         drivers = {"killed": client, "first": client, "second": PythonDriver(url), "third": client}
         for name, driver in drivers.items():
-            tasks[name] = node.spawn(hold(name, driver))
+            tasks[name] = node.world.spawn(hold(name, driver))
             await until(lambda: len(waiters) == len(tasks), WAIT_S, f"the {name} waiter")
         await cancel(tasks.pop("killed"))
         await until(lambda: len(waiters) == len(tasks), WAIT_S, "the end of a wait")

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+from pathlib import Path
 from types import SimpleNamespace
 
 import aiohttp
@@ -225,3 +226,32 @@ async def test_training_from_a_file_asks_no_node(chosen, tmp_path):
         words = ("forecast", "train", "--input", str(path), "--output", str(tmp_path / "model"))
         await dwcp(*words, DWCP_URL=node.url)
     assert (chosen, node.refused) == ([None], {})
+
+
+async def test_a_saved_token_goes_only_to_the_node_that_it_was_saved_for(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    shown: list[tuple[int | None, str | None]] = []
+
+    async def note(request: web.Request) -> web.Response:
+        shown.append((request.url.port, request.headers.get("Authorization")))
+        return web.json_response({"topics": [], "residency": {}})
+
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", note)
+    async with TestServer(app) as east, TestServer(app) as west:
+        urls = [str(server.make_url("")) for server in (east, west)]
+        for name, url in zip(("east", "west"), urls, strict=True):
+            await dwcp("context", "add", name, "--url", url, "--token", f"of-{name}")
+        stranger = urls[0].replace("127.0.0.1", "localhost")
+        await dwcp("mirror", "status")
+        await dwcp("mirror", "status", "--url", urls[0])
+        await dwcp("mirror", "status", "--url", stranger)
+        await dwcp("mirror", "pause", "orders", "--from", "west", "--to", "east")
+        assert shown == [
+            (west.port, "Bearer of-west"),  # the one in use
+            (east.port, "Bearer of-east"),
+            (east.port, None),
+            (east.port, "Bearer of-east"),  # saved under the region's name
+        ]

@@ -1,21 +1,22 @@
 """What a service may rely on from `dwcp_client`: the same from a node and from the fake."""
 
 import asyncio
+import re
 from collections.abc import AsyncIterator
 
 import pytest
 from dwcp_client import Client, DwcpError, Entity, FakeClient
 
-from tests.harness.web_node import WebNode
+from tests.harness.web_node import WebNode, one_node
 
 
 @pytest.fixture(params=["node", "fake"])
-async def dwcp(request: pytest.FixtureRequest, node: WebNode) -> AsyncIterator[Client | FakeClient]:
+async def dwcp(request: pytest.FixtureRequest) -> AsyncIterator[Client | FakeClient]:
     """Return a client of a node, then the one for tests of services."""
     if request.param == "fake":
         yield FakeClient()
     else:
-        async with Client(node.url) as client:
+        async with one_node() as node, Client(node.url) as client:
             yield client
 
 
@@ -120,9 +121,9 @@ async def test_a_refusal_says_why(node: WebNode) -> None:
 
 
 async def test_a_node_that_is_gone_is_named(node: WebNode) -> None:
-    await node.client.close()
+    await node.stop()
     async with Client(node.url) as dwcp:
-        with pytest.raises(DwcpError, match=r"127\.0\.0\.1") as gone:
+        with pytest.raises(DwcpError, match=re.escape(node.address)) as gone:
             await dwcp.get("vm")
     assert (gone.value.reason, gone.value.status) == ("Unreachable", 0)
 

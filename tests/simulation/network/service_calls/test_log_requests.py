@@ -12,10 +12,9 @@ import pytest
 from aiohttp import web
 
 from schemas.errors import LogError
-from streams.web.routes import errors_as_json
-from streams.web.server.bounds import LOG_BODY_BYTES_MAX, Bounds, WebLimits
-from streams.web.service_logs import ServiceLogRoutes
+from streams.web.server.bounds import LOG_BODY_BYTES_MAX
 from tests.harness.waiting import until
+from tests.harness.web_node import added_middleware
 
 PLACES = 2
 GZIP = {"Content-Encoding": "gzip"}
@@ -24,18 +23,14 @@ LONG_POLL = "a?from=2&wait_s=50"
 
 
 class Server:
-    """Like a node and unlike aiohttp's test server, it goes on when a client leaves."""
+    """East's node, and the requests that it is serving."""
 
-    def __init__(self, logs):
+    def __init__(self, url):
         self.requests = []
-        app = web.Application(middlewares=[errors_as_json])
-        ServiceLogRoutes(logs).add_to(app)
-        Bounds(WebLimits(reads_max=PLACES, writes_max=PLACES)).add_to(app)
-        app.middlewares.insert(0, self._count)
-        self.runner = web.AppRunner(app)
+        self._url = url
 
     @web.middleware
-    async def _count(self, request, handler):
+    async def count(self, request, handler):
         self.requests.append(request.path)
         try:
             return await handler(request)
@@ -43,7 +38,7 @@ class Server:
             self.requests.remove(request.path)
 
     async def call(self, method, path, **options):
-        url = f"http://127.0.0.1:{self.runner.addresses[0][1]}/logs/{path}"
+        url = f"{self._url}/logs/{path}"
         async with asyncio.timeout(30), aiohttp.request(method, url, **options) as response:
             await response.read()
             return response.status
@@ -68,16 +63,16 @@ async def chunked(data, then=None):
 
 @pytest.fixture
 async def server(world):
-    server = Server(world.east.logs)
-    await server.runner.setup()
-    await web.TCPSite(server.runner, "127.0.0.1", 0).start()
+    server = Server(world.east.url)
+    with added_middleware(server.count):
+        await world.restart(world.east, web={"reads_max": PLACES, "writes_max": PLACES})
     assert await server.append("a", 1, failover=True, regions=[]) == 200
-    yield server
-    await server.runner.cleanup()
+    return server
 
 
 async def test_a_stuck_log_holds_up_no_other(world, server):
-    async with world.east.logs.catalog.own("a").writing:  # as behind an open transaction
+    logs = world.east.node.module("services")._logs
+    async with logs.catalog.own("a").writing:  # as behind an open transaction
         stuck = asyncio.gather(*(server.append("a", 2, regions=[]) for _ in range(5)))
         await server.serves(5)
 
@@ -96,7 +91,7 @@ async def test_large_appends_that_wait_for_a_target_hold_up_no_other(world, serv
     assert await waiting == [200] * 5
 
 
-async def test_long_polls_end_with_their_client_and_with_the_server(server):
+async def test_long_polls_end_with_their_client_and_with_the_server(world, server):
     abandoned = [asyncio.create_task(server.call("GET", LONG_POLL)) for _ in range(5)]
     await server.serves(5)
     assert await server.call("GET", "a") == 200
@@ -106,7 +101,7 @@ async def test_long_polls_end_with_their_client_and_with_the_server(server):
 
     poll = asyncio.create_task(server.call("GET", LONG_POLL))
     await server.serves(1)
-    await server.runner.cleanup()
+    await world.east.node.stop()
     assert await poll == 200
 
 

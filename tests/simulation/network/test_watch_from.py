@@ -13,29 +13,19 @@ from dwcp_client import Client, DwcpError, FakeClient
 
 from dwcp.cli.state import watch
 from streams import topics
-from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.merged.topic import MergedTopic
 from streams.state.queries.filters import Filter
 from streams.web.state import resuming, watching
 from streams.web.state.live import feed
 from tests.harness.waiting import until
-from tests.harness.web_node import WebNode
+from tests.harness.web_node import one_node
 
 
 @pytest.fixture
-async def publishing(node):
-    """Return a second server of the node, with the topic on."""
-    failures = []
-    merged = MergedTopic(node.manager, failures.append)
-    await merged.start(topics.merged_spec(topics.TopicSettings()))
-    merged.assign(Assignment(frozenset(), capabilities=frozenset({MERGED_TOPIC})))
-    node.manager.announced = frozenset(node.manager.active)
-    merged.follow_partitions()
-    await until(lambda: not merged.to_json()["waiting"], 60, "the filled topic")
-    async with WebNode(node.region, is_folding=False, merged=merged) as second:
-        yield second.client
-    await merged.close()
-    assert not failures
+async def publishing():
+    async with one_node(state={"merged_topic": True}) as node:
+        status = node.module("state").status
+        await until(lambda: not status()["merged_topic"]["waiting"], 60, "the filled topic")
+        yield node
 
 
 def url_of(client):
@@ -53,7 +43,7 @@ async def first_of(entities):
 
 @pytest.mark.parametrize("is_fake", [False, True])
 async def test_a_client_and_its_fake_resume_alike(publishing, is_fake):
-    async with FakeClient() if is_fake else Client(url_of(publishing)) as dwcp:
+    async with FakeClient() if is_fake else Client(publishing.url) as dwcp:
         await dwcp.put("job-1", {})
         await dwcp.put("vm-1", {"n": 1}, type="vm")
         progress = []
@@ -70,10 +60,10 @@ async def test_a_client_and_its_fake_resume_alike(publishing, is_fake):
     assert refused.value.reason == "InvalidChange"
 
 
-async def test_the_command_counts_entities_and_prints_positions(node, publishing):
-    await node.write({"entity": "vm-1", "document": {"n": 1}})
+async def test_the_command_counts_entities_and_prints_positions(publishing):
+    await publishing.write({"entity": "vm-1", "document": {"n": 1}})
 
-    done = await command(url_of(publishing), "--from", "start", "--count", "1")
+    done = await command(publishing.url, "--from", "start", "--count", "1")
 
     first, *_, last = map(json.loads, done.stdout.splitlines())
     assert (done.exit_code, sorted(first)) == (0, ["caught_up", "position"])
@@ -102,12 +92,12 @@ async def test_a_release_that_ignores_the_position_is_not_believed():
     assert "vm-1" not in done.output
 
 
-async def test_a_recreated_topic_ends_a_watch_and_refuses_its_position(node, publishing):
-    async with publishing.get("/watch?from=now") as response:
+async def test_a_recreated_topic_ends_a_watch_and_refuses_its_position(publishing):
+    async with publishing.client.get("/watch?from=now") as response:
         position = json.loads(await response.content.readline())["position"]
-        node.log._cluster.recreate(topics.MERGED)
+        publishing.region.cluster.recreate(topics.MERGED)
         last = json.loads((await response.text()).splitlines()[-1])
-    async with publishing.get("/watch", params={"from": position}) as refusal:
+    async with publishing.client.get("/watch", params={"from": position}) as refusal:
         reasons = [answer["error"]["reason"] for answer in (last, await refusal.json())]
 
     assert (refusal.status, reasons) == (410, ["PositionExpired"] * 2)
@@ -115,7 +105,7 @@ async def test_a_recreated_topic_ends_a_watch_and_refuses_its_position(node, pub
 
 async def test_watches_are_limited_and_one_that_left_makes_room(publishing, monkeypatch):
     async def status():
-        async with publishing.get("/watch?from=now") as response:
+        async with publishing.client.get("/watch?from=now") as response:
             return response.status
 
     async def has_room():
@@ -123,15 +113,14 @@ async def test_watches_are_limited_and_one_that_left_makes_room(publishing, monk
 
     monkeypatch.setattr(resuming, "RESUMABLE_MAX", 1)
     monkeypatch.setattr(feed, "KEEP_ALIVE_S", 0.02)
-    publishing.server.runner.server.handler_cancellation = False  # as in a node
-    async with publishing.get("/watch?from=now"):
+    async with publishing.client.get("/watch?from=now"):
         assert await status() == 503
     await until(has_room, 60, "a free place")
 
 
 async def test_a_server_that_stops_ends_its_watches(publishing):
-    async with publishing.get("/watch?from=now") as response:
-        await publishing.app.shutdown()
+    async with publishing.client.get("/watch?from=now") as response:
+        await publishing.stop()
         await until(lambda: response.content.exception() is not None, 60, "the watch's end")
 
 

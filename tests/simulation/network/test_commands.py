@@ -3,12 +3,10 @@
 import asyncio
 import json
 from collections.abc import AsyncIterator
-from pathlib import Path
 from typing import Any
 
 import pytest
-from aiohttp import ClientSession, web
-from aiohttp.test_utils import TestServer
+from aiohttp import ClientSession
 from click.testing import CliRunner
 
 from dwcp.cli import main
@@ -17,25 +15,15 @@ from schemas.errors import NodeError
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.settings import MirrorSettings
-from streams.web.mirror.routes import add_routes
 from streams.web.server.forwarding import FORWARDED
-from tests.harness.memory_region import (
-    MemoryRegion,
-    in_background,
-    new_cluster,
-)
 from tests.harness.waiting import until
-from tests.harness.web_node import WebNode
+from tests.harness.web_node import ON, WebNode, one_node, silent_peers
 
 
 @pytest.fixture
 async def us_east() -> AsyncIterator[tuple[str, Mirror]]:
-    node = WebNode(MemoryRegion("us-east", new_cluster(clock=lambda: 0)))
-    mirror = Mirror(MirrorSettings("us-east", ("eu-west", "ap-south"), 4), node.log)
-    add_routes(node.app, mirror, "us-east", node.routes.forwarder)
-    async with node, in_background(mirror.run()):
-        yield f"{node.url}/", mirror
+    async with one_node("us-east", mirror=ON, **silent_peers("eu-west", "ap-south")) as node:
+        yield f"{node.url}/", node.mirror
 
 
 async def run(*words: str) -> tuple[int, str]:
@@ -169,35 +157,6 @@ async def test_the_status_of_copies_names_a_dead_region_and_goes_on_counting_in_
     said = json.loads(found.stdout)
     assert (found.exit_code, said["silent"]) == (1, ["ap: no answer"])
     assert [(one["lag_records"], one["records"]) for one in said["topics"]] == [(70, 3)]
-
-
-async def test_a_saved_token_goes_only_to_the_node_that_it_was_saved_for(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
-    shown: list[tuple[int | None, str | None]] = []
-
-    async def note(request: web.Request) -> web.Response:
-        shown.append((request.url.port, request.headers.get("Authorization")))
-        return web.json_response({"topics": [], "residency": {}})
-
-    app = web.Application()
-    app.router.add_route("*", "/{path:.*}", note)
-    async with TestServer(app) as east, TestServer(app) as west:
-        urls = [str(server.make_url("")) for server in (east, west)]
-        for name, url in zip(("east", "west"), urls, strict=True):
-            await run("context", "add", name, "--url", url, "--token", f"of-{name}")
-        stranger = urls[0].replace("127.0.0.1", "localhost")
-        await run("mirror", "status")
-        await run("mirror", "status", "--url", urls[0])
-        await run("mirror", "status", "--url", stranger)
-        await run("mirror", "pause", "orders", "--from", "west", "--to", "east")
-        assert shown == [
-            (west.port, "Bearer of-west"),  # the one in use
-            (east.port, "Bearer of-east"),
-            (east.port, None),
-            (east.port, "Bearer of-east"),  # saved under the region's name
-        ]
 
 
 @pytest.mark.parametrize(

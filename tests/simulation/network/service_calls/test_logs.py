@@ -42,18 +42,17 @@ CASES = {
 }
 
 
-@pytest.mark.parametrize("log", CASES)
-async def test_append_follows_raft_s_rules(world, log):
-    added, options, expected = CASES[log]
-    await world.east.client.append_log(log, entries(1, "1122"), regions=[])
+async def test_append_follows_raft_s_rules(world):
+    for log, (added, options, expected) in CASES.items():
+        await world.east.client.append_log(log, entries(1, "1122"), regions=[])
 
-    call = world.east.client.append_log(log, added, regions=[], **options)
-    if expected.isdigit():
-        await call
-    else:
-        assert (await refusal(call)).reason == expected
+        call = world.east.client.append_log(log, added, regions=[], **options)
+        if expected.isdigit():
+            await call
+        else:
+            assert (await refusal(call)).reason == expected, log
 
-    assert await read(world.east, log) == entries(1, expected if expected.isdigit() else "1122")
+        assert await read(world.east, log) == entries(1, expected if expected.isdigit() else "1122")
 
 
 async def test_concurrent_retries_store_one_record_that_is_read_in_pages(world):
@@ -105,33 +104,33 @@ async def test_a_target_that_was_cut_off_gets_the_log_without_another_append(wor
     assert (await refusal(read(world.west, "later"))).reason == "NotFound"
 
 
-async def test_a_region_may_decline_logs(world, monkeypatch):
-    monkeypatch.setattr(world.west.logs.target, "_accepts", False)
+async def test_a_region_may_decline_logs(world):
+    await world.restart(world.west, consensus={"accept_logs": False})
 
     call = world.east.client.append_log("declined", entries(1, "1"), wait="all", wait_s=1)
 
     assert "accept_logs" in (await refusal(call)).details["pending"]["west"]
 
 
-@pytest.mark.parametrize(
-    ("fields", "message"),
-    [
-        ({"entries": []}, "give a list"),
-        ({"entries": [{"term": True, "index": 1}]}, "term = True"),
-        ({"entries": [{"term": 1, "index": 1, "data": "ü"}]}, "base64"),
-        ({"entries": [{"term": 1, "index": 1}, {"term": 1, "index": 3}]}, "expected 2"),
-        ({"regions": [["mars"]]}, "other regions are: west, south"),
-        ({"regions": "west"}, "list of names"),
-        ({"regions": [], "wait": "all"}, "at least one other region"),
-        ({"wait": []}, "choose one of"),
-        ({"wait_s": float("nan")}, "give seconds"),
-        ({"targets": []}, "known are"),
-    ],
-)
-async def test_a_bad_append_creates_nothing(world, fields, message):
-    with pytest.raises(NodeError, match=message):
-        await post_json(
-            world.east.url, "/logs/bad", {"entries": [{"term": 1, "index": 1}]} | fields
-        )
+BAD_APPENDS = [
+    ({"entries": []}, "give a list"),
+    ({"entries": [{"term": True, "index": 1}]}, "term = True"),
+    ({"entries": [{"term": 1, "index": 1, "data": "ü"}]}, "base64"),
+    ({"entries": [{"term": 1, "index": 1}, {"term": 1, "index": 3}]}, "expected 2"),
+    ({"regions": [["mars"]]}, "other regions are: south, west"),
+    ({"regions": "west"}, "list of names"),
+    ({"regions": [], "wait": "all"}, "at least one other region"),
+    ({"wait": []}, "choose one of"),
+    ({"wait_s": float("nan")}, "give seconds"),
+    ({"targets": []}, "known are"),
+]
 
-    assert "dwcp.wal.bad" not in await world.east.log.list_topics()
+
+async def test_a_bad_append_creates_nothing(world):
+    for fields, message in BAD_APPENDS:
+        with pytest.raises(NodeError, match=message):
+            await post_json(
+                world.east.url, "/logs/bad", {"entries": [{"term": 1, "index": 1}]} | fields
+            )
+
+        assert "dwcp.wal.bad" not in await world.east.log.list_topics()

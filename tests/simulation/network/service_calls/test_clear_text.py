@@ -1,5 +1,6 @@
 """Clear text in an encrypted key-space is counted, withheld, and found after an erasure."""
 
+import asyncio
 import json
 
 import pytest
@@ -7,12 +8,10 @@ import pytest
 from connectors.ciphertext.jwe import START, Key
 from connectors.log import LogRecord, NewRecord, RecordRange, TopicSpec
 from streams import topics
-from streams.clear_text.io.monitor import ClearTextMonitor
-from streams.clear_text.io.search import RemainsSearch
 from streams.security.residency import Residency
 from streams.state.gossip.directory import RegionEntry
 from streams.state.gossip.subscription import Policy
-from tests.harness.waiting import until
+from tests.harness.web_node import encrypted, one_region
 
 SEALED = Key("k", bytes(32)).encrypt(b"{}")
 
@@ -42,29 +41,27 @@ def test_only_clear_text_is_withheld_on_every_route(change, withheld):
         assert rules.withhold(ranges, "c")[1] == withheld
 
 
-async def test_monitor_counts_old_and_new_clear_text_until_it_is_rewritten(world):
-    async def put(entity, document):
-        await world.east.client.get(entity, token=await world.east.client.put(entity, document))
+async def test_monitor_counts_old_and_new_clear_text_until_it_is_rewritten(tmp_path):
+    async def counts_after(entity, document):
+        await region.produce({"entity": entity, "document": document})
+        await asyncio.sleep(1)
+        return (await region.node.read("/status"))["clear_text"].get("staff")
 
-    await put("staff/old", {"name": "Ann"})
-    monitor = ClearTextMonitor(world.east.manager.view, ["staff"])
-    world.east.spawn(monitor.run())
-    await put("staff/new", {"name": "Bo"})
-    await put("vms/1", {"of": "staff/new"})
-    await until(lambda: monitor.to_json()["staff"]["entities"] == 2, 60, "both entities")
+    async with one_region() as region:
+        await counts_after("staff/old", {"name": "Ann"})
+        await region.restart(**encrypted(tmp_path, "staff"))
+        await counts_after("staff/new", {"name": "Bo"})
+        assert (await counts_after("vms/1", {"of": "staff/new"}))["entities"] == 2
 
-    await put("staff/old", {"jwe": SEALED})
-    counts = monitor.to_json()["staff"]
+        counts = await counts_after("staff/old", {"jwe": SEALED})
     assert (counts["entities"], counts["changes"]) == (1, 1)
 
 
 async def test_search_names_each_place_and_each_region_that_it_cannot_ask(world):
     east, west = world.east, world.west
-    search, *_ = [RemainsSearch(r.name, r.log, r.mirror, r.queries) for r in world.regions]
-    partition = east.manager.view.store.partition_of("patients/1/x")
-    await east.log.append(topics.STATE, partition, [NewRecord(b"patients/1", b"Ann")])
+    await east.log.append(topics.STATE, 0, [NewRecord(b"patients/1", b"Ann")])
     await east.client.get("patients/1/x", token=await east.client.put("patients/1/x", {"a": 1}))
-    await east.manager.get(partition).snapshot()
+    await east.node.manager.get(0).snapshot()
     await west.client.put("patients/10", {"name": "Bo"})
     await west.client.put("patients/1", {"jwe": SEALED})
     await west.log.create_topics([TopicSpec("east.visits", 1)])
@@ -72,12 +69,14 @@ async def test_search_names_each_place_and_each_region_that_it_cannot_ask(world)
     await west.log.append("east.visits", 0, [NewRecord(b"patients/1", value) for value in values])
     await world.cut(world.south)
 
-    report = await search.search("patients/1", ["west", "south"], 60)
+    (report,) = await east.node.lines("/keys/remains?subject=patients/1&search_s=60")
 
     assert {(row["region"], row["topic"]): row["records"] for row in report["readable"]} == {
         ("east", topics.STATE): 2,
         ("east", topics.DEADLETTER): 1,
         ("east", topics.SNAPSHOTS): 1,
+        ("west", topics.REPLICA): 2,
+        ("west", topics.DEADLETTER): 1,
         ("west", "east.visits"): 1,
     }
     assert [row["region"] for row in report["unsearched"]] == ["south"]

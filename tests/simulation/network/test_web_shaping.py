@@ -7,14 +7,7 @@ import pytest
 from click.testing import CliRunner
 
 from dwcp.cli.link import link
-from dwcp.config.region import LinkConfig
-from dwcp.node.link_settings import link_shape
-from streams.links.io.outbound_settings import PeerLinks
-from streams.web.shaping import add_routes
-from tests.harness.memory_region import (
-    MemoryRegion,
-)
-from tests.harness.web_node import WebNode
+from tests.harness.web_node import WebNode, web_world
 from transport.amst.traffic import Traffic
 
 SHARES = {"state": 64, "catch_up": 32, "bulk": 1}
@@ -24,10 +17,9 @@ AS_CONFIGURED = {"pacing_mbit_s": 20.0, "shares": SHARES}
 @pytest.fixture
 async def node():
     """A node with links to two peers."""
-    node, shape = WebNode(MemoryRegion("ams")), link_shape(LinkConfig(pacing_mbit_s=20))
-    node.links = {peer: PeerLinks(shape) for peer in ("iad", "fra")}
-    add_routes(node.app, node.links)
-    async with node:
+    async with web_world(["ams", "iad", "fra"]) as world:
+        node = await world["ams"].launch(link={"pacing_mbit_s": 20}).ready()
+        node.links = node.module("links").senders.links
         yield node
 
 
@@ -62,33 +54,34 @@ async def test_what_is_named_changes_and_the_rest_stays(node: WebNode) -> None:
     assert node.links["iad"].shape.shares[Traffic.BULK] == 3
 
 
-@pytest.mark.parametrize(
-    ("body", "what"),
-    [
-        (b"{", "body"),
-        (b"[]", "body"),
-        (b'{"peer": "ams"}', "peer = 'ams': peers are fra, iad"),
-        (b'{"peer": ["iad"]}', "peer"),
-        (b'{"rate": 1}', "rate = 1: known are pacing_mbit_s, shares"),
-        (b'{"pacing_mbit_s": -1}', "pacing_mbit_s = -1"),
-        (b'{"pacing_mbit_s": NaN}', "pacing_mbit_s = nan"),
-        (b'{"pacing_mbit_s": true}', "pacing_mbit_s = True"),
-        (b'{"pacing_mbit_s": "5"}', "pacing_mbit_s = '5'"),
-        (b'{"shares": 1}', "shares = 1"),
-        (b'{"shares": {"log": 1}}', "classes are state, catch_up, bulk"),
-        (b'{"shares": {"bulk": 0}}', "shares.bulk = 0"),
-        (b'{"shares": {"bulk": 1.5}}', "shares.bulk = 1.5"),
-    ],
-)
-async def test_what_cannot_be_is_refused_and_nothing_changes(
-    node: WebNode, body: bytes, what: str
-) -> None:
-    async with node.client.post("/links/shape", data=body) as response:
-        status, answer = response.status, await response.json()
+REFUSED = [
+    (b"{", "body"),
+    (b"[]", "body"),
+    (b'{"peer": "ams"}', "peer = 'ams': peers are fra, iad"),
+    (b'{"peer": ["iad"]}', "peer"),
+    (b'{"rate": 1}', "rate = 1: known are pacing_mbit_s, shares"),
+    (b'{"pacing_mbit_s": -1}', "pacing_mbit_s = -1"),
+    (b'{"pacing_mbit_s": NaN}', "pacing_mbit_s = nan"),
+    (b'{"pacing_mbit_s": true}', "pacing_mbit_s = True"),
+    (b'{"pacing_mbit_s": "5"}', "pacing_mbit_s = '5'"),
+    (b'{"pacing_mbit_s": 1e999}', "pacing_mbit_s = inf"),
+    (rb'{"peer": "\ud800"}', "peer = "),
+    (rb'{"\ud800": 1}', "body = "),
+    (b'{"shares": 1}', "shares = 1"),
+    (b'{"shares": {"log": 1}}', "classes are state, catch_up, bulk"),
+    (b'{"shares": {"bulk": 0}}', "shares.bulk = 0"),
+    (b'{"shares": {"bulk": 1.5}}', "shares.bulk = 1.5"),
+]
 
-    assert status == 400
-    assert what in answer["error"]["message"]
-    assert all(one.shape.to_json() == AS_CONFIGURED for one in node.links.values())
+
+async def test_what_cannot_be_is_refused_and_nothing_changes(node: WebNode) -> None:
+    for body, what in REFUSED:
+        async with node.client.post("/links/shape", data=body) as response:
+            status, answer = response.status, await response.json()
+
+        assert status == 400
+        assert what in answer["error"]["message"]
+        assert all(one.shape.to_json() == AS_CONFIGURED for one in node.links.values())
 
 
 @pytest.mark.parametrize("arguments", [("--share", "bulk"), ("--share", "bulk=much")])

@@ -3,9 +3,10 @@
 import asyncio
 
 import pytest
-from dwcp_client import DwcpError
+from dwcp_client import Client, DwcpError
 
-from tests.harness.waiting import until
+from tests.harness.simulated.nodes.world import OFF
+from tests.harness.waiting import pause_s, until
 
 
 async def outcome(client, request, lender, **options):
@@ -20,8 +21,12 @@ async def free(region, kind):
 
 
 async def test_concurrent_grants_through_two_nodes_never_overdraw(world):
+    west = world.west.node.region
+    node = west.launch(link=OFF, mirror=OFF, state=OFF)
+    await west.settled()
+    second = await west.world.enter_async_context(Client(node.url, timeout_s=90))
     await world.west.client.offer("gpu", 20)
-    clients = [world.east.client, world.west.leader, world.south.client, world.west.leader] * 13
+    clients = [world.east.client, second, world.south.client, second] * 13
     requests = [(client, await client.request("gpu", 3)) for client in clients]
 
     outcomes = await asyncio.gather(*(outcome(*request, "west") for request in requests))
@@ -92,18 +97,31 @@ async def test_the_lender_may_grant_and_take_back_but_a_third_region_may_not(wor
     assert await world.west.client.release("r")
 
 
-@pytest.mark.parametrize(
-    ("amount", "lender", "reason"),
-    [
-        (1_000, "west", "NotEnoughFree"),
-        (1, "south", "NoOffer"),
-        (1, "mars", "InvalidChange"),
-        (-5, "west", "InvalidChange"),
-    ],
-)
-async def test_refusals(world, amount, lender, reason):
-    await world.west.client.offer("fpga", 4)
-    request = await world.east.client.request("fpga", amount)
+REFUSALS = [
+    (1_000, "west", "NotEnoughFree"),
+    (1, "south", "NoOffer"),
+    (1, "mars", "InvalidChange"),
+    (-5, "west", "InvalidChange"),
+]
 
-    assert await outcome(world.east.client, request, lender) == reason
-    assert await free(world.west, "fpga") == 4
+
+async def test_refusals(world):
+    for amount, lender, reason in REFUSALS:
+        await world.west.client.offer("fpga", 4)
+        request = await world.east.client.request("fpga", amount)
+
+        assert await outcome(world.east.client, request, lender) == reason
+        assert await free(world.west, "fpga") == 4
+
+
+async def test_a_grant_expires(world):
+    async def free():
+        return (await world.west.client.account("west", "ram"))["free"]
+
+    await world.west.client.offer("ram", 4)
+    request = await world.east.client.request("ram", 4)
+    assert await world.east.client.grant(request, "west", ttl_s=1) == "west"
+    await pause_s(0.8)
+    assert await free() == 0
+
+    await until(free, 5, "the expiry")
