@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import hashlib
 import time
 import traceback
@@ -206,6 +207,7 @@ def _resolving_aliases():
 
 
 def run_together(seed):
+    gc.collect()  # the previous world, which is too old for the collector to look at
     run = Run(seed)
     check = what = ""
     try:

@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+from functools import partial
 
 import aiohttp
 
@@ -38,7 +39,10 @@ class ServiceLog(Load):
         http = await self.run.enter_async_context(aiohttp.ClientSession(timeout=timeout))
         self._sites = [_Site(http, region, self.dice) for region in self.run.founders]
         home = self._sites[0]
-        epoch = (await home.append(failover=True, regions=["west"])).ok().epoch
+        opt_in = partial(home.append, failover=True, regions=["west"])
+        while (answer := await opt_in()).reason == "RegionUnreachable":  # the link is still new
+            await asyncio.sleep(0.5)
+        epoch = answer.ok().epoch
         self.model.take_over(epoch, Takeover([], set(), set()))
         self._leader = Leader(self, home, epoch, [], 0)
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 import time
+from functools import partial
 
 from dwcp_client import DwcpError
 
@@ -25,6 +26,7 @@ from tests.harness.simulated.together.load import (
 
 TTL_S = 4
 EXPIRY_S = 1  # how much later than its deadline an entity may still be shown
+AFTER_BACKLOG_S = 0.5  # the same for one whose deadline passed while the log was behind
 
 
 class Documents(Load):
@@ -158,12 +160,21 @@ class Fleet(Load):
                 token = await dwcp.put(name, document, type="host", ttl_s=TTL_S)
             latest.write(change, time.monotonic() + EXPIRY_S)
             await asyncio.sleep(self.dice.choice((0, 1, TTL_S - 0.5, TTL_S + 2 * EXPIRY_S)))
-            asked_s = time.monotonic()
-            reader = self.dice.choice(readers)
-            entity = await reader.get(name, token=token, max_staleness_s=SETTLE_S)
-            if entity:  # trouble in a log delays the expiry, and then the answer has to say so
-                asked_s -= entity.staleness_s
-            possible = (latest.read(asked_s), earliest.read(time.monotonic()))
-            shown = entity and entity.document
-            require(shown in possible, "an entity lives for its lifetime", name, shown, asked_s)
+            read = partial(
+                self.dice.choice(readers).get, name, token=token, max_staleness_s=SETTLE_S
+            )
+            if await _is_overdue(read, earliest, latest):
+                await asyncio.sleep(AFTER_BACKLOG_S)
+                is_hidden = not await _is_overdue(read, earliest, latest)
+                require(is_hidden, "an entity is hidden after its lifetime", name)
             self.run.judged["lifetimes"] += 1
+
+
+async def _is_overdue(read, earliest, latest):
+    """Trouble in a log delays an expiry, but then the answer has to say that it is stale."""
+    asked_s = time.monotonic()
+    if (entity := await read()) is None:
+        require(not earliest.read(time.monotonic()), "an entity lives for its lifetime", read.args)
+        return False
+    require(entity.document == latest.read(0), "a document was written", entity)
+    return latest.read(asked_s - entity.staleness_s) is None
