@@ -9,7 +9,6 @@ from schemas.errors import InvalidChangeError, NodeError
 from streams.mirror.rights.ledger import ADDED_ACLS
 from streams.settings_topic import save_settings
 from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
-from tests.harness.simulated.mirror_regions import reading
 from tests.harness.simulated.planned_move import (
     abort,
     command,
@@ -40,8 +39,7 @@ async def reconcile(regions):
 
 @contextlib.asynccontextmanager
 async def opposite_file(regions):
-    regions.source = regions.start("east")
-    async with reading(regions.source, "west", regions.west):
+    async with regions.reading("west"):
         await pause_s(15)
         await regions.ask(regions.source, "/mirror/reverse", HOMEWARD)
         await pause_s(15)

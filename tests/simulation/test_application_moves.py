@@ -16,7 +16,7 @@ from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.movement import QUIET_S
 from streams.mirror.positions import offset_map as offsets
 from streams.settings_topic import save_setting
-from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirrormaker import CHECKPOINTS, checkpoints
 from tests.harness.waiting import pause_s
 
@@ -40,10 +40,10 @@ async def standby(regions, route="link", *, rules=({"topic": "*", "same_name": T
     await regions.restart(east=groups, west=west | {"mirrormaker": {"east": flow}})
     async with contextlib.AsyncExitStack() as stack:
         if route == "two nodes":
-            regions.add_node()
+            await regions.add_node()
         elif route == "direct":
             await regions.stop(regions.source)
-            await stack.enter_async_context(reading(regions.target, "east", regions.east))
+            await stack.enter_async_context(regions.reading("east"))
         await pause_s(20)
         yield
 
@@ -100,8 +100,7 @@ async def lose_east(regions, route):
     regions.others.clear()
     regions.target = regions.start("west")
     if route == "two nodes":
-        regions.add_node()
-        await regions.stop(regions.source, *regions.others)
+        await regions.add_node()
     await pause_s(5)
 
 
@@ -330,7 +329,7 @@ async def test_a_directly_read_source_may_be_gone_at_the_start(regions, monkeypa
             return method(log, *arguments)
 
         monkeypatch.setattr(MemoryLog, name, unless_east)
-    async with reading(regions.target, "east", regions.east):
+    async with regions.reading("east"):
         await pause_s(15)
         assert "committed offsets of unknown age" in (await rows(regions))["app"]["reason"]
         monkeypatch.undo()

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import random
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -17,12 +16,11 @@ from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.positions.records import is_position_key
-from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.rules.rule import Rule
 from streams.security import audit
 from tests.harness.memory_region import in_background
 from tests.harness.simulated.broker import FakeBroker
-from tests.harness.simulated.mirror import TOPICS, Schedule, simulate
+from tests.harness.simulated.mirror_clusters import SOURCE, Cluster
 from tests.harness.simulated.mirror_commands import (
     OUTWARD,
     mirrored,
@@ -34,7 +32,8 @@ from tests.harness.simulated.mirror_commands import (
     verify,
 )
 from tests.harness.simulated.mirror_files import IDENTITY
-from tests.harness.simulated.mirror_regions import SOURCE, Cluster, Regions, reading
+from tests.harness.simulated.mirror_regions import Regions, route
+from tests.harness.simulated.mirror_schedule import TOPICS, Schedule, simulate
 from tests.harness.virtual_time import run
 from tests.harness.waiting import pause_s
 
@@ -98,17 +97,16 @@ class Breaker:
         self._broker.send = self._send
 
 
-async def broken_at(step, rules, *, is_killed):
+async def broken_at(regions, step, rules, *, is_killed):
     """Copy with a fault at one request; returns the requests, if there were enough for that."""
-    regions = Regions()
     regions.is_linked_back = False
-    broker = FakeBroker(regions.west)
-    breaker = Breaker(broker, step)
+    regions.configs["west"] = {"topics": rules}
+    broker = regions.world["west"].kafka.use_protocol()
 
-    def start():
-        regions.target = regions.start("west", rules, log=lambda c: broker.attach(MemoryLog(c)))
+    async def start():
+        regions.target = regions.start("west")
         audit.avoid_transactions(regions.target.log)
-        regions.connect()
+        await regions.joined()
 
     async def produce():
         for words in ("a - b", "c c c d"):  # equal in content and timestamp
@@ -123,35 +121,38 @@ async def broken_at(step, rules, *, is_killed):
         await pause_s(0.5)
         breaker.mend()
         if is_killed:
-            start()
+            await start()
+            regions.connect()
 
     for name, _ in (SOURCE, OTHER):
         regions.east.create(TopicSpec(name, 1))
     regions.source = regions.start("east")
-    start()
-    try:
-        async with in_background(recover()):
-            await produce()
-            await pause_s(25 if breaker.has_broken.is_set() else 0)
-        where = f"step {step}, after {breaker.names[-3:]}"
-        assert (regions.read(regions.west), end(regions.west)) == ("a b c c c d", 6), where
-        assert verdict(regions.target) == ("up",), where
-        if len(rules) > 1:
-            assert regions.read(regions.west, OTHER) == "a b c c c d", where
-        result = await verify(regions)
-        assert (result["ok"], result["records"], result["repeated"]) == (True, 6, 0), where
-        return breaker.names if breaker.has_broken.is_set() else None
-    finally:
-        await regions.stop()
+    await start()
+    breaker = Breaker(broker, step)
+    regions.connect()
+    async with in_background(recover()):
+        await produce()
+        await pause_s(25 if breaker.has_broken.is_set() else 0)
+    where = f"step {step}, after {breaker.names[-3:]}"
+    assert (regions.read(regions.west), end(regions.west)) == ("a b c c c d", 6), where
+    assert verdict(regions.target) == ("up",), where
+    if len(rules) > 1:
+        assert regions.read(regions.west, OTHER) == "a b c c c d", where
+    result = await verify(regions)
+    assert (result["ok"], result["records"], result["repeated"]) == (True, 6, 0), where
+    return breaker.names if breaker.has_broken.is_set() else None
 
 
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "failed"])
 @pytest.mark.parametrize("is_mixed", [False, True], ids=["alone", "beside a transactional rule"])
 async def test_a_fault_at_any_request_loses_and_repeats_nothing(is_mixed, is_killed):
-    rules = [UNFENCED, *[Rule("east", "other", same_name=True)] * is_mixed]
+    rule = OUTWARD | {"same_name": True}
+    rules = [rule | {"transactions": False}, *[rule | {"topic": "other"}] * is_mixed]
     requests = []
     for step in itertools.count():
-        if (names := await broken_at(step, rules, is_killed=is_killed)) is None:
+        async with Regions() as regions:
+            names = await broken_at(regions, step, rules, is_killed=is_killed)
+        if names is None:
             break
         requests = names
 
@@ -161,8 +162,9 @@ async def test_a_fault_at_any_request_loses_and_repeats_nothing(is_mixed, is_kil
 
 @pytest.mark.parametrize("seed", range(6))
 def test_lost_requests_and_nodes_that_outlive_their_share_lose_nothing(seed):
-    random.seed(seed)
-    schedule = Schedule(seed, compacts=seed % 3 > 0, at_least_once=TOPICS[seed % 2 :])
+    schedule = Schedule(
+        seed, compacts=seed % 3 > 0, upgrades=seed % 3 == 0, at_least_once=TOPICS[seed % 2 :]
+    )
     report = run(simulate(schedule))
 
     assert (report.check, report.what) == ("", "")
@@ -193,7 +195,9 @@ async def test_a_cluster_without_transactions_is_served_and_other_rules_name_the
 async def test_no_command_opens_a_transactional_writer(regions):
     audit.avoid_transactions(regions.target.log)
     regions.target.log.open_writer = None
-    regions.silent = regions.others = [object()]  # so that the commands fence
+    await regions.add_node()
+    audit.avoid_transactions(regions.others[0].log)
+    regions.silence(*regions.others)  # so that the commands fence
     await mirrored(regions, transactions=False)
     assert (await promote(regions))["promoted"]
     answer = await regions.ask(regions.target, "/mirror/remove", OUTWARD)
@@ -215,8 +219,7 @@ async def test_records_of_another_producer_are_not_taken_for_copies(regions):
 
 async def test_a_route_without_queries_repeats_from_the_position(regions):
     await crashed(regions, "c d", "c")
-    regions.target = regions.start("west")
-    async with in_background(take_from_kafka(regions.target, "east", MemoryLog(regions.east))):
+    async with route(regions, "fallback"):
         await pause_s(20)
         assert regions.read(regions.west) == "a b c c d"
         assert verdict(regions.target) == ("up", "ForeignRecords")
@@ -224,8 +227,7 @@ async def test_a_route_without_queries_repeats_from_the_position(regions):
 
 async def test_a_source_that_is_read_directly_is_searched(regions):
     await crashed(regions, "c d", "c")
-    regions.target = regions.start("west")
-    async with reading(regions.target, "east", regions.east):
+    async with regions.reading("east"):
         await pause_s(20)
         assert (regions.read(regions.west), verdict(regions.target)) == ("a b c d", ("up",))
 
@@ -392,7 +394,7 @@ async def test_mirrormakers_file_chooses_topics_and_an_old_process_forbids_the_r
     for topic in source.user_topics():
         source.write(topic, "a b")
     lines = f"{IDENTITY}dwcp.topics.without.transactions = history"
-    new, old = processes.start(source, target, lines), processes.start(source, Cluster())
+    new = processes.start(source, target, lines)
     rows = await processes.rows(new)
 
     assert {name: row["transactions"] for name, row in rows.items()} == {
@@ -400,7 +402,8 @@ async def test_mirrormakers_file_chooses_topics_and_an_old_process_forbids_the_r
         "orders": True,
     }
     assert (end(target, ("history", 0)), end(target, ("orders", 0))) == (2, 3)
-    processes.rebalance(new, old, old=[old])
+    processes.start(source, target, is_old=True)
+    await processes.joined()
     with pytest.raises(InvalidChangeError, match=r"node-1 runs release 0\.2\.0"):
         await new.rule_store.save([Rule("a", "orders", transactions=False)])
 

@@ -10,8 +10,8 @@ from connectors.log import NewRecord
 from schemas.errors import SchemaRegistryError
 from streams.mirror.registry.client import Registry
 from tests.harness.simulated.lost_region import Loss
+from tests.harness.simulated.mirror_clusters import COPY
 from tests.harness.simulated.mirror_commands import verify
-from tests.harness.simulated.mirror_regions import COPY
 from tests.harness.simulated.mirrormaker import left_by_mirrormaker
 from tests.harness.waiting import pause_s
 
@@ -49,13 +49,13 @@ def as_older_release(node):
 
 @pytest.fixture(params=["linked", "direct", "older", "translated", "older translated"])
 def loss(mirrors, request):
-    def node(region, *arguments):
-        made = make_node(region, *arguments, registry=OneSchema(region))
-        if "older" in request.param:
-            as_older_release(made)
-        return made
+    def start_older(region):
+        as_older_release(node := start(region))
+        return node
 
-    make_node, mirrors.node = mirrors.node, node
+    mirrors.use_registries(OneSchema)
+    if "older" in request.param:
+        start, mirrors.start = mirrors.start, start_older
     loss = Loss(mirrors, is_direct=request.param == "direct")
     loss.options["schema_ids"] = "translated" in request.param
     return loss

@@ -4,11 +4,12 @@ import itertools
 
 import pytest
 
-from schemas.errors import NodeError
+from schemas.errors import LogUnavailableError, NodeError
 from streams.mirror.cutover.journal import AbortedError, Journal
 from streams.mirror.groups.homes import Home
 from tests.harness.acls import APPLICATIONS, acls, enforce, stored
-from tests.harness.simulated.mirror_regions import SOURCE
+from tests.harness.simulated.mirror_clusters import SOURCE
+from tests.harness.simulated.mirror_world import node_of
 from tests.harness.simulated.planned_move import (
     KilledError,
     abort,
@@ -114,14 +115,19 @@ async def test_a_promotion_by_hand_does_not_skip_the_groups(locked, is_direct):
 
 
 async def test_it_is_not_reversed_until_the_mirror_back_runs(linked):
+    async def refuse_claims(call):
+        if call.name == "writer.claim" and call.arguments[:2] in unwritable:
+            raise LogUnavailableError("not enough replicas")
+
     await cut_over(linked, reverse=False)
-    linked.east.leaderless.add(("dwcp.mirror", 0))
+    unwritable = {("dwcp.mirror", 0)}
+    node_of(linked.source).on_call = refuse_claims
     linked.west.write("t", "c")
     for _ in range(2):
         result = await cut_over(linked)
         assert (result["ok"], result["reversed"], result["step"]) == (False, False, "reverse")
 
-    linked.east.leaderless.clear()
+    unwritable.clear()
     assert (await cut_over(linked))["ok"]
     await pause_s(5)
     assert linked.east.values("t") == "a b c"

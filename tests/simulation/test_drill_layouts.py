@@ -7,7 +7,7 @@ import pytest
 from connectors.log import TopicSpec
 from streams.mirror.rules.rule import Rule
 from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
-from tests.harness.simulated.mirror_regions import SOURCE
+from tests.harness.simulated.mirror_clusters import SOURCE
 from tests.harness.simulated.mirrormaker import left_by_mirrormaker
 from tests.harness.simulated.planned_move import (
     add,

@@ -40,8 +40,7 @@ async def loss(mirrors):
                 return None
             return dict.fromkeys(("id", "version"), schemas.index(body["schema"]) + 1)
 
-    make_node = mirrors.node
-    mirrors.node = lambda region, *rest: make_node(region, *rest, registry=KeySchemas(region))
+    mirrors.use_registries(KeySchemas)
     await loss.begin("", {"cleanup.policy": "compact"})
     loss.kafka["east"].write("t", [(key(1, b"a"), b"shared")])
     await pause_s(10)

@@ -17,33 +17,31 @@ from streams.mirror.offset_sync import move_check
 from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.positions import offset_map as offsets
 from streams.mirror.protocol.queries import QueryError
-from streams.mirror.rules.rule import Rule
-from streams.security.residency import Residency
 from streams.web.server.forwarding import SILENCE_S
 from tests.harness.simulated.mirror_commands import verify
 from tests.harness.waiting import pause_s
 
 COPY = "east.orders"
-HOMES = [Home("g", "east")]
 
 
-def start(regions, *, same_name=False, **link):
+def start(regions, *, same_name=False):
     """Mirror `orders` of east to all other regions; returns each region's node."""
     regions.topic = "orders"
     regions.east.create(TopicSpec("orders", 1))
-    rules, residency = [Rule("east", "orders", same_name)], Residency(topics={"secret": ()})
-    nodes = {
-        name: regions.start(name, [] if name == "east" else rules, HOMES, residency=residency)
-        for name in regions.kafka
-    }
+    rule = {"from": "east", "topic": "orders", "same_name": same_name}
+    nodes = {}
+    for name in regions.kafka:
+        mirror = {"topics": [] if name == "east" else [rule], "groups": {"g": "east"}}
+        nodes[name] = regions.start(name, mirror=mirror, residency={"topics": {"secret": []}})
     regions.source, regions.target = nodes["east"], nodes["west"]
     for ends in itertools.permutations(nodes.values(), 2):
-        regions.link(*ends, **link)
+        regions.link(*ends)
     return nodes
 
 
 async def begin(regions, letters, offset, **options):
     nodes = start(regions, **options)
+    await regions.joined()
     await write(regions, letters)
     await commit(regions, offset)
     return nodes
@@ -271,7 +269,8 @@ async def test_a_backlog_beyond_the_check_is_not_called_exact(mirrors, monkeypat
 
 
 async def test_a_move_from_an_older_release_works_but_promises_nothing(mirrors):
-    await begin(mirrors, "abc", 2, capabilities=frozenset())
+    mirrors.use_first_protocol()
+    await begin(mirrors, "abc", 2)
     report = await move(mirrors.target)
     assert (report["problems"], report["exact"], report["may_repeat"]) == ([], False, None)
     assert unread(mirrors.west) == "c"

@@ -17,7 +17,7 @@ from streams.state.partitions.manager import writer_name
 from tests.harness.partitions import DrivenManager
 from tests.harness.position_stores import Writers, lone_store
 from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_regions import ALL_SLOTS
+from tests.harness.simulated.mirror_sessions import ALL_SLOTS
 from tests.harness.waiting import pause_s
 
 
@@ -36,77 +36,77 @@ class Coordinator:
         return Assignment(ALL_SLOTS, share, CAPABILITIES, confirm=self.confirm)
 
 
-def claim_count(regions):
-    return sum(r.key == claim_key("east") for r in regions.west.records(topics.MIRROR))
+def claim_count(pair):
+    return sum(r.key == claim_key("east") for r in pair.west.records(topics.MIRROR))
 
 
-async def trickle(regions, numbers):
+async def trickle(pair, numbers):
     for number in numbers:
-        regions.write(str(number))
+        pair.write(str(number))
         await pause_s(0.5)
 
 
-async def test_an_expelled_node_leaves_the_work_to_its_successor(regions):
-    expelled, coordinator = regions.target, Coordinator(is_reachable=False)
+async def test_an_expelled_node_leaves_the_work_to_its_successor(pair):
+    expelled, coordinator = pair.target, Coordinator(is_reachable=False)
     expelled.assign(coordinator.assignment(Share(0, 1, "before")))
-    await regions.mirror("first")
-    successor = regions.start("west")
+    await pair.mirror("first")
+    successor = pair.start("west")
     successor.assign(Coordinator(is_reachable=True).assignment(Share(0, 1, "after")))
-    regions.link(regions.source, successor)
-    await trickle(regions, range(20))
-    settled_count = claim_count(regions)
+    pair.link(pair.source, successor)
+    await trickle(pair, range(20))
+    settled_count = claim_count(pair)
 
-    await trickle(regions, range(20, 120))
+    await trickle(pair, range(20, 120))
 
-    assert claim_count(regions) == settled_count
-    assert regions.copied().split() == ["first", *map(str, range(120))]
-    assert regions.row(node=successor)["state"] == "up"
-    assert regions.row(node=expelled)["cause"] == "WriterFenced"
-    assert "confirms that it is still a member: the coordinator is away" in str(regions.row())
+    assert claim_count(pair) == settled_count
+    assert pair.copied().split() == ["first", *map(str, range(120))]
+    assert pair.row(node=successor)["state"] == "up"
+    assert pair.row(node=expelled)["cause"] == "WriterFenced"
+    assert "confirms that it is still a member: the coordinator is away" in str(pair.row())
 
 
 @pytest.mark.parametrize("by", ["claim", "transactional id"])
-async def test_a_member_resumes_within_two_seconds(regions, by):
+async def test_a_member_resumes_within_two_seconds(pair, by):
     coordinator = Coordinator(is_reachable=True)
-    regions.target.assign(coordinator.assignment(Share(0, 1, "1")))
-    await regions.mirror("a")
+    pair.target.assign(coordinator.assignment(Share(0, 1, "1")))
+    await pair.mirror("a")
     assert coordinator.heartbeats == 0
     if by == "claim":
-        await lone_store(MemoryLog(regions.west), "promoter", "east").claim(0)
+        await lone_store(MemoryLog(pair.west), "promoter", "east").claim(0)
     else:
-        regions.west.fence("dwcp-west-mirror-east-0")
+        pair.west.fence("dwcp-west-mirror-east-0")
 
-    regions.write("b")
+    pair.write("b")
     await pause_s(2)
 
-    assert regions.copied() == "a b"
+    assert pair.copied() == "a b"
     assert coordinator.heartbeats
 
 
-async def test_a_fence_holds_up_every_slot_and_other_failures_none(regions):
+async def test_a_fence_holds_up_every_slot_and_other_failures_none(pair):
     coordinator, node = (
         Coordinator(is_reachable=False),
-        Writers(MemoryLog(regions.west), "x", SLOTS),
+        Writers(MemoryLog(pair.west), "x", SLOTS),
     )
     node.assign(coordinator.assignment(None))
     store = node.stores.of("east")
     write = PendingWrite(("t", 0), "t", [], Position(0, "", ""))
-    regions.west.create(TopicSpec("t", 1))
+    pair.west.create(TopicSpec("t", 1))
     await store.claim(0)
-    regions.west.leaderless.add((topics.MIRROR, 0))
+    pair.west.leaderless.add((topics.MIRROR, 0))
     with pytest.raises(LogUnavailableError):
         await store.commit([write])
-    regions.west.leaderless.clear()
+    pair.west.leaderless.clear()
     await store.claim(0)
 
-    regions.west.fence("dwcp-x-mirror-east-0")
+    pair.west.fence("dwcp-x-mirror-east-0")
     with pytest.raises(WriterFencedError):
         await store.commit([write])
-    epochs = dict(regions.west._epochs)
+    epochs = dict(pair.west._epochs)
     for source, number in itertools.product(("east", "south"), ALL_SLOTS):
         with pytest.raises(WriterFencedError, match="consumer group"):
             await node.stores.of(source).claim(number)
-    assert regions.west._epochs == epochs
+    assert pair.west._epochs == epochs
 
     node.assign(coordinator.assignment(None))
     await node.stores.of("east").claim(0)
@@ -124,18 +124,18 @@ async def test_a_heartbeat_from_before_a_fence_does_not_count():
     assert coordinator.heartbeats == 2
 
 
-async def test_a_state_partition_is_taken_back_only_by_a_member(regions):
+async def test_a_state_partition_is_taken_back_only_by_a_member(pair):
     failures = []
-    manager = DrivenManager("west", SLOTS, MemoryLog(regions.west), fail=failures.append)
+    manager = DrivenManager("west", SLOTS, MemoryLog(pair.west), fail=failures.append)
     coordinator = Coordinator(is_reachable=False)
     manager.assign({0}, coordinator.confirm)
     await pause_s(1)
-    epoch = regions.west.fence(writer_name("west", 0))
+    epoch = pair.west.fence(writer_name("west", 0))
     with pytest.raises(WriterFencedError):
         await manager.get(0).note_origin("east", "id")
 
     await pause_s(60)
-    regions.west.check_epoch(writer_name("west", 0), epoch)
+    pair.west.check_epoch(writer_name("west", 0), epoch)
     assert "consumer group" in str(manager.troubles[0])
 
     coordinator.is_reachable = True

@@ -6,8 +6,8 @@ from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
 from schemas.access_errors import KafkaAccessError
 from streams import topics
-from tests.harness.simulated.mirror_files import IDENTITY, SETTLED_S, shown
-from tests.harness.simulated.mirror_regions import Cluster
+from tests.harness.simulated.mirror_clusters import Cluster
+from tests.harness.simulated.mirror_files import IDENTITY, SETTLED_S
 from tests.harness.waiting import pause_s
 
 
@@ -24,7 +24,7 @@ def hide_marks(monkeypatch, is_hidden):
                 raise KafkaAccessError(f"no right to describe {topic}")
             return await super().end_offsets(topic, partitions)
 
-    monkeypatch.setattr("tests.harness.simulated.mirror_regions.MemoryLog", SourceLog)
+    monkeypatch.setattr("tests.harness.simulated.mirror_world.MemoryLog", SourceLog)
 
 
 @pytest.fixture
@@ -120,7 +120,7 @@ async def test_a_ring_of_empty_topics_with_one_name_is_opened(processes, request
     ring[0].write("t", "x")
 
     await pause_s(SETTLED_S)
-    rows = [shown(mirror)["t"] for mirror in mirrors]
+    rows = [(await processes.shown(mirror))["t"] for mirror in mirrors]
 
     assert ring[0].values("t") == "x"
     assert {cluster.values("t") for cluster in ring} <= {"x", ""}

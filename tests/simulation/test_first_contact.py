@@ -11,8 +11,8 @@ from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.rules.rule import Rule
 from streams.mirror.topics import provisioner
+from tests.harness.simulated.mirror_clusters import COPY, Cluster
 from tests.harness.simulated.mirror_files import IDENTITY
-from tests.harness.simulated.mirror_regions import COPY, Cluster
 from tests.harness.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}
@@ -143,9 +143,11 @@ async def test_a_file_gets_only_literal_acls_and_revokes_none(processes):
 
 
 async def test_nothing_changes_that_cannot_be_audited(processes):
-    a, b = Cluster("orders"), Cluster()
-    b.delete(topics.AUDIT)
+    a, b = Cluster(), Cluster()
     mirror = processes.start(a, b)
+    await processes.joined()  # a start would create the topic again
+    b.delete(topics.AUDIT)
+    a.create(TopicSpec("orders", 1))
 
     row = (await processes.rows(mirror))["orders"]
 
@@ -196,16 +198,16 @@ async def test_a_capped_message_size_is_raised_to_the_source_s_and_then_left(pai
         [{"topic": "t", "as": "p.u"}, {"topic": "u*", "as": "p.*"}],
     ],
 )
-async def test_two_rules_never_fill_one_topic(regions, rules):
-    regions.east.create(TopicSpec("u", 1))
+async def test_two_rules_never_fill_one_topic(pair, rules):
+    pair.east.create(TopicSpec("u", 1))
     for topic in "tu":
-        regions.produce(regions.east, f"{topic}1 {topic}2", (topic, 0))
-    await regions.restart(west={"topics": [{"from": "east", **rule} for rule in rules]})
+        pair.produce(pair.east, f"{topic}1 {topic}2", (topic, 0))
+    await pair.restart(west={"topics": [{"from": "east", **rule} for rule in rules]})
     await pause_s(30)
 
-    assert regions.read(regions.west, (regions.row()["target"], 0)) == "t1 t2"
-    assert (regions.row()["state"], regions.row("u")["state"]) == ("up", "stopped")
-    assert "is the mirror topic of t from east" in regions.row("u")["reason"]
+    assert pair.read(pair.west, (pair.row()["target"], 0)) == "t1 t2"
+    assert (pair.row()["state"], pair.row("u")["state"]) == ("up", "stopped")
+    assert "is the mirror topic of t from east" in pair.row("u")["reason"]
 
 
 async def test_two_sources_never_fill_one_topic(processes):

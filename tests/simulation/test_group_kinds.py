@@ -1,8 +1,5 @@
 """Every selected group is synced or has a row that says why not. In virtual time."""
 
-import asyncio
-import contextlib
-
 import pytest
 
 from connectors.log import TopicSpec
@@ -11,14 +8,12 @@ from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
 from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.mirror import Mirror
-from streams.mirror.routes.direct import DirectSource
-from streams.mirror.rules.rule import Rule
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view
 from streams.settings_topic import save_setting
 from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
@@ -111,9 +106,8 @@ async def test_a_named_group_that_kafka_hides_is_not_taken_for_missing(
     monkeypatch.setattr(MemoryGroups, "denied", lambda *args: questions.append(1) or denied(*args))
     regions.east.group_offsets["secret"] = {SOURCE: 1}
     regions.east.hidden_groups.add("secret")
-    for node in (regions.target,) if is_direct else (regions.source, regions.target):
-        for name in ("secret --regex", "missing"):
-            node.homes.learn(Home(name, "east"))
+    homes = {"groups": {"secret": {"home": "east", "regex": True}, "missing": "east"}}
+    await regions.restart(east=homes, west=homes)
     async with syncing(regions, is_direct=is_direct, groups="billing"):
         assert await in_status(regions) == {"secret": "failed", "missing": "no match"}
         assert len(questions) == 1  # each is a denial in Kafka's audit log
@@ -143,8 +137,8 @@ async def test_an_older_peer_is_not_told_of_our_own_group(regions):
 async def test_a_group_that_reads_only_our_own_topics_copy_is_named(regions):
     await regions.stop(regions.source, regions.target)
     async with (
-        reading(regions.target, "east", regions.east),
-        reading(regions.source, "west", regions.west),
+        regions.reading("east"),
+        regions.reading("west"),
     ):
         regions.east.group_offsets["synced"] = {SOURCE: 1}
         await regions.mirror("a b")
@@ -179,25 +173,17 @@ async def test_an_older_home_never_replaces_a_stored_one(regions):
     await starting.stored_homes.save(Home("g", "east", 3))
     assert await regions.west.stored_homes() == [unheard]
 
-    starting = Mirror(MirrorSettings("west", ("east",), SLOTS), MemoryLog(regions.west))
+    starting = regions.start("west")
     await regions.ask(starting, "/mirror/groups", {"group": "g", "home": "west"})
     assert [home.moves for home in await regions.west.stored_homes()] == [5]
 
 
-@contextlib.asynccontextmanager
-async def process(target, source, cluster):
-    """Run what `dwcp mirror run` does for a file with one source."""
-    settings = MirrorSettings("west", (source,), SLOTS)
-    mirror = Mirror(settings, MemoryLog(target), [Rule(source, "t")], [Home("*", source)])
-    direct = DirectSource(mirror, source, MemoryLog(cluster), "west.")
-    running = asyncio.gather(mirror.run(), direct.run())
-    try:
-        await pause_s(15)
-        yield mirror
-    finally:
-        running.cancel()
-        with contextlib.suppress(asyncio.CancelledError):
-            await running
+async def process(regions, source):
+    """Start what `dwcp mirror run` does for a file with one source."""
+    rule = {"from": source, "topic": "t"}
+    mirror = regions.start_direct("west", source, topics=[rule], groups={"*": source})
+    await pause_s(15)
+    return mirror
 
 
 @pytest.mark.parametrize(
@@ -211,26 +197,24 @@ async def process(target, source, cluster):
 )
 async def test_commands_for_one_source_leave_the_other_file_alone(regions, path, fields):
     await regions.stop()
-    north = Cluster("t")
+    north = regions.add_region("north")
+    north.create(TopicSpec("t", 1))
     for cluster in (regions.east, north):
         regions.produce(cluster, "a b")
         cluster.group_offsets["g"] = {SOURCE: 1}
-    async with (
-        process(regions.west, "east", regions.east) as first,
-        process(regions.west, "north", north) as second,
-    ):
-        await regions.ask(first, path, fields)
-        first_homes = first.homes.all()
-        await pause_s(15)
-        assert second.homes.all() == [Home("*", "north")]
-        listed = await rows(regions, second)
-        assert [(row["home"], row["state"]) for row in listed.values()] == [("north", "synced")]
-        assert (await regions.ask(second, "/mirror/moves"))["moves"] == []
+    first, second = await process(regions, "east"), await process(regions, "north")
+    await regions.ask(first, path, fields)
+    first_homes = first.homes.all()
+    await pause_s(15)
+    assert second.homes.all() == [Home("*", "north")]
+    listed = await rows(regions, second)
+    assert [(row["home"], row["state"]) for row in listed.values()] == [("north", "synced")]
+    assert (await regions.ask(second, "/mirror/moves"))["moves"] == []
 
-        await regions.ask(second, "/mirror/failover", {"group": fields["group"], "force": True})
-        await pause_s(15)
-        assert first.homes.all() == first_homes
-        assert len(await regions.west.stored_homes()) == 2
+    await regions.ask(second, "/mirror/failover", {"group": fields["group"], "force": True})
+    await pause_s(15)
+    assert first.homes.all() == first_homes
+    assert len(await regions.west.stored_homes()) == 2
 
 
 async def test_bytes_and_latency_are_measured_for_each_topic(regions, monkeypatch):

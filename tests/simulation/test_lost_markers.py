@@ -15,12 +15,13 @@ from connectors.memory import MemoryLog
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, NodeError, WriterFencedError
 from streams import topics
-from streams.mirror.rules.rule import Rule
 from streams.security import audit
 from tests.harness.simulated.broker import FakeBroker
 from tests.harness.simulated.lost_region import Loss
+from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.simulated.mirror_commands import promote
-from tests.harness.simulated.mirror_regions import Cluster, Regions
+from tests.harness.simulated.mirror_regions import Regions
+from tests.harness.simulated.mirror_world import node_of
 from tests.harness.waiting import pause_s, until
 
 BOTH = CHANGES, NOTES = ("changes", 0), ("notes", 0)
@@ -503,27 +504,22 @@ async def test_the_audit_log_keeps_an_entry_whose_outcome_is_forgotten(broker):
 @contextlib.asynccontextmanager
 async def mirror_in_outage(unmarked, outcome):
     """`a` is mirrored, and the transaction of `b` has just met the outage."""
-    regions = Regions()
-    regions.is_linked_back = False
-    broker = FakeBroker(regions.west)
-    regions.east.create(TopicSpec("t", 1))
 
     def start_target():
-        rules = [Rule("east", "t", same_name=True)]
-        regions.target = regions.start("west", rules, log=lambda c: broker.attach(MemoryLog(c)))
+        regions.target = regions.start("west")
 
-    regions.source = regions.start("east")
-    start_target()
-    regions.connect()
-    regions.east.write("t", "a")
-    await pause_s(15)
-    outage = Outage(broker, COPY, unmarked, outcome)
-    regions.east.write("t", "b")
-    await outage.begun()
-    try:
+    async with Regions() as regions:
+        regions.is_linked_back = False
+        regions.configs["west"] = {"topics": [{"from": "east", "topic": "t", "same_name": True}]}
+        broker = regions.world["west"].kafka.use_protocol()
+        regions.east.create(TopicSpec("t", 1))
+        regions.start_both()
+        regions.east.write("t", "a")
+        await pause_s(15)
+        outage = Outage(broker, COPY, unmarked, outcome)
+        regions.east.write("t", "b")
+        await outage.begun()
         yield regions, broker, start_target
-    finally:
-        await regions.stop()
 
 
 @pytest.mark.parametrize("successor", ["none", "same id", "other id"])
@@ -588,7 +584,7 @@ async def test_a_failback_appends_each_record_once(mirrors, outcome, settings):
     await loss.begin("x=old", settings)
     await loss.lose("x=1 y=1")
     broker = FakeBroker(mirrors.west)
-    broker.attach(mirrors.target.log)
+    broker.attach(node_of(mirrors.target).log)
     outage = Outage(broker, COPY, [COPY, SLOT], outcome)
 
     with pytest.raises(NodeError):
@@ -597,4 +593,5 @@ async def test_a_failback_appends_each_record_once(mirrors, outcome, settings):
 
     assert outage.has_begun
     assert (await loss.come_back()).ok
+    await pause_s(0.1)  # for the marker of the last request's audit entry
     assert (loss.read("west"), mirrors.west.open_transactions) == ("x=old x=1 y=1", {})

@@ -13,7 +13,7 @@ from schemas.errors import LogError
 from streams import topics
 from streams.settings_topic import SettingsView, save_settings
 from tests.harness.memory_region import in_background
-from tests.harness.simulated.mirror_regions import Cluster
+from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.waiting import pause_s
 
 COPY = f"east.{KEYS_TOPIC}"
@@ -181,20 +181,22 @@ async def test_an_unreadable_topic_is_reported_and_known_keys_are_still_erased(s
 
 
 @pytest.mark.parametrize(("region", "topic"), [("east", KEYS_TOPIC), ("west", COPY)])
-async def test_erasures_and_keys_still_reach_another_region(lose, mirrors, start, region, topic):
-    mirrors.source, mirrors.target = (mirrors.start(r, always=(KEYS_TOPIC,)) for r in mirrors.kafka)
-    mirrors.connect()
-    east, west = await start(mirrors.east), await start(mirrors.west)
+async def test_erasures_and_keys_still_reach_another_region(lose, sessions, start, region, topic):
+    sessions.source, sessions.target = (
+        sessions.start(r, always=(KEYS_TOPIC,)) for r in sessions.kafka
+    )
+    sessions.connect()
+    east, west = await start(sessions.east), await start(sessions.west)
     texts = await encrypt(east, "abc")
     assert readable(west, texts) == "abc"
 
-    lose(mirrors.kafka[region], topic)
+    lose(sessions.kafka[region], topic)
     await east.destroy("a")
     texts |= await encrypt(east, "wxyz")
     await pause_s(30)
 
     assert readable(west, texts) == "bcwxyz"
-    assert "a" not in readable(await start(mirrors.west), texts)
+    assert "a" not in readable(await start(sessions.west), texts)
 
 
 async def test_a_lost_erasure_of_another_regions_key_is_written_again(lose, start):

@@ -1,7 +1,5 @@
 """After a restart with the source gone, reports rest on what the target stores. In virtual time."""
 
-import asyncio
-import contextlib
 from dataclasses import replace
 
 import pytest
@@ -9,30 +7,18 @@ import pytest
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
 from dwcp.cli.mirror.status import show_rows
-from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.rule import Rule
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view
 from streams.web.mirror.metrics import mirror_metrics
-from tests.harness.simulated.mirror_regions import COPY, share
+from tests.harness.simulated.mirror_clusters import COPY
 from tests.harness.waiting import pause_s
 
 OUTAGE_S = 600
 OFFSETS = {"t": {"0": 3}, "u": {"0": 0, "1": 2, "2": 0}}
 TRANSLATE = "/mirror/translate?from=east&topic=t&offsets=0:2"
-
-
-class LostLog:
-    """A cluster of which no broker is left."""
-
-    def __getattr__(self, name):
-        async def fail(*_, **__):
-            raise LogUnavailableError("no broker answers")
-
-        return getattr(MemoryLog, name) and fail
 
 
 async def mirror_all(regions, pattern="*", **options):
@@ -46,7 +32,7 @@ async def restart_alone(regions, nodes=1):
     await regions.stop()
     await pause_s(OUTAGE_S)
     regions.target, *regions.others = (regions.start("west") for _ in range(nodes))
-    share(regions.target, *regions.others)
+    await regions.joined()
     await pause_s(2)
 
 
@@ -83,19 +69,19 @@ async def test_each_topic_has_its_offsets_and_their_age(regions, nodes, options,
     assert [(row["translated"], row["exact"]) for row in (there, back)] == [(2, True)] * 2
     assert there["stored_age_s"] > OUTAGE_S
 
-    regions.others.clear()  # they are silent
+    regions.silence(*regions.others)
     assert offsets(await status(regions)) == OFFSETS
 
 
 async def test_a_directly_read_source_that_is_lost(regions, capsys):
     await mirror_all(regions)
-    await restart_alone(regions)
-    direct = asyncio.create_task(DirectSource(regions.target, "east", LostLog(), "west.").run())
-    await pause_s(5)
+    await regions.stop()
+    await pause_s(OUTAGE_S)
+    regions.set_reachable("east", is_reachable=False)
+    regions.target = regions.start_direct("west", "east")
+    await regions.joined()
+    await regions.settled()
     rows = await status(regions)
-    direct.cancel()
-    with contextlib.suppress(asyncio.CancelledError):
-        await direct
     assert (offsets(rows), rows["u"]["state"]) == (OFFSETS, "down")
     show_rows([rows["u"]])
     assert "ago, up to the source offsets 0:0 1:2 2:0" in capsys.readouterr().out
@@ -105,12 +91,11 @@ async def test_a_directly_read_source_that_is_lost(regions, capsys):
 
 
 async def test_only_one_of_two_nodes_restarts(regions):
-    regions.add_node()
+    await regions.add_node()
     await mirror_all(regions)
     await regions.stop(regions.source)
     await regions.stop(regions.target)
     regions.target = regions.start("west")
-    share(*regions.others, regions.target)
     await pause_s(15)
     rows = await status(regions)
     assert (offsets(rows), {row["state"] for row in rows.values()}) == (OFFSETS, {"down"})

@@ -14,8 +14,7 @@ from schemas.errors import InvalidChangeError, NodeError
 from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync import group_sync
-from streams.mirror.rules.rule import Rule
-from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster, reading
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 
@@ -81,7 +80,7 @@ async def test_a_glob_moves_what_can_move_and_goes_on_later(regions, move, is_di
 
 
 async def test_all_moves_the_rules_last_and_comes_back(regions, move):
-    regions.add_node()
+    await regions.add_node()
     regions.east.create(TopicSpec("u", 2))
     commit(regions.east, "busy")
     regions.east.group_offsets["wide"] = {("u", 0): 0, ("u", 1): 0}
@@ -142,20 +141,21 @@ async def test_a_lost_home_needs_force(regions, move):
 
 @pytest.mark.parametrize(("source", "other"), [("east", "north"), ("north", "east")])
 async def test_from_leaves_the_other_source_alone(regions, move, source, other):
-    north = Cluster("t")
-    regions.produce(north, "a b")
-    commit(north, "north-1")
-    regions.target.federation = lambda: {"north": None}
-    await regions.target.rule_store.save([Rule("north", "t")])
+    await regions.stop()
+    north = regions.add_region("north")
+    north.create(TopicSpec("t", 1))
+    for cluster, group in ((regions.east, "billing"), (north, "north-1")):
+        regions.produce(cluster, "a b")
+        commit(cluster, group)
     groups = {"east": "billing", "north": "north-1"}
-    async with (
-        reading(regions.target, "north", north, "^.* --regex"),
-        syncing(regions, is_direct=True, groups=".* --regex"),
-    ):
-        for region in (source, other):
-            result = await move(regions, source=region)
-            assert (result["moved"], result["ok"]) == ([groups[region]], True)
-            assert [(rule["from"], rule["moved"]) for rule in result["rules"]] == [(region, True)]
+    homes = {".*": {"home": "east", "regex": True}, "^.*": {"home": "north", "regex": True}}
+    rules = [{"from": region, "topic": "t"} for region in groups]
+    regions.target = regions.start_direct("west", *groups, topics=rules, groups=homes)
+    await regions.settled()
+    for region in (source, other):
+        result = await move(regions, source=region)
+        assert (result["moved"], result["ok"]) == ([groups[region]], True)
+        assert [(rule["from"], rule["moved"]) for rule in result["rules"]] == [(region, True)]
 
 
 async def test_groups_that_a_batch_had_no_time_for_are_compared_alone(regions, move, monkeypatch):

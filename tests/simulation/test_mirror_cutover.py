@@ -14,6 +14,7 @@ from dwcp.cli.mirror import cutover as mirror_cutover
 from dwcp.cli.mirror import verify as mirror_verify
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups.homes import Home
+from tests.harness.simulated.mirror_clusters import SOURCE
 from tests.harness.simulated.mirror_commands import (
     HOMEWARD,
     OUTWARD,
@@ -26,7 +27,6 @@ from tests.harness.simulated.mirror_commands import (
     verdict,
     verify,
 )
-from tests.harness.simulated.mirror_regions import SOURCE, reading
 from tests.harness.simulated.mirrormaker import left_by_mirrormaker
 from tests.harness.waiting import pause_s
 
@@ -475,13 +475,12 @@ async def test_the_next_reversal_does_not_forget_records_that_never_left(regions
 
 async def test_promotion_and_the_way_home_without_a_node_at_the_source(regions):
     await regions.stop(regions.source)
-    async with reading(regions.target, "east", regions.east):
+    async with regions.reading("east"):
         await mirrored(regions, topic="*")
         assert (await promote(regions, topic="*"))["problems"] == []
     await regions.stop()
     regions.produce(regions.west, "x")
-    regions.source = regions.start("east")
-    async with reading(regions.source, "west", regions.west):
+    async with regions.reading("west"):
         await pause_s(5)
         await reverse(regions, topic="*")
     assert (regions.read(regions.east), verdict(regions.source)) == ("a b c x", ("up",))
@@ -489,7 +488,7 @@ async def test_promotion_and_the_way_home_without_a_node_at_the_source(regions):
 
 async def test_two_nodes_promote_and_answer_for_each_others_partitions(regions):
     regions.east.grow("t", 2)
-    regions.add_node()
+    await regions.add_node()
     regions.produce(regions.east, "p", ("t", 1))
     await mirrored(regions)
     assert (await promote(regions))["problems"] == []

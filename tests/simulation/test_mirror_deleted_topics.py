@@ -8,8 +8,8 @@ from schemas.access_errors import KafkaAccessError
 from streams.mirror.rules.rule import Rule
 from streams.topics import SETTINGS
 from tests.harness.simulated.either_route import routed
+from tests.harness.simulated.mirror_clusters import SOURCE
 from tests.harness.simulated.mirror_commands import HOMEWARD, OUTWARD, promote, reverse
-from tests.harness.simulated.mirror_regions import SOURCE
 from tests.harness.waiting import pause_s
 
 __all__ = ["routed"]

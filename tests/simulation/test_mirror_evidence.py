@@ -13,7 +13,7 @@ from streams.mirror.model.copy_status import joined_rows
 from streams.mirror.routes.fallback import copy_from_kafka, publish_switch, take_from_kafka
 from streams.mirror.rules.rule import Rule
 from streams.mirror.target.upstream import Upstream
-from tests.harness.simulated.mirror_regions import COPY, SOURCE
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 EIGHT = [("t", number) for number in range(8)]

@@ -6,6 +6,7 @@ from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.mirrormaker.takeover import Takeover
 from tests.harness.simulated.either_route import routed
+from tests.harness.simulated.mirror_clusters import COPY
 from tests.harness.simulated.mirror_commands import (
     HOMEWARD,
     OUTWARD,
@@ -14,7 +15,6 @@ from tests.harness.simulated.mirror_commands import (
     reverse,
     translated,
 )
-from tests.harness.simulated.mirror_regions import COPY
 from tests.harness.waiting import pause_s
 
 __all__ = ["routed"]

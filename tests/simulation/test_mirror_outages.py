@@ -12,7 +12,7 @@ from streams.mirror.model.timing import wall_ms
 from streams.mirror.rules.commands import plan_resume
 from streams.mirror.rules.rule import Rule
 from streams.mirror.settings import MirrorSettings
-from tests.harness.simulated.mirror_regions import COPY, SOURCE
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 COMPACT = {"cleanup.policy": "compact"}

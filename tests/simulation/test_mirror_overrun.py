@@ -14,9 +14,10 @@ from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.readiness_rows import Verdict
 from streams.mirror.status.topic_readiness import topic_verdict
 from streams.mirror.target import upstream
+from tests.harness.simulated.mirror_clusters import SOURCE, Cluster
 from tests.harness.simulated.mirror_commands import promote, reverse, row_in, translated, verify
 from tests.harness.simulated.mirror_files import IDENTITY
-from tests.harness.simulated.mirror_regions import SOURCE, Cluster, route
+from tests.harness.simulated.mirror_regions import route
 from tests.harness.waiting import pause_s
 
 PURGED = ("my-app-by-key-repartition", 0)

@@ -6,7 +6,7 @@ from connectors.errors import RecordRefusedError
 from connectors.log import NewRecord
 from streams.mirror.target.partition import Phase
 from tests.harness.simulated.either_route import routed
-from tests.harness.simulated.mirror_regions import SOURCE
+from tests.harness.simulated.mirror_clusters import SOURCE
 from tests.harness.waiting import pause_s
 
 __all__ = ["routed"]
@@ -38,7 +38,7 @@ async def stop_at_a_large_record(regions, **options):
 async def test_a_record_that_overtakes_the_sources_setting_stops_nothing(routed, before, after):
     routed.east.set_settings("t", before)
     await routed.mirror("a", **AS_MIRRORMAKER)
-    await pause_s(1)
+    await pause_s(2)  # between two looks at the source's settings
     routed.east.set_settings("t", after)
     routed.east.append(*SOURCE, NewRecord(None, LARGE.encode()))
     routed.write("z")

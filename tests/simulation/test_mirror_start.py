@@ -14,7 +14,7 @@ from streams.mirror.protocol.mirrormaker_records import (
     GroupCheckpoint,
     checkpoint_record,
 )
-from tests.harness.simulated.mirror_regions import COPY, SOURCE
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirrormaker import CHECKPOINTS, OFFSETS, left_by_mirrormaker, unread
 from tests.harness.waiting import pause_s
 
@@ -295,8 +295,8 @@ async def test_without_a_takeover_the_operator_resumes_at_latest(regions, is_old
     topic = OFFSETS if is_old_source else "elsewhere"
     left_by_mirrormaker(regions, "a b", "a b", 2, offsets_topic=topic)
     if is_old_source:
-        await regions.stop(regions.source, regions.target)
-        regions.link(regions.source, regions.target, capabilities=frozenset())
+        regions.use_first_protocol()
+        await regions.restart()
     await add(regions)
     assert state(regions) == ("stopped", "UnknownPosition")
     await resume(regions, at="latest")

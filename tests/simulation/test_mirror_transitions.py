@@ -13,12 +13,11 @@ from connectors.log import TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from schemas.errors import LogUnavailableError
 from streams import topics
-from streams.mirror.cutover import commands as cutover
-from streams.mirror.model.copy_status import joined_rows
 from streams.mirror.routes import restore
 from streams.mirror.rules.rule import Rule
-from streams.ownership.assignment import CAPABILITIES, Assignment
 from streams.settings_topic import load_settings, save_setting
+from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE, Cluster
 from tests.harness.simulated.mirror_commands import (
     HOMEWARD,
     OUTWARD,
@@ -30,7 +29,7 @@ from tests.harness.simulated.mirror_commands import (
     verdict,
 )
 from tests.harness.simulated.mirror_files import IDENTITY
-from tests.harness.simulated.mirror_regions import COPY, SOURCE, Cluster
+from tests.harness.simulated.mirror_world import node_of
 from tests.harness.waiting import pause_s
 
 SECOND = ("t", 1)
@@ -55,9 +54,9 @@ async def test_no_record_lands_after_a_command_that_stops_a_topic(
     regions, action, delay_s, is_silent, expected
 ):
     regions.east.grow("t", 2)
-    regions.add_node()
+    await regions.add_node()
     await mirrored(regions)
-    regions.silent = regions.others * is_silent
+    regions.silence(*regions.others * is_silent)
     with slow_transactions(delay_s):
         regions.produce(regions.east, "old", SECOND)
         await pause_s(1)
@@ -87,9 +86,9 @@ async def test_no_record_lands_after_a_rule_is_replaced_by_one_that_stops_it(
 
 async def test_a_fenced_node_that_has_not_read_the_promotion_copies_nothing(regions):
     regions.east.grow("t", 2)
-    regions.add_node()
+    await regions.add_node()
     await mirrored(regions)
-    regions.silent = regions.others
+    regions.silence(*regions.others)
     view = regions.others[0]._view
     view._apply, view._fetch = lambda _: None, lambda *_: asyncio.Event().wait()
     await promote(regions, force=True)
@@ -99,12 +98,15 @@ async def test_a_fenced_node_that_has_not_read_the_promotion_copies_nothing(regi
 
 
 async def test_a_node_that_its_group_has_expelled_fences_the_nodes_it_does_not_know(regions):
-    async def expelled():
-        raise LogUnavailableError("UNKNOWN_MEMBER_ID")
+    async def lose_joins(call):
+        if call.name == "group.join":
+            await pause_s(120)
 
-    regions.east.grow("t", len(regions.target.slots))  # it has claimed every slot
-    regions.target.assign(Assignment(regions.target.slots, None, CAPABILITIES, confirm=expelled))
+    regions.east.grow("t", SLOTS)  # it has claimed every slot
     await mirrored(regions)
+    expelled = node_of(regions.target)
+    expelled.on_call = lose_joins
+    expelled.group.expel(expelled)
     successor = regions.start("west")
     await regions.stop(regions.source, regions.target)
     regions.link(regions.source, successor)
@@ -120,11 +122,11 @@ async def test_a_node_that_its_group_has_expelled_fences_the_nodes_it_does_not_k
 
 async def test_other_topics_go_on_after_a_fence(regions):
     regions.east.grow("t", 2)
-    regions.add_node()
+    await regions.add_node()
     await mirrored(regions, topic="*")
     regions.east.create(TopicSpec("u", 2))
     await pause_s(15)
-    regions.silent = regions.others
+    regions.silence(*regions.others)
     assert (await promote(regions, force=True))["promoted"]
     for number in range(2):
         regions.produce(regions.east, "late", ("t", number))
@@ -306,16 +308,10 @@ async def test_the_first_file_does_not_undo_a_restore(processes):
 
 
 async def command(mirror, action, source, topic="*"):
-    async def status():
-        return joined_rows([mirror.to_json()], mirror.status.expected_rows())
-
-    async def settle():
-        await mirror.settler.settle(source)
-
-    order = cutover.Order(source, topic)
-    if action == "promote":
-        return await cutover.promote(mirror.rule_store, mirror.reverser, order, status, settle)
-    return await cutover.reverse(mirror.rule_store, mirror.reverser, order, status)
+    order = {"from": source, "topic": topic}
+    status, report = await node_of(mirror).post(f"/mirror/{action}", order)
+    assert status == 200, report
+    return report
 
 
 async def test_a_restored_topic_goes_back_to_the_first_file_without_a_repeat(processes):
@@ -384,10 +380,12 @@ async def test_a_restart_of_the_first_flow_does_not_begin_a_restore(processes):
 
 @pytest.mark.parametrize("is_old", [False, True])
 async def test_a_node_does_not_stop_at_records_that_another_has_just_mirrored(processes, is_old):
-    a, b = Cluster("t", partitions=2), Cluster()
+    a, b = Cluster(), Cluster()
+    quick, slow = processes.start(a, b, is_old=is_old), processes.start(a, b)
+    await processes.joined()
+    a.create(TopicSpec("t", 2))
     for number in range(2):
         a.write("t", "a b", number)
-    quick, slow = processes.start(a, b), processes.start(a, b)
 
     def delay_inspection(log, seconds):
         async def late(names):
@@ -399,10 +397,9 @@ async def test_a_node_does_not_stop_at_records_that_another_has_just_mirrored(pr
     async def unmarked(settings):
         del settings
 
-    delay_inspection(quick.log, 0.1)
-    delay_inspection(slow.log, 4)
-    processes.rebalance(quick, slow, old=[quick] * is_old)
+    delay_inspection(node_of(quick).log, 0.1)
+    delay_inspection(node_of(slow).log, 4)
     if is_old:
         quick._task("a")._ownership._store.save = unmarked
-    assert await processes.states(quick, slow) == {"t": "up"}
+    assert await processes.states(quick) == {"t": "up"}
     assert [b.values("A.t", number) for number in range(2)] == ["a b", "a b"]

@@ -9,8 +9,8 @@ from dwcp.cli.mirror import translate as mirror_translate
 from schemas.errors import InvalidChangeError
 from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions import offset_map as offsets
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirror_commands import translated
-from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 ROUTE = "/mirror/translate?from=east&topic=t"
@@ -116,12 +116,12 @@ async def test_a_recreated_source_has_no_translation(regions, back):
 
 async def test_each_node_answers_for_its_partitions(regions):
     regions.east.grow("t", 2)
-    regions.add_node()
+    await regions.add_node()
     regions.produce(regions.east, "- x y", ("t", 1))
     await regions.mirror("a b")
     report = await regions.ask(regions.target, f"{ROUTE}&offsets=1:2,0:2")
     assert (report["exact"], [row["translated"] for row in report["partitions"]]) == (True, [2, 1])
-    regions.others.clear()
+    regions.silence(*regions.others)
     report = await regions.ask(regions.target, f"{ROUTE}&offsets=1:2,0:2")
     assert [row["translated"] for row in report["partitions"]] == [2, None]
 

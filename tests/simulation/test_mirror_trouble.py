@@ -24,7 +24,7 @@ from tests.harness.simulated.mirror_orders import (
     east_node,
     restart_target,
 )
-from tests.harness.simulated.mirror_regions import ALL_SLOTS
+from tests.harness.simulated.mirror_sessions import ALL_SLOTS
 from tests.harness.waiting import pause_s
 
 SOME = ALL_SLOTS - {0}  # of a region that has several nodes

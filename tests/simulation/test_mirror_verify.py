@@ -7,16 +7,39 @@ import asyncio
 
 import pytest
 
-from connectors.log import NewRecord
+from connectors.log import NewRecord, TopicSpec
 from dwcp.cli.mirror import verify as mirror_verify
 from schemas.errors import InvalidChangeError, LogUnavailableError
 from streams.mirror.inspection.verification import equal_ranges
 from streams.mirror.positions.offset_map import OffsetMap
 from streams.mirror.positions.slot_contents import SlotContents
+from streams.mirror.registry.client import Registry
 from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_commands import verify
-from tests.harness.simulated.mirror_orders import ORDERS, restart_target
+from tests.harness.simulated.mirror_orders import ORDERS, PARTITIONS, TOPICS
+from tests.harness.simulated.mirror_sessions import SlowLog
 from tests.harness.waiting import pause_s
+
+
+@pytest.fixture
+async def copying(mirrors):
+    """West has rules for `orders` and `payments` of east, and no link until a test opens one."""
+    mirrors.topic = ORDERS[0]
+    for topic in TOPICS:
+        mirrors.east.create(TopicSpec(topic, PARTITIONS))
+    rules = [{"from": "east", "topic": t, "schema_ids": t == mirrors.topic} for t in TOPICS]
+    mirrors.configs["west"] = {"topics": rules}
+    mirrors.use_registries(Registry)  # no record names a schema, so they are never asked
+    mirrors.world["west"].make_log = SlowLog
+    mirrors.source, mirrors.target = map(mirrors.start, mirrors.kafka)
+    await mirrors.joined()
+    return mirrors
+
+
+async def restart_target(copying):
+    await copying.kill(copying.target)
+    copying.target = copying.start("west")
+    await copying.joined()
 
 
 async def verified(copying, topic=None, source="east"):
@@ -141,10 +164,10 @@ async def test_a_position_of_an_older_release_is_compared_to_its_end_on_a_busy_n
     assert ranges[-1][1::2] == (3, end)
 
 
-async def test_records_before_their_commit_marker_are_no_difference(pair):
-    await pair.mirror("a b")
-    pair.west.open_transactions["east.t", 0] = 1
+async def test_records_before_their_commit_marker_are_no_difference(regions):
+    await regions.mirror("a b")
+    regions.west.open_transactions["east.t", 0] = 1
     with pytest.raises(LogUnavailableError, match="open transaction"):
-        await verified(pair)
-    asyncio.get_running_loop().call_later(3, pair.west.open_transactions.clear)
-    assert (await verified(pair))["records"] == 2
+        await verified(regions)
+    asyncio.get_running_loop().call_later(3, regions.west.open_transactions.clear)
+    assert (await verified(regions))["records"] == 2

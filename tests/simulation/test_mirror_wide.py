@@ -109,8 +109,8 @@ async def test_a_culprit_that_kafka_does_not_name_is_found_in_few_transactions(p
     assert lacking(pair, "a") == []
 
 
-async def test_thin_traffic_over_many_partitions_is_committed_less_often(mirrors, transactions):
-    pair, defaults = mirrors, MirrorConfig()
+async def test_thin_traffic_over_many_partitions_is_committed_less_often(sessions, transactions):
+    pair, defaults = sessions, MirrorConfig()
     pair.is_linked_back = False
     pair.source = pair.start("east", flush_s=defaults.flush_ms / 1_000)
     pair.target = pair.start("west", commit_s=defaults.commit_ms / 1_000)
@@ -127,24 +127,26 @@ async def test_thin_traffic_over_many_partitions_is_committed_less_often(mirrors
     assert len(transactions) <= 6  # with few partitions there would be 10
 
 
-async def test_a_service_log_neither_waits_for_other_topics_nor_hurries_them(mirrors, transactions):
+async def test_a_service_log_neither_waits_for_other_topics_nor_hurries_them(
+    sessions, transactions
+):
     log = "dwcp.wal.raft"
-    mirrors.east.create(TopicSpec(log, 1))
-    mirrors.source = mirrors.start("east", flush_s=1)
-    mirrors.target = mirrors.start("west", [Rule("east", log, priority="control")], commit_s=0.5)
-    mirrors.connect()
-    await mirror_wide(mirrors, 2)
+    sessions.east.create(TopicSpec(log, 1))
+    sessions.source = sessions.start("east", flush_s=1)
+    sessions.target = sessions.start("west", [Rule("east", log, priority="control")], commit_s=0.5)
+    sessions.connect()
+    await mirror_wide(sessions, 2)
     transactions.clear()
 
     for count in range(1, 41):
-        write_all(mirrors, "a")
-        mirrors.east.write(log, "entry")
+        write_all(sessions, "a")
+        sessions.east.write(log, "entry")
         await pause_s(0.05)
-        assert len(mirrors.west.records(f"east.{log}")) == count
+        assert len(sessions.west.records(f"east.{log}")) == count
 
     assert sum(("east.wide", 0) in tps for tps in transactions) <= 4
-    assert (await mirrors.settled(log))["lag_records"] == 0
-    assert mirrors.row(log, mirrors.source)["lag_records"] == 0
+    assert (await sessions.settled(log))["lag_records"] == 0
+    assert sessions.row(log, sessions.source)["lag_records"] == 0
 
 
 async def test_at_the_pace_for_many_partitions_status_neither_flaps_nor_is_late(pair, monkeypatch):

@@ -12,7 +12,7 @@ from dwcp.mirrormaker.translation import translate
 from schemas.errors import LogUnavailableError
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rules import match_rules
-from tests.harness.simulated.mirror_regions import COPY, SOURCE, reading
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirrormaker import CHECKPOINTS, checkpoints, unread
 from tests.harness.waiting import pause_s
 
@@ -85,7 +85,7 @@ async def test_a_source_without_a_node_and_same_names(regions):
     await begin(regions, rule={"same_name": True})
     await regions.stop(regions.source)
     regions.east.group_offsets["h"] = {SOURCE: 1}
-    async with reading(regions.target, "east", regions.east):
+    async with regions.reading("east"):
         await pause_s(15)
         assert await written(regions, 10) == [10, 10]
         assert (unread(regions, SOURCE), unread(regions, SOURCE, "h")) == ("c", "b c")
@@ -185,7 +185,7 @@ async def test_two_nodes_share_checkpoints_and_only_a_failover_commits(regions):
     regions.east.grow("t", 2)
     regions.produce(regions.east, "x y", ("t", 1))
     await begin(regions, sync_group_offsets=False)
-    regions.add_node()
+    await regions.add_node()
     regions.east.group_offsets["g"] = {SOURCE: 4, ("t", 1): 1}
     assert await written(regions, 90, [CHECKPOINTS]) == [2]
     assert (unread(regions), unread(regions, ("east.t", 1))) == ("", "y")

@@ -11,7 +11,7 @@ from dwcp.client.cutover import Cutover
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError, NodeError
 from streams.mirror.inspection.inspector import Inspector
-from streams.ownership.assignment import CAPABILITIES, MIRROR_SHARES, Assignment, Share
+from streams.ownership.assignment import MIRROR_SHARES, Assignment
 from tests.harness.simulated.lost_region import Loss, around_appends
 from tests.harness.simulated.mirror_commands import HOMEWARD, OUTWARD
 from tests.harness.simulated.synced_group import either_route
@@ -226,6 +226,7 @@ async def test_the_former_settings_outlast_an_abort_and_a_restart(topic):
 async def test_it_does_not_mirror_back_while_an_older_node_would_shorten_the_retention(
     topic, monkeypatch
 ):
+    monkeypatch.setattr("dwcp.node.region_node.CAPABILITIES", frozenset({MIRROR_SHARES}))
     await topic.begin("a")
     await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
     monkeypatch.setattr("streams.web.mirror.cutover._has_old_nodes", AsyncMock(return_value=True))
@@ -237,14 +238,16 @@ async def test_it_does_not_mirror_back_while_an_older_node_would_shorten_the_ret
 
 
 @pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_a_silent_node_is_upgraded_only_if_it_has_announced_that(topic, is_upgraded):
+async def test_a_silent_node_is_upgraded_only_if_it_has_announced_that(
+    topic, monkeypatch, is_upgraded
+):
     await topic.begin("a")
     await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
     regions = topic.regions
-    east = regions.target = regions.source  # only the target has other nodes
-    regions.others = regions.silent = [object()]
-    capabilities = CAPABILITIES if is_upgraded else frozenset({MIRROR_SHARES})
-    east.assign(Assignment(east.slots, Share(0, 1, "1"), capabilities))
+    if not is_upgraded:
+        monkeypatch.setattr("dwcp.node.region_node.CAPABILITIES", frozenset({MIRROR_SHARES}))
+    regions.silence(topic.start("east", "west"))
+    await regions.joined()
 
     reversal = topic.post("east", "/mirror/reverse", {"from": "west", "topic": "t"})
 

@@ -12,7 +12,7 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, InvalidChangeError, NodeError
 from streams.mirror.rules.rule import Rule
 from tests.harness.acls import APPLICATIONS, acls, enforce, of_rows, stored
-from tests.harness.simulated.mirror_regions import SOURCE, reading
+from tests.harness.simulated.mirror_clusters import SOURCE
 from tests.harness.simulated.planned_move import (
     KilledError,
     abort,
@@ -340,8 +340,10 @@ async def test_a_reversal_needs_the_right_to_read_the_promoted_positions(linked)
     await linked.stop(linked.target)
     linked.west.write("u", "b", 1)
     linked.west.denied_topics.add("dwcp.mirror")
-    reverse = partial(linked.ask, linked.source, "/mirror/reverse", {"from": "west", "topic": "u"})
-    async with reading(linked.source, "west", linked.west):
+    async with linked.reading("west"):
+        reverse = partial(
+            linked.ask, linked.source, "/mirror/reverse", {"from": "west", "topic": "u"}
+        )
         await pause_s(3)
         with pytest.raises(DwcpError, match="grant READ"):
             await reverse()

@@ -10,7 +10,7 @@ from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.mirror.sharing.topic_order import TopicOrder
 from streams.settings_topic import SettingsView, save_setting
-from tests.harness.simulated.mirror_regions import Cluster
+from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.waiting import pause_s
 
 

@@ -8,10 +8,9 @@ from connectors.memory import MemoryLog
 from schemas.errors import InvalidChangeError
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.stored import stored_rule
-from streams.security.audit import write_act
 from streams.settings_topic import save_setting
+from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.simulated.mirror_files import IDENTITY
-from tests.harness.simulated.mirror_regions import Cluster
 from tests.harness.waiting import pause_s
 
 PARTITIONS = range(4)
@@ -41,9 +40,9 @@ async def test_each_partition_goes_to_a_process_whose_file_selects_it(processes)
     a, b = Cluster("x", "y", "both", partitions=4), Cluster()
     write(a, "1")
     group = [processes.start(a, b, f"topics = {topic}, both") for topic in "xy"]
-    processes.rebalance(*group)
+    await processes.joined()
 
-    assert await processes.states(*group) == {"x": "up", "y": "up", "both": "up"}
+    assert await processes.states(group[0]) == {"x": "up", "y": "up", "both": "up"}
 
     assert [*map(owned, group)] == [{"x": 4, "both": 2}, {"y": 4, "both": 2}]
     assert [copied(b, f"A.{topic}") for topic in ("x", "y", "both")] == [["1"] * 4] * 3
@@ -52,14 +51,14 @@ async def test_each_partition_goes_to_a_process_whose_file_selects_it(processes)
 async def test_a_rolling_change_of_the_file_loses_and_repeats_nothing(processes):
     a, b = Cluster("kept", "added", "dropped", partitions=4), Cluster()
     group = [processes.start(a, b, "topics = kept, dropped") for _ in range(2)]
-    processes.rebalance(*group)
+    await processes.joined()
     for step in range(2):
         write(a, str(step))
         await pause_s(10)
         await processes.stop(group.pop(0))
         group.append(processes.start(a, b, "topics = kept, added"))
-        processes.rebalance(*group)
-        assert {*(await processes.states(*group)).values()} == {"up"}
+        await processes.joined()
+        assert {*(await processes.states(group[0])).values()} == {"up"}
     write(a, "2")
     await pause_s(10)
 
@@ -81,9 +80,8 @@ async def test_of_conflicting_files_the_longest_running_counts(processes, lines,
     senior = processes.start(a, b)
     await pause_s(1)
     junior = processes.start(a, b, lines)
-    processes.rebalance(junior, senior)
 
-    (warning,) = (await processes.rows(junior, senior))["x"]["warnings"]
+    (warning,) = (await processes.rows(junior))["x"]["warnings"]
 
     assert warning.startswith("RuleConflict: the files of node-0 and node-1 both select x")
     assert difference in warning
@@ -93,13 +91,9 @@ async def test_of_conflicting_files_the_longest_running_counts(processes, lines,
 async def test_beside_an_old_process_only_what_it_does_not_know_is_taken_over(processes):
     a, b = Cluster("both", "old", "new", partitions=4), Cluster()
     write(a, "1")
-    old, new = (processes.start(a, b, f"topics = both, {topic}") for topic in ("old", "new"))
-    rules = [{"source": "a", "topic": topic, "rename": "A.*"} for topic in ("both", "old")]
-    start = {"region": "b", "mirror": {"topics": rules}}
-    await write_act(MemoryLog(b), "b", 0, {"act": "start", "node": "node-0"}, start)
-    processes.rebalance(old, new, old=[old])
-
-    rows = await processes.rows(new, old)
+    processes.start(a, b, "topics = both, old", is_old=True)
+    new = processes.start(a, b, "topics = both, new")
+    rows = await processes.rows(new)
 
     assert owned(new) == {"both": 2, "new": 4}
     assert {topic: row["state"] for topic, row in rows.items()} == {

@@ -16,7 +16,7 @@ from schemas.errors import LogError, WriterFencedError
 from streams import topics
 from streams.security import audit
 from tests.harness.simulated.broker import CODES, FakeBroker
-from tests.harness.simulated.mirror_regions import Cluster
+from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.waiting import pause_s
 
 CHANGES = ("changes", 0)

@@ -9,8 +9,7 @@ import pytest
 from connectors.log import TopicSpec
 from schemas.errors import LogUnavailableError
 from streams.mirror.groups.homes import Home
-from streams.mirror.rules.rule import Rule
-from tests.harness.simulated.mirror_regions import SOURCE, reading
+from tests.harness.simulated.mirror_clusters import SOURCE
 from tests.harness.simulated.planned_move import cut_over, drill, readiness
 from tests.harness.simulated.synced_group import syncing
 from tests.harness.waiting import pause_s
@@ -25,14 +24,16 @@ async def failed_over(regions, request):
         await enter(syncing(regions, is_direct=regions.is_direct, same_name=True))
         regions.nodes = [regions.target]
         if request.param == "both files":
-            regions.nodes.append(regions.start("east", [Rule("west", "u", same_name=True)]))
+            regions.configs["east"] = {
+                "topics": [{"from": "west", "topic": "u", "same_name": True}]
+            }
             regions.west.create(TopicSpec("u", 1))
-            await enter(reading(regions.nodes[1], "west", regions.west))
+            await enter(regions.reading("west"))
         await pause_s(15)
         for batch in ({"only": ["billing"]}, {}):
             await regions.ask(regions.target, "/mirror/failover", {"all": True} | batch)
         await pause_s(15)
-        if request.param == "linked":
+        if request.param != "direct":
             regions.nodes.append(regions.source)
         yield regions
 

@@ -16,7 +16,7 @@ from streams.mirror.model.timing import now_s
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.broker import FakeBroker
-from tests.harness.simulated.mirror_regions import Cluster
+from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.simulated.thin_source import ThinSource
 from tests.harness.waiting import pause_s
 
@@ -77,35 +77,35 @@ class ThinMirror:
 @pytest.mark.parametrize("rate", [64_000, 1_000_000])
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_backlog_fills_the_link_beside_a_quiet_topic_and_status_says_so(
-    mirrors, route, rate
+    sessions, route, rate
 ):
     size = min(60 * rate, 22_000_000)  # the larger one exceeds `mirror.window_mib`
-    copy = await ThinMirror(mirrors, route).copy([16_000] * (size // 16_000), rate)
+    copy = await ThinMirror(sessions, route).copy([16_000] * (size // 16_000), rate)
 
     assert copy.share >= 0.85
     assert copy.quiet_s <= 3
     assert {row["state"] for row in copy.rows} <= {"up", "catching up"}
     shown = re.fullmatch(r"SlowLink: .* ([\d,]+) kB/s", copy.rows[60]["reason"])[1]
     assert 1_000 * int(shown.replace(",", "")) == pytest.approx(rate, rel=0.3)
-    row = await mirrors.settled("wide")
+    row = await sessions.settled("wide")
     assert (row["state"], row["reason"]) == ("up", "")
 
 
 @pytest.mark.parametrize("route", ROUTES)
-async def test_a_record_that_outlasts_every_timeout_crosses_once(mirrors, route):
-    assert (await ThinMirror(mirrors, route).copy([5_000_000], 64_000)).share >= 0.85
+async def test_a_record_that_outlasts_every_timeout_crosses_once(sessions, route):
+    assert (await ThinMirror(sessions, route).copy([5_000_000], 64_000)).share >= 0.85
 
 
 @pytest.mark.parametrize("partitions", [1, PARTITIONS])
-async def test_batches_of_uneven_size_are_not_fetched_twice(mirrors, partitions):
+async def test_batches_of_uneven_size_are_not_fetched_twice(sessions, partitions):
     sizes = random.Random(1).choices(range(20_000, 200_000), k=60)
-    copy = await ThinMirror(mirrors, "direct source").copy(sizes, 250_000, partitions)
+    copy = await ThinMirror(sessions, "direct source").copy(sizes, 250_000, partitions)
     assert copy.share >= 0.85
 
 
 @pytest.mark.parametrize("route", ["direct source", "linked link", "direct target"])
-async def test_rounds_follow_a_link_that_slows_down_and_recovers(mirrors, route):
-    mirror, sizes = ThinMirror(mirrors, route), [50_000] * 150
+async def test_rounds_follow_a_link_that_slows_down_and_recovers(sessions, route):
+    mirror, sizes = ThinMirror(sessions, route), [50_000] * 150
     await mirror.copy(sizes, FAST)
 
     assert (await mirror.copy(sizes, 250_000)).took_s < 100
@@ -113,8 +113,8 @@ async def test_rounds_follow_a_link_that_slows_down_and_recovers(mirrors, route)
     assert (await mirror.copy(sizes, FAST)).took_s < 2
 
 
-async def test_a_rate_limit_is_kept_from_the_first_round_on(mirrors):
-    copy = await ThinMirror(mirrors, "linked link", limit_mib_s=0.25).copy([16_384] * 320, FAST)
+async def test_a_rate_limit_is_kept_from_the_first_round_on(sessions):
+    copy = await ThinMirror(sessions, "linked link", limit_mib_s=0.25).copy([16_384] * 320, FAST)
 
     assert 17 <= copy.took_s <= 21
     assert copy.quiet_s <= 1
@@ -122,8 +122,8 @@ async def test_a_rate_limit_is_kept_from_the_first_round_on(mirrors):
 
 
 @pytest.mark.parametrize("size", [8_000, 200_000])
-async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(mirrors, size):
-    mirror = ThinMirror(mirrors, "direct target")
+async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(sessions, size):
+    mirror = ThinMirror(sessions, "direct target")
     await mirror.copy([1], math.inf)
     send = mirror.broker.send
 
@@ -135,8 +135,8 @@ async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(mirrors, s
     assert (await mirror.copy([size] * (16_000_000 // size), FAST)).took_s < 45
 
 
-async def test_a_slow_first_commit_leaves_no_long_queue(mirrors):
-    mirror = ThinMirror(mirrors, "linked link")
+async def test_a_slow_first_commit_leaves_no_long_queue(sessions):
+    mirror = ThinMirror(sessions, "linked link")
     send = mirror.broker.send
 
     async def cold(address, request, lane):
@@ -189,8 +189,8 @@ def distant_mirror(regions):
     return mirror
 
 
-async def test_a_backlog_takes_more_connections_where_loss_limits_each(mirrors):
-    mirror = distant_mirror(mirrors)
+async def test_a_backlog_takes_more_connections_where_loss_limits_each(sessions):
+    mirror = distant_mirror(sessions)
     mirror.line.connection_bytes_per_s = 500_000
 
     copy = await mirror.copy([16_000] * 3_000, FAST)
@@ -201,9 +201,9 @@ async def test_a_backlog_takes_more_connections_where_loss_limits_each(mirrors):
 
 @pytest.mark.parametrize(("rate", "connection_rate"), [(2_000_000, math.inf), (250_000, FAST)])
 async def test_a_backlog_keeps_two_connections_without_loss_or_on_a_thin_link(
-    mirrors, rate, connection_rate
+    sessions, rate, connection_rate
 ):
-    mirror = distant_mirror(mirrors)
+    mirror = distant_mirror(sessions)
     mirror.line.connection_bytes_per_s = connection_rate
 
     await mirror.copy([16_000] * (rate // 1_000), rate)

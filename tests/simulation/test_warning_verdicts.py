@@ -11,8 +11,8 @@ from streams.mirror.model.problems import Cause
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from tests.harness.acls import enforce
+from tests.harness.simulated.mirror_clusters import SOURCE
 from tests.harness.simulated.mirror_commands import row_in
-from tests.harness.simulated.mirror_regions import SOURCE
 from tests.harness.simulated.planned_move import cut_over, drill, readiness
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
@@ -92,9 +92,7 @@ async def tier_the_source(regions):
 async def strand_a_record(regions):
     """West takes over, and loses the topic to east again with a record that never left."""
     is_direct = "east" in regions.target.clusters.logs
-    east = regions.start("east") if is_direct else regions.source
-    if is_direct:
-        regions.link(regions.target, east)
+    east = regions.start_direct("east", "west") if is_direct else regions.source
     outward, homeward = ({"from": region, "topic": "t"} for region in ("east", "west"))
     await regions.ask(regions.target, "/mirror/promote", outward)
     await pause_s(15)

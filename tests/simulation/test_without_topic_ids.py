@@ -4,6 +4,7 @@ import pytest
 
 from connectors.topic_ids import NO_TOPIC_ID
 from streams.mirror.groups.homes import Home
+from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirror_commands import (
     mirrored,
     promote,
@@ -12,15 +13,14 @@ from tests.harness.simulated.mirror_commands import (
     verdict,
     verify,
 )
-from tests.harness.simulated.mirror_regions import COPY, SOURCE
 from tests.harness.waiting import pause_s
 
 
 @pytest.fixture
-async def old(pair):
-    pair.east.topic_id = lambda _topic: NO_TOPIC_ID
-    await pair.mirror("a b c")
-    return pair
+async def old(regions):
+    regions.east.topic_id = lambda _topic: NO_TOPIC_ID
+    await regions.mirror("a b c")
+    return regions
 
 
 async def replace_topic(regions, words):
@@ -104,34 +104,34 @@ def set_ids(cluster, *, has_ids):
 @pytest.mark.parametrize("transactions", [False, True])
 @pytest.mark.parametrize("is_restarted", [False, True])
 @pytest.mark.parametrize("gains", [False, True])
-async def test_a_target_gains_or_loses_ids(pair, gains, is_restarted, transactions):
-    set_ids(pair.west, has_ids=not gains)
-    await pair.mirror("a b c", transactions=transactions)
-    set_ids(pair.west, has_ids=gains)
+async def test_a_target_gains_or_loses_ids(regions, gains, is_restarted, transactions):
+    set_ids(regions.west, has_ids=not gains)
+    await regions.mirror("a b c", transactions=transactions)
+    set_ids(regions.west, has_ids=gains)
     if is_restarted:
-        await pair.restart()
-    pair.write("d")
-    assert await pair.verdict() == ("up", "")
-    await pair.restart()
-    assert await pair.verdict() == ("up", "")
-    assert pair.copied() == "a b c d"
-    assert (await verify(pair))["records"] == 4
-    assert pair.read(pair.west, COPY, (await translated(pair, 1))["translated"]) == "b c d"
+        await regions.restart()
+    regions.write("d")
+    assert await regions.verdict() == ("up", "")
+    await regions.restart()
+    assert await regions.verdict() == ("up", "")
+    assert regions.copied() == "a b c d"
+    assert (await verify(regions))["records"] == 4
+    assert regions.read(regions.west, COPY, (await translated(regions, 1))["translated"]) == "b c d"
 
 
 @pytest.mark.parametrize("is_adopted", [False, True])
-async def test_a_mirror_topic_is_recreated_after_the_upgrade(pair, is_adopted):
-    set_ids(pair.west, has_ids=False)
-    await pair.mirror("a b c")
-    set_ids(pair.west, has_ids=True)
+async def test_a_mirror_topic_is_recreated_after_the_upgrade(regions, is_adopted):
+    set_ids(regions.west, has_ids=False)
+    await regions.mirror("a b c")
+    set_ids(regions.west, has_ids=True)
     if is_adopted:
-        await pair.settled()
-    pair.west.recreate(COPY[0])
+        await regions.settled()
+    regions.west.recreate(COPY[0])
     if not is_adopted:
-        assert await pair.verdict() == ("stopped", "TargetTruncated")
-        await pair.resume("earliest")
-    assert await pair.verdict() == ("up", "")
-    assert pair.copied() == "a b c"
+        assert await regions.verdict() == ("stopped", "TargetTruncated")
+        await regions.resume("earliest")
+    assert await regions.verdict() == ("up", "")
+    assert regions.copied() == "a b c"
 
 
 @pytest.mark.parametrize("upgraded", ["east", "west"])

@@ -3,23 +3,47 @@
 from typing import Final
 
 from tests.harness.mutants.planting import Mutant
+from tests.harness.simulated import mirror_scripts
 
 _STORE: Final = "streams.mirror.positions.store:PositionStore"
 _PARTITION: Final = "streams.mirror.target.partition:Partition"
 
-MIRRORING: Final = (
-    Mutant(  # found in the real code
-        "mirror: positions are read up to the end that a broker tells",
-        f"{_STORE}.claim",
-        "self.read(slot, offset + 1)",
-        "self.read(slot)",
-    ),
+# Random schedules seldom reach these, so each has a script.
+SCRIPTED: Final = {
     Mutant(  # found in the real code
         "mirror: an operator's decision is carried out by each node",
         f"{_PARTITION}.load",
         "self.restart(now_s)",
         "self.rewind()",
-    ),
+    ): mirror_scripts.decision_on_two_nodes,
+    Mutant(  # found in the real code
+        "mirror: a promotion waits two seconds, not for the transactions in flight",
+        "streams.mirror.cutover.commands:_store_promotion",
+        "await settle()",
+        "await asyncio.sleep(2)",
+    ): mirror_scripts.promotion_during_a_transaction,
+    Mutant(  # found in the real code
+        "mirror: only a claim fences, although compaction may remove it",
+        "connectors.kafka.producer.claims:Claim.forbids",
+        "if self.is_lost or not foreign:",
+        "if True:",
+    ): mirror_scripts.claim_that_is_compacted_away,
+    Mutant(  # found in the real code
+        "mirror: positions are read up to the end that a broker tells",
+        f"{_STORE}.claim",
+        "self.read(slot, offset + 1)",
+        "self.read(slot)",
+    ): mirror_scripts.old_end_at_a_takeover,
+    Mutant(
+        "mirror: what another node stored meanwhile is not looked at",
+        f"{_PARTITION}.load",
+        "position == self.position",
+        "position == self.position or self.phase is Phase.COPYING",
+    ): mirror_scripts.commit_that_seems_to_fail,
+}
+
+MIRRORING: Final = (
+    *SCRIPTED,
     Mutant(
         "mirror: positions are stored behind the records, not with them",
         f"{_STORE}._transact",
@@ -41,27 +65,9 @@ MIRRORING: Final = (
         "self.duty.generation and b'any'",
     ),
     Mutant(
-        "mirror: what another node stored meanwhile is not looked at",
-        f"{_PARTITION}.load",
-        "position == self.position",
-        "position == self.position or self.phase is Phase.COPYING",
-    ),
-    Mutant(
         "mirror: ranges whose schemas are known overtake others",
         "streams.mirror.target.upstream:Upstream._translate",
         "async with self._turns.setdefault(partition, asyncio.Lock()):",
         "async with asyncio.Lock():",
-    ),
-    Mutant(  # found in the real code
-        "mirror: a promotion waits two seconds, not for the transactions in flight",
-        "streams.mirror.cutover.commands:_store_promotion",
-        "await settle()",
-        "await asyncio.sleep(2)",
-    ),
-    Mutant(  # found in the real code
-        "mirror: only a claim fences, although compaction may remove it",
-        "connectors.kafka.producer.claims:Claim.forbids",
-        "if self.is_lost or not foreign:",
-        "if True:",
     ),
 )

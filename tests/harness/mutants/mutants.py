@@ -12,11 +12,11 @@ from typing import Final
 
 from tests.harness.mutants.flow_mutants import FLOWING
 from tests.harness.mutants.guard_mutants import GUARDS, GuardReport
-from tests.harness.mutants.mirror_mutants import MIRRORING
+from tests.harness.mutants.mirror_mutants import MIRRORING, SCRIPTED
 from tests.harness.mutants.planting import Mutant, planted
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport, run_flow
-from tests.harness.simulated.mirror import MirrorReport, run_mirror
+from tests.harness.simulated.mirror_schedule import MirrorReport, run_mirror
 
 Simulation = Callable[[int], Report | FlowReport | MirrorReport | GuardReport]
 
@@ -488,4 +488,6 @@ def control_of(verdict: Verdict) -> Control:
 def _simulation(mutant: Mutant) -> Simulation:
     if mutant in GUARDS:
         return GUARDS[mutant]
+    if mutant in SCRIPTED:
+        return SCRIPTED[mutant]
     return run_mirror if mutant in MIRRORING else run_flow if mutant in FLOWING else run_schedule

@@ -3,21 +3,28 @@
 import pytest
 
 from connectors.log import TopicSpec
-from tests.harness.simulated.mirror_regions import SOURCE, Regions, direct_source
+from tests.harness.simulated.mirror_clusters import SOURCE
+from tests.harness.simulated.mirror_regions import Regions
 
 
 class _DirectRegions(Regions):
-    def connect(self):
-        for node, source in ((self.target, "east"), (self.source, "west")):
-            reader = direct_source(node, source, self.kafka[source])
-            self.run(reader.run(), self.source, self.target)
+    def start(self, region):
+        return self.start_direct(region, *self.kafka.keys() - {region})
+
+    def link(self, source, _target):
+        self.set_reachable(source.settings.region, is_reachable=True)
+
+    async def stop(self, *mirrors):
+        if len(mirrors) == 2:
+            for region in self.kafka:
+                self.set_reachable(region, is_reachable=False)
+        await super().stop(*mirrors)
 
 
 @pytest.fixture(params=[Regions, _DirectRegions], ids=["linked", "direct"])
 async def routed(request):
     """As `regions`, once for each route."""
-    regions = request.param()
-    regions.east.create(TopicSpec(SOURCE[0], 1))
-    regions.start_both()
-    yield regions
-    await regions.stop()
+    async with request.param() as regions:
+        regions.east.create(TopicSpec(SOURCE[0], 1))
+        regions.start_both()
+        yield regions

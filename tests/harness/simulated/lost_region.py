@@ -1,22 +1,17 @@
 """East is lost and comes back, between linked nodes or with a flow for each direction."""
 
 import contextlib
-import random
 from collections import Counter
 from functools import partial
-
-from structlog.testing import capture_logs
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from dwcp.client.cutover import Cutover
 from schemas.errors import NodeError
-from streams.mirror.groups.homes import Home
 from streams.mirror.model.retention import RETENTION_DEFAULTS
 from streams.mirror.model.timing import wall_ms
-from streams.mirror.rules.rule import Rule
 from tests.harness.oracles.round_trip import RoundTrip
-from tests.harness.simulated.mirror_regions import Regions, direct_source
+from tests.harness.simulated.mirror_regions import Regions
 from tests.harness.simulated.planned_move import post_to, readiness
 from tests.harness.stock import Content
 from tests.harness.virtual_time import run
@@ -86,20 +81,19 @@ class Flows:
     async def restart(self, *, has_opposite=True):
         regions = self.regions
         await self._kill()
-        regions.target = self._start("west", "east")
-        regions.source = self._start("east", "west") if has_opposite or not self.is_direct else None
+        regions.target = self.start("west", "east")
+        regions.source = self.start("east", "west") if has_opposite or not self.is_direct else None
         if not self.is_direct:
             regions.connect()
-        for node, source in ((regions.target, "east"), (regions.source, "west")):
-            if node and self.is_direct:
-                regions.run(direct_source(node, source, regions.kafka[source]).run(), node)
+        regions.set_reachable("east", is_reachable=True)
         await pause_s(8)
 
     @contextlib.asynccontextmanager
     async def outage(self):
         """Leave east only its Kafka, which nothing in west can reach."""
         await self._kill()
-        self.regions.source, self.regions.target = None, self._start("west", "east")
+        self.regions.set_reachable("east", is_reachable=False)
+        self.regions.source, self.regions.target = None, self.start("west", "east")
         await pause_s(5)
         yield
         await self.restart()
@@ -152,10 +146,12 @@ class Flows:
         for node in filter(None, (self.regions.source, self.regions.target)):
             await self.regions.kill(node)
 
-    def _start(self, region, source):
+    def start(self, region, source):
+        if not self.is_direct:
+            return self.regions.start(region)
         topics, groups = self._patterns
-        file = [Rule(source, topics, **self.options)], [Home(groups, source)]
-        return self.regions.start(region, *(file if self.is_direct else ()))
+        rule = {"from": source, "topic": topics} | self.options
+        return self.regions.start_direct(region, source, topics=[rule], groups={groups: source})
 
 
 class Loss(Flows):
@@ -234,14 +230,10 @@ def run_round_trips(seed):
     """Return what has happened, and the promise that was broken, if any. Odd seeds are direct."""
 
     async def simulate():
-        regions = Regions()
-        try:
-            return await RoundTrip(Flows(regions, is_direct=seed % 2), "app", seed).run(), ""
-        except (AssertionError, NodeError) as error:
-            return Counter(), f"seed {seed}: {error}"
-        finally:
-            await regions.stop()
+        async with Regions(seed) as regions:
+            return await RoundTrip(Flows(regions, is_direct=seed % 2), "app", seed).run()
 
-    random.seed(seed)
-    with capture_logs():
-        return run(simulate())
+    try:
+        return run(simulate()), ""
+    except (AssertionError, NodeError) as error:
+        return Counter(), f"seed {seed}: {error}"

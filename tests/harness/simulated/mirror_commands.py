@@ -58,5 +58,9 @@ async def translated(regions, offset, *, back=False):
 async def verify(regions, topic=None, source="east", nodes=None):
     """Do as `dwcp mirror verify`; it asks the target alone unless given both `nodes`."""
     nodes = nodes or (None, regions.source if source == "west" else regions.target)
-    with patch.object(mirror_verify, "get_json", lambda node, path, _: regions.ask(node, path)):
+    with patch.multiple(
+        mirror_verify,
+        get_json=lambda node, path, _: regions.ask(node, path),
+        track=lambda runs, *_, **__: runs,  # a progress bar needs a real thread
+    ):
         return await mirror_verify._verify(topic or regions.topic, source, nodes, NodeAccess())

@@ -1,20 +1,12 @@
 """Processes that run MirrorMaker's files between clusters, in virtual time."""
 
 import itertools
-import json
 import tempfile
-from collections import ChainMap
-from dataclasses import replace
 from pathlib import Path
 
-from connectors.memory import MemoryLog
 from dwcp.config.region import parse_config
 from dwcp.mirrormaker.translation import translate
-from streams.mirror.mirror import Mirror
-from streams.mirror.model.copy_status import joined_rows
-from streams.ownership import assignment
-from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_regions import direct_source
+from streams.ownership.assignment import MIRROR
 from tests.harness.waiting import pause_s
 
 IDENTITY = "replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy\n"
@@ -22,6 +14,10 @@ SETTLED_S = 30
 
 
 def file_config(lines="", aliases=("A", "B")):
+    return parse_config(_translated(lines, aliases))
+
+
+def _translated(lines, aliases):
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "mm2.properties")
         path.write_text(
@@ -31,47 +27,32 @@ def file_config(lines="", aliases=("A", "B")):
             + lines
         )
         (content,) = translate(path).configs.values()
-    return parse_config(content)
+    return content
 
 
 class Processes:
-    """Starts and stops what `dwcp mirror run` runs, and plays their consumer group."""
+    """Starts and stops what `dwcp mirror run` runs; a process is named by its `Mirror`."""
 
     def __init__(self, regions):
         self._regions = regions
         self._numbers = itertools.count()
+        self.joined = regions.joined
 
-    def start(self, source, target, lines="", aliases=("A", "B")):
+    def start(self, source, target, lines="", aliases=("A", "B"), *, is_old=False):
         """Run a file with the flow from `source` to `target`; later `lines` override the rest."""
-        config = file_config(lines, aliases)
-        settings = config.mirror.settings(config.region, ChainMap(config.mirror.sources), SLOTS)
-        settings = replace(settings, node=f"node-{next(self._numbers)}", group_id=config.group.id)
-        mirror = Mirror(settings, MemoryLog(target), config.mirror.rules(config.region))
-        (region,) = config.mirror.sources
-        self._regions.run(mirror.run(), mirror)
-        self._regions.run(direct_source(mirror, region, source).run(), mirror)
-        return mirror
-
-    def rebalance(self, *mirrors, old=()):
-        """Assign shares as the group's leader does; those in `old` announce no label."""
-        members = {
-            f"id-{id(mirror)}": assignment.Member(
-                mirror.settings.node,
-                "",
-                frozenset(),
-                assignment.CAPABILITIES,
-                assignment.ROLES | (set() if mirror in old else {str(mirror.label)}),
-            )
-            for mirror in mirrors
-        }
-        state = assignment.assign_state(members, SLOTS)
-        for mirror, (id_, own) in zip(
-            mirrors, assignment.assign(members, SLOTS).items(), strict=True
-        ):
-            decoded = assignment.decode_assignment(
-                assignment.encode_owners(members, state, own), state[id_]
-            )
-            mirror.assign(decoded._replace(colleagues=()) if mirror in old else decoded)
+        world = self._regions.world
+        brokers = f"{aliases[0]}.bootstrap.servers = {world.address_of(source)}\n"
+        content = _translated(brokers + lines, aliases)
+        (flow,) = content["mirror"]["sources"].values()
+        world.listeners[flow["bootstrap"]] = world.listener_of(source)
+        name = content["region"]
+        region = world.regions.get(name) or world.add_region(name, cluster=target)
+        assert region.cluster is target, "another cluster has that alias"
+        content["kafka"]["bootstrap"] = region.bootstrap
+        node = region.launch(**content, node=f"node-{next(self._numbers)}")
+        if is_old:
+            _ignore_labels(node)
+        return node.mirror
 
     async def stop(self, *mirrors):
         """Stop these processes, or all."""
@@ -80,18 +61,22 @@ class Processes:
         for mirror in mirrors:
             await self._regions.stop(mirror)
 
-    async def rows(self, mirror, *others):
-        await pause_s(SETTLED_S)
-        return shown(mirror, *others)
+    async def shown(self, mirror):
+        """Return the rows of `GET /mirror`, by topic."""
+        status = await self._regions.ask(mirror, "/mirror")
+        return {row["topic"]: row for row in status["topics"]}
 
-    async def states(self, *mirrors):
-        rows = await self.rows(*mirrors)
+    async def rows(self, mirror):
+        await pause_s(SETTLED_S)
+        return await self.shown(mirror)
+
+    async def states(self, mirror):
+        rows = await self.rows(mirror)
         return {topic: row["cause"] or row["state"] for topic, row in rows.items()}
 
 
-def shown(mirror, *others):
-    """Return what `GET /mirror` of one process shows."""
-    rows = joined_rows(
-        [each.to_json() for each in (mirror, *others)], mirror.status.expected_rows()
-    )
-    return {row["topic"]: row for row in json.loads(json.dumps(rows))}
+def _ignore_labels(node):
+    """As release 0.2.0, it neither announces what its file selects, nor hears that of others."""
+    node.module("mirror")._roles = {MIRROR}
+    assign = node.mirror.assign
+    node.mirror.assign = lambda assignment: assign(assignment._replace(colleagues=()))

@@ -1,9 +1,9 @@
-"""Two topics of several partitions, for `Regions` with a slow Kafka and a small window."""
+"""Two topics of several partitions, for `Sessions` with a slow Kafka and a small window."""
 
 from connectors.log import TopicSpec
 from streams.mirror.registry.client import Registry
 from streams.mirror.rules.rule import Rule
-from tests.harness.simulated.mirror_regions import SlowLog
+from tests.harness.simulated.mirror_sessions import SlowLog
 
 TOPICS = ("orders", "payments")
 ORDERS = ("orders", 0)

@@ -4,7 +4,7 @@ import json
 
 from connectors.log import NewRecord, TopicSpec
 from streams.mirror.protocol.mirrormaker_records import read_checkpoint
-from tests.harness.simulated.mirror_regions import COPY
+from tests.harness.simulated.mirror_clusters import COPY
 
 CHECKPOINTS = "east.checkpoints.internal"
 OFFSETS = "mm2-offsets.east.internal"

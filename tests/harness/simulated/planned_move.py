@@ -1,20 +1,17 @@
 """Drills and cutovers between the regions of `Regions`, through the nodes' routes."""
 
-import json
 from functools import partial
-from types import SimpleNamespace
-from unittest.mock import AsyncMock, patch
 
 import pytest
 
 from connectors.log import TopicSpec
 from dwcp.client.cutover import Cutover
-from schemas.errors import DwcpError, InvalidChangeError, NodeError
+from schemas.errors import DwcpError, NodeError
 from streams.mirror.rules.rule import Rule
 from streams.mirror.status import readiness as model
-from streams.web.console.mirror_routes import _surveyed_view
-from streams.web.console.mirror_survey import MirrorSurvey
+from streams.web.console.mirror_survey import SHARED_S
 from tests.harness.acls import APPLICATIONS, enforce
+from tests.harness.simulated.mirror_world import node_of
 from tests.harness.simulated.synced_group import syncing
 from tests.harness.waiting import pause_s
 
@@ -27,8 +24,7 @@ async def post_to(regions, node, path, body):
     try:
         return await regions.ask(node, path, body)
     except DwcpError as error:
-        status = 400 if isinstance(error, InvalidChangeError) else 503
-        raise NodeError(str(error), status=status) from error
+        raise NodeError(str(error), status=error.status, answered_reason=error.reason) from error
 
 
 def command(regions, *, is_direct=False, back=False, dies=lambda _path: False, **fields):
@@ -71,25 +67,16 @@ async def linked(locked):
         yield locked
 
 
-class _LastLine:
-    async def write(self, line):
-        self.text = line
-
-
 async def drill(regions, *, back=False, **fields):
     node, source = (regions.source, "west") if back else (regions.target, "east")
-    with patch("streams.web.mirror.drill.begin_lines", AsyncMock(return_value=_LastLine())):
-        return (await regions.ask(node, "/mirror/drill", {"from": source} | fields))["report"]
+    return (await regions.ask(node, "/mirror/drill", {"from": source} | fields))["report"]
 
 
 async def readiness(*nodes):
     """Do as `dwcp mirror readiness` with one node of each of some regions."""
-    alone = SimpleNamespace(ask_mirrors=AsyncMock(return_value=([], [])))
-    views = [
-        await _surveyed_view(node.inspector.region, MirrorSurvey(node, alone, lambda *_: None))
-        for node in nodes
-    ]
-    return model.readiness(json.loads(json.dumps(views)))
+    await pause_s(SHARED_S)  # a node repeats its last answer for so long
+    views = [await node_of(node).read("/mirror/readiness?scope=region") for node in nodes]
+    return model.readiness(views)
 
 
 async def add(regions, name, partitions=1, **options):

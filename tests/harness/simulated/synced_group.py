@@ -5,7 +5,7 @@ import contextlib
 import pytest
 
 from streams.mirror.groups.homes import Home
-from tests.harness.simulated.mirror_regions import SOURCE, reading
+from tests.harness.simulated.mirror_clusters import SOURCE
 
 either_route = pytest.mark.parametrize("is_direct", [False, True], ids=["linked", "direct"])
 
@@ -17,7 +17,7 @@ async def syncing(regions, *, is_direct, groups="*", **options):
     async with contextlib.AsyncExitStack() as stack:
         if is_direct:
             await regions.stop(regions.source)
-            await stack.enter_async_context(reading(regions.target, "east", regions.east, groups))
+            await stack.enter_async_context(regions.reading("east", groups))
         else:
             for node in (regions.source, regions.target):
                 node.homes.learn(Home(groups, "east"))

@@ -22,7 +22,7 @@ from tests.harness.mutants.mutants import MUTANTS, Control, Verdict, control_of,
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport
 from tests.harness.simulated.lost_region import run_round_trips
-from tests.harness.simulated.mirror import MirrorReport, run_mirror
+from tests.harness.simulated.mirror_schedule import MirrorReport, run_mirror
 from tests.harness.simulated.together.run import run_together
 
 T = TypeVar("T")
@@ -35,7 +35,7 @@ R = TypeVar("R")
 @click.option("--jobs", type=click.IntRange(1), default=os.cpu_count() or 1, help="Processes.")
 @click.option("--mutants", is_flag=True, help="Break the cores; every mutant has to be noticed.")
 @click.option("--record", is_flag=True, help="With --mutants: keep the seeds, to be tried first.")
-@click.option("--mirror", is_flag=True, help="Copies of topics instead, without the network.")
+@click.option("--mirror", is_flag=True, help="Copies of topics instead.")
 @click.option("--round-trips", is_flag=True, help="Lose a region and fail back instead.")
 @click.option("--together", is_flag=True, help="Use every feature at once instead.")
 @json_option
