@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-from functools import partial
 
 import aiohttp
 
@@ -39,10 +38,10 @@ class ServiceLog(Load):
         http = await self.run.enter_async_context(aiohttp.ClientSession(timeout=timeout))
         self._sites = [_Site(http, region, self.dice) for region in self.run.founders]
         home = self._sites[0]
-        opt_in = partial(home.append, failover=True, regions=["west"])
-        while (answer := await opt_in()).reason == "RegionUnreachable":  # the link is still new
-            await asyncio.sleep(0.5)
-        epoch = answer.ok().epoch
+        await persist(
+            (await self.client(home.region)).append_log, LOG, failover=True, regions=["west"]
+        )
+        epoch = (await home.read()).ok().epoch
         self.model.take_over(epoch, Takeover([], set(), set()))
         self._leader = Leader(self, home, epoch, [], 0)
 
