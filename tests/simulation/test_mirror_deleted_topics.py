@@ -85,7 +85,8 @@ async def test_a_rebuild_waits_for_the_source(routed, is_source_deleted):
     routed.west.delete("t")
     if is_source_deleted:
         routed.east.delete("t")
-    assert ((await routed.settled())["state"], routed.west.user_topics()) == ("down", {"other"})
+    state = "waiting" if routed.target.settings.flows else "down"  # for a silent Kafka; for no link
+    assert ((await routed.settled())["state"], routed.west.user_topics()) == (state, {"other"})
     routed.connect()
     await routed.settled()
     assert routed.west.user_topics() == routed.east.user_topics()
