@@ -12,8 +12,7 @@ from streams.mirror.settings import MirrorSettings
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view
 from streams.settings_topic import save_setting
-from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_clusters import COPY, SOURCE
+from tests.harness.simulated.mirror_clusters import COPY, SLOTS, SOURCE
 from tests.harness.simulated.synced_group import either_route, syncing
 from tests.harness.waiting import pause_s
 

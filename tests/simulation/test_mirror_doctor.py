@@ -16,8 +16,7 @@ from streams.mirror.protocol.mirrormaker_records import (
     checkpoint_record,
 )
 from tests.harness.simulated.lost_region import Loss
-from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_clusters import COPY, SOURCE
+from tests.harness.simulated.mirror_clusters import COPY, SLOTS, SOURCE
 from tests.harness.simulated.mirror_files import IDENTITY, file_config
 from tests.harness.simulated.mirrormaker import CHECKPOINTS, left_by_mirrormaker
 from tests.harness.waiting import pause_s

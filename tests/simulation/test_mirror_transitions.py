@@ -16,8 +16,7 @@ from streams import topics
 from streams.mirror.routes import restore
 from streams.mirror.rules.rule import Rule
 from streams.settings_topic import load_settings, save_setting
-from tests.harness.simulated.mirror import SLOTS
-from tests.harness.simulated.mirror_clusters import COPY, SOURCE, Cluster
+from tests.harness.simulated.mirror_clusters import COPY, SLOTS, SOURCE, Cluster
 from tests.harness.simulated.mirror_commands import (
     HOMEWARD,
     OUTWARD,

@@ -11,7 +11,7 @@ from streams import topics
 from streams.mirror.rules.rule import Rule
 from streams.mirror.target.committer import SUSPECT_GROUPS
 from streams.mirror.target.copier import LOGGED_MAX
-from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_clusters import SLOTS
 from tests.harness.waiting import pause_s, until
 
 WIDE = 200

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.simulated.mirror_sessions import Sessions
+from tests.harness.simulated.mirror_regions import Regions
 from tests.harness.simulated.moving_group import assert_each_record_is_read_once
 from tests.harness.virtual_time import run
 
@@ -11,10 +11,7 @@ from tests.harness.virtual_time import run
 @pytest.mark.parametrize("seed", [1, 2])
 def test_a_group_that_changes_region_reads_each_record_once(monkeypatch, seed, has_gaps):
     async def scenario():
-        mirrors = Sessions()
-        try:
+        async with Regions(seed) as mirrors:
             await assert_each_record_is_read_once(mirrors, monkeypatch, seed, has_gaps=has_gaps)
-        finally:
-            await mirrors.stop()
 
     run(scenario())

@@ -16,9 +16,9 @@ from streams.mirror.rules.commands import plan_resume
 from streams.mirror.rules.rule import Rule
 from streams.security.audit import read_acts
 from streams.settings_topic import load_settings
-from tests.harness.simulated.mirror import SLOTS
 from tests.harness.waiting import pause_s
 
+SLOTS = 3
 SOURCE = ("t", 0)
 COPY = ("east.t", 0)
 STATUS_S = 15  # within which status must be right

@@ -30,7 +30,7 @@ from streams import topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.registry.client import Registry
 from streams.ownership.assignment import CAPABILITIES
-from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_clusters import SLOTS
 from tests.harness.simulated.mirror_regions import Regions
 from tests.harness.simulated.mirror_world import node_of
 from tests.harness.simulated.nodes.group import Member

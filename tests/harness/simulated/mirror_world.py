@@ -9,7 +9,7 @@ from unittest.mock import patch
 from connectors.memory import MemoryLog
 from dwcp.node.region_node import RegionNode
 from streams.security.kafka_access import group_of
-from tests.harness.simulated.mirror import SLOTS
+from tests.harness.simulated.mirror_clusters import SLOTS
 from tests.harness.simulated.nodes.kafka import Client, Connection, Kafka
 from tests.harness.simulated.nodes.node import Node
 from tests.harness.simulated.nodes.seams import RARE_S, Timers

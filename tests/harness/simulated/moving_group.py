@@ -1,20 +1,15 @@
 """A consumer group changes region again and again, and reads each record once.
 
-In virtual time: the product's loops, logs and groups in memory. Both regions write, copy each
-other's topic, and lose their links now and then. Either some of what is written is aborted, which
-leaves gaps, or nodes are killed and offset maps are tiny.
+Both regions have a real node, write, copy each other's topic, and lose their links now and then.
+Either some of what is written is aborted, which leaves gaps, or nodes are killed and offset maps
+are tiny.
 """
 
-import asyncio
 import itertools
 import random
 
 from connectors.log import NewRecord, TopicSpec
-from schemas.errors import LogUnavailableError
-from streams.mirror.groups.homes import Home
-from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.positions import offset_map as offsets
-from streams.mirror.rules.rule import Rule
 from tests.harness.waiting import pause_s
 
 OTHER = {"east": "west", "west": "east"}
@@ -23,26 +18,34 @@ GROUP = "billing"
 
 
 def start(mirrors, region):
-    rules, homes = [Rule(OTHER[region], "orders")], [Home("bill*", "east")]
-    return mirrors.start(region, rules, homes, has_window=False, flush_s=0.05)
+    section = {
+        "topics": [{"from": OTHER[region], "topic": "orders"}],
+        "groups": {"bill*": "east"},
+        "encoding": "raw",
+        "flush_ms": 50,
+    }
+    return mirrors.start(region, mirror=section)
+
+
+def link(mirrors, nodes):
+    for source, target in OTHER.items():
+        mirrors.link(nodes[source], nodes[target])
 
 
 def start_both(mirrors, dice):
     """Return each region's node; sessions between them end at any moment."""
 
-    async def keep_linking(source, target):
+    async def keep_linking():
         while True:
-            session = mirrors.link(nodes[source], nodes[target], dice=dice)
-            await asyncio.wait([session], timeout=dice.expovariate(0.1))
-            session.cancel()
-            await asyncio.wait([session])
-            await pause_s(0.001)  # a killed node is replaced meanwhile
+            link(mirrors, nodes)
+            await pause_s(dice.expovariate(0.1))
+            await mirrors.stop(*nodes.values())
 
     for cluster in mirrors.kafka.values():
         cluster.create(TopicSpec("orders", PARTITIONS))
-    for ends in OTHER.items():
-        mirrors.run(keep_linking(*ends))
+    mirrors.world.delay_ms = dice.uniform(1, 100)
     nodes = {region: start(mirrors, region) for region in OTHER}
+    mirrors.run(keep_linking())
     return nodes
 
 
@@ -68,22 +71,12 @@ def consume(cluster, up_to=max):
     return numbers
 
 
-async def move(node, source):
-    """Do as `dwcp mirror failover`."""
-    target = OTHER[source]
-
-    async def may_move():
-        try:
-            rows = await node.group_sync.rows()
-        except LogUnavailableError:  # the node has just been started
-            return False
-        if node.homes.require(GROUP).region == target:
-            return False  # it has not heard of the last move yet
-        return not move_report(rows, GROUP, source, target)["problems"]
-
-    while not await may_move():
+async def move(mirrors, node):
+    """Ask for a failover into a node's region until it succeeds."""
+    while node.homes.require(GROUP).region == node.settings.region:
+        await pause_s(1)  # it has not heard of the last move yet
+    while not (await mirrors.ask(node, "/mirror/failover", {"group": GROUP}))["moved"]:
         await pause_s(1)
-    await node.stored_homes.save(node.homes.moved(GROUP, target, source))
 
 
 async def assert_each_record_is_read_once(mirrors, monkeypatch, seed, *, has_gaps):
@@ -103,7 +96,9 @@ async def assert_each_record_is_read_once(mirrors, monkeypatch, seed, *, has_gap
             killed = dice.choice([*OTHER])
             await mirrors.kill(nodes[killed])
             nodes[killed] = start(mirrors, killed)
-        await move(nodes[OTHER[home]], home)
+            link(mirrors, nodes)
+            await mirrors.joined()
+        await move(mirrors, nodes[OTHER[home]])
     writing.cancel()
     await pause_s(15)  # for all to be copied
     read += consume(mirrors.east)

@@ -1,86 +1,77 @@
-"""What a lightly loaded link knows of its capacity: a real session behind a shaping proxy."""
+"""What a lightly loaded link knows of its capacity: real nodes behind a shaping proxy."""
 
 import asyncio
 import contextlib
-import time
-from dataclasses import replace
-from functools import partial
-from random import Random
+from unittest.mock import patch
 
 import pytest
-from aiohttp import web
-from aiohttp.test_utils import TestClient, TestServer
 
 from connectors.log import NewRecord
+from connectors.memory import MemoryLog
 from streams import topics
-from streams.forecast import agent
-from streams.forecast.links import LinkForecasts
-from streams.links.io.capacities import LinkCapacities, ProbeLimits
-from streams.links.io.outbound_settings import PeerLinks
 from streams.links.io.probe_budget import ProbeBudget
-from streams.links.io.stream_count import LinkSteering, Steered
 from streams.links.questions import Question
 from streams.links.shaping import Shape
-from streams.move.mover import Mover
 from streams.move.status import MoveOptions, MoveOrder
-from streams.web.shaping import add_probe_route
-from tests.harness.faults.proxied import MIB, a_world
-from tests.harness.links import Region, has_all, shipping
-from tests.harness.memory_region import in_background
+from tests.harness.faults.proxied import MIB
+from tests.harness.faults.proxy import FaultyLink
+from tests.harness.simulated.mirror_clusters import Cluster
+from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import until
 from transport.aio.connection import split_address
-from transport.amst.stream_count import StreamLimits
-from transport.messages import PROBES
-from transport.session.events import LinkSettings
+from transport.messages import PROBES, supported_capabilities
 
 MBIT = 125_000
 NOW = Question(max_age_s=0)
 
 
-class Sender:
-    """The parts of a node that know the link from ams to iad."""
+class Sender(World):
+    """Ams dials iad through the proxy `wan`."""
 
-    def __init__(self, daily_bytes=1_024 * MIB):
-        self.ams = Region("ams")
-        self.iad = Region("iad")
-        self.ams.settings = self.iad.settings = LinkSettings()
-        self.links = PeerLinks()
-        limits = ProbeLimits(daily_bytes, connections=8)
-        self.capacities = LinkCapacities({"iad": self.links}, self.ams.log, lambda: "ams-1", limits)
-        self.forecasts = LinkForecasts(
-            "ams", "ams-1", ["iad"], clock_ms=lambda: time.time_ns() // 1_000_000
-        )
-        self._dice = Random(1)
+    def __init__(self, daily_mib=1_024):
+        sections = {
+            "forecast": {"enabled": True},
+            "state": {"partition_count": 1},
+            "baselines": {"interval_s": 0},
+            "link": {"probe_mib_per_day": daily_mib, "data_streams_max": 8},
+        }
+        rare = Timers.ALL & ~Timers.STREAMS
+        super().__init__(["ams", "iad"], settings=LEAN | sections, rare=rare)
+        self.ams, self.iad = self
 
     @contextlib.asynccontextmanager
-    async def linked(self, mbit_s, rtt_ms=80, **more):
-        log = self.ams.log
-        steered = Steered("ams", "ams-1", "iad", log, StreamLimits(), self.forecasts.capacity)
-        learn = partial(agent.learn, self.forecasts, log_=log)
-        more |= {"links": self.links, "steer": LinkSteering(steered).run}
-        async with self.iad.listening(), a_world() as world:
-            _, their_port = split_address(self.iad.address)
-            self.wan, port = await world.link(their_port, rtt_ms / 2, mbit_s * MBIT)
-            async with (
-                in_background(agent.follow_samples(self.forecasts, log, learn)),
-                shipping(self.ams, "iad", f"127.0.0.1:{port}", **more) as link,
-            ):
-                self.status = link.status
-                link.status.control.learn = partial(self.forecasts.measure, "iad")
-                await link.up()
-                await self.write(500)
-                await asyncio.sleep(3)
-                yield self
+    async def linked(self, mbit_s, rtt_ms=80):
+        host, port = split_address(*self.iad.link_addresses)
+        self.wan = FaultyLink(host, port, delay_ms=rtt_ms / 2, rate_bytes_per_s=mbit_s * MBIT)
+        async with self:
+            # With time marks, as with baselines, the link would never be idle.
+            self.enter_context(patch("streams.state.agents.MARK_MS", 3_600_000))
+            self.push_async_callback(self.wan.stop)
+            self.ams.configure(peers={"iad": [f"127.0.0.1:{await self.wan.start()}"]})
+            await self.start("iad")
+            await self.start("ams")
+            module = self.ams.node.module("links")
+            (outbound,) = module.senders.senders
+            self.status, self.links = outbound.status, outbound.links
+            self.capacities = module.capacities
+            self.forecasts = self.ams.node.module("forecast")._forecasts
+            await self.write(500)
+            await asyncio.sleep(3)
+            yield self
+
+    def _path_between(self, _source, _target):
+        """Only the proxy delays, and `Loopback.cut` cuts all."""
+        return self.network.path
 
     async def write(self, size_bytes):
-        sizes = [min(50_000, size_bytes - start) for start in range(0, size_bytes, 50_000)]
-        records = [NewRecord(None, self._dice.randbytes(size)) for size in sizes]
-        for record in records:
-            await self.ams.log.append(topics.STATE, 0, [record])
-        await until(has_all(self.iad, self.ams), 60, "the records")
+        for start in range(0, size_bytes, 50_000):
+            record = NewRecord(None, self.dice.randbytes(min(50_000, size_bytes - start)))
+            (offset,) = await self.ams.open_log().append(topics.STATE, 0, [record])
+        partition = self.iad.node.manager.get(0)
+        await until(lambda: partition.cursor("ams") > offset, 60, "the records")
 
     def ask(self, question=NOW):
-        return self.capacities.ask("iad", question)
+        return self.ams.node.spawn(self.capacities.ask("iad", question))
 
     def shown(self):
         (row,) = self.forecasts.to_json(self.capacities.known())["forecasts"]
@@ -155,7 +146,7 @@ async def test_an_ordinary_burst_makes_a_probe_unnecessary_and_is_stored():
 
     assert (answer.capacity.evidence, answer.probe_bytes) == ("burst", 0)
     assert answer.capacity.bytes_s == pytest.approx(10 * MBIT, rel=0.2)
-    assert sender.ams.count(topics.FORECASTS) == 1
+    assert sum(end for _, end in sender.ams.cluster.offsets(topics.FORECASTS)) == 1
 
 
 async def test_questions_at_once_share_a_probe_and_a_small_transfer_needs_none():
@@ -179,22 +170,22 @@ async def test_a_probe_keeps_to_the_rate_limit():
 
 
 async def test_a_spent_budget_leaves_a_lower_bound():
-    async with Sender(daily_bytes=MIB // 2).linked(40) as sender:
+    async with Sender(daily_mib=1).linked(80) as sender:
         short = await sender.ask()
         await asyncio.sleep(1)
         refused = await sender.ask()
 
     assert short.capacity.is_lower_bound
-    assert MBIT < short.capacity.bytes_s < 40 * MBIT
+    assert MBIT < short.capacity.bytes_s < 80 * MBIT
     assert "link.probe_mib_per_day" in refused.obstacle
-    assert sender.status.probe_bytes == MIB // 2
+    assert sender.status.probe_bytes == MIB
 
 
-@pytest.mark.parametrize(("daily_bytes", "obstacle"), [(0, "probes are off"), (MIB, "too old")])
-async def test_nothing_is_sent_without_a_budget_or_to_an_older_peer(daily_bytes, obstacle):
-    sender = Sender(daily_bytes)
-    theirs = sender.iad.identity
-    sender.iad.identity = replace(theirs, capabilities=theirs.capabilities - {PROBES})
+@pytest.mark.parametrize(("daily_mib", "obstacle"), [(0, "probes are off"), (1, "too old")])
+async def test_nothing_is_sent_without_a_budget_or_to_an_older_peer(daily_mib, obstacle):
+    sender = Sender(daily_mib)
+    older = supported_capabilities() - {PROBES}
+    sender.enter_context(patch("transport.session.events.supported_capabilities", lambda: older))
     async with sender.linked(40):
         answer = await sender.ask()
 
@@ -209,14 +200,15 @@ async def test_a_cut_during_a_probe_is_no_measurement_and_its_bytes_count(loopba
         await asyncio.sleep(30)
         assert sender.shown()["knowledge"] == "unknown"
         loopback.heal()
+        left_bytes = await sender.capacities.budget_left_bytes("iad")
 
     assert "the probe failed" in answer.obstacle
     assert sender.shown()["sample_count"] == 0
-    assert 1_024 * MIB - await sender.capacities.budget_left_bytes("iad") == answer.probe_bytes > 0
+    assert 1_024 * MIB - left_bytes == answer.probe_bytes > 0
 
 
 async def test_the_budget_holds_for_all_nodes_and_restarts_until_the_next_day():
-    log = Region("ams").log
+    log = MemoryLog(Cluster())
 
     def reserve(node):
         return ProbeBudget(log, "iad", lambda: node).reserve(200 * MIB)
@@ -231,27 +223,23 @@ async def test_the_budget_holds_for_all_nodes_and_restarts_until_the_next_day():
 
 async def test_an_operator_probes_over_http():
     async with Sender().linked(4) as sender:
-        app = web.Application()
-        add_probe_route(app, sender.capacities)
-        async with TestClient(TestServer(app)) as client:
-            answer = await (await client.post("/links/probe", json={"peer": "iad"})).json()
+        _, answer = await sender.ams.node.post("/links/probe", {"peer": "iad"})
 
     assert (answer["knowledge"], answer["obstacle"]) == ("measured", "")
     assert answer["mbit_s"] == pytest.approx(4, rel=0.1)
     assert answer["budget_left_bytes"] + answer["probe_bytes"] == 1_024 * MIB
 
 
-@pytest.mark.parametrize(("daily_bytes", "transfer_s"), [(8 * MIB, 20), (0, None)])
-async def test_a_dry_run_gives_a_time_only_from_a_measurement(tmp_path, daily_bytes, transfer_s):
-    sender = Sender(daily_bytes)
+@pytest.mark.parametrize(("daily_mib", "transfer_s"), [(8, 20), (0, None)])
+async def test_a_dry_run_gives_a_time_only_from_a_measurement(tmp_path, daily_mib, transfer_s):
+    sender = Sender(daily_mib)
     for region in ("ams", "iad"):
         (tmp_path / region).mkdir()
+        sender[region].configure(move={"folder": tmp_path / region})
     with (tmp_path / "ams/disk").open("wb") as image:
         image.truncate(80 * MBIT)
-    mover = Mover(tmp_path / "ams", ["iad"])
-    mover.ask_capacity = sender.capacities.ask
-    sender.iad.mover = Mover(tmp_path / "iad", ["ams"])
-    async with sender.linked(4, mover=mover):
+    async with sender.linked(4):
+        mover = sender.ams.node.module("move").mover
         move = mover.start(MoveOrder("disk", "iad"), MoveOptions(dry_run=True))
         await until(lambda: move.state == "done", 30, "the dry run")
 
@@ -274,7 +262,7 @@ async def test_a_stall_during_a_probe_is_no_measurement(loopback, at_s, for_s):
 @pytest.mark.parametrize("after_s", [0, 0.3, 1.2])
 async def test_other_traffic_does_not_inflate_a_probe(after_s):
     async with Sender().linked(10) as sender:
-        asking = asyncio.ensure_future(sender.ask())
+        asking = sender.ask()
         await asyncio.sleep(after_s)
         await sender.write(1_200_000)
 

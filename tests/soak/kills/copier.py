@@ -14,7 +14,7 @@ from streams import topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.rules.rule import Rule
 from streams.mirror.settings import MirrorSettings
-from tests.harness.simulated.mirror import session
+from tests.harness.simulated.mirror_sessions import session
 from tests.harness.waiting import pause_s
 from tests.soak.kills.strangers import PATTERN
 
@@ -37,7 +37,7 @@ async def copy(bootstrap: str) -> None:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(west.run())
                 ends = (east, west, frozenset(range(SLOTS)))
-                tasks.create_task(session(random.Random(), *ends, is_calm=True))
+                tasks.create_task(session(random.Random(), *ends))
         except* DwcpError as group:
             sys.stderr.write(f"{group.exceptions}\n")
         await pause_s(RETRY_S)
