@@ -10,7 +10,6 @@ import errno
 import itertools
 import selectors
 import socket
-from collections import defaultdict
 from random import Random
 from unittest.mock import patch
 
@@ -25,26 +24,25 @@ class Loopback(Network):
     """One path for all connections, in both directions; a place is `(host, port)`."""
 
     def __init__(self, loop):
-        super().__init__(loop, Random(1), [])
+        super().__init__(loop, Random(1))
         self.path = Path(delay_ms_min=0.05, delay_ms_mean=0.01, jitter_ms=0, split_share=0.1)
-        self.paths = defaultdict(lambda: self.path)
         self.ports = itertools.count(40_000)
         self.stirred = set()  # the sockets that may be readable, so that a select asks no others
 
+    def path_between(self, _source, _target):
+        return self.path
+
     def cut(self):
-        super().cut("", "")
+        self.path.is_cut = True
 
     def heal(self):
-        super().heal("", "")
+        self.reopen(self.path)
 
     def reset_all_of(self, owner):
         """Do what a kernel does with the sockets of a process that has ended."""
         self.doors = {place: door for place, door in self.doors.items() if door.owner is not owner}
         for end in [end for end in self.sockets.values() if end.owner is owner]:
             end.reset()
-
-    def _forget_closed(self):
-        """Keep them: a test is short, and may dial a thousand times."""
 
     async def connect(self, near, address):
         if getattr(near.owner, "is_killed", False):

@@ -2,7 +2,7 @@
 
 A connection is two pipes. Each keeps its bytes in order, as TCP does; different connections
 overtake each other. What a cut or a stall holds back arrives after it, as TCP would send it again.
-The product has its ends as sockets, on a loop of `NetworkLoop`.
+The product has its ends as sockets, within `on_loopback`.
 """
 
 import asyncio
@@ -147,9 +147,7 @@ class VirtualSocket:
         self._is_shut = False
 
     def _find_network(self) -> "Network":
-        loop = asyncio.get_running_loop()
-        assert isinstance(loop, NetworkLoop), "no network is simulated"
-        return loop.network
+        raise NotImplementedError
 
     def __enter__(self) -> Self:
         return self
@@ -284,20 +282,18 @@ class Network:
     Args:
         loop: The clock.
         dice: Randomness of the network alone.
-        regions: Their names.
 
     Attributes:
         doors: Who listens, by region.
-        connections: Both ends of each that is open.
+        connections: Both ends of each that was dialled.
         send_delay_s: How long a kernel takes to take a frame.
     """
 
-    def __init__(self, loop: "NetworkLoop", dice: Random, regions: list[str]) -> None:
+    def __init__(self, loop: VirtualTimeLoop, dice: Random) -> None:
         self._loop = loop
         self._dice = dice
         self._numbers = itertools.count(1)
         self.sockets: dict[int, VirtualSocket] = {}
-        self.paths = {(a, b): Path() for a in regions for b in regions if a != b}
         self.doors: dict[str, VirtualSocket] = {}
         self.connections: list[tuple[VirtualSocket, VirtualSocket]] = []
         self.send_delay_s: Callable[[], float] = lambda: 0.0
@@ -307,10 +303,6 @@ class Network:
         number = next(self._numbers)
         self.sockets[number] = one
         return number
-
-    def find(self, descriptor: int) -> VirtualSocket:
-        """Return the socket of a descriptor."""
-        return self.sockets[descriptor]
 
     def remove(self, one: VirtualSocket) -> None:
         """Forget a socket that is closed."""
@@ -322,7 +314,7 @@ class Network:
         self._dice.seed(seed)
 
     def path_between(self, source: Any, target: Any) -> Path:
-        return self.paths[source, target]
+        raise NotImplementedError
 
     def dial(self, near: VirtualSocket, source: str, target: str) -> None:
         """Begin a connection; `near.opened` tells what comes of it."""
@@ -349,27 +341,7 @@ class Network:
         way_back = self.path_between(target, source)
         far.out = answer = Pipe(self._loop, self._dice, way_back, near.arrive)
         near.out.send(Mark.OPEN)
-        self._forget_closed()
         self.connections.append((near, far))
-
-    def _forget_closed(self) -> None:
-        self.connections = [
-            pair for pair in self.connections if any(one.fileno() >= 0 for one in pair)
-        ]
-
-    def kill(self, region: str) -> None:
-        """Let the kernel reset whatever a region's node has open."""
-        self.doors.pop(region, None)
-        for one in [one for pair in self.connections for one in pair if one.region == region]:
-            one.reset()
-
-    def cut(self, source: str, target: str) -> None:
-        """Let nothing arrive from `source` at `target`."""
-        self.paths[source, target].is_cut = True
-
-    def heal(self, source: str, target: str) -> None:
-        """Let everything arrive again, and what was held back."""
-        self.reopen(self.paths[source, target])
 
     def reopen(self, path: Path) -> None:
         path.is_cut = False
@@ -385,35 +357,8 @@ class Network:
                 one.out.send(Mark.CLOSED)
 
 
-class NetworkLoop(VirtualTimeLoop):
-    """A loop on which sockets are those of `network`; an address is `source>target:port`."""
-
-    network: Network
-
-    async def getaddrinfo(self, host: Any, port: Any, **_: Any) -> Any:
-        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", (host, port))]
-
-    async def sock_connect(self, sock: Any, address: Any) -> None:
-        self.network.dial(sock, *address[0].split(">"))
-        await sock.opened
-
-    def add_reader(self, fd: Any, callback: Any, *args: Any) -> None:  # type: ignore[override]
-        found = self.network.find(fd)
-        found.on_readable = lambda: self.call_soon(callback, *args)
-        if found.is_readable:
-            found.on_readable()
-
-    def remove_reader(self, fd: Any) -> bool:
-        self.network.find(fd).on_readable = None
-        return True
-
-    def remove_writer(self, _: Any) -> bool:
-        """Do nothing: a control connection always takes what is written."""
-        return False
-
-
 @contextlib.contextmanager
-def virtual_sockets(kind: type[VirtualSocket] = VirtualSocket) -> Iterator[None]:
+def virtual_sockets(kind: type[VirtualSocket]) -> Iterator[None]:
     """Let all code have sockets of the running loop's network."""
 
     class Poll:

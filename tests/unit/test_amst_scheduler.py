@@ -153,6 +153,18 @@ def test_an_overdue_frame_goes_out_on_another_stream_and_on_a_third_after_twice_
     assert made.take(4, 300 * MS) is piece
 
 
+def test_a_frame_that_is_queued_again_loses_its_pending_copy() -> None:
+    made = scheduler(1, 2, 3, overdue_ms=100)
+    submit(made, b"a")
+    piece = taken(made, 1)
+    made.poll(100 * MS)
+
+    made.lose_stream(1)
+
+    assert made.take(2, 100 * MS) is piece
+    assert made.take(3, 200 * MS) is None
+
+
 def test_bulk_data_is_sent_a_second_time_at_the_tail_only() -> None:
     made = scheduler(1, 2, overdue_ms=100)
     submit(made, b"a", b"b", b"c", traffic=Traffic.BULK)

@@ -57,6 +57,12 @@ def test_at_equal_stamps_the_greater_region_wins() -> None:
     assert shown_in_all_orders((put("e", '{"a":1}'), ams), (put("e", '{"b":2}'), iad)) == {"b": 2}
 
 
+def test_at_equal_stamps_the_greater_region_wins_a_field() -> None:
+    ams, iad = Version(5, "ams", 9, 9), Version(5, "iad", 0, 0)
+
+    assert shown_in_all_orders((to("/a", 1), ams), (to("/a", 2), iad)) == {"a": 2}
+
+
 def test_within_one_record_the_later_change_wins() -> None:
     first, second = Version(5, "ams", 3, 0), Version(5, "ams", 3, 1)
 

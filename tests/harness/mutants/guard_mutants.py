@@ -10,7 +10,7 @@ import pytest
 
 from tests.harness.mutants.planting import Mutant
 
-_SIMULATION: Final = Path(__file__).parents[2] / "simulation"
+_TESTS: Final = Path(__file__).parents[2]
 
 
 class GuardReport(NamedTuple):
@@ -24,14 +24,14 @@ class GuardReport(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class GuardTest:
-    """A test below `tests/simulation`, in the place of a simulation. It ignores the seed."""
+    """A test below `tests`, in the place of a simulation. It ignores the seed."""
 
     file: str
     name: str
 
     @property
     def path(self) -> Path:
-        return _SIMULATION / self.file
+        return _TESTS / self.file
 
     def __call__(self, seed: int) -> GuardReport:
         """Run it in this process, where the mutant is planted."""
@@ -51,41 +51,83 @@ GUARDS: Final = {
         "streams.service_logs.io.takeover:Takeover._carry_out",
         "survey.check_lossless(best, best.lineage.epoch.origin)",
         "pass",
-    ): GuardTest("races/test_log_races.py", "test_a_takeover_that_is_cut_off_loses_no_entry"),
+    ): GuardTest(
+        "simulation/races/test_log_races.py", "test_a_takeover_that_is_cut_off_loses_no_entry"
+    ),
     Mutant(
         "an append overlooks one that came in between",
         "streams.service_logs.io.appends:append",
         "if history.index.new_entries(batch):",
         "if False:",
-    ): GuardTest("races/test_log_races.py", "test_appends_of_two_leaders"),
+    ): GuardTest("simulation/races/test_log_races.py", "test_appends_of_two_leaders"),
     Mutant(
         "an abort and a handover look for each other only before they are stored",
         "streams.mirror.cutover.departures:Departures.record",
         "request.action)\n        self._check(departure, request)",
         "request.action)",
-    ): GuardTest("races/test_cutover_races.py", "test_an_abort_and_a_handover_never_both_succeed"),
+    ): GuardTest(
+        "simulation/races/test_cutover_races.py", "test_an_abort_and_a_handover_never_both_succeed"
+    ),
     Mutant(  # found in the real code
         "an abort overlooks a promotion on another node of the target",
         "streams.mirror.cutover.coordinator:Coordinator.enter",
         "record = await self._win_abort(record)",
         "pass",
-    ): GuardTest("races/test_cutover_races.py", "test_an_abort_and_a_handover_never_both_succeed"),
+    ): GuardTest(
+        "simulation/races/test_cutover_races.py", "test_an_abort_and_a_handover_never_both_succeed"
+    ),
     Mutant(
         "a table's sum leaves out the keys",
         "streams.mirror.inspection.table_sum:TablePass.add",
         "shared + hashing.value(value)",
         "hashing.value(value)",
-    ): GuardTest("test_binary_keys.py", "test_a_failback_and_verify_compare_whole_tables"),
+    ): GuardTest(
+        "simulation/test_binary_keys.py", "test_a_failback_and_verify_compare_whole_tables"
+    ),
     Mutant(
         "a node's earlier probes do not count against the budget",
         "streams.links.io.probe_budget:ProbeBudget.reserve",
         "counts.get(self._own_key, 0)",
         "0",
-    ): GuardTest("network/test_probe_budget.py", "test_the_probes_of_one_node_add_up"),
+    ): GuardTest("simulation/network/test_probe_budget.py", "test_the_probes_of_one_node_add_up"),
     Mutant(
         "tickets ignore that the former leader's clock was ahead",
         "streams.consensus.lock_queues:LockQueues.next_ticket",
         "max(now_us, queue[-1].ticket + 1)",
         "now_us",
-    ): GuardTest("test_lock_tickets.py", "test_the_order_outlasts_a_clock_that_was_ahead"),
+    ): GuardTest(
+        "simulation/test_lock_tickets.py", "test_the_order_outlasts_a_clock_that_was_ahead"
+    ),
+    Mutant(  # found in the real code
+        "a manifest covers a dead letter under way",
+        "streams.state.partitions.partition:OwnedPartition.snapshot",
+        "or must_wait():",
+        "or False:",
+    ): GuardTest(
+        "simulation/test_partition_manager.py",
+        "test_no_snapshot_covers_a_record_before_its_dead_letter_is_written",
+    ),
+    Mutant(  # found in the real code
+        "goodbye right behind hello breaks the protocol",
+        "transport.session.handshake:Greeting.feed",
+        "elif first.type is not FrameType.HELLO:",
+        "elif first.type is not FrameType.HELLO or rest:",
+    ): GuardTest("unit/test_session_handshake.py", "test_a_peer_may_leave_right_after_its_hello"),
+    Mutant(
+        "fields: equal stamps, the later arrival wins",
+        "streams.state.crdt.field_types:Register.apply",
+        "version < self.version",
+        "version.stamp < self.version.stamp",
+    ): GuardTest(
+        "unit/test_state_entity.py", "test_at_equal_stamps_the_greater_region_wins_a_field"
+    ),
+    Mutant(
+        "a restore forgets what the consumer left out",
+        "streams.state.partitions.partition:OwnedPartition.recover",
+        "if self.positions[topic] < delivered[topic]:",
+        "if False:",
+    ): GuardTest(
+        "simulation/test_log_trouble.py",
+        "test_what_arrives_while_a_restore_asks_for_the_end_is_no_cut_log",
+    ),
 }

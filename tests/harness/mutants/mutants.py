@@ -29,7 +29,6 @@ _BASES: Final = "streams.state.crdt.bases:Bases"
 _SNAPSHOT: Final = "streams.state.snapshots.format"
 _RECORDS: Final = "streams.state.crdt.entity_records"
 _REPLICATION: Final = "streams.state.records.replication"
-_OWNED: Final = "streams.state.partitions.partition:OwnedPartition"
 _LIFECYCLE: Final = "streams.state.partitions.lifecycle:Lifecycle"
 _APPLIER: Final = "streams.state.partitions.applier:RecordApplier"
 _APPENDER: Final = "streams.state.partitions.appender:ReplicaAppender"
@@ -71,12 +70,6 @@ FOUND: Final = (
         unmasked_by=_TORN_BUCKETS,
     ),
     Mutant(
-        "a manifest covers a dead letter under way",
-        f"{_OWNED}.snapshot",
-        "or must_wait():",
-        "or False:",
-    ),
-    Mutant(
         "a large record met again gets another letter",
         f"{_APPLIER}._refuse_too_large",
         "if self._state.reject(self._region, record.offset):",
@@ -87,12 +80,6 @@ FOUND: Final = (
         f"{_APPLIER}._apply_replicated",
         "first.offset >= self.positions[REPLICA]:",
         "first.offset >= 0:",
-    ),
-    Mutant(
-        "goodbye right behind hello breaks the protocol",
-        "transport.session.handshake:Greeting.feed",
-        "elif first.type is not FrameType.HELLO:",
-        "elif first.type is not FrameType.HELLO or self.rest:",
     ),
 )
 
@@ -179,12 +166,6 @@ MUTANTS: Final = (
         "version.stamp <= stamp",
     ),
     Mutant(
-        "fields: equal stamps, the later arrival wins",
-        f"{_FIELDS}:Register.apply",
-        "version < self.version",
-        "version.stamp < self.version.stamp",
-    ),
-    Mutant(
         "put keeps older fields",
         f"{_ENTITY}._drop_hidden",
         "field.version < version",
@@ -261,12 +242,6 @@ MUTANTS: Final = (
         f"{_APPENDER}.cursor",
         "max(self._cursors.get(origin, 0), self._state.vector.get(origin, 0))",
         "self._state.vector.get(origin, 0)",
-    ),
-    Mutant(
-        "a restore forgets what the consumer left out",
-        f"{_OWNED}.recover",
-        "if self.positions[topic] < delivered[topic]:",
-        "if False:",
     ),
     Mutant(
         "a fenced writer is never given up",

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any
 from streams import topics
 from streams.state.crdt.partition import PartitionState
 from streams.state.gossip.receiving.replica_writer import ReplicaWriter
-from streams.state.repair.digests import Contradiction
 from tests.harness.oracles.state import Entry, Ledger, shown
 from tests.harness.simulated.letters import LetterBox, origin_of
 from tests.harness.simulated.logs import SlowLog
@@ -53,11 +52,6 @@ class Checker(LinkChecker):
         self.letters[region.name] = LetterBox(region, self._ledger)
 
     # Links.
-
-    def on_gossip(self, region: str, found: list[Contradiction]) -> None:
-        """Peers with our vector have our fingerprint."""
-        if found:
-            raise Violation("digests agree", f"{region} hears {found}")
 
     def allow_refusal(self) -> None:
         """Learn of a reason to refuse a unit."""

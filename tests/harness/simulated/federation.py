@@ -2,24 +2,30 @@
 
 import asyncio
 import contextlib
-import gc
+import itertools
 from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
+from connectors.memory import MemoryLog
 from schemas.errors import LogError
-from tests.harness.network import Network, NetworkLoop, Path, virtual_sockets
+from streams.federation.io.senders import PREFIX
+from streams.federation.peers import EVICTED, Peer
+from streams.settings_topic import save_setting
+from tests.harness import virtual_time
+from tests.harness.network import Path
 from tests.harness.oracles.state import Ledger
 from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.checker import Checker, audit_state
 from tests.harness.simulated.limits import small_limits
-from tests.harness.simulated.logs import SlowLog, SlowWriter
+from tests.harness.simulated.logs import Action, SlowLog, SlowWriter
 from tests.harness.simulated.nemesis import Nemesis
-from tests.harness.simulated.region import Node, Profile, Region, World
+from tests.harness.simulated.nodes.world import LEAN, Timers, World
+from tests.harness.simulated.region import Node, Profile, Region, strained_links
+from tests.harness.simulated.topology import quick_starts
 from tests.harness.simulated.violation import Violation, broken_promise
 from tests.harness.simulated.watching import watched
 from tests.harness.simulated.workload import Writer
-from tests.harness.virtual_time import virtual_process
 from transport.hde.flow import FlowSettings
 from transport.session.events import LinkSettings
 
@@ -53,42 +59,31 @@ def run_schedule(seed: int) -> Report:
     """Run one schedule and say what came of it."""
     report = Report(seed)
 
-    def simulate() -> None:
-        with asyncio.Runner(loop_factory=NetworkLoop) as runner:
-            loop = runner.get_loop()
-            assert isinstance(loop, NetworkLoop)
-            with virtual_process(loop), virtual_sockets():
-                federation = Federation(loop, report)
-                try:
-                    with watched(federation.checker):
-                        runner.run(federation.run())
-                finally:
-                    _end_all(loop)
+    async def simulate() -> None:
+        async with Federation(report) as federation:
+            await federation.run()
 
-    with small_limits():
-        report.check, report.what = broken_promise(simulate)
-    gc.unfreeze()  # what restores froze is garbage now
+    with small_limits(), quick_starts():
+        report.check, report.what = broken_promise(lambda: virtual_time.run(simulate()))
     return report
 
 
-def _end_all(loop: asyncio.AbstractEventLoop) -> None:
-    """End all tasks; what they break on their way is of no interest after the first violation."""
-    while tasks := asyncio.all_tasks(loop):
-        for task in sorted(tasks, key=hash):
-            task.cancel()
-        with contextlib.suppress(Violation):
-            loop.run_until_complete(asyncio.wait(tasks))
+class Federation(World):
+    """Two to five regions, the network between them, somebody who writes and somebody who breaks.
 
-
-class Federation:
-    """Three or five regions, the network between them, somebody who writes and somebody who breaks.
+    Nodes write no time marks, because the ledger has to know every record.
 
     Args:
-        loop: Where it lives.
         report: Its seed decides everything.
+
+    Attributes:
+        paths: By the names of two regions.
+        gone: The regions that are evicted.
     """
 
-    def __init__(self, loop: NetworkLoop, report: Report) -> None:
+    region_class = Region
+
+    def __init__(self, report: Report) -> None:
         self._report = report
         seed = report.seed
         dice = Random(f"{seed} profile")
@@ -99,18 +94,14 @@ class Federation:
         places = REGIONS[: 5 if size < FIVE_SHARE else 2 if is_pair else 3]
         self.ledger = Ledger(places, profile.partition_count)
         self.checker = Checker(self.ledger)
-        loop.network = Network(loop, Random(f"{seed} network"), places)
-        for path in loop.network.paths.values():
-            _draw_path(dice, path)
-        delays = Random(f"{seed} threads")
-        loop.thread_delay_s = loop.network.send_delay_s = lambda: (
-            delays.expovariate(1 / profile.lag_ms) / 1_000
-        )
-        self.world = World(loop, self.checker, profile, places)
-        self.regions = {
-            name: Region(self.world, name, Random(f"{seed} region {name}")) for name in places
-        }
-        for region in self.regions.values():
+        self.loop = asyncio.get_running_loop()
+        self.profile, self.partition_count = profile, profile.partition_count
+        self.gone: set[str] = set()
+        self.paths = {pair: _draw_path(dice) for pair in itertools.permutations(places, 2)}
+        self._violation: Violation | None = None
+        rare = Timers.ALL & ~Timers.STREAMS
+        super().__init__(places, settings=_settings(profile), seed=seed, rare=rare)
+        for region in self:
             self.checker.watch(region)
         self._dice = Random(f"{seed} actors")
         self._writers = {
@@ -125,7 +116,45 @@ class Federation:
         is_evicted = Random(f"{seed} evicted").random() < EVICTED_SHARE and not is_pair
         self._evicted = places[0] if is_evicted else ""
         regions, dice = list(self.regions.values()), Random(f"{seed} nemesis")
-        self.nemesis = Nemesis(self.world, regions, dice, is_of_streams=is_pair)
+        self.nemesis = Nemesis(self, regions, dice, is_of_streams=is_pair)
+
+    async def __aenter__(self):
+        self.enter_context(strained_links(self.profile))
+        self.enter_context(watched(self.checker, self.judge))
+        await super().__aenter__()
+        delays = Random(f"{self.seed} threads")
+        self.loop.thread_delay_s = self.network.send_delay_s = lambda: (
+            delays.expovariate(1 / self.profile.lag_ms) / 1_000
+        )
+        return self
+
+    @property
+    def now_ms(self) -> float:
+        return self.loop.time() * 1_000
+
+    @property
+    def members(self) -> list[Region]:
+        return [region for region in self if region.name not in self.gone]
+
+    def after(self, delay_ms: float, action: Action) -> None:
+        """Plan an action; whoever planned it checks whether it still makes sense."""
+        virtual_time.call_later_outside(delay_ms / 1_000, lambda: self.has_ended or action())
+
+    def judge(self, check, *arguments) -> None:
+        """Run a check within a node, which would catch its violation."""
+        if self._violation is None and not self.has_ended:
+            try:
+                check(*arguments)
+            except Violation as violation:
+                self._violation = violation
+
+    def check(self) -> None:
+        for _, _, entry in self.events:
+            self.judge(self.checker.on_log, entry)
+        self.events.clear()
+        if self._violation is not None:
+            raise self._violation
+        super().check()
 
     async def run(self) -> None:
         """Write under faults, heal, converge.
@@ -133,87 +162,85 @@ class Federation:
         Raises:
             Violation: A promise was broken.
         """
-        self.world.loop.set_exception_handler(self._on_error)
         try:
             await self._run()
         finally:
-            self._report.steps = self.world.loop.steps
+            self._report.steps = self.loop.steps
             self._report.records = sum(map(len, self.ledger.entries.values()))
             self._report.faults = self.nemesis.done
-            for region in self.regions.values():
-                region.kill()
 
-    def _on_error(self, loop: asyncio.AbstractEventLoop, found: dict[str, Any]) -> None:
-        """Take what asyncio would only log."""
-        error = found.get("exception") or RuntimeError(found["message"])
-        if not isinstance(error, Violation) and not loop.is_closed():
-            loop.call_soon(self.checker.on_crash, error)
+    def _path_between(self, source, target):
+        names = {region.subnet: region.name for region in self}
+        return self.paths[tuple(names[host.rpartition(".")[0]] for host, _ in (source, target))]
+
+    async def _end(self) -> None:
+        await super()._end()
+        for socket in [*self.network.sockets.values()]:  # whose first packet is still held back
+            socket.close()
 
     async def _run(self) -> None:
-        for region in self.regions.values():
-            self.world.after(self._late_ms.get(region.name, 0.0), region.start)
+        for region in self.members:
+            self.after(self._late_ms.get(region.name, 0.0), region.revive)
             self._plan_write(region)
             self._plan_snapshot(region)
-        while self.world.now_ms < self._chaos_ms:
+        while self.now_ms < self._chaos_ms:
             await asyncio.sleep(0.02)
+            self.check()
             self._audit()
         if self._evicted and not self.ledger.has_unknown(self._evicted):
-            self._evict(self._evicted)
+            await self._evict(self._evicted)
         self.nemesis.heal()
-        for region in self.regions.values():
+        for region in self.members:
             self._writers[region.name].skip_unknown(region.wall_ms())
             region.cluster.appended.set()
         self.checker.expect_nothing_new()
-        healed_ms = self.world.now_ms
+        healed_ms = self.now_ms
         await self._converge()
-        self._report.healed_ms = self.world.now_ms - healed_ms
+        self._report.healed_ms = self.now_ms - healed_ms
         self.checker.check_end()
         for _ in range(2):
-            for region in self.regions.values():
+            for region in self.members:
                 assert region.node is not None
                 await self._check_restart(region, region.node)
                 with contextlib.suppress(LogError):  # another node took the partition
-                    await region.node.manager.snapshot_all()
+                    await region.node.snapshot()
             await self._converge()
+        await self._deliver_all_again()
+
+    async def _deliver_all_again(self) -> None:
+        """That changes nothing. Meanwhile heartbeats compare the digests of the final state."""
+        for region in self.members:
+            region.node.loses_all_commits = True
+            region.group.rebalance()
+        await asyncio.sleep(2 * self.profile.settings.heartbeat_ms / 1_000)
+        await self._converge()
+        self.checker.check_end()
 
     async def _converge(self) -> None:
         """Wait until all regions are equal."""
-        healed_ms = self.world.now_ms
-        while not self.checker.is_converged() or self._is_something_under_way():
+        healed_ms = self.now_ms
+        while not self.checker.is_converged() or any(r.node.has_work for r in self.members):
             await asyncio.sleep(0.01)
-            if self.world.now_ms > healed_ms + HEAL_MS_MAX:
+            self.check()
+            if self.now_ms > healed_ms + HEAL_MS_MAX:
                 raise Violation("after healing all regions become equal", self.checker.difference())
 
-    def _evict(self, name: str) -> None:
-        """Let a region be gone for good; the others are told of it."""
-        self.world.gone.add(name)
-        self.regions.pop(name).kill()
-        for region in self.regions.values():
-            if region.node is not None:
-                region.node.evict(name)
-
-    def _is_something_under_way(self) -> bool:
-        """Tell whether bulk data waits, state that came is not durable, or records are unread.
-
-        What an evicted region had sent may still be on its way into a log.
-        """
-        nodes = [region.node for region in self.regions.values() if region.node is not None]
-        return any(
-            any(node.bulk.waiting.values())
-            or node.exchange.transfers.to_json()
-            or node.has_unread
-            or any(map(node.listener.has_session, self.world.gone))
-            for node in nodes
-        )
+    async def _evict(self, name: str) -> None:
+        """Store what `dwcp federation evict` does, also in regions whose node is down."""
+        self.gone.add(name)
+        self[name].kill()
+        for region in self.members:
+            evicted = Peer(state=EVICTED).to_json()
+            await save_setting(MemoryLog(region.cluster), PREFIX + name, evicted)
 
     def _plan_write(self, region: Region) -> None:
         def write() -> None:
-            if self.world.now_ms < self._chaos_ms:
+            if self.now_ms < self._chaos_ms:
                 self._writers[region.name].write(region.wall_ms())
                 region.cluster.appended.set()
                 self._plan_write(region)
 
-        self.world.after(self._dice.expovariate(1 / self._write_ms), write)
+        self.after(self._dice.expovariate(1 / self._write_ms), write)
 
     def _plan_snapshot(self, region: Region) -> None:
         def snapshot() -> None:
@@ -221,13 +248,14 @@ class Federation:
                 region.node.begin_snapshot()
             self._plan_snapshot(region)
 
-        delay_ms = self._dice.expovariate(1 / self.world.profile.snapshot_ms)
-        self.world.after(delay_ms, snapshot)
+        delay_ms = self._dice.expovariate(1 / self.profile.snapshot_ms)
+        self.after(delay_ms, snapshot)
 
     def _audit(self) -> None:
-        region = self.regions[self._dice.choice(list(self.regions))]
+        region = self._dice.choice(self.members)
+        partition = self._dice.randrange(self.partition_count)
         if region.node is not None and region.node.is_up:
-            self.checker.audit(region, self._dice.randrange(self.ledger.partition_count))
+            self.checker.audit(region, partition)
 
     async def _check_restart(self, region: Region, node: Node) -> None:
         """A node that starts now comes to the same state."""
@@ -277,8 +305,19 @@ def _draw_profile(dice: Random, bulk_count: int) -> Profile:
     )
 
 
-def _draw_path(dice: Random, path: Path) -> None:
-    path.delay_ms_min = dice.uniform(0.5, 40)
-    path.delay_ms_mean = dice.uniform(0.1, 10)
-    path.jitter_ms = dice.uniform(0, 5)
-    path.split_share = dice.choice((0.0, 0.2, 1.0))
+def _settings(profile: Profile) -> dict[str, Any]:
+    streams = {"data_streams_max": 4, "connect_ms": 800, "drain_ms": 300, "stall_ms": 1_500}
+    return LEAN | {
+        "state": {"partition_count": profile.partition_count},
+        "link": {"flush_ms": profile.flush_ms, **streams},
+        "group": {"heartbeat_s": 0.2},
+    }
+
+
+def _draw_path(dice: Random) -> Path:
+    return Path(
+        delay_ms_min=dice.uniform(0.5, 40),
+        delay_ms_mean=dice.uniform(0.1, 10),
+        jitter_ms=dice.uniform(0, 5),
+        split_share=dice.choice((0.0, 0.2, 1.0)),
+    )

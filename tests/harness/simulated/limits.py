@@ -11,6 +11,7 @@ import structlog
 from streams import topics
 from streams.state.crdt import partition
 from streams.state.partitions import partition as owned
+from streams.state.repair import inventory
 from streams.state.snapshots import format as snapshot
 from transport.amst import decoder, frame_size, reassembly
 
@@ -18,6 +19,7 @@ from transport.amst import decoder, frame_size, reassembly
 _SMALL: Final[tuple[tuple[ModuleType, str, Any], ...]] = (
     (topics, "SHIPPED_BYTES_MAX", 6_000),
     (partition, "BUCKET_COUNT", 3),
+    (inventory, "BUCKET_COUNT", 3),
     (snapshot, "BUCKET_COUNT", 3),
     (snapshot, "CHUNK_BYTES", 200),
     (frame_size, "PAYLOAD_BYTES_MAX", 300),

@@ -9,7 +9,7 @@ from streams import topics
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.state.partitions.manager import writer_name
 from tests.harness.simulated.logs import ShippedLog
-from tests.harness.simulated.region import Node, Region, World
+from tests.harness.simulated.region import Node, Region
 from tests.harness.simulated.watching import leave_alone
 from transport.hde.unit import HEADER as UNIT_HEADER
 from transport.session.events import Unit
@@ -57,12 +57,11 @@ class Nemesis:
         done: Names of the faults so far.
     """
 
-    def __init__(
-        self, world: World, regions: list[Region], dice: Random, *, is_of_streams: bool
-    ) -> None:
+    def __init__(self, world, regions: list[Region], dice: Random, *, is_of_streams: bool) -> None:
         self._world = world
         self._regions = regions
         self._dice = dice
+        self._order = Random(dice.random())  # which faults strike does not depend on the nodes
         self._is_active = True
         self._is_of_streams = is_of_streams
         self.done: list[str] = []
@@ -79,31 +78,31 @@ class Nemesis:
         """Stop, and mend the network and all nodes."""
         self._is_active = False
         self._world.checker.on_unit = leave_alone
-        for source, target in self._world.loop.network.paths:
-            self._world.loop.network.heal(source, target)
+        for path in self._world.paths.values():
+            self._world.network.reopen(path)
         for region in self._regions:
-            region.start()
+            region.revive()
             if region.node is not None:
                 region.node.slow_factor = 1.0
                 region.node.log.mend()
 
     def cut_pair(self) -> None:
         """Cut two regions off from each other."""
-        source, target = self._dice.choice(list(self._world.loop.network.paths))
+        source, target = self._dice.choice(list(self._world.paths))
         self._cut([(source, target), (target, source)])
 
     def cut_one_way(self) -> None:
         """Cut one direction only."""
-        self._cut([self._dice.choice(list(self._world.loop.network.paths))])
+        self._cut([self._dice.choice(list(self._world.paths))])
 
     def isolate(self) -> None:
         """Cut a region off from all others."""
         name = self._dice.choice(self._regions).name
-        self._cut([pair for pair in self._world.loop.network.paths if name in pair])
+        self._cut([pair for pair in self._world.paths if name in pair])
 
     def slow_down(self) -> None:
         """Make a path slow, and its writes arrive in many pieces."""
-        path = self._dice.choice(list(self._world.loop.network.paths.values()))
+        path = self._dice.choice(list(self._world.paths.values()))
         before = (path.delay_ms_mean, path.split_share)
         path.delay_ms_mean, path.split_share = self._dice.uniform(10, 60), 1.0
 
@@ -114,15 +113,15 @@ class Nemesis:
 
     def stall(self) -> None:
         """Let one direction of one connection deliver nothing for a while."""
-        if self._world.loop.network.connections:
-            one = self._dice.choice(self._dice.choice(self._world.loop.network.connections))
+        if self._connections:
+            one = self._dice.choice(self._dice.choice(self._connections))
             one.stall(self._dice.uniform(20, 1_200))
 
     def reset_connection(self) -> None:
         """Break one connection, perhaps inside a frame."""
-        if self._world.loop.network.connections:
-            pair = self._dice.choice(self._world.loop.network.connections)
-            self._world.loop.network.break_connection(pair)
+        if self._connections:
+            pair = self._dice.choice(self._connections)
+            self._world.network.break_connection(pair)
 
     def flap(self) -> None:
         """Break one connection after the other, for a while."""
@@ -131,7 +130,7 @@ class Nemesis:
 
     def half_open(self) -> None:
         """Let a connection, or all data streams of a session, swallow everything in silence."""
-        pairs = self._world.loop.network.connections
+        pairs = self._connections
         if self._is_of_streams and self._dice.random() < 0.5:
             pairs = [*self._data_streams(all_share=1)]
         elif pairs:
@@ -143,7 +142,7 @@ class Nemesis:
     def kill_streams(self) -> None:
         """Break one data stream of a session, or all of them, perhaps inside a frame."""
         for pair in self._data_streams():
-            self._world.loop.network.break_connection(pair)
+            self._world.network.break_connection(pair)
 
     def _data_streams(self, all_share=0.2):
         for sender in self._sender():
@@ -152,7 +151,7 @@ class Nemesis:
                 descriptors = [stream.connection.fileno() for stream in streams]
                 if self._dice.random() < 1 - all_share:
                     descriptors = descriptors[:1]
-                connections = self._world.loop.network.connections
+                connections = self._connections
                 yield from (pair for pair in connections if pair[0].fileno() in descriptors)
 
     def rescale(self) -> None:
@@ -224,8 +223,7 @@ class Nemesis:
         """Let Faust hand records over a second time."""
         nodes = self._nodes()
         if nodes:
-            node = self._dice.choice(nodes)
-            node.rewinds.add(self._dice.choice(list(node.region.committed)))
+            self._dice.choice(nodes).region.group.rebalance()
 
     def lag(self) -> None:
         """Make a node slow at everything."""
@@ -263,12 +261,12 @@ class Nemesis:
         self._dice.choice(self._regions).forget_log()
 
     def _plan(self) -> None:
-        delay_ms = self._dice.expovariate(1 / self._pause_ms)
+        delay_ms = self._order.expovariate(1 / self._pause_ms)
         self._world.after(delay_ms, self._strike)
 
     def _strike(self) -> None:
         if self._is_active:
-            ((name, _),) = self._dice.choices(FAULTS, self._weights)
+            ((name, _),) = self._order.choices(FAULTS, self._weights)
             self.done.append(name)
             getattr(self, name)()
             self._plan()
@@ -276,17 +274,23 @@ class Nemesis:
     def _kill(self, region: Region) -> None:
         if region.node is not None and self._is_active:
             region.kill()
-            self._world.after(self._dice.uniform(5, 400), region.start)
+            self._world.after(self._dice.uniform(5, 400), region.revive)
 
     def _cut(self, pairs: list[tuple[str, str]]) -> None:
         for pair in pairs:
-            self._world.loop.network.cut(*pair)
+            self._world.paths[pair].is_cut = True
 
         def heal() -> None:
             for pair in pairs:
-                self._world.loop.network.heal(*pair)
+                self._world.network.reopen(self._world.paths[pair])
 
         self._world.after(self._dice.uniform(20, 2_500), heal)
+
+    @property
+    def _connections(self):
+        """Those of which an end is open."""
+        pairs = self._world.network.connections
+        return [pair for pair in pairs if any(end.fileno() >= 0 for end in pair)]
 
     def _nodes(self) -> list[Node]:
         return [r.node for r in self._regions if r.node is not None and r.node.is_up]
@@ -294,7 +298,7 @@ class Nemesis:
     def _sender(self) -> list[OutboundSettings]:
         """Return some node's sender to some peer, if any node is up."""
         nodes = self._nodes()
-        return [self._dice.choice([*self._dice.choice(nodes).senders.values()])] if nodes else []
+        return [self._dice.choice(self._dice.choice(nodes).senders)] if nodes else []
 
     def _shipped(self) -> list[ShippedLog]:
         nodes = self._nodes()

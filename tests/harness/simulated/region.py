@@ -1,44 +1,25 @@
-"""A region: its Kafka, which lives on, and its node, which may die and come back.
-
-The node is the product's own: its links and its partition manager. Only Faust is
-stood in for, by `Node._fold_all`.
-"""
+"""The regions of a schedule: real nodes that are slow by dice, and that a checker watches."""
 
 import asyncio
 import contextlib
-from collections.abc import Coroutine
-from dataclasses import dataclass, field
+from dataclasses import dataclass, replace
 from functools import partial
 from random import Random
-from typing import Any, cast
+from unittest.mock import patch
 
 from connectors.memory import MemoryCluster
-from schemas.errors import LogError, LogUnavailableError
-from schemas.registry import Record, decode_event
+from dwcp.node.link_settings import stream_settings
+from schemas.errors import LogError
+from schemas.registry import decode_event
 from streams import topics
-from streams.federation.peers import EVICTED, Peer, Peers
-from streams.links.io.dialler import run_sender
-from streams.links.io.inbound_settings import InboundSettings
-from streams.links.io.listener import LinkListener
-from streams.links.io.outbound_settings import OutboundSettings
-from streams.links.status import SenderStatus
 from streams.move.channel import ImageReceiver, ImageSender
-from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.state.gossip.exchange import Exchange, ExchangeSettings
-from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.sending.sender import StateSender
-from streams.state.repair.digests import Gossip
 from streams.state.snapshots.format import MANIFEST_KEY
-from streams.topics import TopicSettings, topic_specs
-from tests.harness.network import PORT, NetworkLoop
-from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.bulk import BulkLoad
-from tests.harness.simulated.checker import Checker
-from tests.harness.simulated.logs import Action, ShippedLog, SlowLog
+from tests.harness.simulated.logs import ShippedLog, SlowLog
+from tests.harness.simulated.topology import StateNode, StateRegion
 from tests.harness.virtual_time import OWNER, WALL_S
-from transport.aio.stream_pool import StreamSettings
-from transport.amst.limits import SchedulerLimits
-from transport.session.events import Identity, LinkSettings
+from transport.session.events import LinkSettings
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,254 +44,178 @@ class Profile:
     bulk_count: int
 
 
-@dataclass(frozen=True, slots=True)
-class World:
-    """What all actors share."""
+class Node(StateNode):
+    """One life of a region's node.
 
-    loop: NetworkLoop
-    checker: Checker
-    profile: Profile
-    regions: list[str]
-    gone: set[str] = field(default_factory=set)
+    Attributes:
+        slow_factor: Makes everything this node does later.
+        loses_all_commits: In a rebalance; otherwise it loses only the last few.
+        shipped_logs: What its link to each peer reads.
+        bulk: What its links carry in place of images.
+    """
+
+    def __init__(self, region, *arguments):
+        super().__init__(region, *arguments)
+        world, profile = self.world, self.world.profile
+        self.dice = region.dice
+        self.slow_factor = 1.0
+        self.loses_all_commits = False
+        self.log.pause = self._lag
+        self.log.on_appended = self._on_appended
+        self.on_call = self._lose_commits
+        self.shipped_logs = {
+            peer: ShippedLog(region.cluster, profile.batch_bytes_max) for peer in region.peers
+        }
+        for log in self.shipped_logs.values():
+            log.on_skipped = world.checker.allow_refusal
+        deliver = partial(world.judge, world.checker.on_bulk, region.name)
+        self.bulk = BulkLoad(region.name, region.peers, profile.bulk_count, deliver)
+        self._folding = 0
+        self._snapshot_due = asyncio.Event()
+        self.spawn(self._run_beside())
 
     @property
-    def now_ms(self) -> float:
-        """Virtual monotonic time."""
-        return self.loop.time() * 1_000
+    def is_up(self):
+        """Whether it holds all partitions."""
+        return self.product is not None and len(self.manager.active) == self.world.partition_count
 
-    def after(self, delay_ms: float, action: Action) -> None:
-        """Plan an action; whoever planned it checks whether it still makes sense."""
-        self.loop.call_later(delay_ms / 1_000, action)
+    @property
+    def is_idle(self):
+        """Whether it is up and no record is half folded."""
+        return self.is_up and not self._folding
+
+    @property
+    def has_work(self):
+        """Whether bulk data waits, state that came is not durable, or records are unread.
+
+        What an evicted region had sent may still be on its way into a log.
+        """
+        gone = self.world.gone
+        ends = [end for _, end in self.region.cluster.offsets(topics.REPLICA)]
+        owned = self.manager._owned
+        return (
+            any(waiting for peer, waiting in self.bulk.waiting.items() if peer not in gone)
+            or self.exchange.transfers.to_json()
+            or any(one.positions[topics.REPLICA] < ends[p] for p, one in owned.items())
+            or any(map(self.module("links")._listener.has_session, gone))
+        )
+
+    def begin_snapshot(self):
+        """Take a snapshot, unless one is being taken."""
+        self._snapshot_due.set()
+
+    async def _run_beside(self):
+        """It begins when the product's node is built, and before that has loaded anything."""
+        world, manager, state = self.world, self.manager, self.module("state")
+        manager.add_transfer_listener(
+            partial(world.judge, world.checker.on_state_taken, self.region)
+        )
+        manager.apply = partial(self._apply_slowly, manager.apply)
+        state.on_moved = partial(self._on_moved, state.on_moved)
+        try:
+            while await self._snapshot_due.wait():
+                with contextlib.suppress(LogError):  # as `take_snapshots`: the next one tries again
+                    await self.snapshot()
+                self._snapshot_due.clear()
+        except Exception as error:  # noqa: BLE001 - the world raises it
+            self.error = error
+
+    async def _lag(self):
+        """Wait as long as this process needs to get to something."""
+        delay_ms = self.dice.expovariate(1 / self.world.profile.lag_ms) * self.slow_factor
+        await asyncio.sleep(delay_ms / 1_000)
+
+    async def _apply_slowly(self, apply, topic, partition, records, fetched_s, gap_from):
+        """Split what Faust delivers, mostly into single records, and check the state after each."""
+        size = self.dice.choice((1, 1, 3))
+        self._folding += 1
+        for start in range(0, len(records), size):
+            portion = records[start : start + size]
+            await self._lag()
+            await apply(topic, partition, portion, fetched_s, gap_from)
+            gap_from = portion[-1].offset + 1
+            self.world.judge(self.world.checker.on_folded, self.region, partition)
+        self._folding -= 1
+
+    async def _lose_commits(self, call):
+        """After each rebalance, Faust hands some records over again."""
+        if call.name == "group.join":
+            offsets = self.region.group.offsets
+            for tp, offset in sorted(offsets.items()):
+                lost_count = offset if self.loses_all_commits else self.dice.randint(0, 10)
+                offsets[tp] = max(0, offset - lost_count)
+
+    def _on_moved(self, tell_links):
+        if self.is_up:
+            self.world.judge(self.world.checker.on_restored, self.region)
+        tell_links()
+
+    def _on_appended(self, topic, partition):
+        if topic == topics.REPLICA:
+            self.world.judge(self.world.checker.on_replica_appended, self.region, partition)
 
 
-class Region:
-    """A region's Kafka, and its node while one runs.
+class Region(StateRegion):
+    """It has at most one node.
 
     Attributes:
         skew_ms: How far the broker's clock is ahead.
-        committed: Next offset that the consumer group would read, by topic and partition.
-        node: None while it is down.
     """
 
-    def __init__(self, world: World, name: str, dice: Random) -> None:
-        self.world = world
-        self.name = name
-        self.dice = dice
-        self.skew_ms = dice.randint(-300, 300)
-        self.cluster = MemoryCluster(self.wall_ms)
-        settings = TopicSettings(partition_count=world.profile.partition_count)
-        for spec in topic_specs(settings):
-            self.cluster.create(spec)
-        self.committed = {
-            (topic, p): 0 for topic in topics.APPLIED for p in range(world.profile.partition_count)
-        }
-        self.node: Node | None = None
+    node_class = Node
 
-    def wall_ms(self) -> int:
+    def __init__(self, world, name, node_count, _cluster):
+        super().__init__(world, name, node_count, MemoryCluster(self.wall_ms))
+        self.dice = Random(f"{world.seed} region {name}")
+        self.skew_ms = self.dice.randint(-300, 300)
+        self.make_log = lambda cluster: SlowLog(cluster, self.dice, None)
+
+    @property
+    def node(self):
+        """None while it is down."""
+        return next(iter(self.nodes), None)
+
+    def wall_ms(self):
         """Return what the broker's clock shows."""
         return WALL_S * 1_000 + int(self.world.now_ms) + self.skew_ms
 
-    def start(self) -> None:
+    def revive(self):
         """Start the node, unless it runs."""
         if self.node is None and self.name not in self.world.gone:
-            self.node = Node(self)
+            self.launch(link={"data_streams_min": self.dice.randint(1, 4)})
 
-    def kill(self) -> None:
-        """Let the node lose all it has in memory, at once."""
-        if self.node is not None:
-            self.node.die()
-            self.node = None
-
-    def forget_log(self) -> None:
+    def forget_log(self):
         """Drop what the region's own snapshots cover of its log."""
         for partition, (start, end) in enumerate(self.cluster.offsets(topics.SNAPSHOTS)):
             records = self.cluster.read(topics.SNAPSHOTS, partition, start, end).records
             manifests = [r.value for r in records if r.key == MANIFEST_KEY and r.value]
             if manifests:
                 covered = decode_event(manifests[-1])[1]["state_offset"]
-                read = self.committed[topics.STATE, partition]
-                self.cluster.truncate(topics.STATE, partition, min(covered, read))
+                self.cluster.truncate(topics.STATE, partition, covered)
 
 
-class Node:
-    """One life of a region's node.
+@contextlib.contextmanager
+def strained_links(profile):
+    """Give links lower limits than a file can, and the `shipped_logs` and `bulk` of their node."""
 
-    Attributes:
-        slow_factor: Makes everything this node does later.
-        rewinds: Topics of which Faust hands records over again.
-    """
+    def impatient_streams(link):
+        settings = stream_settings(link)
+        return replace(settings, limits=replace(settings.limits, overdue_ms=150))
 
-    def __init__(self, region: Region) -> None:
-        self.region = region
-        self.world = world = region.world
-        self.dice = region.dice
-        self.slow_factor = 1.0
-        self.rewinds: set[tuple[str, int]] = set()
-        self._is_dead = False
-        self._folding = 0
-        self._snapshot_due = asyncio.Event()
-        self.log = SlowLog(region.cluster, region.dice, self.pause)
-        self.log.on_appended = self._on_appended
-        count, fail = world.profile.partition_count, world.checker.on_crash
-        self.manager = DrivenManager(region.name, count, self.log, self._on_moved, fail)
-        self.gossip = Gossip(self.manager.view.store)
-        self.manager.add_transfer_listener(partial(world.checker.on_state_taken, region))
-        self._moves = RebalanceSignal()
-        peers = [peer for peer in world.regions if peer not in world.gone | {region.name}]
-        deliver = partial(world.checker.on_bulk, region.name)
-        load = BulkLoad(region.name, peers, world.profile.bulk_count, deliver)
-        self.bulk = cast("Any", load)  # it has the methods of a `Mover` that links call
-        known = Peers(region.name, dict.fromkeys(peers, ()))
-        known.known.update(dict.fromkeys(world.gone, Peer(state=EVICTED)))
-        self.exchange = Exchange(
-            ExchangeSettings(world.profile.flush_ms),
-            known,
-            self.manager,
-            self.log,
-            self.gossip.digest,
-            self._hear,
-        )
-        channels = [partial(StateReceiver, self.exchange), partial(ImageReceiver, self.bulk)]
-        self.listener = LinkListener(
-            InboundSettings(self._identity, world.profile.settings, channels)
-        )
-        self.exchange.reconnect = self.listener.end_all
-        self.shipped_logs: dict[str, ShippedLog] = {}
-        self.senders = {peer: self._sender(peer) for peer in peers}
-        owner = OWNER.set(self)  # of all tasks that come of these
-        self._begin(self._run())
-        self._sending = {peer: self._begin(run_sender(s)) for peer, s in self.senders.items()}
-        OWNER.reset(owner)
+    def state_sender(exchange, _log, port):
+        return StateSender(exchange, OWNER.get().shipped_logs[port.peer], port)
 
-    async def pause(self) -> None:
-        """Wait as long as this process needs to get to something."""
-        if self._is_dead:
-            raise LogUnavailableError("the node is dead")
-        delay_ms = self.dice.expovariate(1 / self.world.profile.lag_ms) * self.slow_factor
-        await asyncio.sleep(delay_ms / 1_000)
-
-    def evict(self, name: str) -> None:
-        """Reach a region no more, and wait for nothing from it."""
-        del self.senders[name], self.shipped_logs[name]
-        del self.bulk.waiting[name]
-        self.exchange.peers.known[name] = Peer(state=EVICTED)
-        self._sending.pop(name).cancel()
-        self.listener.end_all("regions joined or left")
-
-    def die(self) -> None:
-        """End without a word; the kernel resets what was open."""
-        self._is_dead = True
-        self.world.loop.network.kill(self.region.name)
-        self.world.loop.cancel_all_of(self)
-
-    @property
-    def is_up(self) -> bool:
-        """Whether it holds all partitions."""
-        return len(self.manager.active) == self.world.profile.partition_count
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether it is up and no record is half folded."""
-        return self.is_up and not self._folding
-
-    @property
-    def has_unread(self) -> bool:
-        """Whether something stands in the replica topic that is not folded yet."""
-        ends = [end for _, end in self.region.cluster.offsets(topics.REPLICA)]
-        owned = self.manager._owned
-        return any(one.positions[topics.REPLICA] < ends[p] for p, one in owned.items())
-
-    def begin_snapshot(self) -> None:
-        """Take a snapshot, unless one is being taken."""
-        self._snapshot_due.set()
-
-    def _identity(self) -> Identity:
-        return Identity(
-            "simulation",
-            self.region.name,
-            f"{self.region.name}-1",
-            "hash",
-            self.world.profile.partition_count,
-            partitions=tuple(sorted(self.manager.announced)),
-            left=frozenset(self.world.gone),
-            log_id=self.manager.log_id,
-        )
-
-    def _sender(self, peer: str) -> OutboundSettings:
-        world, name = self.world, self.region.name
-        log = self.shipped_logs[peer] = ShippedLog(
-            self.region.cluster, world.profile.batch_bytes_max
-        )
-        log.on_skipped = world.checker.allow_refusal
-        return OutboundSettings(
-            self._identity,
-            world.profile.settings,
-            [partial(StateSender, self.exchange, log), partial(ImageSender, self.bulk)],
-            SenderStatus(peer, f"{name}>{peer}:{PORT}"),
-            streams=StreamSettings(
-                self.dice.randint(1, 4),
-                connect_ms=800,
-                drain_ms=300,
-                limits=SchedulerLimits(overdue_ms=150, stall_ms=1_500),
-            ),
-            moves=self._moves,
-        )
-
-    def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Begin something that ends with the node only."""
-        task = self.world.loop.create_task(work)
-        task.add_done_callback(self._on_end)
-        return task
-
-    def _on_end(self, task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self.world.checker.on_crash(error)
-
-    async def _run(self) -> None:
-        """Do what `RegionNode` and Faust do."""
-        await self.listener.start(f"{self.region.name}:{PORT}")
-        partitions = range(self.world.profile.partition_count)
-        self.manager.assign(partitions)
-        async with asyncio.TaskGroup() as tasks:
-            for partition in partitions:
-                for topic in topics.APPLIED:
-                    tasks.create_task(self._fold_all(topic, partition))
-            while True:
-                await self._snapshot_due.wait()
-                with contextlib.suppress(LogError):  # as `take_snapshots`: the next one tries again
-                    await self.manager.snapshot_all()
-                self._snapshot_due.clear()
-
-    async def _fold_all(self, topic: str, partition: int) -> None:
-        """Hand over a partition's records in order, and again from the last commit when told so."""
-        place = (topic, partition)
-        while True:
-            self.rewinds.discard(place)
-            tail = self.log.tail(topic, {partition: self.region.committed[place]})
-            async with contextlib.aclosing(tail):
-                async for ((_, _, _, records),) in tail:
-                    for record in records:
-                        self._folding += 1
-                        await self.pause()
-                        await self.manager.apply(topic, partition, [record])
-                        self._folding -= 1
-                        if self.dice.random() < 0.2:
-                            self.region.committed[place] = record.offset + 1
-                        self.world.checker.on_folded(self.region, partition)
-                        if place in self.rewinds:
-                            break
-                    if place in self.rewinds:
-                        break
-
-    def _on_moved(self) -> None:
-        if self.is_up:
-            self.world.checker.on_restored(self.region)
-        self._moves.happened()
-        self.listener.end_all("partitions moved")
-
-    def _hear(self, peer: str, digest: Record) -> None:
-        self.world.checker.on_gossip(self.region.name, self.gossip.hear(peer, digest))
-
-    def _on_appended(self, topic: str, partition: int) -> None:
-        if topic == topics.REPLICA:
-            self.world.checker.on_replica_appended(self.region, partition)
+    with (
+        patch.multiple(
+            "dwcp.node.modules.links",
+            session_settings=lambda *_: profile.settings,
+            stream_settings=impatient_streams,
+        ),
+        patch.multiple(
+            "dwcp.node.links",
+            StateSender=state_sender,
+            ImageSender=lambda _, port: ImageSender(OWNER.get().bulk, port),
+            ImageReceiver=lambda _, port: ImageReceiver(OWNER.get().bulk, port),
+        ),
+    ):
+        yield

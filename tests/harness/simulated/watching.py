@@ -1,13 +1,11 @@
 """The product's own loops under watch: what its links do and log is told to a checker."""
 
 import contextlib
-import logging
 from collections import deque
-from collections.abc import Callable, Iterator, MutableMapping
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final
 from unittest.mock import patch
-
-import structlog
 
 from schemas.errors import PeerRefusedError, ProtocolError, UnknownSessionError
 from streams.state.gossip.receiving.replica_writer import ReplicaWriter
@@ -37,20 +35,15 @@ class LinkChecker:
     def __init__(self) -> None:
         self.on_unit: Callable[[deque[Unit]], None] = leave_alone
 
-    def on_crash(self, error: BaseException) -> None:
-        """Nothing fails but in ways that are foreseen."""
-        raise Violation("nothing crashes", repr(error)) from error
-
-    def on_log(self, _: Any, __: str, event: MutableMapping[str, Any]) -> Any:
-        """Links may fail, but nobody breaks the protocol."""
-        if "exc_info" in event:
-            self.on_crash(event["exc_info"])
+    def on_log(self, event: Mapping[str, Any]) -> None:
+        """Links may fail, but nobody breaks the protocol; equal vectors have equal fingerprints."""
+        if event["event"] == "state.contradiction":
+            raise Violation("digests agree", event)
         if event["event"] in {"link.down", "connection.ended"}:
             reason = event.get("reason") or event["error"].partition(":")[0]
             is_evicted = event["error"].startswith("region_left")  # its hello was under way
             if reason in BREACHES and not is_evicted:
                 raise Violation("nobody breaks the protocol", event)
-        raise structlog.DropEvent
 
     def on_taken(self, scheduler: SendScheduler, piece: Piece | None, stream: int, _: int) -> None:
         """What the peer has reported is never sent again, and no two streams race by mistake."""
@@ -106,15 +99,9 @@ def leave_alone(_: deque[Unit]) -> None:
 
 
 @contextlib.contextmanager
-def watched(checker: LinkChecker) -> Iterator[None]:
-    """Tell a checker of all links."""
-    logs = structlog.get_config()
+def watched(checker: LinkChecker, judge: Callable[..., None]) -> Iterator[None]:
+    """Tell a checker of all links; `judge` runs each check."""
     with contextlib.ExitStack() as stack:
-        stack.callback(structlog.configure, **logs)
-        structlog.configure(
-            processors=[checker.on_log],
-            wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING),
-        )
         for owner, name, tell in (
             (SendScheduler, "take", checker.on_taken),
             (SendScheduler, "may_close", checker.on_may_close),
@@ -124,7 +111,8 @@ def watched(checker: LinkChecker) -> Iterator[None]:
             (InboundSession, "acknowledge", checker.on_answer),
             (InboundSession, "welcome", checker.on_answer),
         ):
-            stack.enter_context(patch.object(owner, name, _told(getattr(owner, name), tell)))
+            told = _told(getattr(owner, name), partial(judge, tell))
+            stack.enter_context(patch.object(owner, name, told))
         yield
 
 
