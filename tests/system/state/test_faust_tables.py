@@ -108,13 +108,18 @@ async def test_the_event_at_which_an_agent_raises_is_not_committed(kafka):
     app = kafka.app()
     table = app.entity_table("rows", partitions=PARTITION_COUNT, value_type=None)
 
+    def has_committed_an_event():
+        """Offset 0 may be committed before the first event arrives."""
+        commits = kafka.stock.committed(kafka.group, kafka.source)
+        return 0 in commits and commits[0].offset > 0
+
     @app.agent(app.topic(kafka.source))
     async def follow(stream):
         try:
             async for number in stream:
                 table[str(number)] = 1 / number
         finally:  # a clean-up that outlasts the next commit
-            await until(lambda: kafka.stock.committed(kafka.group, kafka.source), 20, "a commit")
+            await until(has_committed_an_event, 20, "a commit")
             await app.commit(None)
 
     assert "division by zero" in await crash_of(app)
