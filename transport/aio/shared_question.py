@@ -13,19 +13,31 @@ class SharedQuestion(Generic[_T]):
 
     So no answer is older than its call. A question ends when its last caller has given up, because
     one that is stuck would hold up all later ones.
+
+    Args:
+        gather: Awaited before each question, so that more callers share it.
+        age_s: Callers also share a question that was asked less than this long before their call.
     """
 
-    def __init__(self, ask: Callable[[], Awaitable[_T]]) -> None:
+    def __init__(
+        self,
+        ask: Callable[[], Awaitable[_T]],
+        *,
+        gather: Callable[[], Awaitable[None]] | None = None,
+        age_s: float = 0.0,
+    ) -> None:
         self._ask = ask
+        self._gather = gather
+        self._age_s = age_s
+        self._last: asyncio.Task[_T] | None = None
+        self._asked_s = 0.0
         self._turn = asyncio.Lock()
         self._next: asyncio.Task[_T] | None = None
         self._caller_counts: Counter[asyncio.Task[_T]] = Counter()
 
     async def __call__(self) -> _T:
         """Return the answer, or raise what asking has raised."""
-        if self._next is None or self._next.cancelling():
-            self._next = asyncio.create_task(self._ask_in_turn())
-        question = self._next
+        question = self._question()
         self._caller_counts[question] += 1
         try:
             return await asyncio.shield(question)
@@ -35,7 +47,20 @@ class SharedQuestion(Generic[_T]):
                 del self._caller_counts[question]
                 question.cancel()
 
+    def _question(self) -> asyncio.Task[_T]:
+        last = self._last
+        if last and not last.cancelling() and last.get_loop().time() < self._asked_s + self._age_s:
+            return last
+        if self._next is None or self._next.cancelling() or self._next.done():
+            self._next = asyncio.create_task(self._ask_in_turn())
+        return self._next
+
     async def _ask_in_turn(self) -> _T:
         async with self._turn:
+            if self._gather is not None:
+                await self._gather()
+            if self._age_s:
+                self._last = self._next
+                self._asked_s = asyncio.get_running_loop().time()
             self._next = None
             return await self._ask()

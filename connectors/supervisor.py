@@ -1,0 +1,114 @@
+"""The supervisor of a node's background tasks.
+
+A task is vital: an error that leaves it ends the node, because its state may be unsound. Work that
+can safely begin again runs under `connectors.retries`, which tells the supervisor while it fails.
+
+Tasks find their supervisor in their context, so several nodes can share a process. Outside a node
+there is none, and failures are only logged.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextvars import ContextVar
+from typing import Final, NamedTuple
+
+from schemas.errors import NodeError
+
+Fail = Callable[[BaseException], None]
+Work = Callable[[], Awaitable[object]]
+
+SUPERVISOR: Final = ContextVar["Supervisor | None"]("supervisor", default=None)
+_MODULE: Final = ContextVar("module", default="kafka")
+
+
+class Failure(NamedTuple):
+    """Why a task does not work now, and the module in whose health that shows."""
+
+    module: str
+    cause: str
+
+
+class Supervisor:
+    """Runs the tasks of one node, and knows which of them fail.
+
+    Args:
+        fail: Ends the node.
+        screen: Sees each error before it is retried, and may end the process.
+    """
+
+    def __init__(self, fail: Fail, screen: Fail = lambda _: None) -> None:
+        self.fail = fail
+        self._screen = screen
+        self._failures: dict[object, Failure] = {}
+
+    @property
+    def failures(self) -> list[Failure]:
+        """The distinct current failures, oldest first."""
+        return list(dict.fromkeys(self._failures.values()))
+
+    def note_failure(self, task: object, error: BaseException, cause: str) -> None:
+        """Show a task in the health of the caller's module, until `forget`."""
+        self._screen(error)
+        self._failures[task] = Failure(_MODULE.get(), cause)
+
+    def forget(self, task: object) -> None:
+        """Stop showing a task, because it works again or has ended."""
+        self._failures.pop(task, None)
+
+    @contextlib.contextmanager
+    def supervising(self) -> Iterator[None]:
+        """Hear of the failures in this block, and in all tasks that descend from it."""
+        token = SUPERVISOR.set(self)
+        try:
+            yield
+        finally:
+            SUPERVISOR.reset(token)
+
+    def task(self, work: Work) -> Callable[[], Awaitable[None]]:
+        """Make `work` a vital task of the caller's module, whoever starts it later."""
+        module = _MODULE.get()
+
+        async def run() -> None:
+            SUPERVISOR.set(self)
+            _MODULE.set(module)
+            with vital(self.fail):
+                await work()
+
+        return run
+
+    @contextlib.asynccontextmanager
+    async def running(self, jobs: Iterable[Work]) -> AsyncIterator[None]:
+        """Run vital tasks during the block."""
+        tasks = [asyncio.ensure_future(self.task(job)()) for job in jobs]
+        try:
+            yield
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+
+
+@contextlib.contextmanager
+def in_module(name: str) -> Iterator[None]:
+    """Count this block, and the tasks that it starts, towards a module's health."""
+    token = _MODULE.set(name)
+    try:
+        yield
+    finally:
+        _MODULE.reset(token)
+
+
+@contextlib.contextmanager
+def vital(fail: Fail) -> Iterator[None]:
+    """End the node if the block fails. Faust and asyncio would only log the error."""
+    try:
+        yield
+    except asyncio.CancelledError:
+        task = asyncio.current_task()
+        if task is not None and not task.cancelling():
+            fail(NodeError("a vital task ended, because something that it awaited was cancelled"))
+        raise
+    except Exception as error:
+        fail(error)
+        raise
