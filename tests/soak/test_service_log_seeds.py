@@ -9,28 +9,10 @@ from tests.harness.simulated.service_logs.schedule import run_schedule
 SEEDS = range(200)
 MUTANTS = (
     Mutant(
-        "a takeover prefers its own copy to a longer one",
-        "streams.service_logs.membership:Survey.best",
-        "c.has_content_of(best)",
-        "c.lineage == best.lineage",
-    ),
-    Mutant(
-        "a takeover needs no force without a target",
-        "streams.service_logs.membership:Survey.check_lossless",
-        "self.unreachable.keys() &",
-        "set() &",
-    ),
-    Mutant(
         "a region stores no later epoch of another",
         "streams.service_logs.io.settings:LogSettings.merge",
         "told.epoch > known.epoch",
         "told.epoch > known.epoch and (not known.epoch or sender == self._region)",
-    ),
-    Mutant(
-        "a target confirms entries that it lacks",
-        "streams.service_logs.progress:Progress.covers",
-        "goal.epoch in (0, self.epoch)",
-        "self.last_index + 1 == goal.last_index or goal.epoch in (0, self.epoch)",
     ),
     Mutant(
         "a trim deletes entries above the snapshot",
@@ -55,12 +37,6 @@ MUTANTS = (
         "streams.service_logs.history:History.remnant",
         "self.epoch < successor.epoch",
         "False",
-    ),
-    Mutant(
-        "two takeovers merge silently",
-        "streams.service_logs.epochs:Lineage.conflicts_with",
-        "earlier >= self.epoch",
-        "earlier.number >= self.epoch.number",
     ),
 )
 

@@ -11,6 +11,7 @@ import pytest
 from tests.harness.mutants.planting import Mutant
 
 _TESTS: Final = Path(__file__).parents[2]
+_TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
 
 
 class GuardReport(NamedTuple):
@@ -46,6 +47,32 @@ class GuardTest:
 
 
 GUARDS: Final = {
+    Mutant(
+        "a takeover prefers its own copy to a longer one",
+        "streams.service_logs.membership:Survey.best",
+        "c.has_content_of(best)",
+        "c.lineage == best.lineage",
+    ): GuardTest(_TAKEOVERS, "test_entries_that_one_region_confirmed_spread_without_their_origin"),
+    Mutant(
+        "a takeover needs no force without a target",
+        "streams.service_logs.membership:Survey.check_lossless",
+        "self.unreachable.keys() &",
+        "set() &",
+    ): GuardTest(_TAKEOVERS, "test_entries_that_one_region_confirmed_spread_without_their_origin"),
+    Mutant(
+        "a target confirms entries that it lacks",
+        "streams.service_logs.progress:Progress.covers",
+        "goal.epoch in (0, self.epoch)",
+        "self.last_index + 1 == goal.last_index or goal.epoch in (0, self.epoch)",
+    ): GuardTest(
+        "unit/test_log_progress.py", "test_a_target_that_lacks_one_entry_does_not_confirm_it"
+    ),
+    Mutant(
+        "two takeovers merge silently",
+        "streams.service_logs.epochs:Lineage.conflicts_with",
+        "earlier >= self.epoch",
+        "earlier.number >= self.epoch.number",
+    ): GuardTest(_TAKEOVERS, "test_two_takeovers_in_a_cut_show_until_one_is_forced"),
     Mutant(
         "a takeover checks only once that it loses nothing",
         "streams.service_logs.io.takeover:Takeover._carry_out",
