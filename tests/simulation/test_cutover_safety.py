@@ -6,6 +6,7 @@ import pytest
 
 from schemas.errors import LogUnavailableError, NodeError
 from streams.mirror.cutover.journal import AbortedError, Journal
+from streams.mirror.cutover.plan import Step
 from streams.mirror.groups.homes import Home
 from tests.harness.acls import APPLICATIONS, acls, enforce, stored
 from tests.harness.simulated.mirror_clusters import SOURCE
@@ -221,3 +222,31 @@ async def test_a_step_that_another_node_stores_after_an_abort_does_not_undo_it(l
 
     linked.east.groups_with_members.clear()
     assert (await cut_over(linked))["ok"]
+
+
+async def test_an_abort_that_was_only_announced_lets_no_other_overtake_a_promotion(linked):
+    linked.east.groups_with_members.add("billing")
+    await cut_over(linked, 3)
+    journal = linked.target.journal
+    record = journal.cutovers("east")["t"]
+    await journal.save_cutover(record.model_copy(update={"step": Step.PROMOTE}))
+    await journal.announce_abort(record)  # by a node that then dies
+
+    with pytest.raises(NodeError, match="its promotion may be in flight"):
+        await abort(linked)
+    await journal.save_cutover(record.model_copy(update={"step": Step.GRANT}))
+    assert journal.cutovers("east")["t"].step is Step.GRANT
+
+
+async def test_an_abort_that_is_withdrawn_leaves_another_in_force(linked):
+    linked.east.groups_with_members.add("billing")
+    await cut_over(linked, 3)
+    journal = linked.target.journal
+    record = journal.cutovers("east")["t"]
+    await journal.announce_abort(record)
+    await journal.withdraw_abort(await journal.announce_abort(record))
+
+    with pytest.raises(AbortedError):
+        await journal.save_cutover(record.model_copy(update={"step": Step.PROMOTE}))
+    await abort(linked)
+    assert journal.cutovers("east")["t"].step is Step.ABORTED

@@ -135,12 +135,13 @@ class Coordinator:
         reverse, so at least one of them sees the other.
         """
         journal = self._node.journal
-        latest = await journal.announce_abort(record)
+        announcement = await journal.announce_abort(record)
+        latest = journal.cutovers(self._source)[record.topic]
         self._promoted = self._promoted_topics(latest)
         try:
             self._check_abort(latest)
         except InvalidChangeError:
-            await journal.withdraw_abort(record)
+            await journal.withdraw_abort(announcement)
             raise
         return await self._load()
 

@@ -2,11 +2,12 @@
 
 import contextlib
 import json
+import secrets
 from collections.abc import Iterator
 from typing import Final, cast
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.cutover.plan import ENDED, UNDOING, Record, Step
+from streams.mirror.cutover.plan import AFTER_PROMOTION, ENDED, UNDOING, Record, Step
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import LastDrill, RecentCutover
 from streams.mirror.model.timing import wall_ms
@@ -17,6 +18,7 @@ from streams.settings_topic import SettingsView
 DRILLS: Final = "mirror-drill/"
 CUTOVERS: Final = "mirror-cutover/"
 ABORTS: Final = "mirror-abort/"  # apart, because another node may store a step just after one
+ANNOUNCEMENTS: Final = "mirror-abort-announced/"  # one for each abort that may still be refused
 RECORD_BYTES_MAX: Final = 500_000
 SHOWN: Final = 5  # problems of a drill, and cutovers that have ended
 ENDED_SHOWN_MS: Final = 86_400_000
@@ -42,6 +44,7 @@ class Journal:
         self._drills = view.table(DRILLS)
         self._cutovers = view.table(CUTOVERS)
         self._aborts = view.table(ABORTS)
+        self._announcements = view.table(ANNOUNCEMENTS)
         self._inspector = inspector
         inspector.queries.handlers["cutover"] = self._answer_cutover
 
@@ -83,21 +86,26 @@ class Journal:
         if len(json.dumps(fields)) > RECORD_BYTES_MAX:
             remedy = "it selects too many topics and groups: cut over in parts"
             raise InvalidChangeError("topic", record.topic, remedy)
-        abort = {ABORTS + key: record.began_ms} if record.step in UNDOING else {}
-        await self._view.save(abort | {CUTOVERS + key: fields})
-        if not abort and self._is_aborted(record.source, record.topic):
+        abort = {ABORTS + key: record.began_ms}
+        if record.step in UNDOING:
+            await self._view.save(abort | {CUTOVERS + key: fields})
+            await self._view.delete(self._announcements_of(record))
+            return
+        await self._view.save({CUTOVERS + key: fields})
+        if record.step not in AFTER_PROMOTION and self._announcements_of(record):
+            await self._view.save(abort)  # this step is not carried out, so the abort is in time
+        if self._is_aborted(record.source, record.topic):
             raise AbortedError(record.topic)
 
-    async def announce_abort(self, record: Record) -> Record:
-        """Make a cutover's next step fail, and return the last step that it has stored."""
-        key = f"{record.source}/{record.topic}"
-        await self._view.save({ABORTS + key: record.began_ms})
-        stored = self._cutovers.get(key)
-        return Record.from_stored(stored) if stored else record
+    async def announce_abort(self, record: Record) -> str:
+        """Make a cutover's next step fail, unless it is promoted; return the announcement's key."""
+        announcement = ANNOUNCEMENTS + secrets.token_hex(8)
+        await self._view.save({announcement: _identity(record)})
+        return announcement
 
-    async def withdraw_abort(self, record: Record) -> None:
+    async def withdraw_abort(self, announcement: str) -> None:
         """Let a cutover go on, because its abort came too late."""
-        await self._view.delete([f"{ABORTS}{record.source}/{record.topic}"])
+        await self._view.delete([announcement])
 
     async def confirm(self, source: str, target: str, topic: str) -> None:
         """Raise AbortedError unless a cutover still runs, as far as its target can be asked."""
@@ -114,6 +122,10 @@ class Journal:
         await self._view.catch_up()
         return {"is_aborted": self._is_aborted(peer, query["topic"])}
 
+    def _announcements_of(self, record: Record) -> list[str]:
+        cutover = _identity(record)
+        return [ANNOUNCEMENTS + key for key, told in self._announcements.items() if told == cutover]
+
     def _is_aborted(self, source: str, topic: str) -> bool:
         record = self.cutovers(source).get(topic)
         return record is not None and record.step in UNDOING
@@ -126,6 +138,10 @@ class Journal:
                 if is_aborted and record.step not in UNDOING:
                     record.step = Step.ABORTING
                 yield record
+
+
+def _identity(record: Record) -> str:
+    return f"{record.source}/{record.topic}/{record.began_ms}"
 
 
 def _aged(record: Json) -> Json:
