@@ -9,7 +9,8 @@ from streams.service_logs.topic_reader import TopicReader
 def test_a_target_that_lacks_one_entry_does_not_confirm_it():
     origin = TopicReader()
     entries = [{"term": 1, "index": index, "data": b"x"} for index in (1, 2, 3)]
-    origin.apply(parse(encode_event("ServiceLogBatch", {"log": "raft", "entries": entries})), 0)
+    batch = {"log": "raft", "leader_term": 1, "entries": entries}
+    origin.apply(parse(encode_event("ServiceLogBatch", batch)), 0)
     history = origin.history
     goal = Progress.of(history, 2)
 
