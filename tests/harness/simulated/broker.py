@@ -153,6 +153,13 @@ class FakeBroker:
         is_open = any(transaction.partitions for transaction in self._transactions.values())
         return not is_open and asyncio.get_running_loop().time() > self._last_arrival_s
 
+    def is_stuck_without_marker(self, name):
+        """Two faults of Kafka have met in one transaction, so no producer can end it."""
+        if (transaction := self._transactions.get(name)) is None:
+            return False
+        dropped = transaction.unnoticed - transaction.partitions
+        return any(self._producers[tp][transaction.producer_id].undecided for tp in dropped)
+
     def restart_coordinator(self):
         """Complete the stuck transactions; their markers are written once more."""
         self.break_count += 1

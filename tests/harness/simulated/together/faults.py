@@ -131,6 +131,7 @@ class Faults(Load):
             if hit.dice.random() < 0.5:
                 self.run.note(f"the transaction coordinator of {hit.region} restarts")
                 broker.restart_coordinator()
+        self.run.follow(self._restart_coordinator_if_told(hit.region, name))
 
     async def link_is_cut_one_way(self, hit):
         names = (hit.region.name, hit.dice.choice(self._others(hit.region)).name)
@@ -162,8 +163,9 @@ class Faults(Load):
 
     async def region_joins(self, _hit):
         north = self.world["north"]
-        async with self._during("peers", "north joins"):
+        async with self._turns["peers"]:
             if north not in self.run.members:
+                self.run.note("north joins")
                 self.run.launch(north, 0)
                 await self._announce(north, north.link_addresses)
                 self.run.members.append(north)
@@ -178,6 +180,17 @@ class Faults(Load):
                 slot, partition = await self.run.next_write(region, dice.choice(_AMBUSHED))
         self.run.faults[fault.__name__.replace("_", " ")] += 1
         await fault(Hit(region, slot % region.node_count, partition, dice))
+
+    async def _restart_coordinator_if_told(self, region, name):
+        """The only fault that needs an operator. A node has to name the remedy."""
+        broker = region.kafka.broker
+        while True:
+            await asyncio.sleep(2)
+            if self.run.is_calm and broker.is_stuck_without_marker(name):
+                statuses = [await node.read("/status") for node in region.nodes if node.app]
+                if "restart its coordinator" in str(statuses):
+                    self.run.note(f"as its status asks, the coordinator of {region} is restarted")
+                    broker.restart_coordinator()
 
     def _others(self, region):
         return [other for other in self.run.members if other is not region]
