@@ -21,7 +21,7 @@ async def answers(port: int, cluster_id: str, timeout_s: float = _ANSWER_TIMEOUT
     from aiokafka.errors import KafkaError  # noqa: PLC0415 - 0.1 s, not at every import of ours
     from aiokafka.protocol.metadata import MetadataRequest  # noqa: PLC0415
 
-    from connectors.kafka.clients import open_connection  # noqa: PLC0415
+    from connectors.kafka.broker_connection import open_connection  # noqa: PLC0415
 
     try:
         async with asyncio.timeout(timeout_s):

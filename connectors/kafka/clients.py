@@ -9,267 +9,127 @@ aiokafka is pinned, and `tests/unit/test_private_names.py` fails when one of its
 
 import asyncio
 import contextlib
-import copy
-import math
-import time
-import weakref
-from collections.abc import Awaitable, Callable
-from functools import cached_property, partial
-from types import FunctionType, SimpleNamespace
+import logging
+from collections import defaultdict
+from functools import partial
+from types import SimpleNamespace
 from typing import Any, Final
 
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, errors
-from aiokafka.client import AIOKafkaClient
+from aiokafka.client import AIOKafkaClient, ConnectionGroup
 from aiokafka.cluster import ClusterMetadata
-from aiokafka.conn import AIOKafkaConnection, AIOKafkaProtocol, CloseReason, create_conn
 from aiokafka.consumer.fetcher import Fetcher
+from aiokafka.consumer.group_coordinator import GroupCoordinator
 from aiokafka.producer.sender import Sender, SendProduceReqHandler
 from aiokafka.protocol.coordination import FindCoordinatorRequest
-from aiokafka.protocol.group import HeartbeatRequest, JoinGroupRequest, SyncGroupRequest
 from aiokafka.protocol.metadata import MetadataRequest
-from aiokafka.protocol.produce import ProduceRequest
-from aiokafka.protocol.transaction import InitProducerIdRequest
 
-from connectors.kafka.auth.credentials import RotatingContext, RotatingPassword
-from connectors.kafka.auth.kerberos import KerberosExchange, KerberosLogin
-from connectors.kafka.auth.tokens import OAuthExchange, Tokens
-from connectors.kafka.protocol.capabilities import Capabilities, Versions, lack_text
-from connectors.kafka.protocol.error_codes import error_class
-from connectors.kafka.protocol.frames import FrameReceiver
-from connectors.kafka.protocol.requests import Produce
-from connectors.kafka.protocol.versioned import VersionedRequest
-from connectors.kafka.transfers import (
-    Inflow,
-    Transfer,
-    drop_unsent,
-    out_of_order_packets,
-    tcp_round_trip_s,
-)
+from connectors.kafka.broker_connection import Connection
+from connectors.kafka.cluster import Cluster
+from connectors.kafka.connections import CLOSE_S, FAILURES, shared_task
+from connectors.kafka.overrides import using
+from connectors.kafka.protocol.error_codes import error_class, explain
+from connectors.retries import backoff_s
 
 FETCH_WAIT_MS: Final = 1_000
 TAKE_S: Final = 0.3  # to take what came; then the other partitions go on without it
-SESSION_SHARE: Final = 0.85  # of a SASL session's lifetime; then its connection is replaced
-# What aiokafka's producers and group members cannot do without.
-_REQUIRED: Final = (
-    MetadataRequest,
-    ProduceRequest,
-    InitProducerIdRequest,
-    FindCoordinatorRequest,
-    JoinGroupRequest,
-    SyncGroupRequest,
-    HeartbeatRequest,
-)
+PAUSE_MAX_S: Final = 0.5  # a member must find its coordinator well within a session
 
-
-def unsupported(kind: Any, versions: Versions) -> errors.UnsupportedVersionError:
-    """Return the error for a broker that has no version of one of aiokafka's requests."""
-    return errors.UnsupportedVersionError(lack_text(kind.API_KEY, versions, _versions_of(kind)))
-
-
-def require_versions(versions: Versions) -> None:
-    """Raise if aiokafka's clients cannot work with a broker; they would crash or hang later."""
-    for kind in _REQUIRED:
-        oldest, newest = versions.get(kind.API_KEY, (0, -1))
-        if not any(oldest <= version <= newest for version in _versions_of(kind)):
-            raise unsupported(kind, versions)
-
-
-def _versions_of(kind: Any) -> list[int]:
-    return [struct.API_VERSION for struct in kind._CLASSES]
-
-
-def using(function: Any, **replacements: Any) -> Any:
-    """Return a copy of a library's function that sees other values for some of its global names."""
-    code = function.__code__
-    assert replacements.keys() <= {*code.co_names}, f"{code.co_qualname} has changed"
-    names = function.__globals__ | replacements
-    copied = FunctionType(code, names, None, function.__defaults__, function.__closure__)
-    copied.__kwdefaults__ = function.__kwdefaults__
-    return copied
-
-
-class _CountingProtocol(AIOKafkaProtocol):  # type: ignore[misc] # aiokafka is untyped
-    @cached_property
-    def inflow(self) -> Inflow:
-        return Inflow()
-
-    def data_received(self, data: bytes) -> None:
-        self.inflow.note(len(data))
-        super().data_received(data)
-
-
-class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untyped
-    """Logs in with current credentials, closes before its session ends, and creates no topic.
-
-    A request times out only when nothing moves; see `transfers`.
-    """
-
-    _sasl_plain_password: str | None
-    _ssl_context: Any
-    _replace_at_s = math.inf
-    _connect_counting = using(AIOKafkaConnection.connect, AIOKafkaProtocol=_CountingProtocol)
-    _send_untimed = using(AIOKafkaConnection.send, wait_for=lambda response, _: response)
-
-    @property
-    def inflow(self) -> Inflow:
-        """What it has received."""
-        return self._protocol.inflow  # type: ignore[no-any-return]
-
-    @property
-    def tcp_round_trip_s(self) -> float:
-        """To the broker, or to a proxy before it; 0 if unknown."""
-        return 0.0 if self._writer is None else tcp_round_trip_s(self._writer.transport)
-
-    @property
-    def out_of_order_packets(self) -> int:
-        """How many have arrived behind a gap, as after a loss; 0 if unknown."""
-        return 0 if self._writer is None else out_of_order_packets(self._writer.transport)
-
-    @property
-    def is_idle(self) -> bool:
-        """Whether nobody waits for a response."""
-        return all(response.done() for *_, response in self._requests)
-
-    @property
-    def versions(self) -> Versions:
-        """What the broker has announced."""
-        return self._versions  # type: ignore[no-any-return]
-
-    @cached_property
-    def capabilities(self) -> Capabilities:
-        """Read it once the connection is open."""
-        return Capabilities.of(self.versions)
-
-    async def connect(self) -> Any:
-        """Connect and log in."""
-        if isinstance(self._sasl_plain_password, RotatingPassword):
-            self._sasl_plain_password = self._sasl_plain_password.current()
-        if isinstance(self._ssl_context, RotatingContext):
-            self._ssl_context = self._ssl_context.current()
-        return await self._connect_counting()
-
-    def close(self, reason: CloseReason | None = None, exc: Exception | None = None) -> Any:
-        """Close, and send no more of the requests that thereby fail."""
-        if self._writer is not None and self._requests:
-            drop_unsent(self._writer.transport)
-        return super().close(reason, exc)
-
-    def authenticator_oauth(self) -> Any:
-        """Return our exchange for our tokens; a service may have given a provider of its own."""
-        tokens = self._sasl_oauth_token_provider
-        if isinstance(tokens, Tokens):
-            return OAuthExchange(tokens)
-        return super().authenticator_oauth()
-
-    def authenticator_gssapi(self) -> Any:
-        """Return our exchange for our login, and aiokafka's for a plain service name."""
-        if isinstance(login := self._sasl_kerberos_service_name, KerberosLogin):
-            return KerberosExchange(login, self.host)
-        return super().authenticator_gssapi()
-
-    async def _do_sasl_handshake(self) -> None:
-        """A broker drops a request that comes after the session's end, which it tells (KIP-368)."""
-
-        async def send(request: Any) -> Any:
-            response = await Connection.send(self, request)
-            if lifetime_ms := getattr(response, "session_lifetime_ms", 0):
-                self._replace_at_s = time.monotonic() + SESSION_SHARE * lifetime_ms / 1_000
-            return response
-
-        self.send = send  # type: ignore[assignment,method-assign] # until the login ends
-        try:
-            await super()._do_sasl_handshake()
-        finally:
-            del self.send
-
-    def connected(self) -> bool:
-        """Clients ask this before each request, and open another connection if it is false."""
-        is_due = time.monotonic() >= self._replace_at_s
-        if is_due and not self._requests and not self._loop.is_closed():
-            self.close(reason=CloseReason.IDLE_DROP)
-        return bool(super().connected())
-
-    def receive_in_place(self) -> None:
-        """Copy no response from now on; call it after the login, before the first request."""
-        connection, reader = weakref.ref(self), self._reader  # a dropped one must still close
-
-        def on_frame(frame: bytes) -> None:
-            try:
-                if (self_ := connection()) is not None and self_._reader is not None:
-                    self_._handle_frame(frame)
-            except Exception as error:  # noqa: BLE001 - aiokafka's reading task reports it
-                reader.set_exception(error)
-
-        if reader is not None:  # else the broker has closed it already
-            receiver = FrameReceiver(self._protocol, on_frame, self.inflow.note)
-            self._writer.transport.set_protocol(receiver)
-
-    def send(self, request: Any, expect_response: bool = True) -> Any:  # noqa: FBT001, FBT002 - aiokafka's signature
-        """Send a request, and return what awaits its response."""
-        if isinstance(request, MetadataRequest):
-            # Kafka's default is to create a topic that is asked about: one that an operator has
-            # deleted would come back, and ours would be there with one partition.
-            request._allow_auto_topic_creation = False  # aiokafka has no setting
-        try:
-            if isinstance(request, VersionedRequest) and self._writer is not None:
-                return self._send_own(request)
-            response = self._send_untimed(request, expect_response=expect_response)
-            return self._transfer().wait(response) if expect_response else response
-        except (NotImplementedError, errors.KafkaError):  # both are a `RuntimeError`, too
-            raise
-        except RuntimeError as error:
-            # uvloop's answer to a write on a transport that has just been closed. aiokafka expects
-            # an OSError, and its fetcher or sender would end.
-            self.close(reason=CloseReason.CONNECTION_BROKEN)
-            raise errors.KafkaConnectionError(
-                f"Connection at {self.host}:{self.port} broken: {error}"
-            ) from error
-
-    def _send_own(self, request: VersionedRequest) -> Awaitable[Any]:
-        """As aiokafka's `send`, which would copy the records three times."""
-        prepared = request.prepare(self._versions)
-        correlation_id = self._next_correlation_id()
-        parts = [prepared.head(correlation_id, self._client_id), *prepared.parts]
-        if isinstance(request, Produce):
-            self._writer.writelines(parts)
-        else:
-            self._writer.write(b"".join(parts))
-        response = self._loop.create_future()
-        self._requests.append((correlation_id, prepared, response))
-        transfer = self._transfer()
-        if isinstance(request, Produce):
-            transfer.allow_for(sum(map(len, parts)), request.arrival_s)
-        return transfer.wait(response)
-
-    def _transfer(self) -> Transfer:
-        return Transfer(self._writer.transport, self.inflow, self._request_timeout)
-
-
-open_connection: Callable[..., Awaitable[Connection]] = using(
-    create_conn, AIOKafkaConnection=Connection
-)
+log = logging.getLogger("aiokafka")  # where aiokafka's client reports the same failures
 
 
 class _Client(AIOKafkaClient):  # type: ignore[misc] # aiokafka is untyped
-    bootstrap = using(AIOKafkaClient.bootstrap, create_conn=open_connection)
-    _get_conn = using(AIOKafkaClient._get_conn, create_conn=open_connection)
+    """Asks a `Cluster` what any broker can answer, and lets it watch all connections.
 
-    async def _metadata_update(self, metadata: Any, topics: Any) -> bool:
-        """Go back to the bootstrap servers if all known brokers have moved (KIP-899)."""
-        if await super()._metadata_update(metadata, topics):
-            return True
-        # A copy looks for the brokers: bootstrapping would make this client forget its topics.
-        scout = copy.copy(self)
-        scout.cluster, scout._conns = ClusterMetadata(), {}
-        scout._sync_task = asyncio.current_task()  # so that it starts none
-        with contextlib.suppress(errors.KafkaError):
-            await scout.bootstrap()
-        for connection in scout._conns.values():
-            connection.close()
-        if not scout.cluster.brokers() - self.cluster.brokers():
+    aiokafka asks one broker at a time, and opens one connection at a time, so a silent broker
+    would hold up everything. It also never returns to the bootstrap servers (KIP-899).
+    """
+
+    _sync_task: asyncio.Task[None] | None
+
+    def __init__(self, **settings: Any) -> None:
+        super().__init__(**settings)
+        self._routes = Cluster(settings)
+        self._failure_count = 0  # of metadata updates in a row
+        self._connecting = defaultdict[tuple[int, int], asyncio.Lock](asyncio.Lock)
+
+    async def bootstrap(self) -> None:
+        try:
+            await self._load(self.cluster, MetadataRequest([]))
+        except FAILURES as error:
+            await self._routes.close()
+            text = f"Unable to bootstrap from {self.hosts}: {explain(error)}"
+            raise errors.KafkaConnectionError(text) from error
+        if self._sync_task is None:
+            self._sync_task = asyncio.create_task(self._md_synchronizer())
+
+    async def close(self) -> None:
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(CLOSE_S):
+                    await super().close()
+        finally:
+            await self._routes.close()
+
+    def get_random_node(self) -> Any:
+        """Prefer the broker that has answered last."""
+        for broker in self.cluster.brokers():
+            if (broker.host, broker.port) == self._routes.preferred:
+                return broker.nodeId
+        return super().get_random_node()
+
+    async def coordinator_lookup(self, coordinator_type: int, coordinator_key: str) -> int:
+        request = FindCoordinatorRequest(coordinator_key, coordinator_type)
+        try:
+            response = await self._routes.ask_any(request)
+        except FAILURES as error:  # callers retry after this error, and end after most others
+            raise errors.NodeNotReadyError(explain(error)) from error
+        if response.error_code:
+            raise errors.for_code(response.error_code)
+        return int(response.coordinator_id)
+
+    async def _metadata_update(self, metadata: ClusterMetadata, topics: Any) -> bool:
+        try:
+            return await self._load(metadata, MetadataRequest([*topics] if topics else None))
+        except FAILURES as error:
+            log.warning("Unable to update metadata: %s", explain(error))
+            self._failure_count += 1
+            # aiokafka's retries wait for this update, and have no backoff of their own.
+            await asyncio.sleep(backoff_s(self._failure_count, PAUSE_MAX_S))
             return False
-        self.cluster._brokers = scout.cluster._brokers
-        return bool(await super()._metadata_update(metadata, topics))
+
+    async def _load(self, metadata: ClusterMetadata, request: MetadataRequest) -> bool:
+        """Return False if the broker is still starting."""
+        response = await self._routes.ask_any(request)
+        self._failure_count = 0
+        self._routes.note_brokers(response)
+        if response.brokers:
+            metadata.update_metadata(response)
+        return bool(response.brokers)
+
+    async def _get_conn(self, node_id: int, *, group: int = ConnectionGroup.DEFAULT) -> Any:
+        key = (node_id, group)
+        async with self._connecting[key]:
+            if key not in self._conns or not self._conns[key].connected():
+                try:
+                    self._conns[key] = await self._connect(node_id)
+                except FAILURES as error:
+                    log.warning("Unable to connect to broker %s: %s", node_id, explain(error))
+                    self.force_metadata_update()
+                    return None
+            return self._conns[key]
+
+    async def _connect(self, node_id: int) -> Connection:
+        if (broker := self.cluster.broker_metadata(node_id)) is None:
+            raise errors.StaleMetadata("the metadata does not list it")
+        address = (broker.host, broker.port)
+        return await self._routes.connections.open(address, self._on_connection_closed)
+
+
+class _GroupCoordinator(GroupCoordinator):  # type: ignore[misc] # aiokafka is untyped
+    def _do_commit_offsets(self, assignment: Any, offsets: Any) -> asyncio.Future[None]:
+        """A commit goes on when its caller gives up; asyncio would log its error as unseen."""
+        return shared_task(super()._do_commit_offsets(assignment, offsets))
 
 
 class _ProduceHandler(SendProduceReqHandler):  # type: ignore[misc] # aiokafka is untyped
@@ -299,4 +159,8 @@ class Consumer(AIOKafkaConsumer):  # type: ignore[misc] # aiokafka is untyped
     """
 
     __init__ = using(AIOKafkaConsumer.__init__, AIOKafkaClient=_Client)
-    start = using(AIOKafkaConsumer.start, Fetcher=partial(Fetcher, prefetch_backoff=TAKE_S))
+    start = using(
+        AIOKafkaConsumer.start,
+        Fetcher=partial(Fetcher, prefetch_backoff=TAKE_S),
+        GroupCoordinator=_GroupCoordinator,
+    )

@@ -17,6 +17,7 @@ from connectors.kafka.protocol.capabilities import Capabilities, Versions
 from connectors.kafka.protocol.error_codes import broker_error, raise_for
 from connectors.kafka.protocol.group_requests import FindCoordinator
 from connectors.kafka.protocol.topic_ids import TopicQuestion
+from connectors.kafka.replacements import Replacements
 from connectors.log import TopicPartition
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, NoLeaderError, UnknownPartitionError
@@ -79,6 +80,7 @@ class Cluster:
     Attributes:
         topics: The last metadata of the topics that were asked for.
         old_format_topics: Those that stored message format v0 or v1 when they were last inspected.
+        preferred: The broker that has last answered a question to any.
         refresh: Asks for the brokers and some topics, and returns the topics' metadata.
     """
 
@@ -90,9 +92,10 @@ class Cluster:
         self.refresh = Coalescer(self._load_metadata)
         self._fresh: set[str] = set()  # topics refreshed since a connection last failed
         self._without_ids: set[str] = set()
-        self.connections = Connections(settings, self._fresh.clear)
+        self._replacements = Replacements(self._ask_others, self.note_brokers)
+        self.connections = Connections(settings, self._fresh.clear, self._replacements.report)
         self._bootstrap_servers = settings.get("bootstrap_servers", "localhost")
-        self._preferred: Address | None = None
+        self.preferred: Address | None = None
         self._preferred_until_s = 0.0
 
     async def capabilities(self) -> Capabilities:
@@ -104,8 +107,8 @@ class Cluster:
     async def versions(self) -> Versions:
         """Return what a broker announces that answers."""
         await self.refresh([])
-        assert self._preferred is not None, "a broker has answered"
-        return (await self.connections.connect(self._preferred, Lane.QUICK)).versions
+        assert self.preferred is not None, "a broker has answered"
+        return (await self.connections.connect(self.preferred, Lane.QUICK)).versions
 
     def limits(self, *, is_target: bool) -> list[str]:
         """See `Capabilities.limits`; by what is known so far."""
@@ -162,37 +165,31 @@ class Cluster:
                 by_broker.setdefault(leader.address, {})[tp] = leader
         return by_broker, leaderless
 
-    async def ask(self, address: Address, request: Any) -> Any:
+    async def ask(self, address: Address, request: Any, lane: Lane = Lane.QUICK) -> Any:
         """Send a request that changes nothing; twice if the broker had closed the connection."""
-        await self.connections.connect(address, Lane.QUICK)
-        with contextlib.suppress(errors.KafkaConnectionError):
-            return await self.connections.send(address, request, Lane.QUICK)
-        return await self.connections.send(address, request, Lane.QUICK)
+        await self.connections.connect(address, lane)
+        try:
+            return await self.connections.send(address, request, lane)
+        except errors.KafkaConnectionError:
+            if self._replacements.is_dropped(address):
+                raise
+        return await self.connections.send(address, request, lane)
 
     async def ask_any(self, request: Any) -> Any:
         """Return the first answer of a known broker or, if all have moved, a bootstrap server."""
-        candidates = self._candidates()
-        asking: dict[asyncio.Future[Any], Address] = {}
-        failures: list[BaseException] = []
-        try:
-            while candidates or asking:
-                if candidates:
-                    address = candidates.pop(0)
-                    asking[shared_task(self.ask(address, request))] = address
-                timeout_s = NEXT_BROKER_S if candidates else None
-                done, _ = await asyncio.wait(
-                    asking, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED
-                )
-                for task in done:
-                    address = asking.pop(task)
-                    if (failure := task.exception()) is None:
-                        self._preferred = address
-                        return task.result()
-                    failures.append(failure)
-        finally:
-            for task in asking:
-                task.cancel()
-        raise min(failures, key=is_transient)  # a refused login says more than a closed port
+        return await self._ask_first(self._candidates(), request, Lane.QUICK)
+
+    def note_brokers(self, metadata: Any) -> None:
+        """Take the brokers of a metadata response; one that is still starting lists none."""
+        if not metadata.brokers:
+            self._preferred_until_s = 0.0
+            return
+        before = self.brokers
+        self.brokers = {node_id: (host, port) for node_id, host, port, *_ in metadata.brokers}
+        if before.items() - self.brokers.items():
+            self._fresh.clear()
+        self._replacements.note_listed(self.brokers.values())
+        self.connections.forget_all_but(self.brokers.values())
 
     async def administer(self, request: Any) -> Any:
         """Send a change once, to a broker that answers; KRaft brokers pass it to the controller."""
@@ -200,9 +197,9 @@ class Cluster:
         with contextlib.suppress(KeyError, *FAILURES):  # with ZooKeeper, only this one accepts it
             async with asyncio.timeout(self.timeout_s / 4):
                 await self.ask(self.brokers[controller_id], TopicQuestion([]))
-            self._preferred = self.brokers[controller_id]
-        assert self._preferred is not None, "a broker has answered"
-        return await self.connections.send(self._preferred, request, Lane.ADMIN)
+            self.preferred = self.brokers[controller_id]
+        assert self.preferred is not None, "a broker has answered"
+        return await self.connections.send(self.preferred, request, Lane.ADMIN)
 
     async def coordinator(self, kind: int, key: str) -> Address:
         """Find the coordinator of a group or a transactional id."""
@@ -213,13 +210,50 @@ class Cluster:
     async def close(self) -> None:
         """Release all connections."""
         self.refresh.cancel()
+        self._replacements.cancel()
         await self.connections.close()
+
+    async def _ask_others(self, silent: Collection[Address], request: Any) -> Any:
+        """Several silent brokers are asked last: all but one may be waiting for a dead follower."""
+        listed = [address for address in self._candidates() if address in self.brokers.values()]
+        candidates = [address for address in listed if address not in silent]
+        if len(silent) > 1 or not candidates:
+            candidates += (address for address in listed if address in silent)
+        return await self._ask_first(candidates, request, Lane.REPLACEMENTS)
+
+    async def _ask_first(self, candidates: Sequence[Address], request: Any, lane: Lane) -> Any:
+        """Ask more and more brokers, until one has answered or each has failed."""
+        unasked = [*candidates]
+        asking: dict[asyncio.Future[Any], Address] = {}
+        failures: dict[Address, BaseException] = {}
+        try:
+            while len(failures) < len(candidates):
+                if unasked:
+                    address = unasked.pop(0)
+                    asking[shared_task(self.ask(address, request, lane))] = address
+                done, _ = await asyncio.wait(
+                    asking, timeout=NEXT_BROKER_S, return_when=asyncio.FIRST_COMPLETED
+                )
+                for task in done:
+                    address = asking.pop(task)
+                    if (failure := task.exception()) is None:
+                        self.preferred = address
+                        return task.result()
+                    failures[address] = failure
+                if not done and not unasked:  # one may come back while another stays silent
+                    idle = (address for address in failures if address not in asking.values())
+                    unasked = [address for address in idle if is_transient(failures[address])]
+        finally:
+            for task in asking:
+                task.cancel()
+        # A refused login says more than a closed port.
+        raise min(failures.values(), key=is_transient)
 
     def _candidates(self) -> list[Address]:
         addresses = random.sample([*self.brokers.values()], len(self.brokers))
         now_s = asyncio.get_running_loop().time()
-        if self._preferred and now_s < self._preferred_until_s:
-            addresses.insert(0, self._preferred)  # so that answers do not go back in time
+        if self.preferred and now_s < self._preferred_until_s:
+            addresses.insert(0, self.preferred)  # so that answers do not go back in time
         else:
             self._preferred_until_s = now_s + SAME_BROKER_S
         addresses += ((host, port) for host, port, _ in collect_hosts(self._bootstrap_servers))
@@ -227,11 +261,9 @@ class Cluster:
 
     async def _ask_metadata(self, topics: Collection[str]) -> Any:
         response = await self.ask_any(TopicQuestion([*topics]))
+        self.note_brokers(response)
         if not response.brokers:
-            self._preferred_until_s = 0.0
             raise errors.KafkaConnectionError("the broker is still starting")
-        self.brokers = {node_id: (host, port) for node_id, host, port, *_ in response.brokers}
-        self.connections.forget_all_but(self.brokers.values())
         return response
 
     async def _load_metadata(self, topics: Collection[str]) -> dict[str, TopicMetadata]:

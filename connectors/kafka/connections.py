@@ -16,14 +16,16 @@ import aiokafka
 from aiokafka import errors
 from aiokafka.conn import CloseReason
 
-from connectors.kafka.clients import Connection, open_connection, unsupported
+from connectors.kafka.broker_connection import Address as Address  # noqa: PLC0414 - most users need no more
+from connectors.kafka.broker_connection import Connection, Silence, open_connection, unsupported
 from connectors.kafka.protocol.capabilities import Capabilities
+from connectors.kafka.transfers import LOOK_S, OVERDUE_S
 
 IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
+CLOSE_S: Final = 1.0  # a silent broker never confirms
 FAILURES: Final = (errors.KafkaError, OSError)  # all that sending raises
 _SETTINGS: Final = ("client_id", "request_timeout_ms", "security_protocol", "ssl_", "sasl_")
 
-Address = tuple[str, int]
 _T = TypeVar("_T")
 
 
@@ -35,6 +37,7 @@ class Lane(enum.Enum):
     CHECKPOINTS = enum.auto()
     ADMIN = enum.auto()
     ENDS = enum.auto()
+    REPLACEMENTS = enum.auto()
 
 
 AnyLane = Lane | int
@@ -67,6 +70,7 @@ class Connections:
     Args:
         settings: aiokafka's connection settings.
         on_broken: Called when a connection fails: leaders may be changing.
+        on_silence: Hears of overdue requests and connection attempts.
 
     Attributes:
         least_response_s: The shortest time that a request has taken: about a round trip.
@@ -76,7 +80,12 @@ class Connections:
             the first connection, those of current Kafka.
     """
 
-    def __init__(self, settings: Mapping[str, Any], on_broken: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        settings: Mapping[str, Any],
+        on_broken: Callable[[], None],
+        on_silence: Callable[[Silence], None],
+    ) -> None:
         self._settings = {
             "client_id": f"aiokafka-{aiokafka.__version__}",  # aiokafka's, which quotas may name
             "sasl_mechanism": "PLAIN",
@@ -89,6 +98,7 @@ class Connections:
         self.capabilities = Capabilities()
         self._announced: dict[Address, Capabilities] = {}
         self._on_broken = on_broken
+        self._on_silence = on_silence
         self._open: dict[tuple[Address, AnyLane], Connection] = {}
         self._opening: dict[tuple[Address, AnyLane], asyncio.Future[Connection]] = {}
         self._throttled_until_s: dict[tuple[Address, AnyLane], float] = {}
@@ -120,6 +130,29 @@ class Connections:
             return self._open[key]
         self.replace(address, lane)
         return await asyncio.shield(self._opening[key])
+
+    async def open(self, address: Address, on_close: Callable[..., None]) -> Connection:
+        """Return a new connection that reports silence, and that the caller has to close."""
+        loop = asyncio.get_running_loop()
+        began_s = loop.time()
+
+        def give_up() -> None:
+            if not timer.cancelled() and not timeout.expired():
+                timeout.reschedule(loop.time())
+
+        def report() -> None:
+            nonlocal timer
+            timer = loop.call_later(LOOK_S, report)
+            self._on_silence(Silence(address, None, loop.time() - began_s, give_up))
+
+        async with asyncio.timeout(None) as timeout:
+            timer = loop.call_later(OVERDUE_S, report)
+            try:
+                connection = await open_connection(*address, on_close=on_close, **self._settings)
+            finally:
+                timer.cancel()
+        connection.on_silence = self._on_silence
+        return connection
 
     def out_of_order_packets(self, address: Address, lane: AnyLane) -> int:
         """Return the count of the present connection; a new one starts at 0."""
@@ -183,7 +216,7 @@ class Connections:
             if not connection._loop.is_closed()  # noqa: SLF001
         ]
         if opening or closing:
-            await asyncio.wait([*opening, *closing], timeout=1)  # a silent broker never confirms
+            await asyncio.wait([*opening, *closing], timeout=CLOSE_S)
 
     def abandon(self) -> None:
         """Close the connections of an owner that was dropped without `close`; from any thread."""
@@ -193,7 +226,10 @@ class Connections:
 
     async def _connect(self, address: Address, lane: AnyLane) -> Connection:
         try:
-            connection = await open_connection(*address, on_close=self._on_close, **self._settings)
+            if lane is Lane.REPLACEMENTS:  # its own silence would keep the questions going
+                connection = await open_connection(*address, **self._settings)
+            else:
+                connection = await self.open(address, self._on_close)
         except ssl.SSLError:
             raise
         except OSError as error:

@@ -27,8 +27,8 @@ from faust.types import TP
 from faust.types.tuples import ack_lock
 
 from connectors.kafka import clients
-from connectors.kafka.clients import using
 from connectors.kafka.consumer.progress import Progress
+from connectors.kafka.overrides import using
 
 COMMIT_S: Final = 5.0  # aiokafka retries for as long as a topic is missing
 

@@ -47,7 +47,8 @@ from connectors.kafka.admin.topic_settings import (
     replace_settings,
     topic_error,
 )
-from connectors.kafka.clients import FETCH_WAIT_MS, Producer, require_versions
+from connectors.kafka.broker_connection import require_versions
+from connectors.kafka.clients import FETCH_WAIT_MS, Producer
 from connectors.kafka.cluster import RETRY_S, Cluster, ClusterPool
 from connectors.kafka.consumer import offsets as leaders
 from connectors.kafka.consumer.batch_reader import KafkaBatchReader, ReaderOptions

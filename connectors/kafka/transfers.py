@@ -8,6 +8,7 @@ knows the path's rate is also given the time that the acknowledged bytes need at
 import asyncio
 import contextlib
 import contextvars
+import math
 import socket
 import struct
 import sys
@@ -22,10 +23,14 @@ if sys.platform == "linux":
     import termios
 
 LOOK_S: Final = 0.5  # most responses come sooner, and cost no look at the socket
+OVERDUE_S: Final = 1.0  # of silence; then others are asked whether the broker was replaced
 _HARMLESS_BYTES: Final = 16 << 10
 _MIN_RTT: Final = struct.Struct("=148xi")  # `tcpi_min_rtt`, in µs; -1 before the first
 _OUT_OF_ORDER: Final = struct.Struct("=224xI")  # `tcpi_rcv_ooopack`, since Linux 5.4
 _NO_LINGER: Final = struct.pack("ii", 1, 0)
+
+OverdueListener = Callable[[float, Callable[[], None]], None]
+"""Is told for how many seconds a response is overdue, and how to give up on it."""
 
 
 class Inflow:
@@ -63,6 +68,13 @@ class Transfer:
         self._unsent_bytes: int | None = None
         self._request_bytes, self._arrival_s = 1, 0.0
         self._wake: Callable[[], None] | None = None
+        self._response: asyncio.Future[Any] | None = None
+        self._on_overdue: OverdueListener | None = None
+        self._held_s = math.inf
+
+    def report_overdue(self, listener: OverdueListener, held_s: float) -> None:
+        """Tell `listener` at each look, once nothing has moved for `held_s` and `OVERDUE_S`."""
+        self._on_overdue, self._held_s = listener, held_s
 
     def allow_for(self, size_bytes: int, arrival_s: float) -> None:
         """Give the size of the request, and the time that it may take to reach the broker."""
@@ -71,13 +83,14 @@ class Transfer:
     async def wait(self, response: asyncio.Future[Any]) -> Any:
         """Return the response; raises `TimeoutError` once nothing has moved for the timeout."""
         self._timer = self._loop.call_later(min(LOOK_S, self._timeout_s), self._look, response)
+        self._response = response
         try:
             return await response
         finally:
             self._timer.cancel()
             if self._wake in self._inflow.on_next_bytes:
                 self._inflow.on_next_bytes.remove(self._wake)
-            self._wake = None
+            self._wake = self._response = self._on_overdue = None
 
     def _look(self, response: asyncio.Future[Any]) -> None:
         """A closure that names itself would keep each response until the next collection."""
@@ -85,10 +98,23 @@ class Transfer:
             return
         if (left_s := self._time_left_s()) <= 0:
             response.set_exception(TimeoutError())
-        elif self._unsent_bytes == 0 and self._moved_s == self._began_s:
-            self._rest(response, left_s + 0.001)
+            return
+        overdue_s = self._overdue_s()
+        is_overdue = overdue_s >= OVERDUE_S
+        if is_overdue and self._on_overdue is not None:
+            self._on_overdue(overdue_s, self._give_up)
+        if not is_overdue and self._unsent_bytes == 0 and self._moved_s == self._began_s:
+            self._rest(response, min(left_s, OVERDUE_S - overdue_s) + 0.001)
         else:
             self._timer = self._loop.call_later(min(LOOK_S, left_s + 0.001), self._look, response)
+
+    def _overdue_s(self) -> float:
+        return self._loop.time() - self._moved_s - self._held_s
+
+    def _give_up(self) -> None:
+        has_moved = self._inflow.size_bytes != self._received_bytes or self._overdue_s() < OVERDUE_S
+        if self._response is not None and not self._response.done() and not has_moved:
+            self._response.set_exception(TimeoutError())
 
     def _rest(self, response: asyncio.Future[Any], left_s: float) -> None:
         """A broker holds an idle fetch for seconds. Until it answers, there is nothing to see."""

@@ -7,7 +7,7 @@ from faust.app.base import FlowControlEvent
 from faust.assignor import PartitionAssignor
 from faust.assignor.copartitioned_assignor import CopartitionedAssignor
 
-from connectors.kafka.clients import using
+from connectors.kafka.overrides import using
 
 
 def _assign_existing(cluster_asgn: Mapping[str, Any], num_partitions: int, **options: Any) -> Any:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from connectors.kafka.admin.access import Access, named
 from connectors.kafka.admin.survey import protocol_release, survey_rights
-from connectors.kafka.clients import require_versions
+from connectors.kafka.broker_connection import require_versions
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.errors import mapped
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog

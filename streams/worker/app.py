@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import faust
 
-from connectors.kafka.log import KafkaLog
+from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
 from schemas.errors import DwcpError
 from streams.ownership.assignment import Assignment, Member, Owner
 from streams.ownership.io.assignor import SharingAssignor
@@ -107,9 +107,8 @@ def build_app(settings: AppSettings, member: Callable[[], Member], kafka: KafkaL
         broker_session_timeout=settings.session_timeout_s,
         broker_heartbeat_interval=settings.heartbeat_s,
         broker_rebalance_timeout=settings.rebalance_timeout_s,
-        broker_request_timeout=max(
-            30.0, settings.session_timeout_s, 2 * settings.rebalance_timeout_s
-        ),
+        # SyncGroup may last a session, if the group's leader dies. JoinGroup has its own timeout.
+        broker_request_timeout=max(REQUEST_TIMEOUT_MS / 1_000, 1.5 * settings.session_timeout_s),
         web_bind=settings.web_bind,
         web_host=settings.web_bind,
         web_port=settings.web_port,

@@ -18,8 +18,8 @@ from faust.types import TP
 
 from connectors.batches.record_batch import read_header
 from connectors.kafka import clients, faust_consumer, faust_transport
-from connectors.kafka.clients import using
 from connectors.kafka.log import KafkaLog
+from connectors.kafka.overrides import using
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from schemas.errors import LogUnavailableError
 from streams.worker.batch_delivery import ROUND_S, Delivery, DeliveryReader

@@ -11,7 +11,8 @@ from aiokafka.conn import AIOKafkaConnection
 from aiokafka.protocol.metadata import MetadataRequest
 
 import dwcp.faust
-from connectors.kafka.clients import Connection, Consumer, Producer
+from connectors.kafka.broker_connection import Connection
+from connectors.kafka.clients import Consumer, Producer
 from connectors.kafka.errors import is_refusal, is_too_large
 from connectors.kafka.protocol.error_codes import CORRECTED, explain
 from streams.worker.faust_driver import PromptTransport

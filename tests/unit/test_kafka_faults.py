@@ -7,7 +7,7 @@ import pytest
 from aiokafka import errors
 from aiokafka.protocol.metadata import MetadataRequest
 
-from connectors.kafka.clients import Connection
+from connectors.kafka.broker_connection import Connection
 from connectors.kafka.errors import mapped
 from schemas.errors import LogUnavailableError
 

@@ -13,7 +13,6 @@ import mode
 import pytest
 from aiokafka import AIOKafkaConsumer, AIOKafkaProducer
 from aiokafka.client import AIOKafkaClient
-from aiokafka.cluster import ClusterMetadata
 from aiokafka.conn import AIOKafkaConnection
 from aiokafka.consumer.fetcher import Fetcher, PartitionRecords
 from aiokafka.consumer.group_coordinator import GroupCoordinator
@@ -29,7 +28,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from river.linear_model import LinearRegression
 
-from connectors.kafka.clients import using
+from connectors.kafka.overrides import using
 from tests.harness.repository import PACKAGES, ROOT, name_of, text_of
 
 THEIRS = {
@@ -38,8 +37,7 @@ THEIRS = {
     " _sasl_kerberos_service_name _reader _writer _protocol _handle_frame _versions _client_id"
     " _next_correlation_id _request_timeout close",
     AIOKafkaClient: "bootstrap force_metadata_update _get_conn _metadata_update _conns _sync_task"
-    " _md_update_fut",
-    ClusterMetadata: "_brokers",
+    " _md_update_fut _md_synchronizer _on_connection_closed get_random_node coordinator_lookup",
     MetadataRequest: "_allow_auto_topic_creation _CLASSES",
     AIOKafkaProducer: "_sender _message_accumulator",
     Sender: "_send_produce_req",
@@ -52,7 +50,8 @@ THEIRS = {
     Fetcher: "_prefetch_backoff _get_actions_per_node",
     PartitionRecords: "_contains_abort_marker",
     SubscriptionState: "fetch_context",
-    GroupCoordinator: "_performed_join_prepare _send_req request_rejoin _pending_exception",
+    GroupCoordinator: "_performed_join_prepare _send_req request_rejoin _pending_exception"
+    " _do_commit_offsets",
     driver.AIOKafkaConsumerThread: "_create_consumer _create_worker_consumer"
     " _create_client_consumer _ensure_consumer _fetch_records",
     driver.Consumer: "wait_first resume_flow perform_seek getmany ack _thread _to_message _commit"
@@ -73,8 +72,9 @@ THEIRS = {
 }
 # The files that reach into them, each with its own private names.
 OURS = {
-    "connectors/kafka/clients.py": "_replace_at_s _send_own _versions_of _transfer"
-    " _connect_counting _send_untimed",
+    "connectors/kafka/clients.py": "_routes _connecting _load _connect _failure_count",
+    "connectors/kafka/broker_connection.py": "_replace_at_s _send_own _versions_of _transfer"
+    " _connect_counting _send_untimed _report",
     "connectors/kafka/faust_transport.py": "_is_abort_marker",
     "connectors/kafka/producer/batches.py": "_compressed _replace",
     "connectors/kafka/producer/producers.py": "_give_up _end_waiting",

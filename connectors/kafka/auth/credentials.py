@@ -1,7 +1,7 @@
 """Credentials that may change while a node runs; each new connection asks for the current ones.
 
 aiokafka and Faust take a plain `str` and `SSLContext` and pass them on to every connection, so
-these are subclasses. Only `connectors.kafka.clients.Connection` calls their `current`.
+these are subclasses. Only `broker_connection.Connection` calls their `current`.
 """
 
 import ssl

@@ -14,6 +14,7 @@ from connectors.kafka.consumer.followed import Followed, FollowedPartitions
 from connectors.kafka.consumer.offsets import outdated_leader
 from connectors.kafka.errors import leader_error
 from connectors.log import EpochOffset, TopicPartition
+from connectors.retries import backoff_s
 from schemas.errors import LogError, UnknownPartitionError
 
 RETRY_S: Final = 0.2
@@ -44,6 +45,7 @@ class LeaderFinder:
 
     async def find_leaders(self) -> None:
         """Look up the partitions that have no leader, while the others are fetched."""
+        failure_count = 0
         while True:
             await self._followed.needs_leaders.wait()
             self._followed.needs_leaders.clear()
@@ -52,12 +54,14 @@ class LeaderFinder:
             try:
                 await self._cluster.refresh(topic for topic, _ in lost)
             except FAILURES as error:
+                failure_count += 1
                 for tp, followed in lost.items():
                     self._followed.retry(tp, followed, leader_error(tp, error))
             else:
+                failure_count = 0
                 await self._assign_leaders(lost)
             if is_retry:
-                await asyncio.sleep(RETRY_S)
+                await asyncio.sleep(max(RETRY_S, backoff_s(failure_count)))
 
     async def _assign_leaders(self, lost: Mapping[TopicPartition, Followed]) -> None:
         """Where fetches will not reveal truncation, a leader has to confirm the position first."""

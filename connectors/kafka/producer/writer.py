@@ -7,7 +7,6 @@ Over an `IdempotentProducer` the same steps run without a transaction; see `open
 """
 
 import asyncio
-import contextlib
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
@@ -18,7 +17,7 @@ from aiokafka import errors
 from connectors.batches.batch_queue import BatchQueue
 from connectors.batches.record_batch import ZSTD, read_header
 from connectors.errors import LogDivergedError
-from connectors.kafka.connections import FAILURES, Lane, gather_or_cancel, shared_task
+from connectors.kafka.connections import Lane, gather_or_cancel, shared_task
 from connectors.kafka.consumer.offsets import held_back
 from connectors.kafka.errors import mapped, our_error
 from connectors.kafka.producer.batches import BATCH_BYTES, batch_sizes, build_batches, check_size
@@ -38,6 +37,7 @@ from connectors.log import (
     Written,
     claim_record,
 )
+from connectors.retries import Retries
 from connectors.stalls import PROGRESS, stall_timeout
 from connectors.throughput import RecentRate, Throughput
 from schemas.errors import (
@@ -294,14 +294,17 @@ class KafkaWriter:
 
     async def _watch(self, partitions: Collection[TopicPartition]) -> None:
         cluster, checked = self._producer.cluster, 0
-        while self._failure is None and not self._is_closed:
-            if (break_count := cluster.connections.break_count) != checked:
-                with contextlib.suppress(LogError, *FAILURES):  # until Kafka is back
-                    if await held_back(cluster, partitions):
-                        check = partial(self.transactional.check, partitions)
-                        await self._shielded(self._take_turn(check))
-                    checked = break_count
-            await asyncio.sleep(WATCH_S)
+        # A fence ends the writer, and with it this loop.
+        retried = (LogError, WriterFencedError)
+        with Retries("markers.unchecked", on=retried, writer=self._name) as retries:
+            while self._failure is None and not self._is_closed:
+                if (break_count := cluster.connections.break_count) != checked:
+                    with retries.attempt(), mapped("look for lost transaction markers"):
+                        if await held_back(cluster, partitions):
+                            check = partial(self.transactional.check, partitions)
+                            await self._shielded(self._take_turn(check))
+                        checked = break_count
+                await retries.pause(WATCH_S)
 
     async def _shielded(self, transaction: Awaitable[_T]) -> _T:
         """Let a transaction go on if its caller is cancelled; `close` waits for it."""

@@ -51,6 +51,7 @@ class Produce(VersionedRequest):
         arrival_s: float = 0.0,
     ) -> None:
         self.arrival_s = arrival_s
+        self.partitions = [*batches]
         topics = by_topic({tp: (tp[1], *batch) for tp, batch in batches.items()})
         self.parts: list[bytes | memoryview] = []
         small: list[bytes | memoryview] = [

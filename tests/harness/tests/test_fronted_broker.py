@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from connectors.kafka.clients import Connection
+from connectors.kafka.broker_connection import Connection
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.protocol.fetch import Fetch
 from connectors.log import NewRecord

@@ -6,7 +6,7 @@ import pytest
 
 from connectors.batches.record_batch import read_records
 from connectors.kafka.admin.access import Access
-from connectors.kafka.clients import Connection
+from connectors.kafka.broker_connection import Connection
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.protocol.capabilities import Api
 from connectors.log import EpochOffset
