@@ -11,6 +11,7 @@ from functools import partial
 from types import SimpleNamespace
 from unittest.mock import patch
 
+from aiohttp import web_app
 from faust.transport.producer import Producer
 from faust.types import AppT
 from mode import Service
@@ -68,6 +69,7 @@ def replaced(seed, timers):
         for replacement in (*_kafka(), *_clocks(), *_process(), *_chance(seed), *_slower(timers)):
             stack.enter_context(replacement)
         stack.enter_context(unix_sockets())
+        stack.callback(web_app._cached_build_middleware.cache_clear)  # it would keep the nodes
         stack.callback(random.setstate, random_state)
         random.seed(seed)
         yield
