@@ -7,8 +7,8 @@ from typing import Any
 from aiohttp import web
 
 from connectors.kafka.log import KafkaLog
+from connectors.supervisor import Fail
 from dwcp.config.region import RegionConfig
-from dwcp.node.tasks import Fail
 from streams.federation.peers import Peers
 from streams.ownership.assignment import Member
 from streams.ownership.io.rebalance_signal import RebalanceSignal
@@ -64,10 +64,12 @@ class Module:
     """A part of a node. The node takes each step for all modules before the next step.
 
     Attributes:
+        health_name: The module of health in which its failing tasks show.
         topics: DWCP's own topics that it uses. They exist before `load`.
         has_cheap_status: If not, the console leaves it out of the status that it takes each second.
     """
 
+    health_name = "kafka"
     topics: tuple[str, ...] = ()
     has_cheap_status = True
 
@@ -108,6 +110,9 @@ class Module:
     def troubles(self) -> Json:
         """Return what else `streams.monitoring.health` needs to judge it."""
         return {}
+
+    async def prepare_stop(self) -> None:
+        """Prepare an orderly stop, while all modules still work."""
 
     async def hand_over(self) -> None:
         """Give up assigned work before the node leaves its group; the last module goes first."""

@@ -14,6 +14,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 
 import dwcp
 from connectors.kafka.log import KafkaLog
+from connectors.supervisor import Supervisor, in_module, supervised
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
@@ -27,7 +28,6 @@ from dwcp.node.partition_count import count_in_use
 from dwcp.node.preparation import NODE_TOPICS, make_data_dir, prepare_topics, record_start
 from dwcp.node.settings_probe import SettingsProbe
 from dwcp.node.status import idle_status
-from dwcp.node.tasks import add_task
 from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
 from streams.federation.peers import Peers
@@ -78,6 +78,7 @@ class RegionNode:
         self._node = Node(config, client, self._log, Peers(config.region, addresses), self._fail)
         self._modules = build_modules(self._node)
         self._guard = web_guard(config)
+        self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)
         self._probe = SettingsProbe(self._log)
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -89,18 +90,22 @@ class RegionNode:
         config = self._config
         make_data_dir(config)
         async with contextlib.AsyncExitStack() as stack, guard_tasks():
+            stack.enter_context(self._supervisor.supervising())
             if config.kafka.bootstrap is None:
-                await stack.enter_async_context(own_broker(config, self._fail))
+                await stack.enter_async_context(own_broker(config))
             stack.push_async_callback(self._log.close)
             await self._load_until(stop)
             if stop.is_set():  # joining the group would only interrupt the other nodes
                 return
             for module in self._modules:
-                await module.start(stack)
+                with in_module(module.health_name):
+                    await module.start(stack)
             await stack.enter_async_context(self._app())
             for module in self._modules:
                 stack.push_async_callback(module.hand_over)
             await self._until(stop)
+            for module in self._modules:
+                await module.prepare_stop()
         log.info("stopped", region=config.region)
 
     @property
@@ -118,7 +123,8 @@ class RegionNode:
         }
         for module in self._modules:
             troubles |= module.troubles()
-        return status | {"modules": module_health(status | troubles, modules_on(config))}
+        health = module_health(status | troubles, modules_on(config), self._supervisor.failures)
+        return status | {"modules": health}
 
     async def _keep_partition_count(self) -> None:
         state, count = self._config.state, await count_in_use(self._log)
@@ -207,9 +213,10 @@ class RegionNode:
         add_config_route(server.web, config.model_dump(mode="json"))
         faust_pages.add_routes(server.web, app)
         follow_assignment(app, self._note_namesakes)
-        add_task(app, self._probe.run, self._fail)
+        app.task(supervised(self._probe.run))
         for module in self._modules:
-            module.routes(server)
+            with in_module(module.health_name):
+                module.routes(server)
         for name, is_on in modules_on(config).items():
             if not is_on:
                 add_off_routes(server.web, f"{name}.enabled", *_PATHS.get(name, ()))

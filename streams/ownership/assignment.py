@@ -4,7 +4,7 @@ Every member of the consumer group says who it is and what it holds; the group's
 and tells every member who owns what. So all members of one generation know the same owners.
 
 A partition is dear to move (its state has to be restored elsewhere), so what is held stays where it
-is, as far as no member has to hold two more than another.
+is, as far as no member has to hold two more than another. `moves` decides when it moves.
 
 Mirror work is shared apart from that: each node that runs the mirror gets one `Share`. Nodes of
 release 0.1.0 know no shares, so while one is a member, mirror work follows the state partitions.
@@ -15,6 +15,8 @@ import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Any, Final, NamedTuple
+
+from streams.ownership.moves import Progress, Steps, plan_steps
 
 STATE: Final = "state"
 MIRROR: Final = "mirror"
@@ -47,6 +49,7 @@ class Member(NamedTuple):
         holds: Partitions that it holds.
         capabilities: What it understands; release 0.1.0 announces nothing.
         roles: The work that it takes.
+        progress: Of its planned moves.
     """
 
     node: str
@@ -54,10 +57,14 @@ class Member(NamedTuple):
     holds: frozenset[int]
     capabilities: frozenset[str] = frozenset()
     roles: frozenset[str] = ROLES
+    progress: Progress | None = None
 
     def encode(self) -> bytes:
         """Write it for the group."""
-        return json.dumps(self._asdict(), default=sorted).encode()
+        fields = self._asdict()
+        if (progress := fields.pop("progress")) is not None:
+            fields["progress"] = progress._asdict()
+        return json.dumps(fields, default=sorted).encode()
 
     @classmethod
     def decode(cls, data: bytes, fallback_name: str) -> "Member":
@@ -70,6 +77,7 @@ class Member(NamedTuple):
             frozenset(p for p in holds if isinstance(p, int)) if isinstance(holds, list) else _NONE,
             _names(found.get("capabilities"), frozenset()),
             _names(found.get("roles"), ROLES),
+            Progress.from_json(found.get("progress")),
         )
 
 
@@ -172,9 +180,25 @@ def with_standbys(members: Mapping[str, Member]) -> dict[str, Member]:
 
 def assign_state(members: Mapping[str, Member], partition_count: int) -> dict[str, list[int]]:
     """Return the state partitions of each member, by member id."""
-    holders = {id_: member.holds for id_, member in members.items() if STATE in member.roles}
-    partitions = share(holders, partition_count)
-    return {id_: partitions.get(id_, []) for id_ in members}
+    targets, steps = plan_state(members, partition_count)
+    return {
+        id_: sorted((set(targets.get(id_, ())) - steps[id_].incoming) | steps[id_].outgoing)
+        for id_ in members
+    }
+
+
+def plan_state(
+    members: Mapping[str, Member], partition_count: int
+) -> tuple[dict[str, list[int]], dict[str, Steps]]:
+    """Return the state partitions that members are to have in the end, and their next steps."""
+    holds = {id_: member.holds for id_, member in members.items() if STATE in member.roles}
+    reports = {id_: report for id_ in holds if (report := members[id_].progress) is not None}
+    steps = dict.fromkeys(members, Steps())
+    if len(reports) < len(holds):  # an older node would take no step
+        return share(holds, partition_count), steps
+    staying = {id_: held for id_, held in holds.items() if not reports[id_].is_leaving}
+    targets = share(staying or holds, partition_count)
+    return targets, steps | plan_steps(targets, holds, reports)
 
 
 def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Assignment]:
@@ -215,6 +239,7 @@ def encode_owners(
     members: Mapping[str, Member],
     shares: Mapping[str, Iterable[int]],
     assignment: Assignment | None = None,
+    steps: Steps | None = None,
 ) -> bytes:
     """Write who gets which partitions, and the assignment of the member that will read it."""
     rows = [
@@ -232,6 +257,8 @@ def encode_owners(
         del document["colleagues"], document["confirm"], document["namesakes"]
         if not assignment.unready:
             del document["unready"]
+    if steps is not None and any(steps):
+        document["steps"] = steps._asdict()
     return json.dumps(document, default=sorted).encode()
 
 
@@ -251,6 +278,11 @@ def decode_assignment(data: bytes, state_partitions: Iterable[int]) -> Assignmen
             [Owner(row["node"], row["url"]) for row in document.get("owners", [])]
         ),
     )
+
+
+def decode_steps(data: bytes) -> Steps:
+    """Read a member's steps from what `encode_owners` wrote."""
+    return Steps.from_json(_json_object(data).get("steps"))
 
 
 def _namesakes(members: list[Owner]) -> tuple[Owner, ...]:

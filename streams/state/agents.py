@@ -13,13 +13,17 @@ agent                reads                      does
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import structlog
 
-from schemas.errors import LogError
+from connectors.retries import Retries
+from connectors.supervisor import Fail, supervised
+from schemas.errors import LogError, WriterFencedError
 from streams import topics
+from streams.state.partitions.handover import Handover
 from streams.state.partitions.maintenance import EXPIRY_S, MARK_MS, Maintenance
 from streams.state.partitions.manager import PartitionManager
 from transport.aio.time_slices import in_time_slices
@@ -27,8 +31,6 @@ from transport.aio.time_slices import in_time_slices
 log = structlog.get_logger(__name__)
 
 WATCH_S: Final = 5.0  # between looks whether the logs are what they were
-
-Fail = Callable[[BaseException], None]
 
 
 class SnapshotTimes(NamedTuple):
@@ -41,12 +43,13 @@ class SnapshotTimes(NamedTuple):
 def add_agents(app: Any, manager: PartitionManager, snapshots: SnapshotTimes, fail: Fail) -> None:
     """Add them to a Faust app that is not started; `fail` is told of errors that end the node."""
     manager.view.progress.hurry = app.transport.pace.hurry
-    _follow_group(app, manager, fail)
     _add_appliers(app, manager, fail)
-    _add_timers(app, manager, snapshots, fail)
+    _add_timers(app, manager, snapshots)
 
 
-def _follow_group(app: Any, manager: PartitionManager, fail: Fail) -> None:
+def follow_group(app: Any, manager: PartitionManager, handover: Handover, fail: Fail) -> None:
+    """Tell the partitions of each rebalance of a Faust app that is not started."""
+
     async def on_revoked(_: Any, revoked: Any, **__: Any) -> None:
         manager.expect_gaps({tp.partition for tp in revoked})
 
@@ -56,7 +59,9 @@ def _follow_group(app: Any, manager: PartitionManager, fail: Fail) -> None:
         ]
         with _failing(fail):
             assert by_topic[0] == by_topic[1], f"topics shared out differently: {by_topic}"
-            manager.assign(by_topic[0], app.consumer.confirm_membership)
+            steps = app.transport.assignor.steps
+            confirm = app.consumer.confirm_membership
+            handover.follow(app.consumer_generation_id, by_topic[0], steps, confirm)
 
     app.on_partitions_revoked.connect(on_revoked)
     app.on_partitions_assigned.connect(on_assigned)
@@ -104,39 +109,39 @@ def _failing(fail: Fail) -> Iterator[None]:
         raise
 
 
-@contextlib.contextmanager
-def _retried_later(fail: Fail, event: str, **fields: int) -> Iterator[None]:
-    try:
-        with _failing(fail):
-            yield
-    except LogError as error:
-        log.warning(event, **fields, error=str(error))
-
-
-def _add_timers(app: Any, manager: PartitionManager, snapshots: SnapshotTimes, fail: Fail) -> None:
+def _add_timers(app: Any, manager: PartitionManager, snapshots: SnapshotTimes) -> None:
     maintenance = Maintenance(manager)
+    # A fenced partition is given up, so no later tick uses its writer.
+    retries = partial(Retries, on=(LogError, WriterFencedError))
+    snapshot_retries = retries("snapshot.failed")
+    mark_retries = retries("time.unmarked")
+
+    async def take_snapshot(number: int) -> None:
+        if (partition := manager.to_snapshot.get(number)) is None:
+            return
+        try:
+            await partition.snapshot(snapshots.max_delay_s)
+        except LogError as error:
+            if partition is manager.active.get(number):
+                raise
+            # It is lost, which its own status shows, or has another owner.
+            log.warning("snapshot.failed", partition=number, error=str(error))
 
     async def take_snapshots() -> None:
-        for number, partition in manager.active.items():
-            with _retried_later(fail, "snapshot.failed", partition=number):
-                await partition.snapshot(snapshots.max_delay_s)
+        await snapshot_retries.attempt_each("partition", [*manager.active], take_snapshot)
 
     async def watch_logs() -> None:
-        with _retried_later(fail, "logs.unknown"):
-            await maintenance.watch_logs()
+        await retries("logs.unknown").repeat(maintenance.watch_logs, WATCH_S, waits_first=True)
 
     async def mark_time() -> None:
-        with _retried_later(fail, "time.unmarked"):
+        with mark_retries.attempt():
             maintenance.collect_garbage()
             await maintenance.mark_time()
 
     async def expire() -> None:
-        while True:  # Faust would log each late tick of so quick a timer
-            await asyncio.sleep(EXPIRY_S)
-            with _retried_later(fail, "time.unmarked"):
-                await maintenance.expire()
+        await retries("time.unmarked").repeat(maintenance.expire, EXPIRY_S, waits_first=True)
 
-    app.task(expire)
-    app.timer(interval=MARK_MS / 1_000)(mark_time)
-    app.timer(interval=WATCH_S)(watch_logs)
-    app.timer(interval=snapshots.interval_s)(take_snapshots)
+    app.task(supervised(expire))
+    app.task(supervised(watch_logs))
+    app.timer(interval=MARK_MS / 1_000)(supervised(mark_time))
+    app.timer(interval=snapshots.interval_s)(supervised(take_snapshots))

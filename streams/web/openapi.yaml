@@ -84,12 +84,13 @@ paths:
         - {name: type, in: query, schema: {type: string}}
         - {$ref: "#/components/parameters/where"}
         - {name: from, in: query, description: "`start` for all entities first, `now`, or the position of an earlier line. Needs `state.merged_topic`, and takes no token or bound", schema: {type: string}}
+        - {name: Dwcp-Progress, in: header, description: "Asks for a line about every 2 s. A node that agrees answers with that interval in `Dwcp-Progress-S`", schema: {enum: ["true"]}}
         - {name: Dwcp-Holds, in: header, description: "With `from`: all ids in your table, URL-encoded, as `count=2&id=a&id=b`. Other entities are then not removed", schema: {type: string}}
         - {$ref: "#/components/parameters/token"}
         - {$ref: "#/components/parameters/max_staleness_s"}
         - {$ref: "#/components/parameters/on_stale"}
       responses:
-        "200": {lines: [Watched, WatchProgress, Error], description: "One object per line; empty lines keep the connection alive", headers: {Dwcp-Filtered: {$ref: "#/components/headers/Dwcp-Filtered"}}}
+        "200": {lines: [Watched, WatchProgress, WatchConfirmation, Error], description: "One object per line; empty lines keep the connection alive", headers: {Dwcp-Filtered: {$ref: "#/components/headers/Dwcp-Filtered"}}}
         "400": {json: [Error], description: "`InvalidChange`"}
         "404": {json: [Error], description: "`ModuleOff`: `from` needs `state.merged_topic`"}
         "410": {json: [Error], description: "`PositionExpired`: discard what you hold, and watch from `start`"}
@@ -653,6 +654,10 @@ paths:
       responses:
         "200": {json: [Readiness]}
         "503": {json: [Readiness, Error]}
+  /ownership:
+    get:
+      summary: The group's last generation that this node knows, and its owners; nodes ask each other
+      responses: {"200": {$ref: "#/components/responses/Object"}}
   /links:
     get:
       summary: The last minutes of this node's links, and why they have so many data streams

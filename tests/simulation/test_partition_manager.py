@@ -272,7 +272,7 @@ async def test_a_partition_task_that_ends_by_a_cancellation_of_nobody_fails_the_
     await until(lambda: bool(site.failures), WAIT_S, "the node to be told")
     await site.manager.close()
 
-    assert "partition 1" in str(site.failures[0])
+    assert "was cancelled" in str(site.failures[0])
 
 
 def is_ready(site: AssignedRegion) -> bool:

@@ -1,24 +1,26 @@
 """The module that holds the region's entities."""
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from typing import Final
 
 import structlog
 
 from connectors.producer import ProducerSettings, StateProducer
+from connectors.supervisor import supervised
 from dwcp.node.heap import Heap
 from dwcp.node.merges import load_merges
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.registry_login import registry_of
-from dwcp.node.tasks import add_task
 from streams import topics
 from streams.clear_text.io.monitor import ClearTextMonitor
 from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, NEW_LOGS, STATE, Member, Owner
-from streams.state.agents import SnapshotTimes, add_agents
+from streams.ownership.io.rejoin import request_rejoin
+from streams.state.agents import SnapshotTimes, add_agents, follow_group
 from streams.state.merged.records import encode_value
 from streams.state.merged.topic import MergedTopic
+from streams.state.partitions.handover import Handover
 from streams.state.partitions.manager import PartitionManager, StateSettings
 from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.state.records.schema_ids import SchemaIds
@@ -28,6 +30,7 @@ from streams.web import keys
 from streams.web.console.deadletters import add_dead_letters
 from streams.web.console.entities import add_entities
 from streams.web.state.global_keys import GlobalKeys
+from streams.web.state.ownership import OwnershipCheck
 from streams.web.state.resuming import ResumableWatches
 from streams.web.state.routes import StateRoutes
 from streams.worker.app import follow_assignment
@@ -46,6 +49,7 @@ class StateModule(Module):
         on_moved: Told whenever the partitions that are held have changed.
     """
 
+    health_name = "state"
     topics = (*topics.APPLIED, topics.SNAPSHOTS, topics.DEADLETTER, topics.WANTED, topics.KEYS)
 
     def __init__(self, node: Node) -> None:
@@ -58,6 +62,7 @@ class StateModule(Module):
         settings = StateSettings(config.region, count, merges, self.encryption, ids)
         self.partitions = manager = PartitionManager(settings, node.log, self._on_moved, node.fail)
         self.view = manager.view
+        self._handover = Handover(manager)
         resident = {*config.residency.key_spaces, *config.encryption.withheld}
         self.view.store.set_resident(frozenset(resident))
         self._clear_text = ClearTextMonitor(self.view, config.encryption.key_spaces)
@@ -70,6 +75,7 @@ class StateModule(Module):
         self.on_moved: Callable[[], None] = lambda: None
         self._node = node
         self._owners: Callable[[], Mapping[int, Owner]] = dict
+        self._nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
 
     async def start(self, stack: AsyncExitStack) -> None:
         """See `Module`."""
@@ -99,19 +105,25 @@ class StateModule(Module):
         """See `Module`."""
         node, view, state = self._node, self.view, self._node.config.state
         app, forwarder = server.app, server.forwarder
-        self._owners = server.neighbours.owners
+        ownership = OwnershipCheck(self.partitions, server.neighbours, forwarder)
+        ownership.add_to(server.web)
+        app.task(supervised(ownership.run))
+        self._owners = forwarder.owners
+        self._nodes = server.neighbours.nodes
+        follow_group(app, self.partitions, self._handover, node.fail)
+        app.task(supervised(lambda: self._handover.run(lambda: request_rejoin(app))))
         max_delay_s = max_snapshot_delay_s(state.retention_hours * 3_600)
         snapshots = SnapshotTimes(state.snapshot_interval_s, max_delay_s)
         add_agents(app, self.partitions, snapshots, node.fail)
         follow_assignment(app, self._merged.assign)
         if ids := self._schema_ids:
-            add_task(app, ids.run, node.fail)
-        add_task(app, self.transactions.run, node.fail)
-        add_task(app, self._clear_text.run, node.fail)
-        add_task(app, Heap().run, node.fail)
+            app.task(supervised(ids.run))
+        app.task(supervised(self.transactions.run))
+        app.task(supervised(self._clear_text.run))
+        app.task(supervised(Heap().run))
 
         routes = StateRoutes(self.partitions, self.producer, forwarder, state.indexes)
-        add_task(app, routes.search.run, node.fail)
+        app.task(supervised(routes.search.run))
         if state.merged_topic:
             routes.resumable = ResumableWatches(node.log, view, forwarder, self._merged.to_json)
         routes.add_to(server.web)
@@ -129,7 +141,11 @@ class StateModule(Module):
         if state.merged_topic:
             member = member._replace(capabilities=member.capabilities | {MERGED_TOPIC})
         capabilities = member.capabilities | {MERGE_RULES[state.merge_rules], NEW_LOGS}
-        return member._replace(holds=self.partitions.announced, capabilities=capabilities)
+        return member._replace(
+            holds=self.partitions.claimed,
+            capabilities=capabilities,
+            progress=self._handover.report(),
+        )
 
     @property
     def is_ready(self) -> bool:
@@ -163,6 +179,11 @@ class StateModule(Module):
         """See `Module`."""
         ids = self._schema_ids
         return {"registry_trouble": ids.trouble} if ids else {}
+
+    async def prepare_stop(self) -> None:
+        """Let the other nodes load our partitions while we still serve them."""
+        if len(self._nodes().get(STATE, ())) > 1:
+            await self._handover.leave()
 
     async def hand_over(self) -> None:
         """Write last snapshots, so that a successor has nothing to replay."""

@@ -23,9 +23,12 @@ from streams.ownership.assignment import (
     decode_assignment,
     decode_nodes,
     decode_owners,
+    decode_steps,
     encode_owners,
+    plan_state,
     with_standbys,
 )
+from streams.ownership.moves import Steps
 from streams.topics import REPLICA, STATE
 
 _VERSION: Final = 0
@@ -45,6 +48,7 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         owners: Who owns each partition, as of the group's last generation.
         nodes: The members of that generation, by role.
         assignment: Ours in that generation.
+        steps: Our part in planned moves.
     """
 
     name = "dwcp-sharing"
@@ -55,6 +59,7 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         self.owners: Mapping[int, Owner] = {}
         self.nodes: Mapping[str, Sequence[Owner]] = {}
         self.assignment = Assignment(frozenset())
+        self.steps = Steps()
 
     def metadata(self, topics: Iterable[str]) -> Any:
         """Return what we say when we join."""
@@ -66,11 +71,12 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         known = {one: Member.decode(said.user_data, one) for one, said in members.items()}
         known = with_standbys(known)
         state = assign_state(known, self._partition_count)
+        _, steps = plan_state(known, self._partition_count)
         return {
             id_: ConsumerProtocolMemberAssignment(
                 _VERSION,
                 [(topic, state[id_]) for topic in (STATE, REPLICA)],
-                encode_owners(known, state, assignment),
+                encode_owners(known, state, assignment, steps[id_]),
             )
             for id_, assignment in assign(known, self._partition_count).items()
         }
@@ -79,5 +85,6 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         """Learn who owns what."""
         data = assignment.user_data
         self.owners = decode_owners(data)
+        self.steps = decode_steps(data)
         self.nodes = {role: decode_nodes(data, role) for role in ROLES}
         self.assignment = decode_assignment(data, (tp.partition for tp in assignment.partitions()))

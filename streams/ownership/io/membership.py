@@ -23,7 +23,11 @@ class Membership:
     def note_failure(self, error: Exception) -> None:
         """Note why a writer failed. Only a fence casts doubt on the assignment."""
         if isinstance(error, WriterFencedError):
-            self._fence_count += 1
+            self.doubt()
+
+    def doubt(self) -> None:
+        """Note a failure that may hide a fence, such as a transaction that has timed out."""
+        self._fence_count += 1
 
     async def confirm(self) -> None:
         """Ask the group now, fenced or not; raises LogError unless the assignment is current."""
@@ -42,7 +46,7 @@ class Membership:
                 await self._confirm()
             except LogError as error:
                 raise WriterFencedError(
-                    "this node was fenced, and waits until its consumer group confirms that it is "
-                    f"still a member: {error}"
+                    "this node was fenced or timed out, and waits until its consumer group "
+                    f"confirms that it is still a member: {error}"
                 ) from error
             self._confirmed_count = max(self._confirmed_count, fence_count)

@@ -5,8 +5,11 @@ group's callbacks do not wait for that task. A revocation cancels only the loadi
 does not rely on that, because aiokafka sometimes swallows a cancellation.
 
 A fenced writer means that another node has the partition, and the group mostly says so a moment
-later. If it does not, one of the two nodes is a zombie. So a fenced node recovers the partition
-only after the group has confirmed its membership.
+later. If it does not, one of the two nodes is a zombie. A timeout may hide a fence. So after
+any loss, a node recovers the partition only once the group has confirmed its membership.
+
+Until that recovery ends, plain reads get the lost partition's last state. Nothing else uses it, so
+no decision rests on a write whose outcome is unknown.
 """
 
 import asyncio
@@ -32,10 +35,12 @@ from connectors.encryption import Encryption
 from connectors.errors import UndecidedTransactionError
 from connectors.log import Log, LogRecord
 from connectors.shared_transactions import SharedTransactions
+from connectors.supervisor import in_module, vital
 from schemas.errors import DwcpError, LogError
 from schemas.log_trouble import LogTroubleError
 from streams.ownership.assignment import Confirm
 from streams.ownership.io.membership import Membership
+from streams.ownership.moves import Steps
 from streams.security.kafka_access import group_of
 from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
@@ -44,6 +49,7 @@ from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.preloads import Preloads
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
@@ -51,7 +57,7 @@ from streams.topics import SNAPSHOTS, STATE
 
 log = structlog.get_logger(__name__)
 
-RETRY_S: Final = 2.0  # longer than a zombie needs to hear from the group that it is out
+RETRY_S: Final = 1.0
 TROUBLE_S: Final = 10.0  # between checks whether an operator has decided
 UNDECIDED_S: Final = 1.0  # for the question whether a shared transaction needs an operator
 CLOSE_S: Final = 10.0
@@ -84,6 +90,7 @@ class _Assignment:
     is_settled: bool = False  # its first recovery has succeeded or failed
     was_recovered: bool = False
     is_revoked: bool = False
+    lost: OwnedPartition | None = None  # closed, and read until another has been recovered
     interrupted: asyncio.Event = field(default_factory=asyncio.Event)  # by a loss or the revocation
     _recovery: asyncio.Timeout | None = None
 
@@ -124,6 +131,8 @@ class PartitionManager:
         troubles: Why a partition is not active, by partition.
         log_id: The topic id of our `dwcp.state`; empty until a partition has been recovered.
         recovery_costs: Of each partition's last recovery.
+        generation: Of the group, at the last assignment.
+        steps: Of the planned moves in that generation.
         has_served: It has been ready with some partitions.
     """
 
@@ -135,9 +144,14 @@ class PartitionManager:
         fail: Callable[[BaseException], None],
     ) -> None:
         self._owned: dict[int, OwnedPartition] = {}
-        store = StateStore(settings.region, settings.partition_count, _Readable(self._owned))
+        self._assignments: dict[int, _Assignment] = {}
+        store = StateStore(settings.region, settings.partition_count, _Readable(self._owned, {}))
         keys = settings.encryption
         self.view = StateView(store, log_, settings.merges, keys.open_value if keys else None)
+        self.view.readable = _Readable(self._owned, self._assignments)
+        self.preloads = Preloads(store, log_, fail)
+        self.generation = -1
+        self.steps = Steps()
         letters = DeadLetterWriter(settings.region, log_)
         log_ends = LogEnds(log_, self._owned)
         id_prefix = shared_id_prefix(settings.region)
@@ -153,7 +167,6 @@ class PartitionManager:
         self.has_served = False
         self._on_moved = on_moved
         self._fail = fail
-        self._assignments: dict[int, _Assignment] = {}
         self._tasks: dict[int, asyncio.Task[None]] = {}
         self._delivered: defaultdict[int, Counter[str]] = defaultdict(Counter)
         self._recoveries = asyncio.Semaphore(RECOVERIES_MAX)
@@ -165,9 +178,33 @@ class PartitionManager:
         return frozenset(self._assignments)
 
     @property
+    def claimed(self) -> frozenset[int]:
+        """The partitions that should stay here in a rebalance; any thread may ask."""
+        if self.is_leaving:
+            return frozenset()
+        return frozenset(
+            number
+            for number in self.assigned
+            if number not in self.troubles or number in self.view.readable
+        )
+
+    @property
     def active(self) -> dict[int, OwnedPartition]:
-        """The partitions that are recovered and not lost, in order."""
-        return {n: owned for n, owned in sorted(self._owned.items()) if owned.phase is Phase.ACTIVE}
+        """The partitions that are recovered and not lost, in order; any thread may ask."""
+        return {
+            n: owned
+            for n, owned in sorted(self._owned.copy().items())
+            if owned.phase is Phase.ACTIVE
+        }
+
+    @property
+    def to_snapshot(self) -> dict[int, OwnedPartition]:
+        """The active partitions, except where a new snapshot would waste a successor's load."""
+        return {
+            number: partition
+            for number, partition in self.active.items()
+            if number not in self.steps.outgoing or partition.has_unsaved_merges
+        }
 
     @property
     def pauses(self) -> dict[int, DwcpError]:
@@ -186,6 +223,8 @@ class PartitionManager:
         A later loss does not count, or an outage of Kafka would take all nodes out of service.
         Nor does trouble in a log: no node does better, and the operator has to reach this one.
         """
+        if self.steps.incoming:  # or a rolling restart would go on before they have moved
+            return False
         return self.is_settled and all(
             assignment.was_recovered or self._needs_operator(number)
             for number, assignment in self._assignments.items()
@@ -197,6 +236,10 @@ class PartitionManager:
         if partition is None or partition.phase is not Phase.ACTIVE:
             raise not_active(number)
         return partition
+
+    async def confirm_membership(self) -> None:
+        """See `Confirm`."""
+        await self._membership.confirm()
 
     def cursors(self, origin: str) -> dict[int, int]:
         """Return the next offset wanted of an origin's log, for each active partition."""
@@ -238,6 +281,11 @@ class PartitionManager:
             self._tasks[number] = asyncio.ensure_future(run)
         self._announce_active()  # the others may have waited only for those that are gone
 
+    def give_up(self, numbers: frozenset[int]) -> None:
+        """Revoke partitions that another node has taken over without our noticing."""
+        self._revoke(numbers & self.assigned)
+        self._announce_active()
+
     def expect_gaps(self, numbers: Iterable[int]) -> None:
         """Tell partitions of a rebalance, in which another node may consume some records."""
         for number in self._owned.keys() & numbers:
@@ -248,17 +296,29 @@ class PartitionManager:
         began_s, region = time.monotonic(), self.view.region
         assignment = self._assignments.get(number, _Assignment())
         written = [(SNAPSHOTS, number), (STATE, number)]
+        async with assignment.until_revoked(number):
+            preloaded = await self.preloads.take(number)
         await self._check_shared_transactions(number)
         writer = await self.context.log.open_writer_of(writer_name(region, number), written)
+        try:
+            if preloaded is not None and not await preloaded.catch_up():
+                log.info("preload.outdated", partition=number)
+                preloaded = None
+        except BaseException:
+            await writer.close()
+            raise
         self.context.transactions.take_over(number)
-        partition = OwnedPartition(number, self.context, writer, self._on_lost)
+        partition = OwnedPartition(number, self.context, writer, self._on_lost, preloaded)
         self._owned[number] = partition
         try:
             async with assignment.until_revoked(number):
                 cost = await partition.recover(self._delivered[number])
         except BaseException:
+            self._keep_for_reads(number, assignment)
             await self.release(number)
             raise
+        assignment.lost = None
+        self.view.progress.happened()
         self.log_id = partition.log_id(region)
         self.recovery_costs[number] = cost | {"seconds": round(time.monotonic() - began_s, 3)}
         log.info("restored", partition=number, **self.recovery_costs[number])
@@ -267,6 +327,7 @@ class PartitionManager:
         """Forget a partition and close it."""
         if partition := self._owned.pop(number, None):
             self.context.transactions.release(number)
+            self.view.progress.happened()  # readers that wait for it go to its next owner
             await partition.close()
 
     def report_trouble(self, number: int, error: DwcpError) -> None:
@@ -283,12 +344,13 @@ class PartitionManager:
         self.is_leaving = True
         self._announce(frozenset())
         # Concurrently, because the time to stop is limited.
-        await asyncio.gather(*map(_write_last_snapshot, self.active.values()))
+        await asyncio.gather(*map(write_last_snapshot, self.to_snapshot.values()))
 
     async def close(self) -> None:
         """Revoke all partitions, and wait up to `CLOSE_S` for them to close."""
         self.is_leaving = True
         self._revoke(self.assigned)
+        self.preloads.keep_only(())
         tasks = list(self._tasks.values())
         if tasks:
             await asyncio.wait(tasks, timeout=CLOSE_S)
@@ -312,6 +374,14 @@ class PartitionManager:
     def _needs_operator(self, number: int) -> bool:
         return isinstance(self.troubles.get(number), LogTroubleError | UndecidedTransactionError)
 
+    def _keep_for_reads(self, number: int, assignment: _Assignment) -> None:
+        """Keep a partition that is about to be closed, unless its log may contradict it."""
+        partition = self._owned.get(number)
+        if assignment.is_revoked or self._needs_operator(number):
+            assignment.lost = None
+        elif partition is not None and partition.phase is not Phase.RECOVERING:
+            assignment.lost = partition
+
     def _revoke(self, numbers: frozenset[int]) -> None:
         for number in numbers:
             self.troubles.pop(number, None)  # its next owner reports what remains of it
@@ -322,26 +392,19 @@ class PartitionManager:
         self, number: int, assignment: _Assignment, previous: "asyncio.Task[None] | None"
     ) -> None:
         """Keep a partition active until it is revoked."""
-        try:
+        with in_module("state"), vital(self._fail):
             if previous is not None:  # it was revoked a moment ago, and may still be closing
                 await asyncio.wait({previous})
             while not assignment.is_revoked:
                 assignment.interrupted.clear()
                 await self._own(number, assignment)
+                self._keep_for_reads(number, assignment)
                 await self.release(number)
                 if not assignment.is_revoked:
                     assignment.interrupted.clear()
                 with contextlib.suppress(TimeoutError):
                     delay_s = TROUBLE_S if self._needs_operator(number) else RETRY_S
                     await asyncio.wait_for(assignment.interrupted.wait(), delay_s)
-        except asyncio.CancelledError:
-            task = asyncio.current_task()
-            if task is not None and not task.cancelling():  # a library let it out
-                self._fail(RuntimeError(f"nobody cancelled the task of partition {number}"))
-            raise
-        except Exception as error:
-            self._fail(error)  # else the partition would have no owner, and nobody would know
-            raise
 
     async def _own(self, number: int, assignment: _Assignment) -> None:
         """Recover a partition, and return when that fails or it is lost or revoked."""
@@ -366,7 +429,7 @@ class PartitionManager:
             self._announce(self.announced - {number})
 
     def _on_lost(self, number: int, error: DwcpError) -> None:
-        self._membership.note_failure(error)
+        self._membership.doubt()
         if not self.is_leaving and (assignment := self._assignments.get(number)):
             self.troubles[number] = error
             assignment.interrupted.set()
@@ -382,7 +445,8 @@ class PartitionManager:
             self._on_moved()
 
 
-async def _write_last_snapshot(partition: OwnedPartition) -> None:
+async def write_last_snapshot(partition: OwnedPartition) -> None:
+    """Write a snapshot for a partition's successor, if Kafka allows."""
     try:
         await partition.snapshot()
     except LogError as error:  # the successor replays a little more
@@ -390,18 +454,24 @@ async def _write_last_snapshot(partition: OwnedPartition) -> None:
 
 
 class _Readable(Mapping[int, PartitionState]):
-    """The state of each owned partition that has been recovered."""
+    """The state of each recovered partition, or else of the one that its assignment has lost."""
 
-    def __init__(self, owned: Mapping[int, OwnedPartition]) -> None:
+    def __init__(
+        self, owned: Mapping[int, OwnedPartition], assignments: Mapping[int, _Assignment]
+    ) -> None:
         self._owned = owned
+        self._assignments = assignments
 
     def __getitem__(self, number: int) -> PartitionState:
-        if self._owned[number].phase is Phase.RECOVERING:
+        partition = self._owned.get(number)
+        if partition is None or partition.phase is Phase.RECOVERING:
+            partition = self._assignments[number].lost
+        if partition is None:
             raise KeyError(number)
-        return self._owned[number].state
+        return partition.state
 
     def __iter__(self) -> Iterator[int]:
-        return (n for n, owned in self._owned.items() if owned.phase is not Phase.RECOVERING)
+        return (n for n in dict.fromkeys([*self._owned, *self._assignments]) if n in self)
 
     def __len__(self) -> int:
         return sum(1 for _ in self)

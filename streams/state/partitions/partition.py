@@ -10,11 +10,10 @@ from typing import Final
 
 import structlog
 
-from connectors.log import Append, AtomicWriter, LogRecord, NewRecord, RecordRange
+from connectors.log import Append, AtomicWriter, Log, LogRecord, NewRecord, RecordRange
 from schemas.errors import ConflictError, DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
 from schemas.registry import Record
-from schemas.state_records import MARK
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.merging import merge_bucket
 from streams.state.crdt.partition import PartitionState, bucket_of
@@ -24,10 +23,12 @@ from streams.state.partitions.applier import RecordApplier
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.converter import Converter
 from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.partitions.marker import Marker
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import Reviewed, reviewed_header
 from streams.state.snapshots.applied_records import Observation
 from streams.state.snapshots.format import MergedNote
+from streams.state.snapshots.loading import SnapshotLoad
 from streams.state.snapshots.previews import PreviewKey
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE
@@ -57,10 +58,16 @@ class OwnedPartition:
         context: PartitionContext,
         writer: AtomicWriter,
         on_lost: Callable[[int, DwcpError], None],
+        preloaded: SnapshotLoad | None = None,
     ) -> None:
         store = context.view.store
         self.number = number
-        self.state = state = PartitionState(number, store.partition_count, store.resident)
+        self._preloaded = preloaded
+        self.state = state = (
+            PartitionState(number, store.partition_count, store.resident)
+            if preloaded is None
+            else preloaded.state
+        )
         state.expiry.peers = lambda: context.view.members - {store.region}
         self._context = context
         self._region = store.region
@@ -77,6 +84,7 @@ class OwnedPartition:
         self._applier = RecordApplier(
             context, state, lifecycle, self._snapshots, self._appender, converter, self._amender
         )
+        self._marker = Marker(context.view.staleness.clock(number))
         self._marked_end = 0
         self._catch_ups: set[asyncio.Task[None]] = set()
         self.positions: Mapping[str, int] = self._applier.positions
@@ -209,7 +217,7 @@ class OwnedPartition:
     async def append_fenced(self, records: Sequence[NewRecord]) -> list[int]:
         """Append to our log unless another node has taken over, and return the offsets."""
         self._lifecycle.require_active()
-        with self._lifecycle.writing():
+        with self._lifecycle.writing(), self._marker.writing():
             append = Append(STATE, self.number, records, topic_id=self.log_id(self._region))
             offsets = await self._context.transactions.append(self._writer, append)
         self._amender.note_written(offsets)
@@ -265,14 +273,14 @@ class OwnedPartition:
         """Whether a reader of our log cannot tell yet that some changes have their verdicts."""
         return self._amender.changes_end > self._marked_end
 
-    async def mark(self) -> None:
-        """Append an empty batch that says how far our log is reviewed."""
+    async def mark(self) -> int:
+        """Append an empty batch that says how far our log is reviewed; return its append time."""
         reviewed = self.reviewed
         headers = () if reviewed is None else reviewed_header(reviewed.end)
-        clock = self._context.view.staleness.clock(self.number)
-        await clock.append(NewRecord(None, MARK, headers))
+        marked_ms = await self._marker.append(headers, self.positions[STATE])
         if reviewed is not None:
             self._marked_end = reviewed.end
+        return marked_ms
 
     def expect_gaps(self) -> None:
         """Note a rebalance, in which another node may have consumed some records."""
@@ -407,7 +415,7 @@ class OwnedPartition:
         """Hide what has expired before anyone reads; a snapshot has neither that nor the time."""
         is_amended = any(entity.lifetime for entity in self._amender.amending.overlay.entities())
         if is_amended or self.state.expiry.deadlines.next_ms < math.inf:
-            marked_ms = await self._context.view.staleness.clock(self.number).mark()
+            marked_ms = await self.mark()
             await self._applier.replay(STATE, await self._context.log_ends.now(self.number))
             await self._expire(self.state.heard_ms.get(self._region, marked_ms))
 
@@ -428,8 +436,9 @@ class OwnedPartition:
 
     async def _load_and_replay(self, delivered: Mapping[str, int]) -> dict[str, float]:
         began_s = time.monotonic()
-        with _gc_paused():
-            entity_count, replica_offset = await in_time_slices(self._snapshots.load())
+        snapshot = self._preloaded or await load_snapshot(self.state, self._context.log)
+        entity_count, replica_offset = await self._snapshots.load(snapshot)
+        self._preloaded = None
         self._applier.seek(replica_offset)
         snapshot_s, count, ends = round(time.monotonic() - began_s, 3), 0, {}
         for topic in APPLIED:
@@ -455,6 +464,14 @@ class OwnedPartition:
                 await self._snapshots.note_trouble(error)
         except LogError as failure:  # the next owner finds the trouble again
             log.warning("trouble.unwritten", partition=self.number, error=str(failure))
+
+
+async def load_snapshot(state: PartitionState, log_: Log) -> SnapshotLoad:
+    """Fill an empty state from its snapshot, beside the node's other work."""
+    snapshot = SnapshotLoad(state, log_)
+    with _gc_paused():
+        await in_time_slices(snapshot.load())
+    return snapshot
 
 
 @contextlib.contextmanager

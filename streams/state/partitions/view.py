@@ -1,11 +1,12 @@
 """What readers get of a node's partitions: entities, documents, and news of changes."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any
 
 from connectors.log import Log, LogRecord
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Merges, Opened
+from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.progress import Progress
 from streams.state.partitions.staleness import Staleness
@@ -16,6 +17,7 @@ class StateView:
     """The read side of a node's state.
 
     Attributes:
+        readable: The partitions of `store`, and the last state of those that await a new writer.
         merges: The services' own merge functions.
         opened: Decrypts values; None if this node has no keys.
         regions: The active regions, ours too. A fresh read has to show their writes.
@@ -26,6 +28,7 @@ class StateView:
 
     def __init__(self, store: StateStore, log_: Log, merges: Merges, opened: Opened | None) -> None:
         self.store = store
+        self.readable: Mapping[int, PartitionState] = store.partitions
         self.region = store.region
         self.merges = merges
         self.opened = opened

@@ -46,7 +46,7 @@ class Search:
         """Keep the indexes current, and free those of partitions that have moved."""
         while True:
             await asyncio.sleep(UPDATE_S if self._indexes else FREE_S)
-            states = list(self._view.store.partitions.values())
+            states = list(self._view.readable.values())
             self._partitions = {state: self._partition(state) for state in states}
             for partition in list(self._partitions.values()):
                 await _update(partition)

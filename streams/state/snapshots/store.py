@@ -15,6 +15,7 @@ from schemas.log_trouble import (
     LogTroubleError,
     TopicRecreatedError,
 )
+from streams.state.crdt.outages import Availability
 from streams.state.crdt.partition import PartitionState
 from streams.state.snapshots.applied_records import (
     AppliedRecords,
@@ -32,7 +33,6 @@ from streams.state.snapshots.format import (
     TROUBLE_KEY,
     MergedNote,
     ReviewNote,
-    SnapshotReader,
     bucket_key,
     chunk_numbers,
     encode_bucket,
@@ -41,6 +41,8 @@ from streams.state.snapshots.format import (
     take_dirty,
 )
 from streams.state.snapshots.last_records import LastRecords
+from streams.state.snapshots.loading import SnapshotLoad
+from streams.state.snapshots.outages import outage_headers, read_outages
 from streams.state.snapshots.pacing import SnapshotPacing
 from streams.state.snapshots.previews import StoredPreviews
 from streams.state.snapshots.receipts import Receipts
@@ -83,6 +85,7 @@ class SnapshotStore:
         self._reading_batches = asyncio.Lock()
         self._lock = asyncio.Lock()
         self._manifest: tuple[int, dict[str, int]] = (0, {})
+        self._outages: Headers = ()  # as of that manifest's offsets
         self._saved_merges: int | None = None  # None until this owner's first snapshot
 
     @property
@@ -90,26 +93,21 @@ class SnapshotStore:
         """Whether state from a peer is neither in the snapshot nor in the logs."""
         return self._state.merges != (self._saved_merges or 0)
 
-    async def load(self) -> tuple[int, int]:
-        """Load the snapshot, and return its entity count and its offset in the replica topic.
+    async def load(self, loaded: SnapshotLoad) -> tuple[int, int]:
+        """Check and adopt a snapshot; return its entity count and offset in the replica topic.
+
+        Args:
+            loaded: It is in our state already, and was read to its end after our writer was opened.
 
         Raises:
             LogTroubleError: It was taken of other topics, or an operator has to decide first.
         """
-        self._snapshots_id = (await self._log.topic_ids([SNAPSHOTS]))[SNAPSHOTS]
-        start = {self._partition: (await self._log.start_offsets(SNAPSHOTS))[self._partition]}
-        ends = await self._log.end_offsets(SNAPSHOTS)
-        reader, applied = SnapshotReader(self._state), {}
-        async for _, record in records_until(self._log, SNAPSHOTS, start, ends):
-            reader.feed(record.key or b"", record.value, record.headers)
-            if record.key == MANIFEST_KEY:
-                applied = from_headers(record.headers)
-                self.last_records.load(record.headers)
-        self._applied |= applied
-        entity_count = 0
-        for loaded in reader.steps():
-            entity_count += loaded
-            await asyncio.sleep(0)  # lets the other partitions go on
+        self._snapshots_id = loaded.topic_id
+        reader = loaded.reader
+        if (manifest := loaded.manifest) is not None:
+            self._applied |= from_headers(manifest.headers)
+            self.last_records.load(manifest.headers)
+            self._state.expiry.availability = read_outages(manifest, self._region)
         for origin, last in self.last_records.items():
             if last.offset < self._state.vector.get(origin, 0):  # else the replay applies it
                 self._state.heard_ms[origin] = last.time_ms
@@ -125,7 +123,7 @@ class SnapshotStore:
         self.previews = reader.previews
         self.review_note = reader.review_note
         self.receipts.load(reader.receipt_pages)
-        return entity_count, reader.replica_offset
+        return loaded.entity_count, reader.replica_offset
 
     async def read_old_batches(self) -> None:
         """Complete the receipts of release 0.4.0 from the log; it resumes if it is cancelled."""
@@ -184,7 +182,7 @@ class SnapshotStore:
         # never writes.
         async with self._lock:
             try:
-                headers = self._headers()
+                headers = self._headers() + self._outages
                 is_deferred = await self._can_defer(max_delay_s)
             except LogUnavailableError:  # a leader election: no reason to lose the partition
                 return 0, False
@@ -254,7 +252,9 @@ class SnapshotStore:
             return 0, False
         manifest = encode_manifest(floor, self._region, replica_offset)
         unsaved, merges = take_dirty(state), state.merges
-        headers, written = self._headers(), 0
+        self._note_transferred(floor)
+        outages = outage_headers(state.expiry.availability)
+        headers, written = self._headers() + outages, 0
         try:
             try:
                 await self.check_applied()  # else the manifest could vouch for a rewritten log
@@ -275,8 +275,15 @@ class SnapshotStore:
         finally:
             state.dirty.update(unsaved)
         self._manifest, self._saved_merges = (replica_offset, floor), merges
+        self._outages = outages
         self._pacing.note_snapshot(asyncio.get_running_loop().time())
         return written + 1, state.reach(floor)
+
+    def _note_transferred(self, floor: Mapping[str, int]) -> None:
+        """Assume an outage in the part of a log that a state transfer has replaced."""
+        for region, offset in floor.items():
+            if offset > self._state.vector.get(region, 0):
+                self._state.expiry.availability.setdefault(region, Availability())
 
     async def _write_buckets(self, unwritten: deque[int], flush: Flush) -> int:
         """Write the next buckets and delete their old chunks, in one transaction."""

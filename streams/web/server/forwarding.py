@@ -1,17 +1,18 @@
 """Readers may ask any node: what another node of the region holds is fetched from there.
 
 A node fetches for its reader (no redirect: readers need to reach one node only), once: a request
-that was forwarded is answered or refused, never forwarded again. What is on its way between two
-nodes is `PartitionNotHeld`, 503, for a moment.
+that was forwarded is answered or refused, never forwarded again. The first node holds a request
+while its partition moves (`holding`), and stops waiting for a node that is replaced (`wanted`).
 """
 
 import asyncio
 import json
 import ssl
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import aiohttp
 import structlog
@@ -24,7 +25,9 @@ from schemas.errors import NodeError, NotYetError, OutcomeUnknownError, Partitio
 from streams.ownership.assignment import MIRROR, STATE, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.security.residency import Residency
+from streams.web.server.holding import Holding
 from streams.web.server.lines import begin_lines, end_marker, error_line
+from streams.web.server.wanted import Addressee, WantedAnswers
 
 log = structlog.get_logger(__name__)
 
@@ -40,6 +43,17 @@ LINE_BYTES_MAX: Final = 16 << 20  # a document stands on one line
 _UNWRITTEN: Final = frozenset(
     {"PartitionNotHeld", "Unauthorized", "Forbidden", "TooManyRequests", "TooManyConnections"}
 )
+
+_T = TypeVar("_T")
+
+
+class OwnerAwayError(NodeError):
+    """The node that was asked is gone or lacks the partition, so another attempt may succeed."""
+
+    @property
+    def reason(self) -> str:
+        """Clients see it as any `NodeError`."""
+        return NodeError().reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,18 +97,45 @@ class Forwarder:
 
     Args:
         neighbours: Who they are.
+
+    Attributes:
+        owners: Those of `neighbours`, unless `streams.web.state.ownership` knows better.
+        check_owners: Brings `owners` up to date.
     """
 
     def __init__(self, neighbours: Neighbours) -> None:
         self._neighbours = neighbours
         self.moves = neighbours.moves
         self.residency = neighbours.residency
+        self.owners = neighbours.owners
+        self.check_owners: Callable[[], Awaitable[None]] | None = None
+        self.holding = Holding()
+        self._wanted = WantedAnswers(self._is_current)
         self._session: aiohttp.ClientSession | None = None
 
     @property
     def lacks_state_nodes(self) -> bool:
         """Whether no running node of the region takes state partitions."""
         return self._neighbours.nodes().get(STATE) == []
+
+    async def at_owner(self, attempt: Callable[[], Awaitable[_T]], *, is_forwarded: bool) -> _T:
+        """Make an attempt that needs a partition's owner, and repeat it while that moves.
+
+        It may raise `PartitionNotHeldError` only if it has had no effect.
+        """
+
+        async def checked_attempt() -> _T:
+            if self.check_owners is not None:
+                await self.check_owners()
+            return await attempt()
+
+        if is_forwarded or self.lacks_state_nodes:
+            return await checked_attempt()
+        return await self.holding.until_owned(checked_attempt)
+
+    async def read(self, request: web.Request, attempt: Callable[[], Awaitable[_T]]) -> _T:
+        """As `at_owner`, for a client's or another node's read."""
+        return await self.at_owner(attempt, is_forwarded=FORWARDED in request.headers)
 
     def plan(self, request: web.Request, partitions: Iterable[int]) -> dict[str, list[int]]:
         """Return which partitions to fetch from which address.
@@ -103,7 +144,7 @@ class Forwarder:
             PartitionNotHeldError: Nobody is known to hold one of them, or we were asked by a node.
         """
         urls: dict[str, list[int]] = {}
-        owners = self._neighbours.owners()
+        owners = self.owners()
         for partition in sorted(partitions):
             owner = owners.get(partition)
             if owner is None and self.lacks_state_nodes:
@@ -113,9 +154,7 @@ class Forwarder:
                 or not self._neighbours.is_other(owner)
                 or FORWARDED in request.headers
             ):
-                raise PartitionNotHeldError(
-                    f"partition {partition} is being reassigned or restored: try again"
-                )
+                raise _moving(partition)
             urls.setdefault(owner.url, []).append(partition)
         return urls
 
@@ -127,10 +166,14 @@ class Forwarder:
         """
         (url,) = self.plan(request, [partition])
         try:
-            async with self.request("GET", f"{url}{request.rel_url}") as answer:
+            async with self._ask_node(
+                Addressee(url, partition), "GET", str(request.rel_url)
+            ) as answer:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise PartitionNotHeldError(f"partition {partition}: {url}: {error}") from error
+        if _is_not_held(answer.status, body):
+            raise _moving(partition)
         return _passed_on(answer, body)
 
     async def ask(
@@ -146,8 +189,14 @@ class Forwarder:
         Raises:
             NodeError: It cannot be reached.
         """
+        node_url = next((one for one in self._member_urls() if url.startswith(f"{one}/")), None)
+        asking = (
+            self._ask_node(Addressee(node_url), method, url.removeprefix(node_url))
+            if is_ours and node_url
+            else self.request(method, url, is_here=is_ours)
+        )
         try:
-            async with self.request(method, url, is_here=is_ours) as answer:
+            async with asking as answer:
                 return answer.status, await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise NodeError(f"{url}: {error}") from error
@@ -199,7 +248,7 @@ class Forwarder:
 
     def owner_of(self, partition: int) -> str:
         """Return the address of the node that holds a partition; empty when we know no other."""
-        owner = self._neighbours.owners().get(partition)
+        owner = self.owners().get(partition)
         return owner.url if owner is not None and self._neighbours.is_other(owner) else ""
 
     async def post(
@@ -211,9 +260,11 @@ class Forwarder:
             OutcomeUnknownError: Its answer never came.
         """
         try:
-            async with self.request("POST", f"{url}/state", json=body, headers=headers) as answer:
+            async with self._ask_node(
+                Addressee(url), "POST", "/state", json=body, headers=headers
+            ) as answer:
                 found: dict[str, Any] = await answer.json()
-        except aiohttp.ClientConnectorError:
+        except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
             return None
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             raise OutcomeUnknownError(f"{url}: {error}") from error
@@ -224,7 +275,7 @@ class Forwarder:
         self, path: str, method: str = "GET", *, within_s: float = SILENCE_S
     ) -> list[dict[str, Any]]:
         """Return what every other node answers in time; one that does not is left out."""
-        owners = self._neighbours.owners().values()
+        owners = self.owners().values()
         urls = {one.url for one in owners if self._neighbours.is_other(one)}
         answers = await asyncio.gather(
             *(self._answer(f"{url}{path}", method, within_s) for url in sorted(urls))
@@ -272,11 +323,13 @@ class Forwarder:
         """
         params = request.rel_url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
         try:
-            async with self.request(
-                "GET", f"{url}{request.path}", params=params, headers=WITH_END_MARKER
+            async with self._ask_node(
+                Addressee(url), "GET", request.path, params=params, headers=WITH_END_MARKER
             ) as answer:
                 if not answer.ok:
-                    raise NodeError(f"{url}: {await answer.text()}")
+                    is_away = _is_not_held(answer.status, await answer.read())
+                    kind = OwnerAwayError if is_away else NodeError
+                    raise kind(f"{url}: {await answer.text()}")
                 if is_filtered and FILTERED not in answer.headers:
                     raise NodeError(f"{url} cannot filter or page: upgrade it")
                 on_begun()
@@ -285,8 +338,24 @@ class Forwarder:
                         raise NodeError(f"{url}: {line.decode(errors='replace').strip()}")
                     if line != b"\n":  # it only shows that the node is alive
                         yield line
-        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+        except (aiohttp.ClientError, TimeoutError) as error:
+            raise OwnerAwayError(f"{url}: {error}") from error
+        except ValueError as error:
             raise NodeError(f"{url}: {error}") from error
+
+    def _ask_node(
+        self, addressee: Addressee, method: str, path: str, **content: Any
+    ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
+        return self._wanted.answer(addressee, self.request(method, addressee.url + path, **content))
+
+    def _is_current(self, addressee: Addressee) -> bool:
+        if addressee.partition is None:
+            return addressee.url in self._member_urls()
+        return addressee.url == self.owner_of(addressee.partition)
+
+    def _member_urls(self) -> set[str]:
+        members = set(self.owners().values()).union(*self._neighbours.nodes().values())
+        return {member.url for member in members}
 
     async def close(self) -> None:
         """Release all connections."""
@@ -323,6 +392,21 @@ class Forwarder:
             ssl=context if context is not None else True,
             allow_redirects=False,
         )
+
+
+def _moving(partition: int) -> PartitionNotHeldError:
+    return PartitionNotHeldError(
+        f"partition {partition} is being reassigned or restored: try again"
+    )
+
+
+def _is_not_held(status: int, body: bytes) -> bool:
+    if status != HTTPStatus.SERVICE_UNAVAILABLE:
+        return False
+    try:
+        return bool(json.loads(body)["error"]["reason"] == PartitionNotHeldError().reason)
+    except (ValueError, LookupError, TypeError):  # a proxy's answer
+        return False
 
 
 def _passed_on(answer: aiohttp.ClientResponse, body: bytes) -> web.Response:

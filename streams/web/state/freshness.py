@@ -80,7 +80,7 @@ class Freshness:
 
     def state(self, partition: int) -> PartitionState:
         """Return a partition that was held here a moment ago; raises PartitionNotHeldError."""
-        state = self._view.store.partitions.get(partition)
+        state = self._view.readable.get(partition)
         if state is None:
             raise PartitionNotHeldError(f"partition {partition} moved meanwhile: ask again")
         return state

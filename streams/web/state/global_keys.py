@@ -7,7 +7,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from connectors.urls import named_path
-from schemas.errors import InvalidChangeError, PartitionNotHeldError
+from schemas.errors import InvalidChangeError, NodeError, PartitionNotHeldError
 from schemas.written_changes import check_written
 from streams.state.partitions.manager import PartitionManager
 from streams.web.server.forwarding import Forwarder
@@ -37,11 +37,13 @@ class GlobalKeys:
 
     async def get(self, request: web.Request, key: str) -> web.Response:
         """Answer with what this region knows."""
-        store = self._view.store
-        partition = store.partition_of(key)
-        if partition not in store.partitions:
+        return await self.forwarder.read(request, lambda: self._get(request, key))
+
+    async def _get(self, request: web.Request, key: str) -> web.Response:
+        partition = self._view.store.partition_of(key)
+        if partition not in self._view.readable:
             return await self.forwarder.fetch(request, partition)
-        entity = store.get(key)
+        entity = self._view.readable[partition].read(key)
         document = self._view.document(entity) if entity is not None else None
         return web.json_response(_shown(key, (document or {}).get("value")))
 
@@ -51,14 +53,19 @@ class GlobalKeys:
         Raises:
             PartitionNotHeldError: No node can tell just now.
         """
-        store = self._view.store
-        partition = store.partition_of(entity_id)
-        if partition in store.partitions:
-            entity = store.get(entity_id)
+        return await self.forwarder.at_owner(lambda: self._document(entity_id), is_forwarded=False)
+
+    async def _document(self, entity_id: str) -> dict[str, Any] | None:
+        partition = self._view.store.partition_of(entity_id)
+        if partition in self._view.readable:
+            entity = self._view.readable[partition].read(entity_id)
             return None if entity is None else self._view.document(entity)
         if not (url := self.forwarder.owner_of(partition)):
             raise PartitionNotHeldError(f"partition {partition} has no owner right now: try again")
-        status, body = await self.forwarder.ask(url + named_path("/state", entity_id))
+        try:
+            status, body = await self.forwarder.ask(url + named_path("/state", entity_id))
+        except NodeError as error:
+            raise PartitionNotHeldError(f"partition {partition}: {error}") from error
         if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
             raise PartitionNotHeldError(f"{url} cannot show {entity_id} just now: try again")
         found: dict[str, Any] | None = json.loads(body).get("document")

@@ -14,13 +14,13 @@ from typing import Final
 
 from aiohttp import web
 
-from schemas.errors import InvalidChangeError, NodeError
+from schemas.errors import InvalidChangeError, NodeError, NotYetError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.view import StateView
 from streams.state.queries.filters import Filter
 from streams.state.queries.search import Search
-from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder
+from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder, OwnerAwayError
 from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S, begin_lines, end_marker, error_line
 from streams.web.state.documents import (
     entity_json,
@@ -28,6 +28,7 @@ from streams.web.state.documents import (
     entity_or_tombstone_json,
     merged_json,
 )
+from streams.web.state.freshness import Freshness
 
 PAGE_MAX: Final = 10_000
 _ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
@@ -54,11 +55,14 @@ def filter_of(request: web.Request) -> Filter:
 class Listing:
     """A checked request; the constructor raises `InvalidChangeError`."""
 
-    def __init__(self, request: web.Request, view: StateView, search: Search) -> None:
+    def __init__(
+        self, request: web.Request, view: StateView, search: Search, forwarder: Forwarder
+    ) -> None:
         query = request.query
         self._request = request
         self._view = view
         self._search = search
+        self._forwarder = forwarder
         self._filter = filter_of(request)
         self._limit = _limit(query["limit"]) if "limit" in query else None
         self._after = query.get("after", None if self._limit is None else "")
@@ -70,10 +74,7 @@ class Listing:
         return bool(self._filter.where) or self._after is not None
 
     async def answer(
-        self,
-        states: Collection[PartitionState],
-        forwarder: Forwarder,
-        elsewhere: Mapping[str, list[int]],
+        self, states: Collection[PartitionState], elsewhere: Mapping[str, list[int]]
     ) -> web.StreamResponse:
         """Write the lines of our partitions, and of those that other nodes hold."""
         response = await begin_lines(self._request, {MET: "true", FILTERED: "true"})
@@ -81,17 +82,53 @@ class Listing:
             if self.is_query and FORWARDED in self._request.headers:
                 stack.callback(asyncio.ensure_future(_keep_alive(response)).cancel)
             sources = [self._own_lines(states)]
-            for url, partitions in elsewhere.items():
-                theirs = forwarder.lines(
-                    url, self._forwarded_request(), partitions, is_filtered=self.is_query
-                )
-                sources.append(theirs)
-            lines = _merged(sources) if elsewhere and self._after is not None else _chained(sources)
-            for generator in (*sources, lines):
-                stack.push_async_callback(generator.aclose)
-            rest = await self._write(lines, response)
+            sources += map(self._lines_of_owners, elsewhere.values())
+            rest = await self._write(self._joined(sources, stack), response)
         await response.write_eof(rest)
         return response
+
+    def _joined(self, sources: Sequence[_Lines], stack: contextlib.AsyncExitStack) -> _Lines:
+        """Return the lines of all sources, which are closed with the stack."""
+        for source in sources:
+            stack.push_async_callback(source.aclose)
+        if len(sources) == 1:
+            return sources[0]
+        lines = _chained(sources) if self._after is None else _merged(sources)
+        stack.push_async_callback(lines.aclose)
+        return lines
+
+    async def _lines_of_owners(self, partitions: list[int]) -> _Lines:
+        """Yield the lines of another node's partitions. They may move until the first has come."""
+        async with contextlib.AsyncExitStack() as stack:
+
+            async def begin() -> tuple[bytes | None, _Lines]:
+                await stack.aclose()  # the sources of the last attempt
+                lines = self._joined(await self._sources_of(partitions), stack)
+                try:
+                    return await anext(lines, None), lines
+                except OwnerAwayError as error:
+                    raise PartitionNotHeldError(str(error)) from error
+
+            try:
+                first, lines = await self._forwarder.read(self._request, begin)
+            except (PartitionNotHeldError, NotYetError) as error:
+                raise NodeError(str(error)) from error
+            if first is not None:
+                yield first
+                async for line in lines:
+                    yield line
+
+    async def _sources_of(self, partitions: list[int]) -> list[_Lines]:
+        here = [partition for partition in partitions if partition in self._view.readable]
+        sources = []
+        if here:
+            freshness = Freshness(self._view, self._forwarder)
+            await freshness.meet_in_region(self._request, here, {}, may_forward=False)
+            sources.append(self._own_lines([freshness.state(partition) for partition in here]))
+        request = self._forwarded_request()
+        for url, theirs in self._forwarder.plan(request, set(partitions) - set(here)).items():
+            sources.append(self._forwarder.lines(url, request, theirs, is_filtered=self.is_query))
+        return sources
 
     def _forwarded_request(self) -> web.Request:
         """Release 0.4.0 refuses a larger page, so we ask for all entities and stop reading."""

@@ -36,7 +36,7 @@ class EntityReader:
             NotYetError: The answer would be older than its reader allows.
             PreconditionFailedError: It has another ETag than `If-Match` names.
         """
-        response = await self._read(request)
+        response = await self._forwarder.read(request, lambda: self._read(request))
         wanted = request.headers.get("If-Match", "*")
         etag = response.headers.get("ETag")
         if wanted != "*" and etag is not None and etag not in wanted:
@@ -52,7 +52,7 @@ class EntityReader:
         versions = int(min(least_number(request.query, "versions", 0), PLACES_MAX))
         entity_id = request.match_info["entity"]
         partition = self._view.store.partition_of(entity_id)
-        if partition not in self._view.store.partitions:
+        if partition not in self._view.readable:
             return await self._forwarder.fetch(request, partition)
         if ahead := await self._freshness.meet([partition], demands, may_forward=True):
             if self._forwarder.residency.may_have(ahead, entity_id):
@@ -93,5 +93,5 @@ def _absence_json(entity: Entity, expiry: Expiry) -> dict[str, Any]:
         return {}
     absence = expiry.absence(entity)
     if absence is Absence.UNHEARD:
-        return {"absence": absence, "unheard_regions": expiry.silent_since(entity.deadline_ms)}
+        return {"absence": absence, "unheard_regions": expiry.unheard_regions(entity)}
     return {"absence": absence}

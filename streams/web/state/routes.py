@@ -22,13 +22,14 @@ Any node of a region answers for all of them (`streams.web.server.forwarding`).
 """
 
 import functools
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Collection, Sequence
+from typing import Final, NamedTuple
 
 from aiohttp import web
 
 from connectors.producer import StateProducer
 from schemas.errors import InvalidChangeError
+from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.manager import PartitionManager
 from streams.state.queries.search import Search
 from streams.web.server.access import json_error
@@ -45,6 +46,14 @@ from streams.web.state.watching import Watching
 from streams.web.state.writing import StateWriter
 
 WATCHERS_MAX: Final = 20_000
+
+_Split = tuple[frozenset[int], dict[str, list[int]]]
+
+
+class _ListPlan(NamedTuple):
+    states: list[PartitionState]
+    elsewhere: dict[str, list[int]]
+    ahead: str | None  # the region to ask instead
 
 
 class StateRoutes:
@@ -79,25 +88,30 @@ class StateRoutes:
         app.router.add_get("/state", self.get_state)
         app.router.add_post("/state", self.writer.post)
         app.router.add_get("/watch", self.watch)
+        app.on_shutdown.append(self.forwarder.holding.stop)
         if self.resumable is not None:
             app.on_shutdown.append(self.resumable.stop)
 
     async def get_state(self, request: web.Request) -> web.StreamResponse:
         """Answer with the entities that match, without holding up the agents for long."""
-        listing = Listing(request, self._view, self.search)
-        here, elsewhere = self._split(request)
+        listing = Listing(request, self._view, self.search, self.forwarder)
+        plan = await self.forwarder.read(request, lambda: self._plan_list(request))
+        if FORWARDED in request.headers and is_dry_run(request):
+            return web.json_response({"ahead": plan.ahead})
+        if plan.ahead:
+            return await self.forwarder.lines_from(plan.ahead, request)
+        return await listing.answer(plan.states, plan.elsewhere)
+
+    async def _plan_list(self, request: web.Request) -> _ListPlan:
+        here, elsewhere = self._split(request, self._view.readable)
         # Under rules of residency, another region's list might lack entities.
         rules = self.forwarder.residency
         may_forward = not (rules.key_spaces or rules.clear_text)
         ahead = await self._freshness.meet_in_region(
             request, here, elsewhere, may_forward=may_forward
         )
-        if FORWARDED in request.headers and is_dry_run(request):
-            return web.json_response({"ahead": ahead})
-        if ahead:
-            return await self.forwarder.lines_from(ahead, request)
         states = [self._freshness.state(partition) for partition in here]
-        return await listing.answer(states, self.forwarder, elsewhere)
+        return _ListPlan(states, elsewhere, ahead)
 
     async def watch(self, request: web.Request) -> web.StreamResponse:
         """Send every entity that changes, for as long as the client reads."""
@@ -118,7 +132,7 @@ class StateRoutes:
             return await self.resumable.serve(request, wanted)
         if len(self._plain.watches) >= WATCHERS_MAX:
             return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} watches are open: try later")
-        here, elsewhere = self._split(request)
+        here, elsewhere = await self.forwarder.read(request, lambda: self._plan_watch(request))
         next_move = self.forwarder.moves.next()
         watching = Watching(request, here, wanted, self._plain.budgets)
         async with self._plain.serving(watching):
@@ -126,7 +140,11 @@ class StateRoutes:
             keep_bound = functools.partial(self._freshness.keep_bound, here, demands)
             return await watching.run(self.forwarder, elsewhere, keep_bound, next_move)
 
-    def _split(self, request: web.Request) -> tuple[frozenset[int], dict[str, list[int]]]:
+    async def _plan_watch(self, request: web.Request) -> _Split:
+        """A partition that has lost its writer can be read, but would report no change."""
+        return self._split(request, self._view.store.partitions)
+
+    def _split(self, request: web.Request, held: Collection[int]) -> _Split:
         """Return which of the wanted partitions are here, and where to fetch the others."""
         store = self._view.store
         given = request.query.get(PARTITIONS, "")
@@ -135,5 +153,5 @@ class StateRoutes:
         except ValueError as error:
             raise InvalidChangeError(PARTITIONS, given, "write numbers, 0,3,7") from error
         wanted = frozenset(range(store.partition_count)) if named is None else named
-        here = wanted.intersection(store.partitions)
+        here = wanted.intersection(held)
         return here, self.forwarder.plan(request, wanted - here)

@@ -76,6 +76,9 @@ class SyncRoutes:
 
     async def sync(self, request: web.Request) -> web.Response:
         """Wait until regions have what we have of an entity."""
+        return await self._forwarder.read(request, lambda: self._sync(request))
+
+    async def _sync(self, request: web.Request) -> web.Response:
         name = request.match_info["entity"]
         regions, wait_s = self._regions(request), _wait_s(request)
         partition = self._store.partition_of(name)

@@ -21,6 +21,7 @@ from schemas.errors import (
     DwcpError,
     InvalidChangeError,
     NotYetError,
+    OutcomeUnknownError,
     PartitionNotHeldError,
 )
 from schemas.tokens import Positions, join_all, write_token
@@ -76,11 +77,30 @@ class StateWriter:
         is_dry_run: bool = False,
     ) -> web.Response:
         """Write well-formed changes, each at the node that holds its entity, all nodes at once."""
-        numbers = self._by_owner(changes, is_forwarded=is_forwarded)
+
+        async def attempt() -> web.Response:
+            numbers = self._by_owner(changes, is_forwarded=is_forwarded)
+            return await self._write_parts(changes, numbers, guards, is_dry_run=is_dry_run)
+
+        try:
+            return await self._forwarder.at_owner(attempt, is_forwarded=is_forwarded)
+        except PartitionNotHeldError as error:
+            return answer_of(Report([Failure.of(error)] * len(changes), {}))
+
+    async def _write_parts(
+        self,
+        changes: list[Written],
+        numbers: dict[str, list[int]],
+        guards: Guards,
+        *,
+        is_dry_run: bool,
+    ) -> web.Response:
+        """Raise `PartitionNotHeldError` if nothing was stored for lack of an owner."""
         parts = [(owner, [changes[n] for n in own], guards) for owner, own in numbers.items()]
         if is_dry_run or len(parts) > 1:
             refusals = await gather(self._check_at(*part) for part in parts)
             if refusal := next(filter(None, refusals), None):
+                _raise_if_ownerless([refusal])
                 return answer_of(Report([refusal._replace(may_be_stored=False)] * len(changes), {}))
         if is_dry_run:
             return web.json_response({"stored": [], "is_dry_run": True})
@@ -93,6 +113,7 @@ class StateWriter:
             unreviewed += [own[index] for index in report.unreviewed]
             seen = join_all(seen, report.seen)
         in_order = [outcomes[number] for number in range(len(changes))]
+        _raise_if_ownerless(in_order)
         return answer_of(Report(in_order, seen, unreviewed), has_key=bool(guards.key))
 
     def _changes_of(self, body: Any, tokens: list[str], guards: Guards) -> list[Written]:
@@ -144,6 +165,8 @@ class StateWriter:
                 if guards.needs_owner:
                     return Failure.of(_too_old(owner))
                 await self._path.check_for_older(self._request(changes, guards))
+        except OutcomeUnknownError as cause:  # the answer is lost, but a check stores nothing
+            return Failure.of(PartitionNotHeldError(str(cause)))
         except DwcpError as cause:
             return Failure.of(cause)
         return None
@@ -183,6 +206,13 @@ class StateWriter:
         partition_of = self._store.partition_of
         parsed = [Change.of(change, partition_of(change["entity"])) for change in changes]
         return WriteRequest(parsed, guards)
+
+
+def _raise_if_ownerless(outcomes: list[Outcome]) -> None:
+    reason = PartitionNotHeldError().reason
+    unstored = [one for one in outcomes if isinstance(one, Failure) and not one.may_be_stored]
+    if len(unstored) == len(outcomes) and all(one.reason == reason for one in unstored):
+        raise PartitionNotHeldError(unstored[0].message)
 
 
 def _too_old(owner: str) -> InvalidChangeError:

@@ -1,0 +1,66 @@
+"""Loads a partition's snapshot. That needs no writer, so it can precede the assignment."""
+
+import asyncio
+
+from connectors.log import Log, LogRecord
+from connectors.records import records_until
+from streams.state.crdt.partition import PartitionState
+from streams.state.snapshots.format import MANIFEST_KEY, REVIEW_KEY, SnapshotReader, origin_key
+from streams.topics import SNAPSHOTS
+
+
+class SnapshotLoad:
+    """One reading of a partition of `dwcp.snapshots` into an empty state.
+
+    Attributes:
+        reader: Has the notes that stand beside the snapshot.
+        topic_id: Of `dwcp.snapshots`.
+    """
+
+    def __init__(self, state: PartitionState, log_: Log) -> None:
+        self.state = state
+        self.reader = SnapshotReader(state)
+        self.topic_id = ""
+        self.manifest: LogRecord | None = None
+        self.entity_count = 0
+        self._log = log_
+        self._next_offset = 0
+
+    async def load(self) -> None:
+        """Read the topic to its end, and fill the state; raises `LogError`."""
+        self.topic_id, offsets = await self._describe()
+        await self._read(offsets)
+        for count in self.reader.steps():
+            self.entity_count += count
+            await asyncio.sleep(0)  # lets the other partitions go on
+
+    async def catch_up(self) -> bool:
+        """Read what was written since, and tell whether a new load would give the same state."""
+        topic_id, offsets = await self._describe()
+        if topic_id != self.topic_id or not offsets.start <= self._next_offset <= offsets.stop:
+            return False
+        return await self._read(range(self._next_offset, offsets.stop))
+
+    async def _describe(self) -> tuple[str, range]:
+        partition = self.state.partition
+        topic_ids = await self._log.topic_ids([SNAPSHOTS])
+        starts = await self._log.start_offsets(SNAPSHOTS)
+        ends = await self._log.end_offsets(SNAPSHOTS)
+        return topic_ids[SNAPSHOTS], range(starts[partition], ends[partition])
+
+    async def _read(self, offsets: range) -> bool:
+        """Feed records to the reader, and tell whether all of them were notes."""
+        start, end = ({self.state.partition: at} for at in (offsets.start, offsets.stop))
+        has_only_notes = True
+        async for _, record in records_until(self._log, SNAPSHOTS, start, end):
+            self.reader.feed(record.key or b"", record.value, record.headers)
+            has_only_notes = has_only_notes and _is_note(record.key or b"")
+            if record.key == MANIFEST_KEY:
+                self.manifest = record
+        self._next_offset = offsets.stop
+        return has_only_notes
+
+
+def _is_note(key: bytes) -> bool:
+    """Tell whether a record leaves the loaded entities as they are."""
+    return key == REVIEW_KEY or key.startswith(origin_key(""))

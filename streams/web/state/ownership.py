@@ -1,0 +1,136 @@
+"""Keeps a node that has been replaced from answering out of its old memory.
+
+A node that was paused, or cannot reach Kafka, does not know that its group has gone on without it.
+So before a read it needs a recent heartbeat. Failing that, it asks the other nodes for a later
+generation of the group, gives up the partitions that have moved, and forwards to their owners.
+
+If nobody knows of one, the read goes on. Kafka may be away for all, and a plain read promises only
+committed state.
+"""
+
+import asyncio
+import json
+import math
+import time
+from collections.abc import Mapping
+from http import HTTPStatus
+from typing import Final, NamedTuple
+
+import structlog
+from aiohttp import web
+
+from schemas.errors import LogError, NodeError
+from streams.ownership.assignment import STATE, Owner
+from streams.state.partitions.manager import PartitionManager
+from streams.web.server.forwarding import Forwarder, Neighbours
+from transport.aio.shared_question import SharedQuestion
+
+log = structlog.get_logger(__name__)
+
+PATH: Final = "/ownership"
+CONFIRMED_S: Final = 1.0  # no group may be set to expel a node sooner after its heartbeat
+COORDINATOR_S: Final = 0.1  # for the heartbeat; then the other nodes are asked
+SIBLING_S: Final = 0.4
+SILENT_LOG_S: Final = 3.0  # an owner that reaches Kafka applies a record of its own more often
+
+
+class _Generation(NamedTuple):
+    number: int
+    owners: Mapping[int, Owner]
+
+
+class OwnershipCheck:
+    """The owners of a region's partitions, as far as this node can find out."""
+
+    def __init__(
+        self, partitions: PartitionManager, neighbours: Neighbours, forwarder: Forwarder
+    ) -> None:
+        self._partitions = partitions
+        self._neighbours = neighbours
+        self._forwarder = forwarder
+        self._question = SharedQuestion(self._ask)
+        self._confirmed_until_s = -math.inf
+        self._next_heartbeat_s = -math.inf
+        self._later: _Generation | None = None
+        self._outdated_number: int | None = None  # our generation when we heard of `_later`
+
+    def add_to(self, app: web.Application) -> None:
+        """Answer the other nodes, and route this node's requests."""
+        app.router.add_get(PATH, self._get)
+        self._forwarder.owners = lambda: self._newest().owners
+        self._forwarder.check_owners = self.check
+
+    async def check(self) -> None:
+        """Return once the owners are confirmed or corrected, or nobody can tell."""
+        if time.monotonic() >= self._confirmed_until_s and self._sibling_urls():
+            await self._question()
+
+    async def run(self) -> None:
+        """Also check while our log is silent: an open watch makes no further request."""
+        view = self._partitions.view
+        while True:
+            await asyncio.sleep(SILENT_LOG_S / 2)
+            ages_s = [view.staleness.age_s(number, view.region) for number in view.readable]
+            if min(ages_s, default=0) > SILENT_LOG_S:
+                await self.check()
+
+    async def _get(self, _request: web.Request) -> web.Response:
+        number, owners = self._newest()
+        rows = {str(partition): owner._asdict() for partition, owner in sorted(owners.items())}
+        return web.json_response({"generation": number, "owners": rows})
+
+    def _newest(self) -> _Generation:
+        number = self._partitions.generation
+        if self._later is not None and number == self._outdated_number:
+            return self._later
+        return _Generation(number, self._neighbours.owners())
+
+    def _sibling_urls(self) -> list[str]:
+        nodes = {*self._neighbours.nodes().get(STATE, ()), *self._newest().owners.values()}
+        return sorted({node.url for node in nodes if self._neighbours.is_other(node)})
+
+    async def _ask(self) -> None:
+        if time.monotonic() >= self._next_heartbeat_s:
+            await self._send_heartbeat()
+        if time.monotonic() >= self._confirmed_until_s:
+            await asyncio.gather(*map(self._ask_sibling, self._sibling_urls()))
+
+    async def _send_heartbeat(self) -> None:
+        self._next_heartbeat_s = time.monotonic() + CONFIRMED_S
+        try:
+            async with asyncio.timeout(COORDINATOR_S):
+                await self._partitions.confirm_membership()
+        except (LogError, TimeoutError):
+            return
+        self._confirmed_until_s = self._next_heartbeat_s
+
+    async def _ask_sibling(self, url: str) -> None:
+        own_number = self._partitions.generation
+        try:
+            async with asyncio.timeout(SIBLING_S):
+                status, body = await self._forwarder.ask(url + PATH)
+        except (NodeError, TimeoutError):
+            return
+        # Releases up to 0.5.0 lack the route.
+        theirs = _read_generation(body) if status == HTTPStatus.OK else None
+        has_rejoined = own_number != self._partitions.generation
+        if theirs is not None and not has_rejoined and theirs.number > self._newest().number:
+            self._follow(theirs)
+
+    def _follow(self, later: _Generation) -> None:
+        self._later = later
+        self._outdated_number = self._partitions.generation
+        others = {p for p, owner in later.owners.items() if self._neighbours.is_other(owner)}
+        if moved := self._partitions.assigned & others:
+            log.info("partitions.replaced", gone=sorted(moved), generation=later.number)
+            self._partitions.give_up(moved)
+
+
+def _read_generation(body: bytes) -> _Generation | None:
+    """Return None for the answer of something else that has taken a node's address."""
+    try:
+        document = json.loads(body)
+        owners = {int(p): Owner(row["node"], row["url"]) for p, row in document["owners"].items()}
+        return _Generation(int(document["generation"]), owners)
+    except (ValueError, LookupError, TypeError, AttributeError):
+        return None

@@ -1,0 +1,150 @@
+"""A partition with much state moves only once its successor has loaded it."""
+
+import asyncio
+import contextlib
+import time
+
+import pytest
+
+from schemas.errors import LogUnavailableError
+from streams.state.partitions import handover
+from streams.state.snapshots.loading import SnapshotLoad
+from tests.harness.simulated.nodes.kafka import Outage
+from tests.harness.simulated.nodes.seams import Timers
+from tests.harness.simulated.nodes.world import LEAN, World
+from tests.harness.waiting import pause_s
+
+LOAD_S = 6
+IDS = [f"vm-{number}" for number in range(12)]
+
+
+@pytest.fixture
+async def east(monkeypatch, request):
+    load = SnapshotLoad.load
+
+    async def load_slowly(snapshot):
+        await load(snapshot)
+        await pause_s(LOAD_S)
+
+    monkeypatch.setattr(handover, "LARGE_ENTITIES", 1)
+    rules = getattr(request, "param", 2)
+    state = {"partition_count": 2, "merge_rules": rules, "snapshot_interval_s": 2}
+    settings = LEAN | {"state": state}
+    async with World(["east"], node_count=2, settings=settings, rare=Timers.BESIDE_STATE) as world:
+        await world.start()
+        await pause_s(2)
+        changes = [{"entity": id_, "document": {}} for id_ in IDS]
+        await world["east"].node.post("/state", {"changes": changes})
+        monkeypatch.setattr(SnapshotLoad, "load", load_slowly)
+        yield world["east"]
+
+
+@contextlib.asynccontextmanager
+async def counting(node, wait_s_max):
+    """Add to all entities through one node; no addition may wait long, be lost or count twice."""
+    waits_s = []
+    is_over = asyncio.Event()
+    changes = {"changes": [{"entity": id_, "add": {"/n": 1}} for id_ in IDS]}
+
+    async def count():
+        while not is_over.is_set():
+            began_s = time.monotonic()
+            key = {"Idempotency-Key": str(len(waits_s))}
+            while (await node.post("/state", changes, key))[0] == 503:
+                await pause_s(0.1)
+            waits_s.append(time.monotonic() - began_s)
+            await pause_s(1)
+
+    async with asyncio.timeout(100), asyncio.TaskGroup() as tasks:
+        tasks.create_task(count())
+        yield
+        await node.region.settled()
+        is_over.set()
+    await node.post("/state", changes, {"Idempotency-Key": "0"})  # its receipt has moved too
+    await pause_s(1)
+    documents = [line["document"] for line in await node.lines("/state")]
+    assert documents == [{"n": len(waits_s)}] * len(IDS)
+    assert max(waits_s) < wait_s_max
+
+
+def logged(east, event):
+    return [entry for _, _, entry in east.world.events if entry["event"] == event]
+
+
+@pytest.mark.parametrize(("east", "slot"), [(1, 0), (2, 1)], indirect=["east"])
+async def test_a_restart_does_not_wait_for_a_load(east, slot):
+    async with counting(east.slots[1 - slot], 2):
+        await east.slots[slot].stop()
+        await east.start()
+
+    assert [len(node.manager.active) for node in east.nodes] == [1, 1]
+    assert not logged(east, "partition.lost")
+
+
+async def test_a_snapshot_that_was_written_meanwhile_is_loaded_instead(east):
+    staying, leaving = east.nodes
+    (partition,) = leaving.manager.active.values()
+    async with counting(staying, LOAD_S + 2):
+        stopping = asyncio.create_task(leaving.stop())
+        await pause_s(LOAD_S)
+        assert await leaving.spawn(partition.snapshot())
+        await stopping
+
+    assert logged(east, "preload.outdated")
+
+
+async def test_the_owner_dies_while_its_successor_loads(east):
+    staying, leaving = east.nodes
+    async with counting(staying, 8):
+        stopping = asyncio.create_task(leaving.stop())
+        await pause_s(4)
+        leaving.kill()
+        stopping.cancel()
+
+
+async def test_the_owner_goes_on_if_its_successor_dies(east):
+    await east.slots[1].stop()
+    async with counting(east.node, 8):
+        joining = east.launch()
+        await pause_s(5)
+        assert not joining.is_ready
+        joining.kill()
+
+    assert len(east.node.manager.to_snapshot) == 2
+
+
+async def test_a_failed_load_does_not_keep_the_owner(east, monkeypatch):
+    load = SnapshotLoad.load
+
+    async def fail_once(_snapshot):
+        monkeypatch.setattr(SnapshotLoad, "load", load)
+        raise LogUnavailableError("no leader")
+
+    monkeypatch.setattr(SnapshotLoad, "load", fail_once)
+    async with counting(east.node, LOAD_S + 2):
+        await asyncio.wait_for(east.slots[1].stop(), 5)
+
+
+async def test_a_load_that_outlasts_the_stop_is_still_used(east, monkeypatch):
+    monkeypatch.setattr(handover, "LEAVE_S", LOAD_S - 1)
+    async with counting(east.node, LOAD_S - 1):
+        await east.slots[1].stop()
+
+    assert logged(east, "handover.unprepared")
+
+
+async def test_nodes_that_all_stop_wait_for_no_load(east):
+    await asyncio.wait_for(east.stop(), 3)
+
+
+async def test_a_node_does_not_wait_long_for_a_silent_group(east):
+    east.kafka.outage = Outage.SILENT
+    await asyncio.wait_for(east.node.module("state").prepare_stop(), handover.GROUP_S + 1)
+    east.kafka.outage = None
+
+
+async def test_an_older_successor_takes_over_at_once(east, monkeypatch):
+    older, leaving = east.nodes
+    monkeypatch.setattr(older.module("state")._handover, "report", lambda: None)
+    async with counting(older, LOAD_S + 2):
+        await asyncio.wait_for(leaving.stop(), 3)
