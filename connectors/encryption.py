@@ -32,10 +32,10 @@ import structlog
 from connectors.ciphertext.encrypted_parts import DOCUMENT, open_document, token_of
 from connectors.ciphertext.jwe import START, Key, key_id
 from connectors.ciphertext.key_topics import KeyTopics
-from connectors.follower import RETRY_S as RETRY_S  # noqa: PLC0414 - a released name
 from connectors.follower import Follower, Update
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
+from connectors.retries import PAUSE_MAX_S, Retries
 from schemas.access_errors import KafkaAccessError
 from schemas.changes import dump_text
 from schemas.errors import DecryptionError, InvalidChangeError, LogError, LogUnavailableError
@@ -46,6 +46,7 @@ log = structlog.get_logger(__name__)
 KEYS_TOPIC: Final = "dwcp.keys"
 # No tombstone: Kafka drops those in time, and the copy of a silent region would still have the key.
 DESTROYED: Final = b"destroyed"
+RETRY_S: Final = PAUSE_MAX_S  # a released name
 LOOK_S: Final = 5.0  # between looks for other regions' keys
 # Followed by the encrypted subject, in place of a key's id. It reaches keys that the topics have
 # lost, whose ids the eraser may not know. Older releases take it for the erasure of an unknown key.
@@ -113,7 +114,6 @@ class Encryption:
             await self._read_once(topic)
         self._erased_if_lost.clear()  # those erasures may be older than the keys
         self._following = asyncio.create_task(self._follow_all({*topics}))
-        self._following.add_done_callback(_say_why)
         return self
 
     async def __aexit__(
@@ -395,27 +395,30 @@ class Encryption:
         return [one for one in await self._log.list_topics() if one.endswith(KEYS_TOPIC)]
 
     async def _follow_all(self, topics: set[str]) -> None:
+        """Taking a record twice does no harm, so a topic is read again after any error."""
+        tasks: dict[str, asyncio.Task[None]] = {}
+
+        def follow(topics: set[str]) -> None:
+            for topic in sorted(topics - tasks.keys()):
+                follower = self._followers[topic] = Follower(self._log, topic, on=Exception)
+                tasks[topic] = group.create_task(follower.run(partial(self._on_update, topic)))
+
+        async def look() -> None:
+            topics = {*await self._topics()}
+            follow(topics)
+            for deleted in tasks.keys() - topics:
+                self._stored.begin_reading(deleted)
+                self._end_reading(deleted)
+                tasks.pop(deleted).cancel()
+                del self._followers[deleted]
+            now_s = time.monotonic()
+            self._erased_if_lost = {k: s for k, s in self._erased_if_lost.items() if s > now_s}
+            if KEYS_TOPIC in topics:
+                await self._store_erasures()
+
         async with asyncio.TaskGroup() as group:
-            tasks: dict[str, asyncio.Task[None]] = {}
-            while True:
-                for topic in sorted(topics - tasks.keys()):
-                    follower = self._followers[topic] = Follower(self._log, topic)
-                    tasks[topic] = group.create_task(follower.run(partial(self._on_update, topic)))
-                await asyncio.sleep(LOOK_S)
-                try:
-                    topics = {*await self._topics()}
-                except LogError as error:
-                    log.warning("keys.unknown", error=str(error))
-                    continue
-                for deleted in tasks.keys() - topics:
-                    self._stored.begin_reading(deleted)
-                    self._end_reading(deleted)
-                    tasks.pop(deleted).cancel()
-                    del self._followers[deleted]
-                now_s = time.monotonic()
-                self._erased_if_lost = {k: s for k, s in self._erased_if_lost.items() if s > now_s}
-                if KEYS_TOPIC in topics:
-                    await self._store_erasures()
+            follow(topics)
+            await Retries("keys.unknown", on=Exception).repeat(look, LOOK_S, waits_first=True)
 
     async def _on_update(self, topic: str, update: Update) -> None:
         if update.is_first:
@@ -425,11 +428,6 @@ class Encryption:
         if update.is_caught_up:
             self._end_reading(topic)
             await self._store_erasures()
-
-
-def _say_why(following: "asyncio.Task[None]") -> None:
-    if not following.cancelled() and following.exception() is not None:
-        log.error("keys.not_followed", exc_info=following.exception())
 
 
 def subject_of(entity_id: str) -> str:

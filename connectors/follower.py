@@ -16,15 +16,11 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, NamedTuple, NoReturn
 
-import structlog
-
 from connectors.log import Log, LogRecord
+from connectors.retries import PAUSE_MAX_S, Retries
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 
-log = structlog.get_logger(__name__)
-
-RETRY_S: Final = 1.0
 CHECK_S: Final = 5.0
 CATCH_UP_S: Final = 15.0
 _POLL_S: Final = 0.05
@@ -68,15 +64,20 @@ class Follower:
 
     Args:
         only_new: Begin at the end. After an error, continue at the time of the last record.
-
-    Attributes:
-        trouble: Why the topic is not followed now; empty if it is.
+        retry_s: The pause after an error that does not pass by itself, such as a denial.
+        on: The errors after which a new reading begins; see `Retries`.
     """
 
     def __init__(
-        self, log_: Log, topic: str, *, only_new: bool = False, retry_s: float = RETRY_S
+        self,
+        log_: Log,
+        topic: str,
+        *,
+        only_new: bool = False,
+        retry_s: float = PAUSE_MAX_S,
+        on: type[Exception] = LogError,
     ) -> None:
-        self.trouble = ""
+        self._retries = Retries("topic.not_followed", on=on, topic=topic)
         self._log = log_
         self._topic = topic
         self._only_new = only_new
@@ -84,14 +85,14 @@ class Follower:
         self._since_ms: int | None = None
         self._reading: _Reading | None = None
 
+    @property
+    def trouble(self) -> str:
+        """Why the topic is not followed now; empty if it is."""
+        return self._retries.trouble
+
     async def run(self, on_update: OnUpdate) -> NoReturn:
-        """Follow until cancelled. A `LogError` from `on_update` begins a new reading, too."""
-        while True:
-            try:
-                await self._read_and_check(on_update)
-            except LogError as error:
-                self._report(error)
-            await asyncio.sleep(self._retry_s)
+        """Follow until cancelled. An error from `on_update` begins a new reading, too."""
+        await self._retries.repeat(lambda: self._read_and_check(on_update), self._retry_s)
 
     async def each(self, on_record: Callable[[LogRecord], Awaitable[None]]) -> NoReturn:
         """Like `run`, for a caller to whom lost and repeated records make no difference."""
@@ -140,7 +141,7 @@ class Follower:
             if records:
                 self._since_ms = records[-1].record_time_ms
             if is_caught_up:
-                self.trouble = ""
+                self._retries.clear()
 
         first = await self._first_offset(reading)
         await deliver([], first)
@@ -164,16 +165,16 @@ class Follower:
 
     async def _keep_checking(self, reading: _Reading) -> None:
         while True:
-            await _next_check()
+            await (self._retries.pause(CHECK_S) if self.trouble else _next_check())
             try:
                 is_intact = await self._is_intact(reading)
             except LogError as error:  # an outage is no loss, and the tail outlasts it
-                self._report(error)
+                self._retries.note_failure(error)
                 continue
             if not is_intact:
                 raise OffsetOutOfRangeError("records that were read are no longer in the topic")
             if reading.next_offset >= reading.end:
-                self.trouble = ""
+                self._retries.clear()
 
     async def _is_intact(self, reading: _Reading) -> bool:
         if await self._id() != reading.topic_id:
@@ -196,11 +197,6 @@ class Follower:
             return False
         reading.witness = last  # the newest record is the last that compaction removes
         return True
-
-    def _report(self, error: LogError) -> None:
-        if self.trouble != str(error):
-            log.warning("topic.not_followed", topic=self._topic, error=str(error))
-        self.trouble = str(error)
 
     async def _id(self) -> str:
         return (await self._log.topic_ids([self._topic]))[self._topic]

@@ -5,7 +5,7 @@ Pauses have no jitter: a region has few nodes, and a simulation must repeat exac
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from typing import Final, NoReturn, Self, TypeVar
 
 import structlog
@@ -40,6 +40,7 @@ class Retries:
         on: The errors to retry, also in groups. `Exception` includes bugs, and suits only work
             whose state is sound wherever it fails. `WriterFencedError` is retried only if it is
             named itself, because a new writer would fence the rightful one.
+        has_own_status: The caller shows the failure in a status of its own, which health judges.
 
     Attributes:
         error: Why the work fails; None while it does not.
@@ -51,13 +52,16 @@ class Retries:
         *,
         on: type[Exception] | tuple[type[Exception], ...] = LogError,
         pause_max_s: float = PAUSE_MAX_S,
+        has_own_status: bool = False,
         **fields: object,
     ) -> None:
         self.error: BaseException | None = None
         self._event = event
         self._retried = on if isinstance(on, tuple) else (on,)
         self._pause_max_s = pause_max_s
+        self._has_own_status = has_own_status
         self._fields = fields
+        self._clearing: asyncio.TimerHandle | None = None
         self._failure_count = 0
         self._supervisor: Supervisor | None = None
 
@@ -110,11 +114,9 @@ class Retries:
         """
 
         async def run() -> None:
-            with contextlib.ExitStack() as stack:
-                if self.error is not None and steady_s is not None:
-                    timer = asyncio.get_running_loop().call_later(steady_s, self.clear)
-                    stack.callback(timer.cancel)
-                await _in_own_task(work)
+            if self.error is not None and steady_s is not None:
+                self._clear_after(steady_s)
+            await _in_own_task(work)
 
         await self.until_done(run)
 
@@ -122,19 +124,47 @@ class Retries:
         """Note how a block ends, and suppress the errors that are retried."""
         return self._attempt()  # type: ignore[return-value]  # tells mypy that it suppresses
 
-    def note_failure(self, error: BaseException) -> None:
+    async def attempt_each(
+        self, name: str, items: Iterable[_T], step: Callable[[_T], Awaitable[object]]
+    ) -> None:
+        """Take a step for every item, whichever fail. The first failure is noted, as `name`."""
+        failures = []
+        for item in items:
+            try:
+                await step(item)
+            except Exception as raised:  # noqa: BLE001 - see `_cause_or_raise`
+                failures.append((self._cause_or_raise(raised), item))
+        if failures:
+            error, item = failures[0]
+            self.note_failure(error, **{name: item})
+        else:
+            self.clear()
+
+    def occasion(self, **details: object) -> "contextlib.AbstractContextManager[None, bool]":
+        """Like `attempt`, for work that only its next input begins again.
+
+        That input may never come, or not touch the fault. So a failure shows for `STEADY_S`.
+        """
+        return self._occasion(**details)  # type: ignore[return-value]
+
+    def note_failure(self, error: BaseException, **details: object) -> None:
         """Count a failure and show it in health. It is logged unless it equals the last one."""
         is_new = repr(error) != repr(self.error)
+        fields = self._fields | details
         self.error = error
         self._failure_count += 1
+        if self._clearing is not None:
+            self._clearing.cancel()
         self._supervisor = self._supervisor or SUPERVISOR.get()
         if self._supervisor is not None:
-            subject = "".join(f", {name} {value}" for name, value in self._fields.items())
-            self._supervisor.note_failure(self, error, f"{self._event}{subject}: {self.trouble}")
+            self._supervisor.screen(error)
+            if not self._has_own_status:
+                subject = "".join(f", {name} {value}" for name, value in fields.items())
+                self._supervisor.show(self, f"{self._event}{subject}: {self.trouble}")
         if is_new and _is_bug(error):
-            log.error(self._event, **self._fields, error=repr(error), exc_info=error)
+            log.error(self._event, **fields, error=repr(error), exc_info=error)
         elif is_new:
-            log.warning(self._event, **self._fields, error=self.trouble)
+            log.warning(self._event, **fields, error=self.trouble)
 
     def clear(self) -> None:
         """Note that the work no longer fails."""
@@ -165,13 +195,28 @@ class Retries:
     def _attempt(self) -> Iterator[None]:
         try:
             yield
-        except Exception as raised:
-            errors = _leaves(raised)
-            if not all(map(self._is_retried, errors)):
-                raise
-            self.note_failure(next(filter(_is_bug, errors), errors[0]))
+        except Exception as raised:  # noqa: BLE001 - see `_cause_or_raise`
+            self.note_failure(self._cause_or_raise(raised))
         else:
             self.clear()
+
+    @contextlib.contextmanager
+    def _occasion(self, **details: object) -> Iterator[None]:
+        try:
+            yield
+        except Exception as raised:  # noqa: BLE001 - see `_cause_or_raise`
+            self.note_failure(self._cause_or_raise(raised), **details)
+            self._clear_after(STEADY_S)
+
+    def _clear_after(self, delay_s: float) -> None:
+        self._clearing = asyncio.get_running_loop().call_later(delay_s, self.clear)
+
+    def _cause_or_raise(self, raised: Exception) -> BaseException:
+        """Return the error to report. A group is retried only if all of its errors are."""
+        errors = _leaves(raised)
+        if not all(map(self._is_retried, errors)):
+            raise raised
+        return next(filter(_is_bug, errors), errors[0])
 
     def _is_retried(self, error: BaseException) -> bool:
         if isinstance(error, WriterFencedError):

@@ -30,7 +30,7 @@ class Failure(NamedTuple):
 
 
 class Supervisor:
-    """Runs the tasks of one node, and knows which of them fail.
+    """Knows which tasks of one node fail.
 
     Args:
         fail: Ends the node.
@@ -39,7 +39,7 @@ class Supervisor:
 
     def __init__(self, fail: Fail, screen: Fail = lambda _: None) -> None:
         self.fail = fail
-        self._screen = screen
+        self.screen = screen
         self._failures: dict[object, Failure] = {}
 
     @property
@@ -47,9 +47,8 @@ class Supervisor:
         """The distinct current failures, oldest first."""
         return list(dict.fromkeys(self._failures.values()))
 
-    def note_failure(self, task: object, error: BaseException, cause: str) -> None:
+    def show(self, task: object, cause: str) -> None:
         """Show a task in the health of the caller's module, until `forget`."""
-        self._screen(error)
         self._failures[task] = Failure(_MODULE.get(), cause)
 
     def forget(self, task: object) -> None:
@@ -65,28 +64,33 @@ class Supervisor:
         finally:
             SUPERVISOR.reset(token)
 
-    def task(self, work: Work) -> Callable[[], Awaitable[None]]:
-        """Make `work` a vital task of the caller's module, whoever starts it later."""
-        module = _MODULE.get()
 
-        async def run() -> None:
-            SUPERVISOR.set(self)
-            _MODULE.set(module)
-            with vital(self.fail):
-                await work()
+def supervised(work: Work) -> Callable[[], Awaitable[None]]:
+    """Make `work` a vital task of the caller's node and module, whoever starts it later."""
+    supervisor = SUPERVISOR.get()
+    assert supervisor is not None, "only a node has vital tasks"
+    module = _MODULE.get()
 
-        return run
+    async def run() -> None:
+        SUPERVISOR.set(supervisor)
+        _MODULE.set(module)
+        with vital(supervisor.fail):
+            await work()
 
-    @contextlib.asynccontextmanager
-    async def running(self, jobs: Iterable[Work]) -> AsyncIterator[None]:
-        """Run vital tasks during the block."""
-        tasks = [asyncio.ensure_future(self.task(job)()) for job in jobs]
-        try:
-            yield
-        finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+    run.__qualname__ = getattr(work, "__qualname__", module)  # for Faust's log
+    return run
+
+
+@contextlib.asynccontextmanager
+async def running(jobs: Iterable[Work]) -> AsyncIterator[None]:
+    """Run vital tasks during the block."""
+    tasks = [asyncio.ensure_future(supervised(job)()) for job in jobs]
+    try:
+        yield
+    finally:
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
 
 
 @contextlib.contextmanager

@@ -7,19 +7,19 @@ import asyncio
 import json
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import aclosing
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 import structlog
 
 from connectors.follower import Follower, Update
 from connectors.log import Log, LogRecord, NewRecord, RecordRange
 from connectors.records import records_until
-from schemas.errors import LogError, LogUnavailableError
+from connectors.retries import Retries
+from schemas.errors import LogUnavailableError
 from streams import topics
 
 log = structlog.get_logger(__name__)
 
-RETRY_S: Final = 1.0
 
 OnSetting = Callable[[str, Any], None]
 """Told name and value; raises TypeError or ValueError if it knows no such value."""
@@ -112,12 +112,8 @@ class SettingsView:
 
     async def load(self) -> None:
         """Read the settings, unless that is done; waits for Kafka."""
-        while not self.is_loaded:
-            try:
-                await self.catch_up()
-            except LogError as error:
-                log.warning("settings.unknown", error=str(error))
-                await asyncio.sleep(RETRY_S)
+        if not self.is_loaded:
+            await Retries("settings.unknown").until_done(self.catch_up)
 
     async def follow(self) -> NoReturn:
         """Read for ever. After an error it begins at the start: records may have been lost."""

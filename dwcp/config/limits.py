@@ -142,7 +142,7 @@ _PLACES: Final = {
         "data streams per session, including closing ones; more are refused",
     ),
     "link.retry_s": (
-        "streams.links.io.dialler:BACKOFF_S",
+        "connectors.retries:PAUSE_MAX_S",
         "maximum reconnect backoff; retries never end",
     ),
     "link.refused_retry_s": (
@@ -150,11 +150,11 @@ _PLACES: Final = {
         "reconnect backoff after a peer's refusal; retries never end",
     ),
     "deadletter.retry_s": (
-        "streams.state.records.dead_letter_writer:RETRY_S",
+        "connectors.retries:PAUSE_MAX_S",
         "backoff for writing a dead letter; its partition waits until that succeeds",
     ),
     "baselines.retry_s": (
-        "connectors.follower:RETRY_S",
+        "connectors.retries:PAUSE_MAX_S",
         "backoff for reading stored baselines; retries never end",
     ),
     "move.extents_ahead": (

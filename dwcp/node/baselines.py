@@ -1,15 +1,17 @@
 """Baselines as lanes of the node's Faust app.
 
-`keep_directory` reads `dwcp.baselines` whole on every node, for each node's links begin with what
+`follow` reads `dwcp.baselines` whole on every node, for each node's links begin with what
 is held there: an aiokafka lane, as Faust would share the topic's partition out to one node.
 """
 
 from collections.abc import Sequence
+from functools import partial
 
-from connectors.follower import RETRY_S, Follower
+from connectors.follower import Follower
 from connectors.log import Log, LogRecord
+from connectors.retries import Retries
+from connectors.supervisor import supervised
 from dwcp.node.module import Node, Server
-from dwcp.node.tasks import add_task, failing
 from streams import topics
 from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.outbound_settings import OutboundSettings
@@ -25,17 +27,15 @@ def make_baselines(node: Node, senders: Sequence[OutboundSettings]) -> Baselines
 
 def add_baselines(node: Node, server: Server, baselines: Baselines) -> None:
     """Add the lanes and routes to the node's Faust app."""
-
-    async def keep_directory() -> None:
-        await follow(baselines, node.log)
-
-    add_task(server.app, keep_directory, node.fail)
+    server.app.task(supervised(partial(follow, baselines, node.log)))
     if node.config.hde.enabled and (interval_s := node.config.baselines.interval_s):
-        server.app.timer(interval=interval_s)(failing(baselines.make, node.fail))
+        retries = Retries("baseline.not_made", on=Exception)
+        making = partial(retries.repeat, baselines.make, interval_s, waits_first=True)
+        server.app.task(supervised(making))
     add_routes(server.web, baselines)
 
 
-async def follow(baselines: Baselines, log_: Log, retry_s: float = RETRY_S) -> None:
+async def follow(baselines: Baselines, log_: Log) -> None:
     """Learn of every record that is new; for ever.
 
     A log that cannot be read is tried again: without baselines links work as well, with more bytes.
@@ -43,10 +43,9 @@ async def follow(baselines: Baselines, log_: Log, retry_s: float = RETRY_S) -> N
     Args:
         baselines: Told of each record, also of those that were there before.
         log_: The region's log.
-        retry_s: Time between attempts.
     """
 
     async def learn(record: LogRecord) -> None:
         baselines.on_record(record.key or b"", record.value)
 
-    await Follower(log_, topics.BASELINES, retry_s=retry_s).each(learn)
+    await Follower(log_, topics.BASELINES, on=Exception).each(learn)

@@ -6,10 +6,10 @@ from functools import partial
 from typing import Any
 
 from connectors.kafka.log import KafkaLog
+from connectors.supervisor import Work, running
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client
 from dwcp.node.links import mirror_through_tunnels
-from dwcp.node.tasks import Fail, running
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import copy_from_kafka
 from streams.state.gossip.exchange import Exchange
@@ -53,17 +53,17 @@ class Fallbacks:
         return peer in self._exchange.peers.linked and not self._exchange.has_session(peer)
 
     @contextlib.asynccontextmanager
-    async def running(self, fail: Fail) -> AsyncIterator[None]:
-        """Run them, and the exchange that chooses all routes; `fail` is told of bugs."""
+    async def running(self) -> AsyncIterator[None]:
+        """Run them, and the exchange that chooses all routes."""
         exchange, mirror = self._exchange, self._mirror
-        jobs = [*(fallback.run() for fallback in self._fallbacks.values()), exchange.run()]
+        jobs: list[Work] = [*(fallback.run for fallback in self._fallbacks.values()), exchange.run]
         if mirror is not None:
-            jobs.append(mirror_through_tunnels(mirror, exchange))
+            jobs.append(partial(mirror_through_tunnels, mirror, exchange))
             for peer, log in self._logs.items():
                 when = (self._after_s, partial(self._is_cut_off, peer))
-                jobs.append(copy_from_kafka(mirror, peer, log, *when))
+                jobs.append(partial(copy_from_kafka, mirror, peer, log, *when))
         try:
-            async with running(jobs, fail):
+            async with running(jobs):
                 yield
         finally:
             for log in self._logs.values():

@@ -2,10 +2,12 @@
 
 from collections import ChainMap
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from connectors.encryption import KEYS_TOPIC
 from connectors.log import Log
+from connectors.supervisor import supervised
 from dwcp.config.region import RegionConfig
 from dwcp.node.registry_login import registry_of
 from streams.mirror.mirror import Mirror
@@ -37,7 +39,4 @@ def announce_mirror(app: Any, log_: Log, *, is_enabled: bool) -> None:
         roles = nodes(app)
         return is_enabled or (bool(roles.get(MIRROR)) if roles else None)
 
-    async def publish_mirror_switch() -> None:
-        await publish_switch(log_, runs_anywhere)
-
-    app.task(publish_mirror_switch)
+    app.task(supervised(partial(publish_switch, log_, runs_anywhere)))

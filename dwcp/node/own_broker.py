@@ -1,30 +1,24 @@
 """A broker of the node's own, where the configuration names no Kafka."""
 
-import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
+from connectors.supervisor import running
 from dwcp.config.region import RegionConfig
-from schemas.errors import BrokerDiedError
 
 
 @contextlib.asynccontextmanager
-async def own_broker(
-    config: RegionConfig, fail: Callable[[BaseException], None]
-) -> AsyncIterator[None]:
-    """Run a broker; `fail` is told when it dies."""
+async def own_broker(config: RegionConfig) -> AsyncIterator[None]:
+    """Run a broker, whose death ends the node."""
     from connectors.embedded.broker import KafkaBroker  # noqa: PLC0415 - not with your own Kafka
 
-    def ended(watching: "asyncio.Future[BrokerDiedError]") -> None:
-        if not watching.cancelled():
-            fail(watching.exception() or watching.result())
+    async def watch() -> None:
+        raise await broker.wait_died()
 
     broker = KafkaBroker(config.data_dir / "kafka", port=config.kafka.port)
     await broker.start()
-    watching = asyncio.ensure_future(broker.wait_died())
-    watching.add_done_callback(ended)
     try:
-        yield
+        async with running([watch]):
+            yield
     finally:
-        watching.cancel()
         await broker.stop()

@@ -8,9 +8,10 @@ import asyncio
 from typing import Final
 
 from connectors.log import Log
+from connectors.retries import PAUSE_MAX_S
 from schemas.errors import LogError
 from streams import topics
-from streams.settings_topic import RETRY_S, load_settings
+from streams.settings_topic import load_settings
 
 INTERVAL_S: Final = 15.0
 TIMEOUT_S: Final = 30.0
@@ -26,7 +27,7 @@ class SettingsProbe:
     async def run(self) -> None:
         """Read until cancelled. It begins with a wait, because a node reads them as it starts."""
         while True:
-            await asyncio.sleep(RETRY_S if self.trouble else INTERVAL_S)
+            await asyncio.sleep(PAUSE_MAX_S if self.trouble else INTERVAL_S)
             try:
                 async with asyncio.timeout(TIMEOUT_S):
                     await load_settings(self._log, "", lambda *_: None)

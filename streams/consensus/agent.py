@@ -10,6 +10,7 @@ from typing import Any, Final
 
 import structlog
 
+from connectors.retries import PAUSE_MAX_S, Retries
 from schemas.consensus_errors import AnswerLostError, LogGapError, UnavailableError
 from schemas.errors import LogError, UnknownSchemaError
 from streams.consensus.group import Entry, Group, entry_of, from_snapshot
@@ -26,7 +27,6 @@ LOOK_S: Final = 0.1
 """How often a node looks whether an unsettled entry is to be written again."""
 REPEAT_S: Final = 5.0
 """An entry that was not read back for so long is written again."""
-RETRY_S: Final = 1.0
 SNAPSHOT_ENTRIES: Final = 5_000
 SNAPSHOT_BYTES: Final = 32 << 20
 WAITING_MAX: Final = 10_000
@@ -75,6 +75,8 @@ class GroupAgent:
         self._since_snapshot = [0, 0]  # entries and bytes
         self._latencies_ms: deque[float] = deque(maxlen=_LATENCIES)
         self._trouble = "it is starting"
+        errors = (LogError, LogGapError, UnknownSchemaError)
+        self._retries = Retries("consensus.stopped", on=errors, has_own_status=True, group=name)
 
     @property
     def is_leader(self) -> bool:
@@ -93,13 +95,12 @@ class GroupAgent:
         """Take part until cancelled; then resign, so that another node leads at once."""
         while True:
             try:
-                await self._take_part()
-            except* (LogError, LogGapError, UnknownSchemaError) as errors:
-                self._trouble = str(errors.exceptions[0])
-                log.warning("consensus.stopped", group=self.name, error=self._trouble)
+                with self._retries.attempt():
+                    await self._take_part()
+                self._trouble = self._retries.trouble
             finally:
                 await self._leave()
-            await asyncio.sleep(RETRY_S)
+            await self._retries.pause(PAUSE_MAX_S)
 
     async def ask(self, command: Command, timeout_s: float) -> Answer | None:
         """Let the group do something; only while this node leads.
@@ -228,6 +229,7 @@ class GroupAgent:
             member = Member(name, self._url, self._group, _now_ms(), self._claim_commands)
             self._member = member
             self._trouble = ""
+            self._retries.clear()
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._write(member))
                 async for part in tail:
@@ -256,22 +258,23 @@ class GroupAgent:
     async def _write(self, member: Member) -> None:
         last: Entry | None = None
         written_s = 0.0
-        while True:
-            self._wake.clear()
-            entry = member.next_entry(_now_ms())
-            is_due = entry is not last or time.monotonic() - written_s > REPEAT_S
-            if entry is None or not is_due:
-                wait_s = (member.due_ms - _now_ms()) / 1_000 if entry is None else LOOK_S
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await self._wake.wait()
-                continue
-            try:
-                await self._log.append(entry.to_bytes())
-                last, written_s = entry, time.monotonic()
-            except LogError as error:
-                log.warning("consensus.unwritten", group=self.name, error=str(error))
-                await asyncio.sleep(LOOK_S)
+        with Retries("consensus.unwritten", pause_max_s=LOOK_S, group=self.name) as retries:
+            while True:
+                self._wake.clear()
+                entry = member.next_entry(_now_ms())
+                is_due = entry is not last or time.monotonic() - written_s > REPEAT_S
+                if entry is None or not is_due:
+                    retries.clear()
+                    wait_s = (member.due_ms - _now_ms()) / 1_000 if entry is None else LOOK_S
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(wait_s):
+                            await self._wake.wait()
+                    continue
+                with retries.attempt():
+                    await self._log.append(entry.to_bytes())
+                    last, written_s = entry, time.monotonic()
+                if retries.error is not None:
+                    await retries.pause()
 
     def _is_snapshot_due(self, part: Part) -> bool:
         self._since_snapshot[0] += len(part.records)

@@ -6,8 +6,7 @@ newest record of `dwcp.forecasts` (compacted): a node that starts goes on from t
 """
 
 import asyncio
-import contextlib
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final
 
 import structlog
@@ -16,6 +15,8 @@ from aiohttp import web
 from connectors.follower import Follower, Update
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
+from connectors.retries import Retries
+from connectors.supervisor import in_module, supervised
 from schemas.errors import EventError, LogError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
@@ -30,38 +31,64 @@ RIVER_AFTER_SAMPLES: Final = 10  # a node whose links are never full has no use 
 HISTORY_RECORDS_MAX: Final = 1_000_000
 
 
+class GuardedForecasts:
+    """Keeps a bug in forecasts from the node and its links, which can steer without them."""
+
+    def __init__(self, forecasts: LinkForecasts) -> None:
+        self.forecasts = forecasts
+        self._retries = Retries("forecast.failed", on=Exception)
+
+    async def learn(self, sample: Record, log_: Log) -> None:
+        """See the function `learn`."""
+        with in_module("forecast"), self._retries.occasion():
+            await learn(self.forecasts, sample, log_)
+            return
+        self.forecasts.forget(sample["peer"])  # its model may be changed only in part
+
+    def capacity(self, peer: str) -> Capacity | None:
+        """See `LinkForecasts`."""
+        return self._ask(peer, lambda: self.forecasts.capacity(peer))
+
+    def measure(self, peer: str, bytes_s: float) -> Capacity | None:
+        """See `LinkForecasts`."""
+        return self._ask(peer, lambda: self.forecasts.measure(peer, bytes_s))
+
+    def _ask(self, peer: str, call: Callable[[], Capacity | None]) -> Capacity | None:
+        with in_module("forecast"), self._retries.occasion():
+            return call()
+        self.forecasts.forget(peer)
+        return None
+
+
 def add_forecasts(
     app: Any,
-    forecasts: LinkForecasts,
+    guarded: GuardedForecasts,
     estimates: Callable[[], Mapping[str, Capacity]],
     log_: Log,
-    fail: Callable[[BaseException], None],
 ) -> None:
     """Add the agent and `GET /forecasts` to a Faust app.
 
     Args:
         app: The app; not started.
-        forecasts: What the agent teaches.
+        guarded: What the agent teaches.
         estimates: Returns the capacities that are known, by peer.
         log_: The region's log.
-        fail: Told of errors that must end the node.
     """
+    forecasts = guarded.forecasts
     samples = app.channel()
 
     async def predict_bandwidth(stream: Any) -> None:
         async for sample in stream:
-            with _failing(fail):
-                await learn(forecasts, sample, log_)
+            await guarded.learn(sample, log_)
 
     async def read_links() -> None:
-        with _failing(fail):
-            await follow_samples(forecasts, log_, lambda sample: samples.send(value=sample))
+        await follow_samples(forecasts, log_, lambda sample: samples.send(value=sample))
 
     async def show(_: web.Request) -> web.Response:
         return web.json_response(forecasts.to_json(estimates()))
 
     app.agent(samples, name="predict_bandwidth")(predict_bandwidth)
-    app.task(read_links)
+    app.task(supervised(read_links))
     app.web.web_app.router.add_get("/forecasts", show)
 
 
@@ -115,7 +142,7 @@ async def follow_samples(
             if (sample := _event("LinkSample", record.value)) is not None:
                 await on_sample(sample)
 
-    await Follower(log_, topics.LINKS, only_new=True).run(on_update)
+    await Follower(log_, topics.LINKS, only_new=True, on=Exception).run(on_update)
 
 
 async def restore(forecasts: LinkForecasts, log_: Log) -> None:
@@ -147,13 +174,3 @@ def _event(name: str, value: bytes | None) -> Record | None:
 
 def _key(record: Record) -> bytes:
     return "/".join((record["region"], record["node"], record["peer"])).encode()
-
-
-@contextlib.contextmanager
-def _failing(fail: Callable[[BaseException], None]) -> Iterator[None]:
-    """End the node on a bug of ours, before Faust restarts what failed."""
-    try:
-        yield
-    except Exception as error:
-        fail(error)
-        raise

@@ -135,6 +135,10 @@ class LinkForecasts:
         self.unwritten[peer] = self._renew(peer, at_ms)
         return self.capacity(peer)
 
+    def forget(self, peer: str) -> None:
+        """Learn a link anew."""
+        self._links.pop(peer, None)
+
     def capacity(self, peer: str) -> Capacity | None:
         """Return the forecast for the next 30 s; None if the link was never measured."""
         link = self._links.get(peer)

@@ -1,7 +1,10 @@
 """Health of a node's modules, each with its cause. Pure."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
+
+from connectors.supervisor import Failure
 
 OK: Final = "ok"
 DEGRADED: Final = "degraded"
@@ -11,11 +14,14 @@ STATES: Final = (OK, DEGRADED, FAILED)
 REFUSED_SHARE: Final = 0.05  # of units
 MEMORY_SHARE: Final = 0.85  # of the budget
 SKEW_MS_MAX: Final = 1_000  # between a node and its brokers
+TASKS_SHOWN: Final = 3  # for each module: without Kafka, most of them fail
 
 Json = dict[str, Any]
 
 
-def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[str, str]]:
+def module_health(
+    status: Json, enabled: Mapping[str, bool], failures: Iterable[Failure] = ()
+) -> dict[str, dict[str, str]]:
     """Return the health of each module and, unless it is well, why.
 
     Args:
@@ -23,6 +29,7 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
             the mirror's `unwritten_topics` and `unverified_sources`, `key_troubles`,
             `name_troubles` and `kafka_trouble`.
         enabled: The modules, and whether they are on.
+        failures: Of background tasks. Those of a module that is off count towards `kafka`.
     """
     kafka_troubles = [status.get("kafka_trouble"), *status.get("key_troubles", ())]
     kafka_troubles += status.get("name_troubles", ())
@@ -38,7 +45,7 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
         "mirror": _mirror(status),
         "consensus": _groups(status.get("groups", ()), status.get("consensus_usage", ())),
         "service_logs": (DEGRADED, _service_logs(status.get("service_logs", ()))),
-        "forecast": (OK, []),  # a fault of it ends the node
+        "forecast": (DEGRADED, []),
         "placement": (
             DEGRADED,
             [f"{g}: {t}" for g, t in status.get("placement_troubles", {}).items()],
@@ -46,14 +53,26 @@ def module_health(status: Json, enabled: Mapping[str, bool]) -> dict[str, dict[s
         "kafka": (DEGRADED, [*filter(None, kafka_troubles)]),
         "memory": (DEGRADED, _memory(status["memory"]) if "memory" in status else []),
     }
+    failing = defaultdict[str, list[str]](list)
+    for module, cause in failures:
+        is_shown = module in causes and enabled.get(module, True)
+        failing[module if is_shown else "kafka"].append(cause)
     found = {}
     for module, (state, texts) in causes.items():
-        is_on = enabled.get(module, True)
-        found[module] = {
-            "health": (state if texts else OK) if is_on else OFF,
-            "cause": "; ".join(texts) if is_on else "",
-        }
+        cause = "; ".join([*texts, *_first_tasks(failing[module])])
+        if not enabled.get(module, True):
+            found[module] = {"health": OFF, "cause": ""}
+        elif texts:
+            found[module] = {"health": state, "cause": cause}
+        else:
+            found[module] = {"health": DEGRADED if cause else OK, "cause": cause}
     return found
+
+
+def _first_tasks(causes: list[str]) -> list[str]:
+    if len(causes) <= TASKS_SHOWN:
+        return causes
+    return [*causes[:TASKS_SHOWN], f"other failing tasks: {len(causes) - TASKS_SHOWN:,}"]
 
 
 def _links(

@@ -6,7 +6,6 @@ it looks: the placement as it stands, which an operator may have changed, and wh
 """
 
 import asyncio
-import contextlib
 import functools
 import json
 import sys
@@ -19,9 +18,10 @@ import structlog
 from connectors.follower import Follower, Update
 from connectors.log import Headers, Log, LogRecord, NewRecord
 from connectors.records import records_until
+from connectors.retries import Retries
+from connectors.supervisor import in_module, supervised
 from schemas.errors import (
     EventError,
-    LogError,
     PlannerError,
     TaskGraphError,
 )
@@ -66,7 +66,6 @@ class Placing(NamedTuple):
         log: The region's log.
         letters: Takes records that are no graph, or one that cannot be placed.
         is_ours: Tells whether this node is the one that places.
-        fail: Told of errors that must end the node.
         interval_s: Time between looks at a graph that does not change.
         rebalance_above: Overhead above which tasks move.
         unreachable: Returns the regions that this node has no contact with now.
@@ -77,7 +76,6 @@ class Placing(NamedTuple):
     log: Log
     letters: DeadLetterWriter
     is_ours: Callable[[], bool]
-    fail: Callable[[BaseException], None]
     interval_s: float = 600.0
     rebalance_above: float = START_OVERHEAD
     unreachable: Callable[[], Iterable[str]] = tuple
@@ -91,19 +89,22 @@ def add_placement(app: Any, placing: Placing) -> Placements:
     updates = app.channel()
     looking = asyncio.Lock()
     has_graphs = asyncio.Event()
+    look_retries = Retries("placement.later", on=Exception)  # a graph stays due until it is decided
+    graph_retries = Retries("placement.graph_not_taken", on=Exception)
 
     async def look() -> None:
-        with _failing(placing.fail):
+        with in_module("placement"), look_retries.attempt():
             placements.learn_unreachable(placing.unreachable(), time.monotonic())
             async with looking:
                 await look_at_due(placements, placing)
 
     async def place_tasks(stream: Any) -> None:
         async for update in stream:
-            with _failing(placing.fail):
+            with in_module("placement"):
                 async with looking:
                     for record in update.records:
-                        await take_graph(placements, placing, record)
+                        take = functools.partial(take_graph, placements, placing, record)
+                        await graph_retries.until_done(take)
                     placements.is_caught_up = update.is_caught_up
             if update.is_caught_up and placements.graphs:
                 has_graphs.set()
@@ -116,19 +117,17 @@ def add_placement(app: Any, placing: Placing) -> Placements:
             await updates.send(value=part)
 
     async def read_tasks() -> None:
-        with _failing(placing.fail):
-            await Follower(placing.log, topics.TASKS).run(hand_over)
+        await Follower(placing.log, topics.TASKS, on=Exception).run(hand_over)
 
     async def read_placements() -> None:
         await has_graphs.wait()  # most nodes never have one, and save the fetches
-        with _failing(placing.fail):
-            take = functools.partial(take_placements, placements)
-            await Follower(placing.log, topics.PLACEMENTS).run(take)
+        take = functools.partial(take_placements, placements)
+        await Follower(placing.log, topics.PLACEMENTS, on=Exception).run(take)
 
     app.agent(updates, name="place_tasks")(place_tasks)
-    app.task(read_tasks)
-    app.task(read_placements)
-    app.timer(interval=TICK_S)(look)
+    app.task(supervised(read_tasks))
+    app.task(supervised(read_placements))
+    app.timer(interval=TICK_S)(supervised(look))
     return placements
 
 
@@ -189,7 +188,7 @@ async def checked_graph(
 
 
 async def look_at_due(placements: Placements, placing: Placing) -> None:
-    """Decide about each graph that is due, if that is ours to do."""
+    """Decide about each graph that is due, if that is ours to do; raises LogError."""
     for name in placements.due(time.monotonic()):
         if not placing.is_ours():
             return
@@ -198,9 +197,6 @@ async def look_at_due(placements: Placements, placing: Placing) -> None:
             placements.troubles.pop(name, None)
         except _OvertakenError:
             continue
-        except LogError as error:
-            log.warning("placement.later", graph=name, error=str(error))
-            return
         except PlannerError as error:
             log.warning("placement.failed", graph=name, error=str(error))
             placements.troubles[name] = str(error)
@@ -401,13 +397,3 @@ def _assumed_links(headers: Headers) -> list[list[str]] | None:
         return [[str(source), str(target)] for source, target in links]
     except (TypeError, ValueError):
         return None
-
-
-@contextlib.contextmanager
-def _failing(fail: Callable[[BaseException], None]) -> Iterator[None]:
-    """End the node on a bug of ours, before Faust restarts what failed."""
-    try:
-        yield
-    except Exception as error:
-        fail(error)
-        raise

@@ -62,7 +62,7 @@ async def test_a_log_that_cannot_be_read_is_tried_again(failures: tuple[LogError
     log = FailingLog(region, *failures)
     baselines = Baselines("ams", "ams-1", log, [], BaselineSettings())
     record, _ = Chain("iad", "iad-1").add(b"what iad holds", 1)
-    following = asyncio.ensure_future(follow(baselines, log, retry_s=0.0))
+    following = asyncio.ensure_future(follow(baselines, log))
     async with in_background(following):
         await until(lambda: not log.failures, WAIT_S, "all failures")
         value = encode_event("Baseline", record)

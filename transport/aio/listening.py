@@ -6,8 +6,12 @@ import socket
 from collections.abc import Callable
 from typing import Any, Final
 
+import structlog
+
 BACKLOG: Final = 4_096
 ACCEPTS_PER_TURN: Final = 64
+log = structlog.get_logger(__name__)
+
 NO_DESCRIPTORS_S: Final = 0.5  # as asyncio does: what is short now may not be then
 
 
@@ -70,8 +74,15 @@ class Listening:
                 self._on_error(error)
                 await asyncio.sleep(NO_DESCRIPTORS_S)
             else:
-                connection.setblocking(False)  # noqa: FBT003 - the socket module's signature
-                self._on_connection(connection, str(address[0]))
+                self._hand_over(connection, str(address[0]))
+
+    def _hand_over(self, connection: socket.socket, host: str) -> None:
+        try:
+            connection.setblocking(False)  # noqa: FBT003 - the socket module's signature
+            self._on_connection(connection, host)
+        except Exception:  # otherwise the port would stay open, and nobody would accept
+            log.exception("connection.failed")
+            connection.close()
 
 
 async def _until_readable(listener: socket.socket) -> None:

@@ -3,7 +3,9 @@
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
-from typing import Generic, TypeVar
+from typing import Final, Generic, TypeVar
+
+_JOINED_S: Final = 10.0  # an older question may be stuck, and new callers would keep it alive
 
 _T = TypeVar("_T")
 
@@ -16,7 +18,8 @@ class SharedQuestion(Generic[_T]):
 
     Args:
         gather: Awaited before each question, so that more callers share it.
-        age_s: Callers also share a question that was asked less than this long before their call.
+        age_s: Callers also share a question that was asked less than this long before their call,
+            or that is under way. They must not change its answer.
     """
 
     def __init__(
@@ -49,8 +52,10 @@ class SharedQuestion(Generic[_T]):
 
     def _question(self) -> asyncio.Task[_T]:
         last = self._last
-        if last and not last.cancelling() and last.get_loop().time() < self._asked_s + self._age_s:
-            return last
+        if last is not None and not last.cancelling():
+            age_s = last.get_loop().time() - self._asked_s
+            if age_s < (self._age_s if last.done() else _JOINED_S):
+                return last
         if self._next is None or self._next.cancelling() or self._next.done():
             self._next = asyncio.create_task(self._ask_in_turn())
         return self._next

@@ -4,9 +4,9 @@ from contextlib import AsyncExitStack
 from typing import Final
 
 from connectors.kafka.log import KafkaLog
+from connectors.supervisor import running
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
-from dwcp.node.tasks import running
 from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog, prepare_topics
@@ -20,6 +20,8 @@ REQUEST_TIMEOUT_MS: Final = 3_000
 
 class ConsensusModule(Module):
     """With `consensus.enabled: false` it joins no group, and serves only global key-spaces."""
+
+    health_name = "consensus"
 
     def __init__(self, node: Node, state: StateModule) -> None:
         config = node.config
@@ -58,7 +60,7 @@ class ConsensusModule(Module):
             self._groups[Scope.LOCAL] = [GroupAgent("local", raft, *own)]
         for agents in self._groups.values():
             for agent in agents:
-                await stack.enter_async_context(running([agent.run()], node.fail))
+                await stack.enter_async_context(running([agent.run]))
 
     def routes(self, server: Server) -> None:
         """See `Module`."""

@@ -5,13 +5,14 @@ import time
 from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.links import LinksModule
 from streams import topics
-from streams.forecast.agent import add_forecasts
+from streams.forecast.agent import GuardedForecasts, add_forecasts
 from streams.forecast.links import LinkForecasts
 
 
 class ForecastModule(Module):
     """Learns from the samples of `links`, which steer by its forecasts."""
 
+    health_name = "forecast"
     topics = (topics.LINKS, topics.FORECASTS)
 
     def __init__(self, node: Node, links: LinksModule) -> None:
@@ -26,8 +27,9 @@ class ForecastModule(Module):
             lambda: time.time_ns() // 1_000_000,
         )
         self._forecasts.make_expert = config.forecast.lstm()
-        links.forecast = self._forecasts.capacity
-        links.learn = self._forecasts.measure
+        self._guarded = GuardedForecasts(self._forecasts)
+        links.forecast = self._guarded.capacity
+        links.learn = self._guarded.measure
 
     def rename(self, name: str) -> None:
         """See `Module`."""
@@ -35,7 +37,4 @@ class ForecastModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        node = self._node
-        add_forecasts(
-            server.app, self._forecasts, self._links.capacities.known, node.log, node.fail
-        )
+        add_forecasts(server.app, self._guarded, self._links.capacities.known, self._node.log)

@@ -8,6 +8,7 @@ from functools import partial
 import structlog
 from aiohttp import web
 
+from connectors.supervisor import in_module, supervised
 from dwcp.node.baselines import add_baselines, make_baselines
 from dwcp.node.fallbacks import Fallbacks
 from dwcp.node.link_settings import (
@@ -20,7 +21,6 @@ from dwcp.node.link_settings import (
 from dwcp.node.links import exchange_settings, link_channels, obstacle
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
-from dwcp.node.tasks import add_task
 from schemas.errors import ConfigError
 from schemas.registry import Record
 from streams import topics
@@ -60,6 +60,7 @@ class LinksModule(Module):
         capacities: What the links can carry.
     """
 
+    health_name = "links"
     topics = (topics.LINKS, topics.BASELINES)
 
     def __init__(self, node: Node, state: StateModule, mover: Mover, mirror: Mirror | None) -> None:
@@ -126,17 +127,19 @@ class LinksModule(Module):
         """See `Module`."""
         await self._listen()
         stack.push_async_callback(self._listener.stop)
-        await stack.enter_async_context(self._fallbacks.running(self._node.fail))
+        await stack.enter_async_context(self._fallbacks.running())
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
         node, view, forwarder = self._node, self._state.view, server.forwarder
-        add_task(server.app, self.senders.run, node.fail)
+        server.app.task(supervised(self.senders.run))
         follow_assignment(server.app, self._switch.assign)
-        add_task(server.app, self._switch.run, node.fail)
+        with in_module("state"):
+            server.app.task(supervised(self._switch.run))
         if self._switch.is_beginning:
             server.web.middlewares.append(self._hold_first_writes)
-        add_baselines(node, server, self._baselines)
+        with in_module("encoding"):
+            add_baselines(node, server, self._baselines)
         shaping.add_samples_route(server.web, self._steerings, self.capacities)
         shaping.add_probe_route(server.web, self.capacities)
         shaping.add_routes(server.web, self.senders.links)

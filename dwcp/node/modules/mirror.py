@@ -6,11 +6,11 @@ from functools import partial
 from typing import Final
 
 from connectors.kafka.log import KafkaLog
+from connectors.supervisor import running, supervised
 from dwcp.config.region import KafkaConfig
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.source_check import RETRY_S, SourceCheck
-from dwcp.node.tasks import add_task, running
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rules import match_rules
@@ -27,6 +27,7 @@ FIRST_CHECK_S: Final = 5.0  # how long a silent source may delay the start
 class MirrorModule(Module):
     """Runs `mirror`, and reads the clusters of `mirror.sources` for it."""
 
+    health_name = "mirror"
     has_cheap_status = False  # it takes time in proportion to partitions
 
     def __init__(self, node: Node) -> None:
@@ -62,9 +63,9 @@ class MirrorModule(Module):
         """Serve the sources that have no node."""
         for log in self._source_logs.values():
             stack.push_async_callback(log.close)
-        jobs = [source.run() for source in self._sources]
-        jobs += [check.run() for check in self._checks.values()]
-        await stack.enter_async_context(running(jobs, self._node.fail))
+        jobs = [source.run for source in self._sources]
+        jobs += [check.run for check in self._checks.values()]
+        await stack.enter_async_context(running(jobs))
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
@@ -79,9 +80,9 @@ class MirrorModule(Module):
                 if not self.unverified_sources():
                     request_rejoin(server.app)
 
-        add_task(server.app, announce_verified, self._node.fail)
+        server.app.task(supervised(announce_verified))
         follow_assignment(server.app, self.mirror.assign)
-        add_task(server.app, self.mirror.run, self._node.fail)
+        server.app.task(supervised(self.mirror.run))
         add_routes(
             server.web, self.mirror, self._node.config.region, server.forwarder, self._kafka_limits
         )

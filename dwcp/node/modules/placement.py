@@ -12,6 +12,7 @@ from streams.web.placements import add_routes
 class PlacementModule(Module):
     """Of a region's nodes, the one that holds state partition 0 decides."""
 
+    health_name = "placement"
     topics = (topics.TASKS, topics.PLACEMENTS, topics.LINKS, topics.FORECASTS)
 
     def __init__(self, node: Node, state: StateModule, links: LinksModule) -> None:
@@ -21,7 +22,6 @@ class PlacementModule(Module):
             node.log,
             state.partitions.context.letters,
             lambda: 0 in state.partitions.announced,
-            node.fail,
             settings.interval_s,
             settings.rebalance_above,
             links.unreachable,

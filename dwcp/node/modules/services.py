@@ -1,10 +1,10 @@
 """The module of the calls that span regions: resources, the erasure search and service logs."""
 
+from connectors.supervisor import in_module, supervised
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from dwcp.node.region_queries import RegionQueries
-from dwcp.node.tasks import add_task
 from streams.clear_text.io.search import RemainsSearch
 from streams.mirror.mirror import Mirror
 from streams.resources.io.lending import Lending
@@ -20,6 +20,8 @@ from streams.worker.app import follow_assignment
 
 class ServicesModule(Module):
     """Service logs need the mirror; the other calls do not."""
+
+    health_name = "service_logs"
 
     def __init__(
         self,
@@ -43,7 +45,8 @@ class ServicesModule(Module):
         document = state.global_keys.document
         lending = Lending(region, OwnKeys(self._keys), document, state.producer, queries)
         resources.add_routes(server.web, lending, lambda: [region, *self._others()])
-        add_task(server.app, lending.run, node.fail)
+        with in_module("consensus"):
+            server.app.task(supervised(lending.run))
         # Topics that were mirrored while the mirror was on are searched, too; its rules name them.
         mirror = self._mirror or make_mirror(node.config, node.log, node.peers.known)
         search = RemainsSearch(region, node.log, mirror, queries, exchange.path_to)
@@ -54,7 +57,7 @@ class ServicesModule(Module):
             self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)
             follow_assignment(server.app, self._logs.assign)
-            add_task(server.app, self._logs.run, node.fail)
+            server.app.task(supervised(self._logs.run))
 
     def status(self) -> Json:
         """See `Module`."""

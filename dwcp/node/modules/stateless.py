@@ -6,9 +6,9 @@ from functools import partial
 
 from aiohttp import web
 
+from connectors.supervisor import supervised
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.preparation import prepare_topics
-from dwcp.node.tasks import add_task
 from streams import topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.protocol.queries import Queries
@@ -42,7 +42,7 @@ class StatelessModule(Module):
         server.web.router.add_post("/state", partial(self._post_state, server))
         logs = ServiceLogs(self._mirror, None, Queries(), Directory())
         ServiceLogRoutes(logs).add_to(server.web)
-        add_task(server.app, logs.run, node.fail)
+        server.app.task(supervised(logs.run))
         add_stateless_routes(server.web, node.config.region, server.console.status)
         keys.add_routes(server.web, None, node.log, node.config.state.retention_hours)
         remains.add_routes(server.web, self._search, list)

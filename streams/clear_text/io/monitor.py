@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from connectors.ciphertext.clear_text import is_clear_change, may_name
 from connectors.log import LogRecord
+from connectors.retries import Retries
 from schemas.errors import EventError
 from schemas.partitioning import key_space_of
 from schemas.state_records import changes_of
@@ -37,19 +38,21 @@ class ClearTextMonitor:
 
     async def run(self) -> None:
         """Look through each partition when it is loaded, and again from time to time."""
-        while self._prefixes:
-            for partition in self._swept.keys() - self._store.partitions.keys():
-                del self._swept[partition]
-                self._entities.pop(partition, None)
-            for partition, state in list(self._store.partitions.items()):
-                swept, due_s = self._swept.get(partition, (None, 0.0))
-                if swept is not state or time.monotonic() >= due_s:
-                    self._entities.get(partition, set()).intersection_update(state.entities)
-                    for bucket in state.buckets:
-                        self._on_entities(bucket)
-                        await asyncio.sleep(0)
-                    self._swept[partition] = state, time.monotonic() + SWEEP_S
-            await asyncio.sleep(LOOK_S)
+        if self._prefixes:
+            await Retries("clear_text.not_checked", on=Exception).repeat(self._look, LOOK_S)
+
+    async def _look(self) -> None:
+        for partition in self._swept.keys() - self._store.partitions.keys():
+            del self._swept[partition]
+            self._entities.pop(partition, None)
+        for partition, state in list(self._store.partitions.items()):
+            swept, due_s = self._swept.get(partition, (None, 0.0))
+            if swept is not state or time.monotonic() >= due_s:
+                self._entities.get(partition, set()).intersection_update(state.entities)
+                for bucket in state.buckets:
+                    self._on_entities(bucket)
+                    await asyncio.sleep(0)
+                self._swept[partition] = state, time.monotonic() + SWEEP_S
 
     def to_json(self) -> dict[str, dict[str, Any]]:
         """Return the counts of each key-space, and who wrote clear text lately."""

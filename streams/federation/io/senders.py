@@ -6,6 +6,7 @@ from collections.abc import Callable
 import structlog
 
 from connectors.log import Log
+from connectors.retries import Retries
 from streams.federation.peers import Peer, Peers
 from streams.links.io.dialler import run_sender
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
@@ -16,7 +17,6 @@ from streams.settings_topic import follow_settings, load_settings, save_setting
 log = structlog.get_logger(__name__)
 
 PREFIX = "peer/"
-RESTART_S = 5.0
 
 
 class PeerSenders:
@@ -114,14 +114,15 @@ async def _keep_sending(sender: OutboundSettings) -> None:
     That is safe because every session begins at the offsets that the peer has stored.
     """
     status = sender.status
-    while True:
+
+    async def send() -> None:
         try:
             await run_sender(sender)
         except Exception as error:
-            text = f"Unexpected: {error!r}; see this node's log"
-            if text != status.error:
-                log.exception("link.failed", peer=status.peer, address=status.address)
             status.cuts += status.state == "up"
             status.state = "down"
-            status.error = text
-        await asyncio.sleep(RESTART_S)
+            status.error = f"Unexpected: {error!r}; see this node's log"
+            raise
+
+    retries = Retries("link.failed", on=Exception, peer=status.peer, address=status.address)
+    await retries.keep_running(send)

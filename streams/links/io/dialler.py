@@ -6,6 +6,7 @@ from typing import Final
 
 import structlog
 
+from connectors.retries import backoff_s
 from schemas.access_errors import TlsError
 from schemas.errors import DwcpError, PeerRefusedError, first_error
 from streams.links.io.outbound import OutboundLink
@@ -13,7 +14,6 @@ from streams.links.io.outbound_settings import OutboundSettings
 
 log = structlog.get_logger(__name__)
 
-BACKOFF_S: Final = (0.1, 0.2, 0.4, 0.8, 1.0)  # then always the last: back within a second
 REFUSED_S: Final = 5.0  # an operator has to act
 CLOSE_S: Final = 10.0  # threads end, and the peer reads our goodbye
 
@@ -38,9 +38,8 @@ async def run_sender(outgoing: OutboundSettings) -> None:
             status.error = text
         if time.monotonic() - began > outgoing.settings.silence_ms / 1_000:
             failures = 0
-        pause_s = BACKOFF_S[min(failures, len(BACKOFF_S) - 1)]
         failures += 1
-        await asyncio.sleep(REFUSED_S if status.state == "refused" else pause_s)
+        await asyncio.sleep(REFUSED_S if status.state == "refused" else backoff_s(failures))
 
 
 async def _serve(outgoing: OutboundSettings) -> None:

@@ -7,10 +7,8 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final, Protocol
 
-import structlog
-
 from connectors.log import Log, NewRecord
-from schemas.errors import LogError
+from connectors.retries import Retries
 from schemas.registry import Record, encode_event
 from streams import topics
 from streams.links.status import SenderStatus
@@ -20,8 +18,6 @@ from transport.amst.capacity import Capacity
 from transport.amst.samples import SAMPLE_NS, LinkSample, LinkSampler, StreamReading
 from transport.amst.stream_count import StreamCount, StreamLimits
 from transport.amst.traffic import Traffic
-
-log = structlog.get_logger(__name__)
 
 SAMPLES_MAX: Final = 900  # a quarter of an hour
 _MINUTE: Final = 60  # samples
@@ -79,6 +75,7 @@ class LinkSteering:
         self.peer_node = ""
         self._class_bytes = dict.fromkeys(Traffic, 0)
         self._limited: deque[bool] = deque(maxlen=_MINUTE)
+        self._retries = Retries("link.sample_lost", on=Exception, peer=steered.peer)
         self._writing: asyncio.Future[None] | None = None
 
     async def run(self, session: Steerable) -> None:
@@ -175,11 +172,10 @@ class LinkSteering:
             "duration_us": sample.duration_ns // 1_000,
             **fields,
         }
-        try:
+        with self._retries.occasion():
             value = encode_event("LinkSample", record)
             await steered.log.append(topics.LINKS, 0, [NewRecord(steered.peer.encode(), value)])
-        except LogError as error:
-            log.warning("link.sample_lost", peer=steered.peer, error=str(error))
+            self._retries.clear()
 
 
 def _sample_json(sample: LinkSample) -> dict[str, Any]:

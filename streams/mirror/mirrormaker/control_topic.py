@@ -4,15 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NoReturn
 
-import structlog
-
 from connectors.log import Log, NewRecord, TopicSpec
+from connectors.retries import Retries
 from schemas.access_errors import KafkaAccessError
-from schemas.errors import DwcpError, LogError, TopicMismatchError
+from schemas.errors import DwcpError, TopicMismatchError
+from streams.mirror.model.timing import ROUND_ERRORS
 
-log = structlog.get_logger(__name__)
-
-RETRY_S: Final = 5.0
 DENIED_RETRY_S: Final = 60.0  # each attempt is a denial in the broker's audit log
 
 
@@ -54,14 +51,16 @@ class MirrorMakerTopic:
 
     async def repeat(self, step: Callable[[], Awaitable[None]], interval_s: float) -> NoReturn:
         """Run a step until cancelled. Its errors never hold up the mirror."""
+        errors = (*ROUND_ERRORS, TopicMismatchError)
+        retries = Retries(
+            "mirror.topic_not_written", on=errors, has_own_status=True, topic=self.name
+        )
         while True:
-            await asyncio.sleep(interval_s)
-            try:
+            await retries.pause(interval_s)
+            with retries.attempt():
                 await step()
-                self.error = ""
-            except (LogError, TopicMismatchError) as error:
-                if str(error) != self.error:
-                    log.warning("mirror.topic_not_written", topic=self.name, error=str(error))
-                self.error, self._exists = str(error), False
-                is_denied = isinstance(error, KafkaAccessError)
-                await asyncio.sleep(DENIED_RETRY_S if is_denied else RETRY_S)
+            self.error = retries.trouble
+            if self.error:
+                self._exists = False
+            if isinstance(retries.error, KafkaAccessError):
+                await asyncio.sleep(DENIED_RETRY_S)

@@ -1,8 +1,17 @@
-"""The clocks and the wake-up call that the mirror's loops share."""
+"""The clocks, the wake-up call and the errors that the mirror's loops share."""
 
 import asyncio
 import contextlib
 import time
+from typing import Final
+
+from schemas.errors import LogError, WriterFencedError
+
+ROUND_ERRORS: Final = (LogError, WriterFencedError)
+"""They end only one round of a loop. Reading positions may claim a slot, and so be fenced.
+
+The next round cannot fence back: `Membership` allows no new writer until the group agrees.
+"""
 
 
 def now_s() -> float:

@@ -5,16 +5,12 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Final, NoReturn
 
-import structlog
-
-from schemas.errors import LogError
+from connectors.retries import Retries
 from schemas.registry import Record
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.protocol.messages import SourceNode, answer, request
 from streams.mirror.protocol.queries import CAPABILITY, QueryClient, QueryServer
-
-log = structlog.get_logger(__name__)
 
 PUSH_S: Final = 1.0
 
@@ -38,12 +34,10 @@ class GroupReceiver:
 
     async def run(self) -> None:
         """Offer the session for queries and store the homes that it brings, until cancelled."""
-        with self._offered():
+        with self._offered(), Retries("groups.unknown") as retries:
             while True:
-                try:
+                with retries.occasion():
                     await self._take(await self._pushed.get())
-                except LogError as error:
-                    log.warning("groups.unknown", error=str(error))
 
     def _offered(self) -> contextlib.AbstractContextManager[None]:
         if CAPABILITY not in self._node.capabilities:  # a tunnel, or the source's Kafka

@@ -9,6 +9,7 @@ from typing import Any, Final
 import structlog
 
 from connectors.log import ConsumerGroups, GroupCommits, Log
+from connectors.retries import Retries
 from schemas.errors import LogError
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup, IsMirrored
@@ -20,7 +21,7 @@ from streams.mirror.groups.state_check import StateCheck
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import or_raise
 from streams.mirror.model.group_rows import GroupOffsets, SyncState, SyncStatus, UnsyncedGroup
-from streams.mirror.model.timing import now_s
+from streams.mirror.model.timing import ROUND_ERRORS, now_s
 from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
 from streams.mirror.offset_sync.move_check import check_move
 from streams.mirror.offset_sync.movement import QUIET_S, OffsetWatch
@@ -199,14 +200,12 @@ class GroupSync:
         return [{"home": home, "state": state, "groups": n} for (home, state), n in counts.items()]
 
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
-        while True:
-            try:
-                if not self.homes.is_complete:
-                    await self.stored_homes.read()
-                await step()
-            except LogError as error:
-                log.warning("groups.unknown", error=str(error))
-            await asyncio.sleep(LOOK_S)
+        async def take_step() -> None:
+            if not self.homes.is_complete:
+                await self.stored_homes.read()
+            await step()
+
+        await Retries("groups.unknown", on=ROUND_ERRORS).repeat(take_step, LOOK_S)
 
     async def _sync_all(self) -> None:
         try:

@@ -8,12 +8,14 @@ failed over to it.
 import asyncio
 import contextlib
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Any, Final
 
 import structlog
 
 from connectors.log import Log, TopicDescription
 from connectors.regions import visible_partition_count
+from connectors.retries import Retries
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError
 from streams import topics
@@ -25,7 +27,7 @@ from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.origin import Origin
-from streams.mirror.model.timing import Wakeup
+from streams.mirror.model.timing import ROUND_ERRORS, Wakeup
 from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.slot_contents import SlotContents
@@ -125,25 +127,26 @@ class DirectSource:
 
     async def run(self) -> None:
         """Run until cancelled. Errors of the source cluster end up in the mirror's status."""
+        errors = (DwcpError, *ROUND_ERRORS)
+        retries = Retries("mirror.source_failed", on=errors, source=self._source)
         while True:
-            try:
-                if not self._mirror.is_linked(self._source):
-                    await self._serve_until_linked()
-            except* DwcpError as errors:
-                log.warning("mirror.source_failed", source=self._source, error=repr(errors))
+            await retries.keep_running(self._serve_until_linked)
             await asyncio.sleep(WATCH_S)
 
     async def _serve_until_linked(self) -> None:
+        if self._mirror.is_linked(self._source):
+            return
         ours = self._mirror.inspector.queries
         view = SettingsView(self._log)
         marks = MarkStore(view, self._source_rules)
+        retries = partial(Retries, on=ROUND_ERRORS, source=self._source)
         jobs = (
             take_from_kafka(self._mirror, self._source, self._log, (marks, self._hidden_regions)),
             _connect(ours, self._target, self._queries, self._source),
             _connect(self._queries, self._source, ours, self._target),
             self._follow_source_settings(view),
-            self._keep_reading_groups(),
-            self._keep_finding_lost(),
+            retries("groups.unknown").repeat(self._read_groups, LOOK_S, waits_first=True),
+            retries("mirror.topics_unknown").repeat(self._find_lost, RETRY_S, waits_first=True),
         )
         async with asyncio.TaskGroup() as group:
             tasks = [*map(group.create_task, jobs)]
@@ -179,15 +182,10 @@ class DirectSource:
         view.subscribe(ADDED_ACLS, self._mirror.clusters.ledger.learn)
         await view.follow()
 
-    async def _keep_finding_lost(self) -> None:
+    async def _find_lost(self) -> None:
         rules = self._source_rules
-        while True:
-            await asyncio.sleep(RETRY_S)
-            wanted = match_rules(self._mirror.rules.of(self._source), rules.standbys())
-            try:
-                rules.restored = await self._lost.among([n for n in wanted if wanted[n].same_name])
-            except LogError as error:
-                log.warning("mirror.topics_unknown", source=self._source, error=str(error))
+        wanted = match_rules(self._mirror.rules.of(self._source), rules.standbys())
+        rules.restored = await self._lost.among([n for n in wanted if wanted[n].same_name])
 
     def _on_home(self, _: str, value: Any) -> None:
         if (home := Home(**value)).before and home.region:
@@ -199,20 +197,11 @@ class DirectSource:
         known = {*self._mirror.regions, *self._mirror.federation()}
         return bool(home.moves and others) and others.isdisjoint(known)
 
-    async def _keep_reading_groups(self) -> None:
-        last_error = ""
-        while True:
-            await asyncio.sleep(LOOK_S)
-            self._slots.clear()
-            try:
-                await self._mirror.stored_homes.save(*self._moves.values())
-                if self._mirror.homes.is_complete:
-                    await self._groups.look(is_poll=True)
-                last_error = ""
-            except LogError as error:
-                if str(error) != last_error:
-                    log.warning("groups.unknown", source=self._source, error=str(error))
-                last_error = str(error)
+    async def _read_groups(self) -> None:
+        self._slots.clear()
+        await self._mirror.stored_homes.save(*self._moves.values())
+        if self._mirror.homes.is_complete:
+            await self._groups.look(is_poll=True)
 
     async def _answer_groups(self, peer: str, query: Json) -> Json:
         self._slots.clear()

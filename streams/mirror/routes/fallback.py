@@ -11,9 +11,11 @@ import structlog
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.regions import REGION_TOPIC, check_owner, region_of
+from connectors.retries import Retries
 from schemas.errors import DwcpError, LogError, first_error
 from schemas.registry import Record
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.timing import ROUND_ERRORS
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.units import Range
 from streams.mirror.rules.rules import Rules
@@ -26,24 +28,23 @@ from streams.settings_topic import SettingsView
 log = structlog.get_logger(__name__)
 
 WATCH_S: Final = 0.2
-RETRY_S: Final = 5.0
 SWITCH_S: Final = 2.0  # between looks at `mirror.enabled`, ours or a peer's
 SWITCH_KEY: Final = b"dwcp:mirror"  # in `dwcp.region`, which a fallback may read
 
 
 async def publish_switch(log_: Log, is_enabled: Callable[[], bool | None]) -> None:
     """Tell readers of our Kafka whether any of our nodes runs the mirror; None: not known yet."""
-    published = None
-    while True:
+    published: bool | None = None
+
+    async def publish() -> None:
+        nonlocal published
         enabled = is_enabled()
-        try:
-            if enabled not in (None, published) and enabled != await _read_switch(log_):
-                value = json.dumps({"enabled": enabled}).encode()
-                await log_.append(REGION_TOPIC, 0, [NewRecord(SWITCH_KEY, value)])
-            published = enabled
-        except LogError as error:
-            log.warning("mirror.switch_not_published", error=str(error))
-        await asyncio.sleep(SWITCH_S)
+        if enabled not in (None, published) and enabled != await _read_switch(log_):
+            value = json.dumps({"enabled": enabled}).encode()
+            await log_.append(REGION_TOPIC, 0, [NewRecord(SWITCH_KEY, value)])
+        published = enabled
+
+    await Retries("mirror.switch_not_published", on=Exception).repeat(publish, SWITCH_S)
 
 
 async def _read_switch(log_: Log) -> bool:
@@ -65,26 +66,28 @@ async def copy_from_kafka(
     """Copy whenever a peer has been cut off for `after_s`; until cancelled."""
     loop = asyncio.get_running_loop()
     linked_s = loop.time()
+    retries = Retries("mirror.fallback_failed", on=(DwcpError, *ROUND_ERRORS), peer=peer)
+
+    async def copy() -> None:
+        if not is_cut_off():
+            return
+        check_owner(peer, await region_of(peer_log))
+        if not await _read_switch(peer_log):
+            await asyncio.sleep(SWITCH_S)
+            return
+        async with asyncio.TaskGroup() as tasks:
+            copying = tasks.create_task(take_from_kafka(mirror, peer, peer_log))
+            # A link takes over by itself, so it does not matter how soon this ends.
+            while is_cut_off() and await _is_still_enabled(peer_log):
+                await asyncio.wait([copying], timeout=SWITCH_S)
+            copying.cancel()
+
     while True:
         await asyncio.sleep(WATCH_S)
         if not is_cut_off():
             linked_s = loop.time()
-        if loop.time() - linked_s < after_s:
-            continue
-        try:
-            check_owner(peer, await region_of(peer_log))
-            if not await _read_switch(peer_log):
-                await asyncio.sleep(RETRY_S)
-                continue
-            async with asyncio.TaskGroup() as tasks:
-                copying = tasks.create_task(take_from_kafka(mirror, peer, peer_log))
-                # A link takes over by itself, so it does not matter how soon this ends.
-                while is_cut_off() and await _is_still_enabled(peer_log):
-                    await asyncio.wait([copying], timeout=SWITCH_S)
-                copying.cancel()
-        except* DwcpError as group:
-            log.warning("mirror.fallback_failed", peer=peer, error=str(group.exceptions[0]))
-            await asyncio.sleep(RETRY_S)
+        elif loop.time() - linked_s >= after_s:
+            await retries.keep_running(copy)
 
 
 async def take_from_kafka(

@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection
 from functools import partial
 from typing import Final
 
-import structlog
-
+from connectors.retries import Retries
 from schemas.errors import DwcpError, MalformedMessageError
 from schemas.registry import Record, decode_bare, encode_bare
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.timing import ROUND_ERRORS
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.tunnel import Tunnel
 from streams.mirror.rules.naming import is_control
@@ -22,8 +22,6 @@ from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream
 from transport.amst.traffic import Traffic
 from transport.session.control import MIRROR_FLOWS, MIRROR_UNIT_BYTES_MAX
-
-log = structlog.get_logger(__name__)
 
 SERVICE: Final = "mirror"
 CAPABILITIES: Final = frozenset({EVIDENCE})  # part of the service: others need another name
@@ -76,16 +74,13 @@ async def take_from_distant(
 async def _keep_taking(
     mirror: Mirror, region: str, open_tunnel: Callable[[str, str], Tunnel]
 ) -> None:
-    last_error = ""
-    while True:
-        try:
-            with contextlib.closing(open_tunnel(region, SERVICE)) as tunnel:
-                await _take(mirror, region, tunnel)
-        except* DwcpError as group:
-            if (error := str(group.exceptions[0])) != last_error:
-                log.warning("mirror.tunnel_closed", source=region, error=error)
-            last_error = error
-        await asyncio.sleep(WATCH_S)
+    async def take() -> None:
+        with contextlib.closing(open_tunnel(region, SERVICE)) as tunnel:
+            await _take(mirror, region, tunnel)
+
+    errors = (DwcpError, *ROUND_ERRORS)
+    retries = Retries("mirror.tunnel_closed", on=errors, has_own_status=True, source=region)
+    await retries.repeat(take, WATCH_S)
 
 
 async def _take(mirror: Mirror, region: str, tunnel: Tunnel) -> None:

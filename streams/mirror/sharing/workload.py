@@ -9,19 +9,15 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final, NamedTuple, NoReturn
 
-import structlog
-
 from connectors.log import Log
-from schemas.errors import LogError
-from streams.mirror.model.timing import Wakeup
+from connectors.retries import Retries
+from streams.mirror.model.timing import ROUND_ERRORS, Wakeup
 from streams.mirror.rules.rules import Rules
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.sharing.selection import Selection
 from streams.mirror.sharing.topic_order import TopicOrder
 from streams.ownership.assignment import Assignment, Share
 from streams.settings_topic import SettingsView
-
-log = structlog.get_logger(__name__)
 
 REFRESH_S: Final = 2.0  # between looks for topics that other nodes have registered
 
@@ -141,9 +137,5 @@ class Workload:
 
     async def run(self) -> NoReturn:
         """Follow the topics that other nodes register, until cancelled."""
-        while True:
-            try:
-                await self.refresh()
-            except LogError as error:
-                log.warning("mirror.assignment_delayed", error=str(error))
-            await self._refreshing.sleep(REFRESH_S)
+        retries = Retries("mirror.assignment_delayed", on=ROUND_ERRORS)
+        await retries.repeat(self.refresh, REFRESH_S, sleep=self._refreshing.sleep)

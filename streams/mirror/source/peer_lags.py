@@ -11,9 +11,8 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Container, Iterable, Iterator
 from typing import Final, NamedTuple
 
-import structlog
-
 from connectors.log import Log, NewRecord, TopicPartition
+from connectors.retries import Retries
 from schemas.errors import LogError
 from streams import topics
 from streams.mirror.inspection.inspector import bounds_of
@@ -24,8 +23,6 @@ from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.lag import Lag
-
-log = structlog.get_logger(__name__)
 
 WATCH_S: Final = 2.0  # between saves, and between looks at partitions that no session reads
 SAVED_PER_S: Final = 30  # with more partitions than that allows, saves are further apart
@@ -139,15 +136,15 @@ class PeerLags:
         return self._workload.duty.slot_of(tp[1]) in self._workload.held
 
     async def _keep(self) -> None:
+        async def keep(slot: int) -> None:
+            await (self._save(slot) if slot in self._saved else self._load(slot))
+
+        retries = Retries("mirror.lag_not_kept", on=Exception)
         while True:
             self._saved = {
                 slot: saved for slot, saved in self._saved.items() if slot in self._workload.held
             }
-            for slot in self._workload.held:
-                try:
-                    await (self._save(slot) if slot in self._saved else self._load(slot))
-                except (LogError, TimeoutError) as error:
-                    log.info("mirror.lag_not_kept", slot=slot, error=repr(error))
+            await retries.attempt_each("slot", self._workload.held, keep)
             count = sum(map(len, self.by_peer.values()))
             for _ in range(int(min(max(WATCH_S, count / SAVED_PER_S), SAVE_MAX_S) / WATCH_S)):
                 await asyncio.sleep(WATCH_S)

@@ -11,6 +11,7 @@ import structlog
 
 from connectors.batches.record_batch import read_header
 from connectors.log import BatchReader, FetchedBatches, Log, TopicDescription
+from connectors.retries import Retries
 from schemas.errors import DwcpError, OffsetOutOfRangeError
 from streams.forecast.catch_up import CatchUp, Outlook, Trend
 from streams.forecast.retention import Headroom, RetentionTrend, headroom
@@ -80,9 +81,11 @@ class MirrorOutlook:
         """Watch until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_retention())
+            retries = Retries("mirror.outlook_unknown", on=Exception)
             while True:
-                await asyncio.sleep(1.0)
-                self.observe(asyncio.get_running_loop().time())
+                await retries.pause(1.0)
+                with retries.attempt():
+                    self.observe(asyncio.get_running_loop().time())
 
     def observe(self, now_s: float) -> None:
         """Note the progress of each topic that is behind, and forget the others."""

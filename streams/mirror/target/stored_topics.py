@@ -13,11 +13,10 @@ import asyncio
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple, NoReturn
 
-import structlog
-
 from connectors.log import PartitionOffsets, TopicDescription, TopicInfo
+from connectors.retries import Retries
 from connectors.topic_ids import may_be_same
-from schemas.errors import LogError
+from streams.mirror.model.timing import ROUND_ERRORS
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import Position, is_position_key, read_positions
 from streams.mirror.protocol.messages import Listing
@@ -25,8 +24,6 @@ from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.target.context import TaskContext
-
-log = structlog.get_logger(__name__)
 
 GRACE_S: Final = 1.0  # most sources have listed their topics by then
 LOOK_S: Final = 2.0
@@ -114,20 +111,16 @@ class StoredTopics:
     async def run(self) -> NoReturn:
         """Keep `topics` up to date while the source has not answered for some rule."""
         await asyncio.sleep(GRACE_S)
-        last_error = ""
-        while True:
-            listing, rules = self._listing(), self._rules.of(self._source)
-            if all(listing is not None and listing.covers(rule) for rule in rules):
-                self.topics, self.is_loaded = {}, False
-                self._reader = SlotReader(self._log, is_position_key)  # frees the records
-            else:
-                try:
-                    self.topics, self.is_loaded, last_error = await self._look(), True, ""
-                except LogError as error:
-                    if str(error) != last_error:
-                        log.warning("mirror.positions_unknown", error=str(error))
-                    last_error = str(error)
-            await asyncio.sleep(LOOK_S)
+        await Retries("mirror.positions_unknown", on=ROUND_ERRORS).repeat(self._update, LOOK_S)
+
+    async def _update(self) -> None:
+        listing, rules = self._listing(), self._rules.of(self._source)
+        if all(listing is not None and listing.covers(rule) for rule in rules):
+            self.topics, self.is_loaded = {}, False
+            self._reader = SlotReader(self._log, is_position_key)  # frees the records
+        else:
+            self.topics = await self._look()
+            self.is_loaded = True
 
     async def _look(self) -> dict[str, StoredTopic]:
         records = await self._reader.read()

@@ -7,13 +7,12 @@ from collections.abc import Iterator, Mapping
 from functools import partial
 from typing import Final
 
-import structlog
-
 from connectors.log import TopicInfo, TopicPartition
+from connectors.retries import Retries
 from schemas.errors import LogError
 from streams.mirror.model.marks import Loop, loop_text, standby_text
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import Wakeup, now_s
+from streams.mirror.model.timing import ROUND_ERRORS, Wakeup, now_s
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name
@@ -30,8 +29,6 @@ from streams.mirror.topics.conflicts import Conflicts
 from streams.mirror.topics.ownership import TopicOwnership
 from streams.mirror.topics.provisioner import Provisioner
 from streams.mirror.topics.topic import MirroredTopic
-
-log = structlog.get_logger(__name__)
 
 PROVISION_S: Final = 5.0  # between checks of the mirror topics' ids and settings
 REBUILD_S: Final = 3.0  # for a job that has deleted a mirror topic to delete its source too
@@ -96,7 +93,8 @@ class MirrorTask:
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self.copier.run())
             tasks.create_task(self._keep_provisioning())
-            tasks.create_task(self._keep_finding_missing())
+            retries = Retries("mirror.topics_unknown", on=ROUND_ERRORS, source=self.source)
+            tasks.create_task(retries.repeat(self._find_missing, PROVISION_S, waits_first=True))
             tasks.create_task(self.stored.run())
 
     @contextlib.contextmanager
@@ -331,15 +329,10 @@ class MirrorTask:
             if partition.is_due(now_s()):
                 self.copier.start_soon(partition)
 
-    async def _keep_finding_missing(self) -> None:
-        while True:
-            await asyncio.sleep(PROVISION_S)
-            await self._conflicts.look_for_rivals()
-            try:
-                self.missing = await self.stored.find_missing()
-                await self._deleted.look(() if self.listing is None else self.listing.topics)
-            except LogError as error:
-                log.warning("mirror.topics_unknown", error=str(error))
+    async def _find_missing(self) -> None:
+        await self._conflicts.look_for_rivals()
+        self.missing = await self.stored.find_missing()
+        await self._deleted.look(() if self.listing is None else self.listing.topics)
 
 
 def _request_options(rule: Rule) -> tuple[object, ...]:

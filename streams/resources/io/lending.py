@@ -7,19 +7,17 @@ leaves at worst a reservation that expires.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Final, NamedTuple, Protocol
 
-import structlog
-
 from connectors.producer import StateProducer
+from connectors.retries import Retries
 from schemas.consensus_errors import UnavailableError
-from schemas.errors import DwcpError
+from schemas.errors import WriterFencedError
 from streams.mirror.protocol.queries import Json, Queries
 from streams.resources import account
 from streams.resources.account import Grant, GrantRefusedError, Grants
-
-log = structlog.get_logger(__name__)
 
 ACCOUNTS: Final = "dwcp-accounts/"
 PUBLISH_S: Final = 1.0
@@ -110,17 +108,18 @@ class Lending:
 
     async def run(self) -> None:
         """While this node leads, keep the entities `grants/REGION/KIND` equal to the accounts."""
+        # An account may be written by hand. A read may meet a fenced partition, which is given up.
+        retries = Retries("grants.not_published", on=(Exception, WriterFencedError))
         while True:
             await asyncio.sleep(PUBLISH_S)
-            for kind, grants in self._keys.led(ACCOUNTS).items():
-                entity = f"grants/{self.region}/{kind}"
-                try:
-                    statement = await self._statement(self.region, kind, grants)
-                    if statement != await self.document(entity):
-                        await (await self._producer.put(entity, statement, entity_type="grant"))
-                # A malformed account, written by hand, must not end the node at every start.
-                except (DwcpError, AttributeError, KeyError, TypeError) as error:
-                    log.warning("grants.not_published", kind=kind, error=str(error))
+            accounts = self._keys.led(ACCOUNTS)
+            await retries.attempt_each("kind", accounts, partial(self._publish_grants, accounts))
+
+    async def _publish_grants(self, accounts: Mapping[str, Any], kind: str) -> None:
+        entity = f"grants/{self.region}/{kind}"
+        statement = await self._statement(self.region, kind, accounts[kind])
+        if statement != await self.document(entity):
+            await (await self._producer.put(entity, statement, entity_type="grant"))
 
     async def _statement(self, lender: str, kind: str, stored: Any) -> Json:
         grants = account.unexpired(stored, _now_ms())

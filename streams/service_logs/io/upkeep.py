@@ -5,19 +5,16 @@ import contextlib
 import itertools
 from typing import Final
 
-import structlog
-
 from connectors.log import PartitionOffsets, TopicDescription
+from connectors.retries import Retries
 from schemas.errors import DwcpError, LogError
-from streams.mirror.model.timing import Wakeup
+from streams.mirror.model.timing import ROUND_ERRORS, Wakeup
 from streams.service_logs.io import appends
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.io.target import Target
 from streams.service_logs.membership import Membership
 from streams.service_logs.records import Mark
-
-log = structlog.get_logger(__name__)
 
 ROUND_S: Final = 1.0
 LISTING_S: Final = 5.0
@@ -47,17 +44,19 @@ class Upkeep:
         self._offset_watch = member.catalog.log.watch_offsets()
         self._is_slow_round = True
         self._end_offsets: dict[StoredLog, int] = {}
+        self._retries = Retries("service_log.upkeep_failed", on=(DwcpError, *ROUND_ERRORS))
 
     async def run(self) -> None:
         """Run until cancelled. Each log has its own task, so a stuck one holds up no other."""
         await self._settings.view.load()
         busy: dict[StoredLog, asyncio.Task[None]] = {}
+        retries = Retries("service_log.topics_unknown")
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._watch_deleted())
             for number in itertools.count():
                 busy = {stored: task for stored, task in busy.items() if not task.done()}
                 self._is_slow_round = number % SLOW_ROUNDS == 0
-                with contextlib.suppress(LogError):  # the node's health shows Kafka's outage
+                with retries.attempt():
                     for stored, bounds in (await self._look()).items():
                         if stored.is_loaded and stored not in busy:
                             work = self._maintain(stored, bounds)
@@ -121,7 +120,7 @@ class Upkeep:
         )
 
     async def _maintain(self, stored: StoredLog, bounds: PartitionOffsets) -> None:
-        try:
+        with self._retries.occasion(topic=stored.topic):
             may_trim = self._is_slow_round or not stored.trim_error
             if may_trim:
                 await stored.trim()
@@ -134,8 +133,6 @@ class Upkeep:
                 await self._target.resume_after_takeover(stored)
             if may_trim and (present := self._catalog.latest(stored.name)):
                 await stored.trim_behind(present)
-        except DwcpError as error:
-            log.warning("service_log.upkeep_failed", topic=stored.topic, error=str(error))
 
     async def _mark(self, stored: StoredLog) -> None:
         history = stored.history

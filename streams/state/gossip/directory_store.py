@@ -10,7 +10,7 @@ import structlog
 
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
-from schemas.errors import LogError
+from connectors.retries import Retries
 from streams import topics
 from streams.settings_topic import follow_settings, load_settings, save_setting
 from streams.state.gossip.directory import Directory, RegionEntry, Update
@@ -20,7 +20,6 @@ log = structlog.get_logger(__name__)
 PREFIX: Final = "directory/"
 # Our own entry is also in `dwcp.region`, which peers that read our Kafka have access to.
 PUBLISHED_KEY: Final = b"dwcp:directory"
-RETRY_S: Final = 1.0
 
 
 class DirectoryStore:
@@ -70,12 +69,7 @@ class DirectoryStore:
 
     async def save(self) -> None:
         """Return when everything merged so far is durable; retries while Kafka is away."""
-        while True:
-            try:
-                return await self.try_save()
-            except LogError as error:
-                log.warning("directory.not_saved", error=str(error))
-                await asyncio.sleep(RETRY_S)
+        await Retries("directory.not_saved").until_done(self.try_save)
 
     async def try_save(self) -> None:
         """Store everything merged so far; raises `LogError`."""

@@ -8,10 +8,8 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-import structlog
-
 from connectors.log import Log, RecordRange
-from schemas.errors import LogError
+from connectors.retries import Retries
 from schemas.log_trouble import LogForkedError
 from schemas.registry import Record
 from streams.links.channel import Port
@@ -22,10 +20,7 @@ from streams.state.snapshots.last_records import LastRecord
 from streams.topics import STATE
 from transport.frame import FrameType
 
-log = structlog.get_logger(__name__)
-
 PAUSE_MS: Final = 5_000  # a running region appends more often, and no restore is as fast
-RETRY_S: Final = 1.0
 
 
 class SharedRecords:
@@ -117,13 +112,9 @@ class ForkCheck:
             await asyncio.shield(asyncio.gather(*stops))
 
     async def _fork_in(self, partition: int) -> LogForkedError | None:
-        while True:
-            try:
-                await self.shared.check(partition)
-            except LogForkedError as error:
-                return error
-            except LogError as error:
-                log.warning("link.unchecked", peer=self._port.peer, error=str(error))
-                await asyncio.sleep(RETRY_S)
-            else:
-                return None
+        retries = Retries("link.unchecked", peer=self._port.peer)
+        try:
+            await retries.until_done(lambda: self.shared.check(partition))
+        except LogForkedError as error:
+            return error
+        return None

@@ -10,7 +10,8 @@ from typing import Any, Final
 
 import structlog
 
-from schemas.errors import DwcpError, LogError, NotYetError
+from connectors.retries import Retries
+from schemas.errors import DwcpError, NotYetError
 from schemas.log_trouble import LogTroubleError
 from streams.ownership.assignment import NEW_LOGS, NOTES_REVIEWS, Assignment
 from streams.state.gossip.agreement import (
@@ -80,15 +81,14 @@ class RulesSwitch:
 
     async def run(self) -> None:
         """Switch each partition that is or becomes active here, until cancelled."""
-        while self._setting == NEW_RULES or self._beginning.is_open:
-            if self._beginning.is_open and self._assignment is not None:
-                try:
-                    await self._begin()
-                except LogError as error:
-                    log.warning("rules.not_begun", error=str(error))
-            if self._setting == NEW_RULES and not self.is_beginning:
-                await self._switch_if_agreed()
-            await asyncio.sleep(CHECK_S)
+        with Retries("rules.not_begun") as retries:
+            while self._setting == NEW_RULES or self._beginning.is_open:
+                with retries.attempt():
+                    if self._beginning.is_open and self._assignment is not None:
+                        await self._begin()
+                if self._setting == NEW_RULES and not self.is_beginning:
+                    await self._switch_if_agreed()
+                await retries.pause(CHECK_S)
 
     def to_json(self) -> dict[str, Any]:
         """Return `merge_rules` of the node's status."""

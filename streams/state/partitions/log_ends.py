@@ -83,16 +83,15 @@ class _SharedOffsets:
         self._sharing = sharing
         self._offsets: dict[int, int] = {}
         self._asked_s = -math.inf
-        self._request: asyncio.Task[None] | None = None
+        self._wanted_s = -math.inf  # the latest moment of any caller
+        self._question = SharedQuestion(self._ask_for_all)
 
     async def after(self, partition: int, moment_s: float) -> int:
-        if self._request is not None and not self._is_known(partition, moment_s):
-            await asyncio.shield(self._request)  # it may have been sent before that moment
         if self._is_known(partition, moment_s):
             return self._offsets[partition]
         if time.monotonic() >= self._sharing.separate_until_s:
-            self._request = self._request or asyncio.ensure_future(self._ask_for_all())
-            await asyncio.shield(self._request)
+            self._wanted_s = max(self._wanted_s, moment_s)
+            await self._question()
             if partition in self._offsets:
                 return self._offsets[partition]
         return (await self._ask([partition]))[partition]
@@ -101,7 +100,12 @@ class _SharedOffsets:
         return self._asked_s > moment_s and partition in self._offsets
 
     async def _ask_for_all(self) -> None:
+        if self._asked_s > self._wanted_s:  # the request that was under way has served them all
+            return
         now_s = time.monotonic()
+        if now_s < self._sharing.separate_until_s:
+            self._offsets = {}
+            return
         try:
             async with asyncio.timeout(SHARED_TIMEOUT_S):
                 self._offsets = await self._ask(set(self._sharing.partitions))
@@ -109,5 +113,3 @@ class _SharedOffsets:
         except (LogError, TimeoutError):
             self._offsets = {}
             self._sharing.separate_until_s = now_s + SEPARATE_S
-        finally:
-            self._request = None

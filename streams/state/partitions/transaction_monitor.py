@@ -7,6 +7,7 @@ from typing import Any, Final
 import structlog
 
 from connectors.log import Log
+from connectors.retries import Retries
 from schemas.errors import LogError
 from streams import topics
 from streams.state.partitions.manager import shared_id_prefix
@@ -29,11 +30,7 @@ class TransactionMonitor:
 
     async def run(self) -> None:
         """Check until cancelled."""
-        while True:
-            await self._check()
-            await self._find_producers()
-            await self._restore_markers()
-            await asyncio.sleep(INTERVAL_S)
+        await Retries("transactions.not_checked", on=Exception).repeat(self._look, INTERVAL_S)
 
     def to_json(self) -> list[dict[str, Any]]:
         """Return a row for each partition that has an open transaction, or cannot be checked."""
@@ -57,6 +54,11 @@ class TransactionMonitor:
             for partition in sorted(self._held())
         }
         return self._watches
+
+    async def _look(self) -> None:
+        await self._check()
+        await self._find_producers()
+        await self._restore_markers()
 
     async def _check(self) -> None:
         watches = {(topics.STATE, partition): w for partition, w in self._current().items()}

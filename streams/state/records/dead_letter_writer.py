@@ -1,21 +1,18 @@
 """Writes dead letters and knows which are under way; asks producers for whole documents."""
 
-import asyncio
 from collections import Counter
 from collections.abc import Sequence
-from typing import Final
 
 import structlog
 
 from connectors.log import Log, LogRecord, NewRecord
-from schemas.errors import DwcpError, LogError, RecordTooLargeError
+from connectors.retries import Retries
+from schemas.errors import DwcpError, RecordTooLargeError
 from schemas.registry import Record, encode_event
 from streams import topics
 from streams.state.records.dead_letters import Place, dead_letter
 
 log = structlog.get_logger(__name__)
-
-RETRY_S: Final = 1.0
 
 
 class DeadLetterWriter:
@@ -77,16 +74,15 @@ class DeadLetterWriter:
 
     async def _append(self, topic: str, *records: NewRecord) -> bool:
         """Append records as soon as Kafka takes them; False when one is too large for that."""
-        while True:
+
+        async def append() -> bool:
             try:
                 await self._log.append(topic, 0, records)
             except RecordTooLargeError:
                 return False
-            except LogError as failure:
-                log.warning("append.retry", topic=topic, error=str(failure))
-                await asyncio.sleep(RETRY_S)
-            else:
-                return True
+            return True
+
+        return await Retries("append.retry", topic=topic).until_done(append)
 
     def _note_written(self, origin: str, place: Place, error: DwcpError) -> None:
         self.written[error.reason] = self.written.get(error.reason, 0) + 1

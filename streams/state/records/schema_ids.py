@@ -1,12 +1,12 @@
 """The ids that a region's Schema Registry gives to the schemas of state."""
 
-import asyncio
 import contextlib
 from collections.abc import Sequence
 from typing import Final, Protocol, TypeVar
 
 import structlog
 
+from connectors.retries import Retries
 from schemas.errors import SchemaRegistryError, UnknownSchemaError
 from schemas.framing import frame
 from schemas.input_forms import change_header, change_schemas
@@ -50,9 +50,7 @@ class SchemaIds:
 
     async def run(self) -> None:
         """Register our schemas and repeat failed lookups, until cancelled."""
-        while True:
-            await self.retry()
-            await asyncio.sleep(RETRY_S)
+        await Retries("registry.failed", on=Exception).repeat(self.retry, RETRY_S)
 
     async def retry(self) -> None:
         """Try once what is still undone."""

@@ -30,11 +30,12 @@ from streams.mirror.status.region_view import region_view
 from streams.web.answers.failover import ConsumerLag, ConsumerLags, RegionViews
 from streams.web.console.consumer_lag import commits, joined_lags, lags
 from streams.web.console.federation import Federation
-from streams.web.console.mirror_survey import MirrorSurvey, Shared
+from streams.web.console.mirror_survey import SHARED_S, MirrorSurvey
 from streams.web.console.topic_detail import topic_detail
 from streams.web.console.topic_history import SPAN_S_MAX, Key, joined_columns, times
 from streams.web.server.forwarding import FORWARDED, KNOWN_S, Forwarder
 from streams.web.server.paging import whole_number
+from transport.aio.shared_question import SharedQuestion
 
 KAFKA_S: Final = 1.5  # for offsets and settings, here or over the link
 REGIONS_S: Final = KNOWN_S + 1.0  # another region waits for its nodes; the CLI gives us 5 s
@@ -54,8 +55,8 @@ class ReadinessRoute:
         self._survey = survey
         self._forwarder = forwarder
         self._others = others
-        self._own = Shared(self._own_view)
-        self._all = Shared(self._all_views)
+        self._own = SharedQuestion(self._own_view, age_s=SHARED_S)
+        self._all = SharedQuestion(self._all_views, age_s=SHARED_S)
 
     def add_to(self, app: web.Application) -> None:
         """Add it to the node's web application."""
@@ -71,10 +72,10 @@ class ReadinessRoute:
         if self._survey is not None and scope == "node":
             return web.json_response(self._survey.own_groups())
         if scope == "region":
-            return web.json_response(await self._own.get())
+            return web.json_response(await self._own())
         if scope not in (None, "views"):
             raise InvalidChangeError("scope", scope, "leave it out, or choose views or region")
-        views, silent = await self._all.get()
+        views, silent = await self._all()
         if scope == "views":  # for a client that joins the answers of several regions
             return web.json_response(RegionViews(views=views, silent=silent))
         return web.json_response(_limited(readiness(views, silent), limit))
@@ -89,9 +90,7 @@ class ReadinessRoute:
         return read_view(views[0]) if views else empty_view(self._region)
 
     async def _all_views(self) -> tuple[list[RegionView], list[str]]:
-        own, others = await asyncio.gather(
-            self._own.get(), self._others.others("/mirror/readiness")
-        )
+        own, others = await asyncio.gather(self._own(), self._others.others("/mirror/readiness"))
         views = {view["region"]: view for view in (*map(read_view, others), own)}
         return [*views.values()], sorted(self._others.regions.keys() - views.keys())
 
@@ -106,7 +105,7 @@ def _limited(result: FailoverReadiness, limit: int) -> FailoverReadiness:
 
 async def _surveyed_view(region: str, survey: MirrorSurvey) -> RegionView:
     mirror, deadline_s = survey.mirror, now_s() + KNOWN_S
-    topics, groups = await asyncio.gather(survey.topics.get(), survey.groups.get())
+    topics, groups = await asyncio.gather(survey.topics(), survey.groups())
     strays = await mirror.stray_groups.recent(topics, groups.rows, deadline_s - now_s())
     view = region_view(
         region,
@@ -186,7 +185,7 @@ class DetailRoutes:
         )
 
     async def _own_lags(self, name: str | None) -> list[ConsumerLag]:
-        groups = await self._survey.groups.get()
+        groups = await self._survey.groups()
         known = [*commits((g for g in groups.rows if name in (None, g["group"])), self._region)]
         topics: dict[str, set[str]] = defaultdict(set)
         for commit in known:
@@ -225,7 +224,7 @@ class DetailRoutes:
         return web.json_response(answers[0]) if answers else None
 
     async def _row(self, key: Key) -> TopicRow:
-        for row in await self._survey.topics.get():
+        for row in await self._survey.topics():
             if (row["from"], row["to"], row["topic"]) == key:
                 return row
         remedy = f"it is not mirrored from {key[0]} to {key[1]}: see `dwcp mirror status`"

@@ -1,8 +1,7 @@
 """Gathers the mirror's status from a region's nodes on demand, once for all viewers."""
 
-import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final, Generic, NamedTuple, TypeVar
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows
@@ -15,27 +14,11 @@ from streams.web.answers.failover import NodeGroups
 from streams.web.console.topic_history import TopicHistory
 from streams.web.mirror.groups import surveyed_groups
 from streams.web.server.forwarding import KNOWN_S, Forwarder
+from transport.aio.shared_question import SharedQuestion
 
 WATCHED_S: Final = 2.0  # age up to which viewers share a sample
 UNWATCHED_S: Final = 60.0  # between samples without a viewer: only for charts and events
 SHARED_S: Final = 1.0
-
-T = TypeVar("T")
-
-
-class Shared(Generic[T]):
-    """Runs `fetch` once for all who ask while it runs, or within `SHARED_S` of its start."""
-
-    def __init__(self, fetch: Callable[[], Awaitable[T]]) -> None:
-        self._fetch = fetch
-        self._result: asyncio.Future[T] | None = None
-        self._started_s = 0.0
-
-    async def get(self) -> T:
-        """Return the result, which callers must not change."""
-        if self._result is None or (self._result.done() and now_s() - self._started_s >= SHARED_S):
-            self._result, self._started_s = asyncio.ensure_future(self._fetch()), now_s()
-        return await asyncio.shield(self._result)
 
 
 class Groups(NamedTuple):
@@ -64,8 +47,8 @@ class MirrorSurvey:
     ) -> None:
         self.mirror = mirror
         self.history = TopicHistory()
-        self.topics = Shared(self._topics)
-        self.groups = Shared(self._groups)
+        self.topics = SharedQuestion(self._topics, age_s=SHARED_S)
+        self.groups = SharedQuestion(self._groups, age_s=SHARED_S)
         self._forwarder = forwarder
         self._on_sample = on_sample
         self._rows: list[TopicRow] = []

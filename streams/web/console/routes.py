@@ -19,9 +19,9 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
-import structlog
 from aiohttp import web
 
+from connectors.retries import Retries
 from schemas.errors import InvalidChangeError
 from streams.mirror.mirror import Mirror
 from streams.web.console.agents import add_agents, monitor_json
@@ -35,12 +35,12 @@ from streams.web.console.series import MINUTES_MAX
 from streams.web.console.site import add_site
 from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.paging import page_of, whole_number
+from transport.aio.shared_question import SharedQuestion
 
 if TYPE_CHECKING:  # a node that only mirrors does not import state
     from streams.state.crdt.entity import Entity
     from streams.state.crdt.store import Digest
 
-log = structlog.get_logger(__name__)
 
 LOOK_S: Final = 1.0
 DELAYS_MAX: Final = 1_000  # a second and origin
@@ -120,8 +120,7 @@ class Console:
             on_sample = self._recorder.observe_mirrors
             self._survey = MirrorSurvey(sources.mirror, self._forwarder, on_sample)
         self._delays_ms: dict[str, list[float]] = {}
-        self._overview: asyncio.Future[Json] | None = None
-        self._overview_s = 0.0
+        self._overview = SharedQuestion(self._all_regions, age_s=LOOK_S)
 
     def add_to(self, app: web.Application) -> None:
         """Add the routes."""
@@ -150,10 +149,7 @@ class Console:
             return web.json_response(self._recorder.view())
         if scope == "region":
             return web.json_response(await self._region_view())
-        now_s = time.monotonic()
-        if self._overview is None or now_s - self._overview_s >= LOOK_S:
-            self._overview, self._overview_s = asyncio.ensure_future(self._all_regions()), now_s
-        return web.json_response(await asyncio.shield(self._overview))
+        return web.json_response(await self._overview())
 
     async def get_history(self, request: web.Request) -> web.Response:
         """Answer with a link's numbers over time, by the region that saw them."""
@@ -218,8 +214,8 @@ class Console:
         """Look at the node while the web server runs."""
         self._look()
         self._sources.watchers.add(self._note_delays)
-        looking = asyncio.ensure_future(self._keep_looking())
-        looking.add_done_callback(_say_why)
+        retries = Retries("console.stopped", on=Exception)
+        looking = asyncio.ensure_future(retries.repeat(self._sample, LOOK_S, waits_first=True))
         yield
         self._sources.watchers.discard(self._note_delays)
         looking.cancel()
@@ -227,12 +223,10 @@ class Console:
         for client in (self._federation, self._mirror_regions, self._forwarder):
             await client.close()
 
-    async def _keep_looking(self) -> None:
-        while True:
-            await asyncio.sleep(LOOK_S)
-            self._look()
-            if self._survey is not None:
-                self._survey.sample(UNWATCHED_S)
+    async def _sample(self) -> None:
+        self._look()
+        if self._survey is not None:
+            self._survey.sample(UNWATCHED_S)
 
     def _look(self) -> None:
         sources, delays_ms = self._sources, self._delays_ms
@@ -259,8 +253,3 @@ def _event_key(event: Json) -> tuple[Any, ...]:
 
 def _now_ms() -> int:
     return time.time_ns() // 1_000_000
-
-
-def _say_why(looking: "asyncio.Future[None]") -> None:
-    if not looking.cancelled() and looking.exception() is not None:
-        log.error("console.stopped", exc_info=looking.exception())

@@ -385,7 +385,7 @@ async def at_random(trial: Trial) -> None:
         trial.world.enter_context(
             patch.object(Member, "doubt_membership", AsyncMock(return_value=""))
         )
-    trial.world.enter_context(patch("streams.links.io.dialler.BACKOFF_S", (0.1,)))
+    trial.world.enter_context(patch("streams.links.io.dialler.backoff_s", lambda _: 0.1))
     trial.broker.failures = schedule.failures
     writing = trial.run(trial.write_at_random())
     trial.run(trial.promote_at_random())

@@ -55,11 +55,7 @@ class Agent:
         self.is_first = True
         self.placements = Placements()
         letters = DeadLetterWriter("eu", log)
-        self.placing = Placing(("eu", "us"), log, letters, lambda: self.is_first, self._fail)
-
-    @staticmethod
-    def _fail(error: BaseException) -> None:
-        raise error
+        self.placing = Placing(("eu", "us"), log, letters, lambda: self.is_first)
 
     async def take(self, record: LogRecord) -> None:
         await take_graph(self.placements, self.placing, record)

@@ -16,7 +16,8 @@ import structlog
 from connectors.errors import LogDivergedError
 from connectors.log import Log, RecordRange
 from connectors.regions import check_owner, region_of
-from schemas.errors import DwcpError
+from connectors.retries import Retries
+from schemas.errors import DwcpError, WriterFencedError
 from streams import topics
 from streams.links.status import FallbackStatus
 from streams.state.gossip.directory_store import read_published
@@ -30,7 +31,7 @@ from streams.state.records.conversion import without_originals
 
 log = structlog.get_logger(__name__)
 
-RETRY_S: Final = 5.0
+LOOK_S: Final = 5.0  # whether the peer allows a reading that it has not allowed so far
 
 
 class KafkaFallback:
@@ -88,18 +89,17 @@ class KafkaFallback:
         }
 
     async def _keep_reading(self, partition: int) -> None:
+        # A fenced partition is given up, so a later reading does not use its writer.
+        errors = (DwcpError, WriterFencedError)
+        retries = Retries("fallback.failed", on=errors, has_own_status=True, peer=self.peer)
         try:
             while True:
-                try:
+                with retries.attempt():
                     await self._read(partition)
-                except DwcpError as error:
-                    log.warning("fallback.failed", peer=self.peer, error=str(error))
-                    self._note(partition, error=str(error))
-                    if isinstance(error, LogDivergedError):  # a retry would not notice it again
-                        await asyncio.Event().wait()
-                else:
-                    self._note(partition)
-                await asyncio.sleep(RETRY_S)
+                self._note(partition, error=retries.trouble)
+                if isinstance(retries.error, LogDivergedError):  # a retry would not notice it again
+                    await asyncio.Event().wait()
+                await retries.pause(LOOK_S)
         finally:
             self._note(partition)
 

@@ -10,9 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-import structlog
-
 from connectors.log import RecordRange
+from connectors.retries import Retries
 from schemas.errors import LogError, PartitionNotHeldError
 from streams import topics
 from streams.links.status import SenderStatus
@@ -20,12 +19,9 @@ from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.sending.outbox import Outbox
 from streams.state.gossip.subscription import Obstacle, Subscription, by_origin
 
-log = structlog.get_logger(__name__)
-
 NEAR_RECORDS: Final = 1_000  # readers this close to each other merge
 FIRST_STEP: Final = 256  # records; the search for a start doubles it
 CHECK_S: Final = 1.0
-RETRY_S: Final = 1.0
 
 
 @dataclass(slots=True, eq=False)
@@ -90,8 +86,11 @@ class Forwarder:
                     reader.task = tasks.create_task(self._read(reader))
 
     async def _read(self, reader: _Reader) -> None:
-        while reader.subscriptions:
-            try:
+        errors = (LogError, PartitionNotHeldError)
+        retries = Retries("gossip.read_failed", on=errors, peer=self._status.peer)
+
+        async def read() -> None:
+            while reader.subscriptions:
                 reader.positions = {}  # nobody hands over to a reader that is searching
                 partitions = sorted({sub.partition for sub in reader.subscriptions})
                 reader.positions = {p: await self._seek(reader, p) for p in partitions}
@@ -100,11 +99,11 @@ class Forwarder:
                     async for ranges in tail:
                         for part in ranges:
                             self._forward(reader, part)
+                        retries.clear()
                         self._merge_readers()
                         await self._outbox.room()
-            except (LogError, PartitionNotHeldError) as error:
-                log.warning("gossip.read_failed", peer=self._status.peer, error=str(error))
-                await asyncio.sleep(RETRY_S)
+
+        await retries.keep_running(read)
 
     async def _seek(self, reader: _Reader, partition: int) -> int:
         """Return a replica offset that is not past anything that the subscriptions want.

@@ -5,12 +5,12 @@ import contextlib
 import time
 from collections.abc import AsyncGenerator
 from functools import partial
-from typing import Final
 
 import structlog
 
 from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
 from connectors.log import Log, RecordRange
+from connectors.retries import PAUSE_MAX_S
 from schemas.errors import (
     DwcpError,
     LogError,
@@ -54,8 +54,6 @@ from transport.session.events import (
 )
 
 log = structlog.get_logger(__name__)
-
-RETRY_S: Final = 1.0
 
 
 class StateSender(Channel):
@@ -277,7 +275,7 @@ class StateSender(Channel):
             except LogError as error:
                 for partition in offsets:
                     self._note_trouble(partition, error)
-                await asyncio.sleep(RETRY_S)
+                await asyncio.sleep(PAUSE_MAX_S)
 
     def _tail(self, offsets: dict[int, int]) -> AsyncGenerator[list[RecordRange], None]:
         if not self._takes_previews:
