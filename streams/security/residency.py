@@ -16,6 +16,7 @@ from schemas.errors import EventError
 from schemas.partitioning import key_space_of
 from schemas.registry import Record, encode_event
 from schemas.state_records import MARK, changes_of
+from schemas.time_marks import MarkKind
 from streams.topics import LOG, MERGED
 
 Rules = Mapping[str, Collection[str]]
@@ -167,7 +168,7 @@ def _without(record: LogRecord, kept: Collection[str], clear_text: Collection[st
     try:
         producer, changes = changes_of(record.value, "")
     except EventError:
-        return record._replace(key=None, value=MARK, headers=())
+        return record._replace(key=None, value=MARK, headers=(MarkKind.TIME_ONLY.header,))
     left = [_GAP if stays(one) else one for one in changes]
     if _GAP not in left:
         return record

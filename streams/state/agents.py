@@ -139,7 +139,10 @@ def _add_timers(app: Any, manager: PartitionManager, snapshots: SnapshotTimes) -
             await maintenance.mark_time()
 
     async def expire() -> None:
-        await retries("time.unmarked").repeat(maintenance.expire, EXPIRY_S, waits_first=True)
+        try:
+            await retries("time.unmarked").repeat(maintenance.expire, EXPIRY_S, waits_first=True)
+        finally:
+            await maintenance.close()
 
     app.task(supervised(expire))
     app.task(supervised(watch_logs))

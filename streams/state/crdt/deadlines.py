@@ -34,10 +34,17 @@ class Deadlines:
                 self._heap = [(ms, name) for name, ms in self._deadlines_ms.items()]
                 heapq.heapify(self._heap)
 
+    def make_all_due(self) -> None:
+        """Let `take_due` yield every entity, whatever its time."""
+        self._deadlines_ms = dict.fromkeys(self._deadlines_ms, 0)
+        self._heap = [(0, entity_id) for entity_id in self._deadlines_ms]
+        heapq.heapify(self._heap)
+
     def take_due(self, now_ms: float, steps: int) -> Iterator[str]:
         """Yield and forget the entities that are due, looking at no more than `steps` entries."""
         for _ in range(steps):
             if not self._heap:
+                self._deadlines_ms.clear()  # it is empty, but has the table of its largest size
                 return
             noted_ms, entity_id = self._heap[0]
             deadline_ms = self._deadlines_ms.get(entity_id)

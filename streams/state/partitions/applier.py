@@ -28,6 +28,7 @@ from schemas.errors import (
 from schemas.input_forms import form_of
 from schemas.log_trouble import CorruptLogError, RetentionOverrunError
 from schemas.state_records import MARK
+from schemas.time_marks import mark_kind_in
 from streams import topics
 from streams.state.crdt.outcomes import Outcome, Position
 from streams.state.crdt.partition import PartitionState
@@ -37,6 +38,7 @@ from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.converter import Converter
 from streams.state.partitions.hidden_records import HiddenRecords
 from streams.state.partitions.lifecycle import Lifecycle, Phase
+from streams.state.records.conversion import kind_at_origin
 from streams.state.records.dead_letters import Place
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import PREVIEW_OFFSET
@@ -80,6 +82,7 @@ class RecordApplier:
         self._context = context
         self._region = context.view.region
         self._state = state
+        state.expiry.region = self._region
         self._partition = state.partition
         self._lifecycle = lifecycle
         self._snapshots = snapshots
@@ -338,6 +341,9 @@ class RecordApplier:
                 await self._write_dead_letters(topic, region, record, outcome)
                 self._note_run(topic, region, [(record, offset, outcome)])
                 return len(applied) + 1
+            if record.value == MARK and not outcome.is_duplicate:
+                kind = kind_at_origin(record) if is_own else mark_kind_in(record.headers)
+                self._state.expiry.note_mark(region, record.record_time_ms, kind)
             applied.append((record, offset, outcome))
         self._note_run(topic, region, applied)
         return len(applied)

@@ -3,7 +3,7 @@
 import asyncio
 import itertools
 import math
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from connectors.log import PartitionOffsets, TopicPartition
@@ -17,6 +17,7 @@ from streams.state.snapshots.applied_records import Observation
 from streams.topics import APPLIED, STATE
 
 MARK_MS: Final = 1_000  # of silence, after which our log gets a mark
+BUSY_MARK_MS: Final = 1_500  # after the last mark; a gap of twice that is an outage
 EXPIRY_S: Final = 0.25  # between looks at the deadlines
 
 # A note about reviews takes a transaction of its own, so a node's partitions take turns.
@@ -33,50 +34,90 @@ class Maintenance:
         self._log = manager.context.log
         self._surplus = SurplusPartitions(manager)
         self._bucket = 0
-        self._marks_failed = False
+        self._marks: dict[OwnedPartition, asyncio.Task[None]] = {}  # the last one of each
+        self._mark_errors: dict[int, LogError] = {}
 
     async def mark_time(self) -> None:
         """Write an empty batch where our log is silent, so that readers know they lack nothing.
 
         A busy log gets one now and then, too: its append time tells the broker's clock, and its
-        header how far the log is reviewed.
+        headers how far the log is reviewed and that it takes writes.
         """
-        if self._manager.is_leaving:  # nobody would apply it
-            return
-        staleness = self._view.staleness
-        silent = [
-            partition
-            for p, partition in self._manager.active.items()
-            if staleness.age_s(p, self._view.region) * 1_000 >= MARK_MS
-            or not staleness.clock(p).is_fresh
-            or partition.has_unmarked_reviews
-        ]
-        # Together they take one request, here and for each reader. After a failure, one goes first.
-        groups = (silent[:1], silent[1:]) if self._marks_failed else (silent,)
-        self._marks_failed = True
-        for group in groups:
-            await asyncio.gather(*(partition.mark() for partition in group))
-        self._marks_failed = False
-        self._view.progress.happened()
+        active = self._manager.active
+        await self._mark(filter(self._needs_mark, active.values()))
+        for number in sorted(self._mark_errors.keys() & active.keys()):
+            raise self._mark_errors[number].with_traceback(None)
 
     async def expire(self) -> None:
-        """Hide expired entities, and mark the time where only an idle log holds that up."""
-        due = []
-        for partition in self._manager.active.values():
-            if partition.is_expiry_idle:
-                continue
+        """Hide overdue entities. A mark goes first, without which they would only be unheard."""
+        awaiting = [one for one in self._manager.active.values() if not one.is_expiry_idle]
+        due = [partition for partition in awaiting if self._has_unmarked_deadline(partition)]
+        if due:
+            await self._mark(due)
+            marked = [partition for partition in due if not self._is_marking(partition)]
+            await self._view.progress.until(
+                lambda: not any(map(self._has_unmarked_deadline, marked)), EXPIRY_S
+            )
+        for partition in awaiting:
             await partition.expire()
-            now = self._view.staleness.clock(partition.number).now()
-            if partition.state.expiry.deadlines.next_ms <= now.earliest_ms:
-                due.append(partition)
-        if due and not self._manager.is_leaving and not self._marks_failed:
-            await asyncio.gather(*map(self._mark_and_expire, due))
 
-    async def _mark_and_expire(self, partition: OwnedPartition) -> None:
-        marked_ms = await self._view.staleness.clock(partition.number).mark()
-        heard_ms, region = partition.state.heard_ms, self._view.region
-        await self._view.progress.until(lambda: heard_ms.get(region, 0) >= marked_ms, EXPIRY_S)
-        await partition.expire()
+    async def close(self) -> None:
+        """Give up the marks that are under way."""
+        for task in self._marks.values():
+            task.cancel()
+        await asyncio.gather(*self._marks.values(), return_exceptions=True)
+
+    def _needs_mark(self, partition: OwnedPartition) -> bool:
+        staleness, region = self._view.staleness, self._view.region
+        clock = staleness.clock(partition.number)
+        availability = partition.state.expiry.availability.get(region)
+        return (
+            staleness.age_s(partition.number, region) * 1_000 >= MARK_MS
+            or not clock.is_fresh
+            or partition.has_unmarked_reviews
+            or availability is None
+            or abs(clock.now().earliest_ms - (availability.marked_ms or 0)) >= BUSY_MARK_MS
+        )
+
+    def _has_unmarked_deadline(self, partition: OwnedPartition) -> bool:
+        if partition.number in self._mark_errors:  # `mark_time` tries again
+            return False
+        expiry, region = partition.state.expiry, self._view.region
+        heard_ms = partition.state.heard_ms.get(region, 0)
+        if expiry.deadlines.next_ms <= heard_ms:
+            return expiry.known_ms(region) < heard_ms
+        now = self._view.staleness.clock(partition.number).now()
+        return expiry.deadlines.next_ms <= now.earliest_ms
+
+    def _is_marking(self, partition: OwnedPartition) -> bool:
+        return partition in self._marks and not self._marks[partition].done()
+
+    async def _mark(self, partitions: Iterable[OwnedPartition]) -> None:
+        """Start marks and wait briefly, so that an absent broker holds up only its partitions."""
+        if self._manager.is_leaving:  # nobody would apply them
+            return
+        for partition, task in [*self._marks.items()]:
+            if task.done():
+                del self._marks[partition]
+                task.result()  # raises a bug of ours
+        # Together they take one request, here and for each reader.
+        started = {
+            partition: asyncio.create_task(self._append_mark(partition))
+            for partition in partitions
+            if partition not in self._marks
+        }
+        self._marks |= started
+        if started:
+            await asyncio.wait(started.values(), timeout=EXPIRY_S)
+
+    async def _append_mark(self, partition: OwnedPartition) -> None:
+        try:
+            await partition.mark()
+        except LogError as error:
+            self._mark_errors[partition.number] = error
+        else:
+            self._mark_errors.pop(partition.number, None)
+            self._view.progress.happened()
 
     def collect_garbage(self) -> None:
         """Collect the next bucket of each partition, and store how far the logs are reviewed."""

@@ -14,6 +14,7 @@ from schemas.field_writes import needs_seen
 from schemas.input_forms import form_of
 from schemas.registry import Record, encode_event
 from schemas.state_records import MARK, changes_of
+from schemas.time_marks import MarkKind, mark_kind_in
 from streams.state.records.previews import reviewed_end_of
 
 CONVERTED_HEADER: Final = "dwcp-converted-offset"
@@ -24,17 +25,24 @@ _CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 
 def without_originals(part: RecordRange) -> RecordRange:
     """Return a range as other regions get it: an original keeps only its offset and time."""
-    records = [
-        _as_shipped(record) if record.headers or form_of(record.value) else record
-        for record in part.records
-    ]
-    return part._replace(records=records)
+    return part._replace(records=[*map(_as_shipped, part.records)])
+
+
+def kind_at_origin(mark: LogRecord) -> MarkKind | None:
+    """Return the kind of a mark in `dwcp.state`; None if an owner of release 0.5.0 wrote it."""
+    kind = mark_kind_in(mark.headers)
+    return MarkKind.TIME_ONLY if kind is None and reviewed_end_of(mark) is None else kind
 
 
 def _as_shipped(record: LogRecord) -> LogRecord:
+    """Give every mark its kind, so that one without shows peers an owner of an older release."""
     if form_of(record.value):
-        return record._replace(key=None, value=MARK, headers=())
-    return record if reviewed_end_of(record) is None else record._replace(headers=())
+        return record._replace(key=None, value=MARK, headers=(MarkKind.TIME_ONLY.header,))
+    if record.value == MARK and (kind := kind_at_origin(record)):
+        return record._replace(headers=(kind.header,))
+    if record.headers and reviewed_end_of(record) is not None:
+        return record._replace(headers=())
+    return record
 
 
 def original_offset(record: LogRecord) -> int | None:

@@ -146,7 +146,7 @@ class Amending:
                 self._sweep_previewed(entity, regions, horizon)
             if entity.fields and entity.entity_id not in self.overlay:
                 if LIFETIME in entity.fields:
-                    self._queue_all(entity.entity_id, _deleting_expired(entity, horizon))
+                    self._delete_expired(entity, horizon)
                 if entity.document is None and entity.is_deleted_before(horizon):
                     self._queue_all(entity.entity_id, clearing_leftovers(entity))
                 if entity.fields.may_have_garbage and (steps := [*self._ended_runs(entity)]):
@@ -230,13 +230,19 @@ class Amending:
             return
         shown = self.view(entity)
         if shown.exists:
-            self._queue_all(entity.entity_id, _deleting_expired(shown, horizon))
+            self._delete_expired(shown, horizon)
         elif shown.newest is not None and shown.newest.stamp < horizon:
             if entity.exists:  # only the previews hide it
                 delete = Draft(shown.newest.stamp + 1, [step("delete", "")])
                 self._queue_all(entity.entity_id, [delete])
             else:
                 self.overlay.forget_entity(entity.entity_id)
+
+    def _delete_expired(self, entity: Entity, horizon: int) -> None:
+        drafts = _deleting_expired(entity, horizon)
+        # After an outage of weeks, the horizon passes an entity before its writer can renew it.
+        if drafts and self._state.expiry.has_expired(entity, self._state.heard_ms[self._region]):
+            self._queue_all(entity.entity_id, drafts)
 
     def _end_unseen_lifetimes(self, entity: Entity, version: Version) -> None:
         """Before a put of a deleted entity: the delete could reset only what had arrived."""
@@ -245,11 +251,10 @@ class Amending:
             self.queue(entity.entity_id, self.corrections.end_lifetimes(entity.entity_id, stamp))
 
     def _has_expired(self, entity: Entity, change: StateChange, version: Version) -> bool:
-        """Tell whether every region was heard past the deadline when a change was written."""
+        """Tell whether an entity was expired, and not just unheard, when a change was written."""
         is_resent = self.converted_ms is not None or change["change_id"].endswith(LATE)
         written_ms = stamp_wall_ms(version.stamp) if is_resent else self._append_ms(version)
-        deadline_ms = entity.deadline_ms
-        return deadline_ms <= written_ms and not self._state.expiry.silent_since(deadline_ms)
+        return self._state.expiry.has_expired(entity, written_ms)
 
     def _append_ms(self, version: Version) -> int:
         """Return the broker's time of the change under review; a trial has only its stamp."""

@@ -6,10 +6,11 @@ import itertools
 import time
 from functools import partial
 
-from dwcp_client import DwcpError
+from dwcp_client import Client, DwcpError
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
+from schemas.absence import Absence, absence_in
 from schemas.partitioning import partition_of
 from streams import topics
 from tests.harness.oracles.expiring_document import ExpiringDocument
@@ -27,6 +28,10 @@ from tests.harness.simulated.together.load import (
 TTL_S = 4
 EXPIRY_S = 1  # how much later than its deadline an entity may still be shown
 AFTER_BACKLOG_S = 0.5  # the same for one whose deadline passed while the log was behind
+HEARTBEAT_S = 2
+HEARTBEAT_TTL_S = 9  # shorter than many faults
+GRACE_S = 30  # the most that repeated outages add to such a lifetime
+RECOVERY_S = 15  # of a stuck transaction, which outlasts its fault
 
 
 class Documents(Load):
@@ -77,6 +82,8 @@ class Fleet(Load):
         self._table = {}
         self._clients = {region: await self.client(region) for region in self.world}
         self.run.follow(self._follow(self._clients[self.dice.choice(self.run.founders)]))
+        self._heartbeats = _Heartbeats(self.run)
+        await self._heartbeats.prepare()
 
     async def use(self):
         clients = [self._clients[region] for region in self.run.founders]
@@ -88,6 +95,7 @@ class Fleet(Load):
     async def judge(self):
         await eventually("every region has just the acknowledged writes", self._difference)
         self.run.judged["puts"] += len(self._acknowledged)
+        await self._heartbeats.judge()
 
     async def _difference(self):
         tables = {"the live query": {*self._table}}
@@ -168,6 +176,52 @@ class Fleet(Load):
                 is_hidden = not await _is_overdue(read, earliest, latest)
                 require(is_hidden, "an entity is hidden after its lifetime", name)
             self.run.judged["lifetimes"] += 1
+
+
+class _Heartbeats(Load):
+    """In each founder, one host never stops putting its entity. Another has put it only once."""
+
+    async def prepare(self):
+        for region in self.run.founders:
+            for url in region.urls:  # so that it does not matter how soon a client leaves a node
+                dwcp = await self.run.enter_async_context(Client(url))
+                self.run.follow(self._beat(dwcp, f"hosts/{region}"))
+        await persist(dwcp.put, "hosts/dead", {}, ttl_s=HEARTBEAT_TTL_S)
+
+    async def judge(self):
+        for region in self.run.members:
+            await region.settled()
+        deadline_s = time.monotonic() + RECOVERY_S + GRACE_S
+        for region in self.run.members:
+            while await persist(self._absence, region, "hosts/dead") != Absence.EXPIRED:
+                require(time.monotonic() < deadline_s, "a dead host expires", region)
+                await asyncio.sleep(1)
+        for region, home in itertools.product(self.run.members, self.run.founders):
+            has_expired = Absence.EXPIRED in _published(region, f"hosts/{home}")
+            require(not has_expired, "no live host expires", f"that of {home}, in {region}")
+            self.run.judged["live hosts"] += 1
+
+    async def _beat(self, dwcp, name):
+        while True:
+            try:
+                async with asyncio.timeout(HEARTBEAT_S):
+                    await dwcp.put(name, {}, ttl_s=HEARTBEAT_TTL_S)
+            except TimeoutError:
+                continue
+            except DwcpError as error:
+                require_temporary(error)
+            await asyncio.sleep(HEARTBEAT_S)
+
+    async def _absence(self, region, name):
+        async with region.client() as dwcp:
+            entity = await dwcp.get(name, with_absence=True)
+        return entity and entity.absence
+
+
+def _published(region, name):
+    partition = partition_of(name, len(region.cluster.offsets(topics.MERGED)))
+    records = region.cluster.read_uncommitted((topics.MERGED, partition))
+    return [absence_in(record.headers) for record in records if record.key == name.encode()]
 
 
 async def _is_overdue(read, earliest, latest):
