@@ -114,6 +114,9 @@ kills-leaders: $(VENV)/.dev ## The mirror on three brokers whose leaders die: AR
 kills-hosts: $(VENV)/.dev ## 1,000 hosts behind nginx while nodes and brokers restart: ARGS="--kill --json".
 	@PYTHONPATH=clients/python $(BIN)/python -m tests.soak.kills.hosts $(ARGS)
 
+bench-outages: $(VENV)/.dev ## How long clients wait when a node or broker is lost: ARGS="--row node-stop --json".
+	@PYTHONPATH=clients/python $(BIN)/python -m tests.soak.kills.hosts --table $(ARGS)
+
 kills-replicas: $(VENV)/.dev ## Stall of other partitions when one loses its replicas: ARGS="--replicas 1 --json".
 	@$(BIN)/python -m tests.soak.kills.replicas $(ARGS)
 

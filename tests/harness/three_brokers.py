@@ -2,11 +2,14 @@
 
 import asyncio
 import subprocess
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
 from aiokafka.admin import AIOKafkaAdminClient
 from aiokafka.errors import KafkaError
+from aiokafka.protocol.admin import AlterPartitionReassignmentsRequest
+from confluent_kafka import ElectionType
 
 from connectors.embedded.host import LOOPBACK, free_port
 from connectors.embedded.java import Java, find_java
@@ -22,6 +25,7 @@ from connectors.embedded.settings import (
     new_cluster_id,
 )
 from tests.harness.kafka_versions import DEFAULT_KAFKA
+from tests.harness.stock import StockKafka
 from tests.harness.waiting import pause_s, until
 
 START_S: Final = 180.0
@@ -39,9 +43,10 @@ REPLICATED: Final = {
 
 
 class Broker:
-    """One broker, which is a controller, too."""
+    """One Kafka process: a broker, a controller, or both."""
 
     def __init__(self, number: int, folder: Path, port: int) -> None:
+        self.number = number
         self.name = f"broker-{number}"
         self.port = port
         self._folder = folder
@@ -82,24 +87,32 @@ class ThreeBrokers:
     Args:
         folder: Where all files are.
         version: An embedded version of Kafka.
+        settings: Kafka's, over `REPLICATED`.
+        has_controller: Whether a fourth process is the controller; otherwise each broker is one.
     """
 
-    def __init__(self, folder: Path, *, version: str = DEFAULT_KAFKA) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        *,
+        version: str = DEFAULT_KAFKA,
+        settings: Mapping[str, str] | None = None,
+        has_controller: bool = False,
+    ) -> None:
         self._version = version
+        self._settings = {**REPLICATED, **(settings or {})}
         self.brokers = [Broker(n, folder / f"broker-{n}", free_port()) for n in (1, 2, 3)]
+        separate = [Broker(4, folder / "controller", free_port())] if has_controller else []
+        self._servers, self._controllers = self.brokers + separate, separate or self.brokers
         self.bootstrap = ",".join(f"{LOOPBACK}:{broker.port}" for broker in self.brokers)
 
     async def start(self) -> None:
         """Start all and wait until they answer."""
         java, jars, cluster_id = find_java(), await fetched_jars(self._version), new_cluster_id()
-        controllers = [free_port() for _ in self.brokers]
-        voters = ",".join(f"{n}@{LOOPBACK}:{port}" for n, port in enumerate(controllers, start=1))
-        for number, broker in enumerate(self.brokers, start=1):
-            text = broker_properties(broker.port, controllers[number - 1], REPLICATED)
-            text += f"node.id={number}\ncontroller.quorum.voters={voters}\n"  # the last word counts
-            text += f"broker.rack={broker.name}\n"
-            await broker.prepare(java, jars, cluster_id, text)
-        await asyncio.gather(*(broker.start() for broker in self.brokers))
+        controller_ports = {server: free_port() for server in self._servers}
+        for server in self._servers:
+            await server.prepare(java, jars, cluster_id, self._properties(server, controller_ports))
+        await asyncio.gather(*(server.start() for server in self._servers))
         await self.wait_for_all()
 
     async def wait_for_all(self) -> None:
@@ -113,6 +126,55 @@ class ThreeBrokers:
     async def stop(self) -> None:
         """End all."""
         await asyncio.gather(*(broker.stop() for broker in self.brokers))
+        await asyncio.gather(*(controller.stop() for controller in self._controllers))
+
+    async def prefer(self, broker: Broker) -> None:
+        """Make a broker the preferred leader of partitions 0, 3, ... of all but Kafka's topics."""
+
+        def assignment(partition: int) -> tuple[int, list[int], dict]:
+            first = self.brokers.index(broker) + partition
+            return partition, [self.brokers[(first + n) % 3].number for n in range(3)], {}
+
+        admin = AIOKafkaAdminClient(bootstrap_servers=self.bootstrap)
+        try:
+            await admin.start()
+            topics = [
+                (topic["topic"], [*map(assignment, range(len(topic["partitions"])))], {})
+                for topic in await admin.describe_topics()
+                if not topic["is_internal"]
+            ]
+            await admin._send_to_controller(AlterPartitionReassignmentsRequest(30_000, topics, {}))
+        finally:
+            await admin.close()
+
+    async def elect_preferred_leaders(self) -> None:
+        """Give each partition to its first replica, and wait for that."""
+        admin = StockKafka(self.bootstrap).admin
+
+        async def elect() -> bool:
+            await asyncio.wrap_future(admin.elect_leaders(ElectionType.PREFERRED))
+            await pause_s(ASK_S)
+            topics = (await asyncio.to_thread(admin.list_topics, timeout=START_S)).topics.values()
+            partitions = [one for topic in topics for one in topic.partitions.values()]
+            return all(one.leader == one.replicas[0] for one in partitions)
+
+        await until(elect, START_S, "the preferred leaders")
+
+    def _properties(self, server: Broker, controller_ports: Mapping[Broker, int]) -> str:
+        voters = (f"{one.number}@{LOOPBACK}:{controller_ports[one]}" for one in self._controllers)
+        own = {
+            "node.id": server.number,
+            "controller.quorum.voters": ",".join(voters),
+            "broker.rack": server.name,
+        }
+        if server not in self._controllers:
+            own |= {"process.roles": "broker", "listeners": f"PLAINTEXT://{LOOPBACK}:{server.port}"}
+        elif server not in self.brokers:
+            own["process.roles"] = "controller"
+            listener = f"CONTROLLER://{LOOPBACK}:{controller_ports[server]}"
+            own["listeners"] = own["advertised.listeners"] = listener
+        text = broker_properties(server.port, controller_ports[server], self._settings)
+        return text + "".join(f"{key}={value}\n" for key, value in own.items())  # the last counts
 
     async def _is_in_sync(self) -> bool:
         await pause_s(ASK_S)

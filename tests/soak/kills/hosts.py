@@ -1,6 +1,7 @@
 """Command: `python -m tests.soak.kills.hosts`, as `make kills-hosts` calls it."""
 
 import asyncio
+import functools
 import logging
 import sys
 import tempfile
@@ -11,23 +12,43 @@ import click
 
 from dwcp.cli.output import console, emit_json, json_option
 from tests.harness.hosts import Plan, run
+from tests.soak.kills.outages import table
 
 
 @click.command()
-@click.option("--hosts", type=click.IntRange(2), default=1_000, show_default=True)
+@click.option("--hosts", type=click.IntRange(2), help="[default: 1000; for the table 20]")
 @click.option("--kill", is_flag=True, help="End the servers with SIGKILL instead of SIGTERM.")
+@click.option("--table", "is_table", is_flag=True, help="Measure the waits at each kind of loss.")
+@click.option(
+    "--row", "rows", type=click.Choice(table.ROWS), multiple=True, help="Only these of the table."
+)
+@click.option("--entities", type=click.IntRange(0), default=0, help="Table: load so many first.")
+@click.option("--hold-s", type=click.IntRange(1, 240), help="Table: the least length of a fault.")
 @click.option("--folder", type=click.Path(path_type=Path), help="Keep all files here.")
 @json_option
-def main(*, hosts, kill, folder, as_json):
-    """Restart two nodes and three brokers in turn, under a fleet behind nginx."""
+def main(*, hosts, kill, is_table, rows, entities, hold_s, folder, as_json):  # noqa: PLR0913
+    """Restart two nodes and three brokers in turn, under a fleet behind nginx.
+
+    With --table or --row, measure instead how long clients wait when one machine is lost.
+    """
     logging.getLogger("aiokafka").setLevel(
         logging.CRITICAL
     )  # it logs each look at a stopped broker
-    plan = Plan(hosts, calm_s=15, has_three_brokers=True, kills=kill)
+    if is_table or rows:
+        if kill:
+            raise click.UsageError("--kill is not for the table: give --row node-kill")
+        plan = table.Plan(rows or table.ROWS, hosts or 20, entities, hold_s)
+        play, say = table.run, functools.partial(click.echo, err=as_json)
+    elif entities or hold_s:
+        raise click.UsageError("--entities and --hold-s need --table or --row")
+    else:
+        plan = Plan(hosts or 1_000, calm_s=15, has_three_brokers=True, kills=kill)
+        play, say = run, console.log
     with tempfile.TemporaryDirectory(prefix="dwcp-hosts-") as scratch:
-        report = asyncio.run(run((folder or Path(scratch)).resolve(), plan, console.log))
+        report = asyncio.run(play((folder or Path(scratch)).resolve(), plan, say))
     for name, value in asdict(report).items():
-        console.print(f"{name}: {value}", markup=False)
+        if name != "rows":  # each was printed when it ended
+            console.print(f"{name}: {value}", markup=False)
     if as_json:
         emit_json(asdict(report))
     sys.exit(0 if report.has_passed else 1)
