@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import pytest
 
+from connectors.errors import for_partition
 from connectors.log import Append, NewRecord, TopicAcl, TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from schemas.access_errors import KafkaAccessError
@@ -187,6 +188,28 @@ async def test_a_partition_whose_broker_is_away(copying, topic, is_from_start):
     await linked
     assert copying.copied() == "a"
     assert copying.row()["state"] == "up"
+
+
+@pytest.mark.parametrize(("hung_s", "away_s"), [(0, 10), (0, 22), (9, 10)])
+async def test_copying_goes_on_soon_after_a_new_leader_is_elected(
+    copying, monkeypatch, hung_s, away_s
+):
+    target = ("east.orders", 0)
+
+    async def hang(*_: object) -> None:
+        await pause_s(hung_s)
+        copying.west.leaderless.add(target)
+        raise for_partition(NoLeaderError("its broker has died"), target)
+
+    linked = asyncio.ensure_future(copying.link_for(away_s + 5))
+    await pause_s(2)
+    monkeypatch.setattr(copying.store()._writer, "append_some", hang)
+    copying.write("a")
+    await pause_s(away_s)
+    assert copying.copied() == ""
+    copying.west.leaderless.clear()
+    await linked
+    assert copying.copied() == "a"
 
 
 async def test_a_writer_that_reaches_no_broker_is_replaced(copying, monkeypatch):

@@ -17,7 +17,7 @@ from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, Unkn
 UNKNOWN_S: Final = 2.0  # all brokers hear of a new topic in less
 FRESH_S: Final = 0.2  # least time between two questions about a topic
 ANSWER_S: Final = 3.0  # for a broker to let us in
-PAUSE_FACTOR: Final = 5  # a silent broker is left alone so many times as long as it made us wait
+PAUSE_FACTOR: Final = 5  # a silent broker is not waited for, so many times as long as it was
 UNTOLD_BYTES: Final = 1 << 30  # if a cluster does not name its limit; it will refuse what is over
 _SETTINGS: Final = ("max.message.bytes", "segment.bytes", "min.insync.replicas")
 
@@ -129,12 +129,14 @@ class Partitions:
     async def _connect(self, address: Address) -> Exception | None:
         """Return why a broker does not let us in."""
         loop = asyncio.get_running_loop()
-        began_s = loop.time()
-        if address in self._silent and began_s < self._silent[address][0]:
+        began_s, connections = loop.time(), self._cluster.connections
+        is_paused = address in self._silent and began_s < self._silent[address][0]
+        if is_paused and not connections.is_connected(address, Lane.RECORDS):
+            connections.replace(address, Lane.RECORDS)  # so that its return ends the pause
             return self._silent[address][1]
         try:
             async with asyncio.timeout(ANSWER_S):
-                await self._cluster.connections.connect(address, Lane.RECORDS)
+                await connections.connect(address, Lane.RECORDS)
         except FAILURES as error:
             self._silent[address] = (loop.time() + PAUSE_FACTOR * (loop.time() - began_s), error)
             return self._silent[address][1]

@@ -12,7 +12,7 @@ from connectors.batches.record_batch import read_records
 from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdChangedError
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition, is_held_back
 from connectors.stalls import stall_timeout
-from schemas.errors import LogError, LogUnavailableError, UnknownPartitionError
+from schemas.errors import LogError, LogUnavailableError, NoLeaderError, UnknownPartitionError
 from streams.mirror.inspection.hashing import WHOLE, WITHOUT_POSSIBLE_IDS
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.timing import now_s, wall_ms
@@ -271,6 +271,8 @@ class TargetChecks:
         if problem.needs_decision:  # Kafka named no record, so none can be left out
             problem = problem._replace(cause="BatchRefused")
         partition.fail(problem, now_s())
+        if type(error) in (NoLeaderError, LogUnavailableError):
+            partition.retry_soon(now_s())  # it asks the source for nothing until a broker answers
         if isinstance(error, UnknownPartitionError | TopicIdChangedError):
             self._check_topics()
 

@@ -13,7 +13,7 @@ from typing import Final, NoReturn
 import structlog
 
 from connectors.log import TopicPartition
-from schemas.errors import LogError, WriterFencedError
+from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, WriterFencedError
 from streams.mirror.model.pacing import commit_intervals, is_prompt
 from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.positions.slot_contents import PendingWrite, SlotContents
@@ -270,10 +270,13 @@ class Committer:
             if (len(partitions) == 1 and partition in self._suspects)
             or (partition.topic.target_name == topic and number in (None, partition.number))
         ]
+        is_broker_lost = isinstance(error, NoLeaderError | NotEnoughReplicasError)
         for partition in culprits:
-            self._suspects[partition] = object()
             self._checks.fail(partition, error)
-            partition.retry_at(partition.retry_s + 2 * took_s)  # the others get most of the time
+            # The others get most of the time. But Kafka may have replaced a lost broker by now.
+            if partition in self._suspects or not is_broker_lost:
+                partition.retry_at(partition.retry_s + 2 * took_s)
+            self._suspects[partition] = object()
         if not culprits:
             groups = [object() for _ in range(SUSPECT_GROUPS)]
             self._suspects.update(zip(partitions, itertools.cycle(groups)))
@@ -336,7 +339,7 @@ class Committer:
         for partition in slot.partitions.values():
             if partition.phase is Phase.COPYING or partition.is_due(now_s()):
                 self._checks.fail(partition, error)
-                partition.retry_at(now_s() + RETRY_S)  # not its own fault, so no back-off
+                partition.retry_soon(now_s())
         self._router.flush()
 
     def _slot_of(self, partition: Partition) -> _Slot:

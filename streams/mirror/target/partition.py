@@ -278,6 +278,10 @@ class Partition:
         assert self.phase is Phase.IDLE, problem
         self.phase = Phase.WAITING_FOR_REGISTRY
 
+    def retry_soon(self, now_s: float) -> None:
+        """Take back the back-off of `fail`, after a failure that was not its own."""
+        self.retry_s, self._failures = now_s + RETRY_S[0], 0
+
     def retry_at(self, time_s: float) -> None:
         """Replace the back-off that `fail` has chosen, which ends at `retry_s`."""
         self.retry_s = time_s

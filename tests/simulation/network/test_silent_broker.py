@@ -10,10 +10,12 @@ from aiokafka import TopicPartition, errors
 from connectors.kafka.clients import Consumer, Producer
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import Lane
+from connectors.kafka.producer.partitions import Partitions
 from connectors.kafka.protocol.capabilities import Api
 from connectors.kafka.protocol.fetch import Fetch, PartitionFetch
 from connectors.kafka.protocol.requests import EndTxn, Produce
 from connectors.topic_ids import NO_TOPIC_ID
+from schemas.errors import NoLeaderError
 from streams.mirror.model.timing import now_s
 from tests.harness.simulated.wire_brokers import ADDRESSES, BOOTSTRAP, WireBrokers
 from tests.harness.waiting import pause_s
@@ -148,6 +150,16 @@ async def test_a_broker_that_returns_is_found_while_another_stays_silent(kafka, 
     await cluster.refresh(["t"])
 
     assert now_s() - back_s < PROMPT_S
+
+
+async def test_a_writer_stops_avoiding_a_leader_that_answers_again(kafka, cluster):
+    partitions = Partitions(cluster)
+    kafka.delays_s[Api.ApiVersions] = 4
+    with pytest.raises(NoLeaderError):
+        await partitions.check(("t", 0))
+    await pause_s(PROMPT_S)
+
+    await partitions.check(("t", 0))
 
 
 async def test_a_shared_question_ends_with_its_last_caller(kafka, cluster):
