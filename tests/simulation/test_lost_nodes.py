@@ -222,3 +222,14 @@ async def test_a_replaced_node_that_gets_its_partition_back_recovers_it_first(ea
     asyncio.get_running_loop().call_later(1, has_rejoined.set)
 
     assert await counts_at(owner) == {1}
+
+
+async def test_a_node_gets_back_what_it_gave_up_on_wrong_news(east):
+    other, owner = other_and_owner(east)
+    assignor = other.app.transport.assignor
+    assignor.owners = dict.fromkeys((0, 1), assignor.owners[0])
+    other.manager.generation += 100  # as if of a group that has been recreated since
+    delay(owner, "group.heartbeat", 0.3)
+
+    assert await counts_at(owner) == {0}
+    assert "partitions.replaced" in [entry["event"] for _, _, entry in east.world.events]

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Final
 
 import structlog
@@ -107,11 +108,13 @@ class StateModule(Module):
         app, forwarder = server.app, server.forwarder
         ownership = OwnershipCheck(self.partitions, server.neighbours, forwarder)
         ownership.add_to(server.web)
-        app.task(supervised(ownership.run))
+        rejoin = partial(request_rejoin, app)
+        app.task(supervised(lambda: ownership.send_heartbeats(rejoin)))
+        app.task(supervised(ownership.watch_silence))
         self._owners = forwarder.owners
         self._nodes = server.neighbours.nodes
         follow_group(app, self.partitions, self._handover, node.fail)
-        app.task(supervised(lambda: self._handover.run(lambda: request_rejoin(app))))
+        app.task(supervised(lambda: self._handover.run(rejoin)))
         max_delay_s = max_snapshot_delay_s(state.retention_hours * 3_600)
         snapshots = SnapshotTimes(state.snapshot_interval_s, max_delay_s)
         add_agents(app, self.partitions, snapshots, node.fail)

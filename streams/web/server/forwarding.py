@@ -118,24 +118,30 @@ class Forwarder:
         """Whether no running node of the region takes state partitions."""
         return self._neighbours.nodes().get(STATE) == []
 
+    @property
+    def is_behind_group(self) -> bool:
+        """Whether a sibling has told us of other owners than our own last assignment has."""
+        return self.owners() != self._neighbours.owners()
+
     async def at_owner(self, attempt: Callable[[], Awaitable[_T]], *, is_forwarded: bool) -> _T:
         """Make an attempt that needs a partition's owner, and repeat it while that moves.
 
         It may raise `PartitionNotHeldError` only if it has had no effect.
         """
+        if is_forwarded or self.lacks_state_nodes:
+            return await attempt()
+        return await self.holding.until_owned(attempt)
+
+    async def read(self, request: web.Request | None, attempt: Callable[[], Awaitable[_T]]) -> _T:
+        """As `at_owner`, after `check_owners`; the node's own reads have no request."""
 
         async def checked_attempt() -> _T:
             if self.check_owners is not None:
                 await self.check_owners()
             return await attempt()
 
-        if is_forwarded or self.lacks_state_nodes:
-            return await checked_attempt()
-        return await self.holding.until_owned(checked_attempt)
-
-    async def read(self, request: web.Request, attempt: Callable[[], Awaitable[_T]]) -> _T:
-        """As `at_owner`, for a client's or another node's read."""
-        return await self.at_owner(attempt, is_forwarded=FORWARDED in request.headers)
+        is_forwarded = request is not None and FORWARDED in request.headers
+        return await self.at_owner(checked_attempt, is_forwarded=is_forwarded)
 
     def plan(self, request: web.Request, partitions: Iterable[int]) -> dict[str, list[int]]:
         """Return which partitions to fetch from which address.

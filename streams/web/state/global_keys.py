@@ -53,7 +53,7 @@ class GlobalKeys:
         Raises:
             PartitionNotHeldError: No node can tell just now.
         """
-        return await self.forwarder.at_owner(lambda: self._document(entity_id), is_forwarded=False)
+        return await self.forwarder.read(None, lambda: self._document(entity_id))
 
     async def _document(self, entity_id: str) -> dict[str, Any] | None:
         partition = self._view.store.partition_of(entity_id)

@@ -12,7 +12,7 @@ import asyncio
 import json
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
@@ -27,7 +27,6 @@ from transport.aio.shared_question import SharedQuestion
 
 log = structlog.get_logger(__name__)
 
-PATH: Final = "/ownership"
 CONFIRMED_S: Final = 1.0  # no group may be set to expel a node sooner after its heartbeat
 COORDINATOR_S: Final = 0.1  # for the heartbeat; then the other nodes are asked
 SIBLING_S: Final = 0.4
@@ -50,34 +49,59 @@ class OwnershipCheck:
         self._forwarder = forwarder
         self._question = SharedQuestion(self._ask)
         self._confirmed_until_s = -math.inf
-        self._next_heartbeat_s = -math.inf
+        self._wants_heartbeat = asyncio.Event()
+        self._is_confirmed = asyncio.Event()
+        self._is_coordinator_late = False
         self._later: _Generation | None = None
         self._outdated_number: int | None = None  # our generation when we heard of `_later`
 
     def add_to(self, app: web.Application) -> None:
         """Answer the other nodes, and route this node's requests."""
-        app.router.add_get(PATH, self._get)
+        app.router.add_get("/ownership", self._get)
         self._forwarder.owners = lambda: self._newest().owners
         self._forwarder.check_owners = self.check
 
     async def check(self) -> None:
         """Return once the owners are confirmed or corrected, or nobody can tell."""
-        if time.monotonic() >= self._confirmed_until_s and self._sibling_urls():
-            await self._question()
+        left_s = self._confirmed_until_s - time.monotonic()
+        if left_s <= CONFIRMED_S / 2 and self._sibling_urls():
+            self._wants_heartbeat.set()  # early, so that steady readers never wait for it
+            if left_s <= 0:
+                await self._question()
 
-    async def run(self) -> None:
+    async def send_heartbeats(self, rejoin: Callable[[], None]) -> None:
+        """Ask the group whenever readers need it."""
+        while True:
+            await self._wants_heartbeat.wait()
+            sent_s = time.monotonic()
+            was_replaced = self._newest() is self._later
+            try:
+                await self._partitions.confirm_membership()
+            except LogError:
+                await asyncio.sleep(CONFIRMED_S / 2)
+            else:
+                self._confirmed_until_s = sent_s + CONFIRMED_S
+                self._is_coordinator_late = False
+                self._is_confirmed.set()
+                if was_replaced and self._newest() is self._later:
+                    rejoin()  # the news was wrong: a recreated group counts generations anew
+            self._wants_heartbeat.clear()
+
+    async def watch_silence(self) -> None:
         """Also check while our log is silent: an open watch makes no further request."""
         view = self._partitions.view
         while True:
             await asyncio.sleep(SILENT_LOG_S / 2)
             ages_s = [view.staleness.age_s(number, view.region) for number in view.readable]
-            if min(ages_s, default=0) > SILENT_LOG_S:
+            if min(ages_s, default=0) > SILENT_LOG_S or self._newest() is self._later:
                 await self.check()
 
     async def _get(self, _request: web.Request) -> web.Response:
         number, owners = self._newest()
         rows = {str(partition): owner._asdict() for partition, owner in sorted(owners.items())}
-        return web.json_response({"generation": number, "owners": rows})
+        return web.json_response(
+            {"region": self._neighbours.region, "generation": number, "owners": rows}
+        )
 
     def _newest(self) -> _Generation:
         number = self._partitions.generation
@@ -90,29 +114,26 @@ class OwnershipCheck:
         return sorted({node.url for node in nodes if self._neighbours.is_other(node)})
 
     async def _ask(self) -> None:
-        if time.monotonic() >= self._next_heartbeat_s:
-            await self._send_heartbeat()
+        if time.monotonic() >= self._confirmed_until_s and not self._is_coordinator_late:
+            self._is_confirmed.clear()
+            try:
+                async with asyncio.timeout(COORDINATOR_S):
+                    await self._is_confirmed.wait()
+            except TimeoutError:
+                self._is_coordinator_late = True
         if time.monotonic() >= self._confirmed_until_s:
             await asyncio.gather(*map(self._ask_sibling, self._sibling_urls()))
-
-    async def _send_heartbeat(self) -> None:
-        self._next_heartbeat_s = time.monotonic() + CONFIRMED_S
-        try:
-            async with asyncio.timeout(COORDINATOR_S):
-                await self._partitions.confirm_membership()
-        except (LogError, TimeoutError):
-            return
-        self._confirmed_until_s = self._next_heartbeat_s
 
     async def _ask_sibling(self, url: str) -> None:
         own_number = self._partitions.generation
         try:
             async with asyncio.timeout(SIBLING_S):
-                status, body = await self._forwarder.ask(url + PATH)
+                status, body = await self._forwarder.ask(f"{url}/ownership")
         except (NodeError, TimeoutError):
             return
-        # Releases up to 0.5.0 lack the route.
-        theirs = _read_generation(body) if status == HTTPStatus.OK else None
+        if status != HTTPStatus.OK:  # releases up to 0.5.0 lack the route
+            return
+        theirs = _read_generation(body, self._neighbours.region)
         has_rejoined = own_number != self._partitions.generation
         if theirs is not None and not has_rejoined and theirs.number > self._newest().number:
             self._follow(theirs)
@@ -126,10 +147,12 @@ class OwnershipCheck:
             self._partitions.give_up(moved)
 
 
-def _read_generation(body: bytes) -> _Generation | None:
+def _read_generation(body: bytes, region: str) -> _Generation | None:
     """Return None for the answer of something else that has taken a node's address."""
     try:
         document = json.loads(body)
+        if document["region"] != region:
+            return None
         owners = {int(p): Owner(row["node"], row["url"]) for p, row in document["owners"].items()}
         return _Generation(int(document["generation"]), owners)
     except (ValueError, LookupError, TypeError, AttributeError):
