@@ -47,7 +47,7 @@ def merged_json(entity: Entity) -> str | None:
     """
     held = {
         path: value
-        for (path, _), field in entity.fields.items()
+        for (path, _), field in entity.unpacked().fields.items()
         if isinstance(field, CausalField)
         and not isinstance(field, Lifetime)
         and (value := field.read()) not in _EMPTY
@@ -72,7 +72,7 @@ def entity_or_tombstone_json(entity: Entity, view: StateView) -> str | None:
 
 def entity_or_expired_json(entity: Entity, view: StateView) -> str | None:
     """Return one line of a list that names expired entities too: their document is null."""
-    return change_json(entity, view) if entity.fields.is_expired else entity_json(entity, view)
+    return change_json(entity, view) if entity.is_overdue else entity_json(entity, view)
 
 
 def write_json(write: LastWrite, view: StateView) -> dict[str, Any]:
