@@ -103,7 +103,10 @@ class Keys:
         error: BaseException | None,
         trace: TracebackType | None,
     ) -> None:
-        await self._nodes.close()
+        try:
+            await self._locks.close()
+        finally:
+            await self._nodes.close()
 
     async def get(self, key: str) -> Found:
         """Return a key as it is now.

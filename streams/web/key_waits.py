@@ -2,8 +2,11 @@
 
 import asyncio
 import contextlib
+from functools import partial
 from typing import Final
 
+from connectors.retries import Retries
+from connectors.supervisor import in_module
 from streams.consensus.agent import GroupAgent
 
 PAUSE_PER_KEY_S: Final = 0.000_05  # between two looks, so that they take a bounded share of a core
@@ -23,7 +26,7 @@ class KeyWaits:
             return
         if agent not in self._groups:
             waits: _Waits = {}
-            self._groups[agent] = waits, asyncio.create_task(_wake_changed(agent, waits))
+            self._groups[agent] = waits, asyncio.create_task(_keep_waking(agent, waits))
         waits, looking = self._groups[agent]
         has_changed = asyncio.Event()
         waits[has_changed] = key, version
@@ -36,6 +39,12 @@ class KeyWaits:
             if not waits:
                 del self._groups[agent]
                 looking.cancel()
+
+
+async def _keep_waking(agent: GroupAgent, waits: _Waits) -> None:
+    with in_module("consensus"):
+        retries = Retries("keys.waits_failed", on=Exception, group=agent.name)
+        await retries.keep_running(partial(_wake_changed, agent, waits))
 
 
 async def _wake_changed(agent: GroupAgent, waits: _Waits) -> None:

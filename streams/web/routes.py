@@ -26,6 +26,7 @@ from streams.web.answers.node import Readiness
 from streams.web.deprecated import with_deprecated_fields
 from streams.web.server.access import Handler, json_error
 from streams.web.server.demands import refuse_ignored_demands
+from streams.web.server.lines import announce_progress
 from streams.web.server.residency import add_residency
 from streams.web.server.statuses import CLIENT_CLOSED, status_of
 
@@ -57,7 +58,7 @@ def add_routes(
     app.middlewares.extend(
         (_client_may_leave, errors_as_json, _refuse_changed_path, refuse_ignored_demands)
     )
-    app.on_response_prepare.append(_forbid_caching)
+    app.on_response_prepare.extend((_forbid_caching, announce_progress))
     add_residency(app, residency)
     app.router.add_get("/status", show_status)
     app.router.add_get("/ready", show_ready)

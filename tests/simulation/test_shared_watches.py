@@ -44,7 +44,7 @@ class Fleet:
         await pause_s(1)
         region.node.kill()
         del region.cluster.append  # it checks the records of a publisher
-        region.node.merged.to_json = lambda: {"publishing": PARTITIONS}
+        region.node.merged.to_json = lambda: {"publishing": PARTITIONS, "behind_s": 0}
         self.cluster, self.watches = region.cluster, watches_of(region)
         self._monkeypatch.setattr(MemoryLog, "open_batches", self._open)
         for vm, host in zip(VMS, HOSTS * 3, strict=True):
@@ -319,7 +319,7 @@ async def test_a_watch_that_joins_during_a_fetch_gets_what_nobody_else_wanted(mo
 @simulated
 async def test_a_newcomer_that_waits_for_a_silent_node_delays_nobody(monkeypatch):
     fleet = await Fleet(monkeypatch).start()
-    monkeypatch.setattr(fleet.watches._source, "is_filled", lambda: asyncio.sleep(3, result=False))
+    monkeypatch.setattr(fleet.watches._source, "publishers_lag_s", lambda: asyncio.sleep(3))
     Host(fleet, "h1").connect()
 
     for _ in range(60):

@@ -4,6 +4,7 @@
 keeps them in memory, for tests.
 """
 
+from dwcp_client._tables import LiveTable
 from dwcp_client._values import DwcpError, Entity, Health, LogEntry, LogSnapshot, Progress
 from dwcp_client._writes import UnreviewedToken, WriteOptions
 from dwcp_client.client import Client
@@ -18,6 +19,7 @@ __all__ = [
     "Health",
     "KeyValue",
     "Leader",
+    "LiveTable",
     "Lock",
     "LogEntry",
     "LogSnapshot",

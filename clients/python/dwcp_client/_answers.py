@@ -1,16 +1,21 @@
 """Tells a node's whole answer from a part of it, and from a proxy's or gateway's own."""
 
+import asyncio
+import contextlib
 import json
-from collections.abc import AsyncGenerator
+import math
+from collections.abc import AsyncGenerator, Callable
 from http import HTTPStatus
-from typing import Any, Final
+from typing import Any, Final, Self
 from urllib.parse import unquote
 
 import aiohttp
 
 from ._values import DwcpError
 
+LINE_BYTES_MAX: Final = 16 << 20  # one entity is one line
 _END_HEADER: Final = "Dwcp-End-Marker"
+_MISSED_LINES_MAX: Final = 3
 # Every release answers a route with one of these fields. `/*` stands for all other paths below.
 _FIELDS: Final = {
     "/baselines": ("baseline", "held"),
@@ -58,12 +63,21 @@ _OF_ENTITIES: Final = ("/state", "/watch")
 
 
 def checking_headers(target: str) -> dict[str, str]:
-    """Ask the node to mark the end of a list, and to refuse a path that a proxy has normalised."""
+    """Ask the node to show progress, mark the end of a list, and refuse a normalised path."""
     path = target.partition("?")[0]
-    headers = {_END_HEADER: "true"}
+    headers = {_END_HEADER: "true", "Dwcp-Progress": "true"}
     if "//" in unquote(path) or "/." in unquote(path):
         headers["Dwcp-Path"] = path
     return headers
+
+
+def progress_interval_s(response: aiohttp.ClientResponse) -> float | None:
+    """Return how often a node's watches send a line, if it has announced that."""
+    try:
+        interval_s = float(response.headers["Dwcp-Progress-S"])
+    except (KeyError, ValueError):
+        return None
+    return interval_s if 0 < interval_s < math.inf else None
 
 
 async def refuse_change_of_method(
@@ -94,17 +108,18 @@ def parse_answer(target: str, text: bytes | str) -> dict[str, Any]:
 
 
 async def parse_lines(
-    path: str, response: aiohttp.ClientResponse
+    path: str, response: aiohttp.ClientResponse, on_bytes: Callable[[], None]
 ) -> AsyncGenerator[dict[str, Any], None]:
     """Yield the lines of a list or watch; raises `ValueError` if it is cut off or not a node's."""
     is_from_node = response.content_type == "application/x-ndjson"
     is_whole = _END_HEADER not in response.headers
-    async for raw in response.content:
+    interval_s = progress_interval_s(response) if path == "/watch" else None
+    async for raw in _RawLines(response.content, interval_s, on_bytes):
         if not raw.strip():
             continue
         line = json.loads(raw)
         match line:
-            case {"entity": _} | {"position": _}:
+            case {"entity": _} | {"position": _} | {"elapsed_s": _, "current_for_s": _}:
                 yield line
             case {"error": {"reason": reason, "message": message}}:
                 raise DwcpError(reason, message)
@@ -119,3 +134,43 @@ async def parse_lines(
         raise ValueError("the answer was cut off")
     if not is_from_node:
         raise ValueError(f"the answer is {response.content_type}, not JSON lines")
+
+
+class _RawLines:
+    """The lines of a body. Silence is measured between bytes: a long line may arrive slowly."""
+
+    def __init__(
+        self, content: aiohttp.StreamReader, interval_s: float | None, on_bytes: Callable[[], None]
+    ) -> None:
+        self._content = content
+        self._interval_s = interval_s
+        self._on_bytes = on_bytes
+        self._buffer = bytearray()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> bytes:
+        buffer, searched = self._buffer, 0
+        while (end := buffer.find(b"\n", searched)) < 0:
+            searched = len(buffer)
+            if searched > 2 * LINE_BYTES_MAX:  # as in aiohttp
+                raise ValueError(f"a line of the answer has over {searched:,} bytes")
+            chunk = await self._read()
+            if not chunk and not buffer:
+                raise StopAsyncIteration
+            self._on_bytes()
+            buffer += chunk or b"\n"
+        line = bytes(buffer[:end])
+        del buffer[: end + 1]
+        return line
+
+    async def _read(self) -> bytes:
+        if self._interval_s is None:
+            return await self._content.readany()
+        # Several waits, so that a pause of this process uses up only one.
+        for _ in range(_MISSED_LINES_MAX):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._interval_s):
+                    return await self._content.readany()
+        raise TimeoutError(f"silent for {_MISSED_LINES_MAX * self._interval_s:g} s")

@@ -12,7 +12,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from ._key_commands import KeyCommands, KeyValue, key_path, milliseconds
-from ._nodes import Json, Request
+from ._nodes import RETRY_S_MAX, Backoff, Json, Request, is_transient
 from ._values import DwcpError
 
 LOCKS: Final = "locks"
@@ -20,6 +20,10 @@ LOCKS: Final = "locks"
 STOP_SHARE: Final = 1 / 3
 """Of a lease: it counts as lost so long before its end, for its holder to stop what it does."""
 _RENEW_SHARE: Final = 1 / 6
+_OUTAGE_S: Final = 17.5  # keys can be away for 17 s while Kafka replaces a broker
+_RENEW_S_MIN: Final = 2.5
+_BUSY_FACTOR: Final = 3  # of a renewal's duration: holders ask a busy node less often
+_CLOSE_S: Final = 3.0
 _HOLD_S: Final = 5  # how long a node may keep a waiter's request
 _WATCH_S: Final = 20.0
 _POLL_S: Final = 1.0
@@ -74,6 +78,18 @@ class Locks:
         self.may_read = True
         self._commands = commands
         self._wait_count = 0
+        self._releases: set[asyncio.Task[None]] = set()
+
+    async def close(self) -> None:
+        """Give unfinished releases a last moment; after that their leases have to run out."""
+        if not self._releases:
+            return
+        try:
+            await asyncio.wait(self._releases, timeout=_CLOSE_S)
+        finally:
+            for release in self._releases:
+                release.cancel()
+            await asyncio.gather(*self._releases, return_exceptions=True)
 
     @contextlib.asynccontextmanager
     async def hold(
@@ -88,10 +104,36 @@ class Locks:
         finally:
             renewing.cancel()
             await asyncio.wait([renewing])
-            if not lock.lost.is_set():
-                with contextlib.suppress(DwcpError, TimeoutError):  # then the lease runs out
-                    async with asyncio.timeout(ttl_s):
-                        await self._commands.put(key, None, lock.fence)
+            if lock.lost.is_set():
+                await asyncio.wait([self._release_later(key, lock.fence)], timeout=_LEAVE_S)
+            elif not await self._try_release(key, lock.fence, ttl_s):
+                self._release_later(key, lock.fence)
+
+    async def _try_release(self, key: str, fence: int, timeout_s: float) -> bool:
+        """Release a lock unless it has passed on; return False if a later attempt may help."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                await self._commands.put(key, None, fence)
+        except DwcpError as error:
+            return not is_transient(error, is_write=True)
+        except TimeoutError:
+            return False
+        return True
+
+    def _release_later(self, key: str, fence: int) -> asyncio.Task[None]:
+        """Release in the background. A lease stands still in an outage, and would outlast it."""
+
+        async def release() -> None:
+            backoff = Backoff(RETRY_S_MAX)
+            with contextlib.suppress(RuntimeError):  # the lock has outlived its client
+                while not await self._try_release(key, fence, RETRY_S_MAX):
+                    if not await backoff.wait():
+                        return
+
+        task = asyncio.create_task(release())
+        self._releases.add(task)
+        task.add_done_callback(self._releases.discard)
+        return task
 
     async def _take(self, waiter: _Waiter, holder: Any, ttl_s: float) -> tuple[Lock, float]:
         """Return the lock, and the earliest time at which its lease can have begun."""
@@ -101,9 +143,8 @@ class Locks:
             lease_start_s = time.monotonic()
             try:
                 _, fence = await self._commands.write(waiter.key, command, ask_in_turn)
-                while time.monotonic() - lease_start_s > ttl_s / 3:  # the lease may be over
-                    lease_start_s = await self._commands.renew(waiter.key, fence, ttl_s)
-                return Lock(waiter.key, fence), lease_start_s
+                lock = Lock(waiter.key, fence)
+                return lock, await self._renew_if_late(lock, ttl_s, lease_start_s)
             except DwcpError as error:
                 if error.reason != "Conflict" or not waiter.left_s:
                     raise
@@ -115,13 +156,25 @@ class Locks:
                 pause_s = lease_start_s + _POLL_S - time.monotonic()
                 await asyncio.sleep(min(pause_s, waiter.left_s))
 
+    async def _renew_if_late(self, lock: Lock, ttl_s: float, lease_start_s: float) -> float:
+        """Return the start of a new lock's lease, which may be over if the answer came late."""
+        try:
+            while time.monotonic() - lease_start_s > ttl_s / 3:
+                lease_start_s = await self._commands.renew(lock.key, lock.fence, ttl_s)
+        except (DwcpError, asyncio.CancelledError):
+            self._release_later(lock.key, lock.fence)
+            raise
+        return lease_start_s
+
     async def _ask_in_turn(self, waiter: _Waiter, put: Request) -> KeyValue:
         request = replace(put, params=waiter.params(waiter.left_s))
         with self._room_to_wait() as has_room:
             if has_room and waiter.left_s:
                 prefer = {"Prefer": f"wait={_HOLD_S}"}
+                hold_s = min(waiter.left_s, _HOLD_S)
+                quiet_s = _HOLD_S + 0.5  # so that standbys send no probes while all is well
                 request = replace(
-                    request, headers=prefer, wait_s=min(waiter.left_s, _HOLD_S), turn=None
+                    request, headers=prefer, wait_s=hold_s, quiet_s=quiet_s, turn=None
                 )
             try:
                 return await self._commands.send(request)
@@ -166,14 +219,23 @@ class Locks:
 
     async def _keep(self, lock: Lock, ttl_s: float, lease_start_s: float) -> None:
         """Count a lease from before its request, so that it ends here first."""
+        took_s = 0.0
         try:
             while True:
-                await asyncio.sleep(lease_start_s + ttl_s * _RENEW_SHARE - time.monotonic())
+                due_s = lease_start_s + _renewal_interval_s(ttl_s, took_s)
+                await asyncio.sleep(due_s - time.monotonic())
                 lost_s = lease_start_s + ttl_s * (1 - STOP_SHARE)
                 async with asyncio.timeout(lost_s - time.monotonic()):
                     lease_start_s = await self._commands.renew(lock.key, lock.fence, ttl_s)
+                took_s = time.monotonic() - lease_start_s
         except Exception:  # noqa: BLE001 - whatever it is, nobody renews the lock any more
             lock.lost.set()
+
+
+def _renewal_interval_s(ttl_s: float, took_s: float) -> float:
+    """Renew so early that an outage fits between a renewal and the loss of the lease."""
+    spare_s = ttl_s * (1 - STOP_SHARE) - _OUTAGE_S
+    return min(ttl_s * _RENEW_SHARE, max(spare_s, _RENEW_S_MIN, _BUSY_FACTOR * took_s))
 
 
 def lock_key(name: str) -> str:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import io
 import json
+import math
 import random
 import ssl
 import time
@@ -18,7 +19,9 @@ from collections.abc import (
     Sequence,
 )
 from dataclasses import dataclass, field, replace
+from functools import partial
 from http import HTTPStatus
+from types import SimpleNamespace
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
@@ -26,22 +29,24 @@ import aiohttp
 from yarl import URL
 
 from ._answers import (
+    LINE_BYTES_MAX,
     checking_headers,
     parse_answer,
     parse_lines,
     refuse_change_of_method,
 )
+from ._liveness import QUIET_S, SILENT_S, Liveness
 from ._snapshots import Upload
 from ._values import DwcpError
 
 Json = dict[str, Any]
 T = TypeVar("T")
 
-LINE_BYTES_MAX: Final = 16 << 20  # one entity is one line
 RETRY_S_MAX: Final = 300.0  # half the time for which a region remembers an idempotency key
 _ANSWER_S: Final = 10.0
 _SILENCE_S: Final = 60.0
 _FILTERS: Final = {"/state": ("where", "limit", "after"), "/watch": ("where", "type")}
+_BROKEN: Final = (aiohttp.ClientError, TimeoutError, ValueError)
 _UNSENT: Final = (
     aiohttp.ClientConnectorError,
     aiohttp.ConnectionTimeoutError,
@@ -68,9 +73,11 @@ class Request:
         gives_up_on: Reasons that end the retries, unless it may have been applied.
         waits_for_node: Retry it while no node can be connected to.
         is_stream: Its answer may go on for ever, but not in silence.
+        has_confirmations: Keep the lines by which a watch says that it is current.
         wait_s: How long the node is asked to wait before it answers.
         answer_s: When to give up on the first node, if another may be asked.
         is_urgent: `answer_s` also holds for a single address, which may be a proxy.
+        quiet_s: When to begin asking whether a node that has not answered is alive.
         turn: Held during each attempt, to limit the connections that such requests take.
         on_attempt: Called before each attempt is sent.
     """
@@ -84,9 +91,11 @@ class Request:
     gives_up_on: Sequence[str] = ()
     waits_for_node: bool = True
     is_stream: bool = False
+    has_confirmations: bool = False
     wait_s: float = 0.0
     answer_s: float = _ANSWER_S
     is_urgent: bool = False
+    quiet_s: float = QUIET_S
     turn: asyncio.Semaphore | None = None
     on_attempt: Callable[[], None] = lambda: None
 
@@ -99,6 +108,22 @@ class Credentials:
     context: ssl.SSLContext | None
 
 
+@dataclass(slots=True)
+class _Attempt:
+    """One request to one node.
+
+    Attributes:
+        node: The node's index.
+        sent_s: When it got its turn.
+        is_connecting: It waits for a connection, so the node has seen nothing of it.
+    """
+
+    node: int
+    limit_s: float
+    sent_s: float | None = None
+    is_connecting: bool = False
+
+
 class Backoff:
     """The pauses between attempts, for a number of seconds."""
 
@@ -108,9 +133,9 @@ class Backoff:
         # The monotonic clock stops while a machine is suspended.
         self._wall_deadline_s = time.time() + retry_s
 
-    async def wait(self) -> bool:
-        """Pause, and tell whether there is time for another attempt."""
-        pause_s = self._pause_s * random.uniform(0.5, 1)
+    async def wait(self, waited_s: float = 0.0) -> bool:
+        """Pause, less `waited_s`, and tell whether there is time for another attempt."""
+        pause_s = max(0.0, self._pause_s * random.uniform(0.5, 1) - waited_s)
         if time.monotonic() + pause_s >= self._deadline_s:
             return False
         await asyncio.sleep(pause_s)
@@ -125,6 +150,7 @@ class Nodes:
     Attributes:
         connect_s: How long any request may wait for a connection, beside `timeout_s`.
         silence_s: How long for the next byte of any answer.
+        liveness: Shared with all copies.
     """
 
     urls: Sequence[str]
@@ -136,12 +162,19 @@ class Nodes:
     session: aiohttp.ClientSession | None = None
     connect_s: float | None = None
     silence_s: float | None = None
+    liveness: Liveness = field(default_factory=Liveness)
     _first: int = field(default=0, init=False)
 
     def open(self, *, connections_max: int = 100) -> None:
         """Get ready; connections are made when they are needed. 0 is no limit."""
         hooks = aiohttp.TraceConfig()
         hooks.on_request_redirect.append(refuse_change_of_method)
+        if len(self.urls) > 1:
+            self.liveness.open(self._send_probe)
+            hooks.on_connection_queued_start.append(_note_connecting)
+            hooks.on_connection_create_start.append(_note_connecting)
+            hooks.on_connection_create_end.append(_note_connected)
+            hooks.on_connection_reuseconn.append(_note_connected)
         self.session = aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=connections_max),
             read_bufsize=LINE_BYTES_MAX,
@@ -150,6 +183,7 @@ class Nodes:
 
     async def close(self) -> None:
         """Close all connections."""
+        await self.liveness.close()
         if self.session is not None:
             await self.session.close()
 
@@ -161,7 +195,7 @@ class Nodes:
     async def ask(self, request: Request) -> Json:
         """Return an answer that is one object."""
 
-        async def read(response: aiohttp.ClientResponse) -> Json:
+        async def read(_node: int, response: aiohttp.ClientResponse) -> Json:
             async with response:
                 return parse_answer(request.path, await response.read())
 
@@ -170,16 +204,16 @@ class Nodes:
     async def page(self, request: Request) -> list[Json]:
         """Return all lines of an answer; one that breaks off is a failed attempt."""
 
-        async def read(response: aiohttp.ClientResponse) -> list[Json]:
-            return [line async for line in _lines_of(request, response)]
+        async def read(node: int, response: aiohttp.ClientResponse) -> list[Json]:
+            return [line async for line in self._lines_of(request, node, response)]
 
         return await self._retry(request, read)
 
     async def lines(self, request: Request) -> AsyncGenerator[Json, None]:
         """Yield the lines of an answer as they come."""
         async with (
-            self.stream(request) as response,
-            contextlib.aclosing(_lines_of(request, response)) as lines,
+            self._stream(request) as (node, response),
+            contextlib.aclosing(self._lines_of(request, node, response)) as lines,
         ):
             async for line in lines:
                 yield line
@@ -187,17 +221,31 @@ class Nodes:
     @contextlib.asynccontextmanager
     async def stream(self, request: Request) -> AsyncIterator[aiohttp.ClientResponse]:
         """Give an answer whose body is still to be read."""
+        async with self._stream(request) as (_, response):
+            yield response
 
-        async def keep(response: aiohttp.ClientResponse) -> aiohttp.ClientResponse:
-            return response
+    @contextlib.asynccontextmanager
+    async def _stream(self, request: Request) -> AsyncIterator[tuple[int, aiohttp.ClientResponse]]:
+        async def keep(node: int, response: T) -> tuple[int, T]:
+            return node, response
 
-        response = await self._retry(replace(request, is_stream=True), keep)
-        with _as_unreachable(str(response.url.origin())):
-            async with response:
-                yield response
+        def break_off() -> None:
+            if not response.content.is_eof():
+                response.content.set_exception(TimeoutError())
+
+        response: aiohttp.ClientResponse
+        node, response = await self._retry(replace(request, is_stream=True), keep)
+        try:
+            with _as_unreachable(self.urls[node]), self._watching(node, request, break_off):
+                async with response:
+                    yield node, response
+        except DwcpError as error:
+            if is_transient(error, is_write=False):
+                self._leave(node, error)
+            raise
 
     async def _retry(
-        self, request: Request, read: Callable[[aiohttp.ClientResponse], Awaitable[T]]
+        self, request: Request, read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]]
     ) -> T:
         is_write, has_others = request.body is not None, len(self.urls) > 1
         is_repeatable = request.is_idempotent or (has_others and not is_write)
@@ -207,23 +255,21 @@ class Nodes:
         # Once: the caller may change its document while we wait.
         body = request.body
         content = body if isinstance(body, Upload | None) else json.dumps(body).encode()
-        turn = request.turn or contextlib.nullcontext()
         node, backoff, may_be_applied = self._first, Backoff(self.retry_s), False
         while True:
+            attempt = _Attempt(node, request.wait_s + min(answer_s, self.timeout_s))
             try:
-                limit_s = request.wait_s + min(answer_s, self.timeout_s)
-                with _as_unreachable(self.urls[node]):
-                    async with asyncio.timeout(limit_s) as timeout, turn:
-                        request.on_attempt()
-                        data = _payload(content, timeout, limit_s)
-                        return await read(await self._send(self.urls[node], request, data))
+                return await self._attempt(attempt, request, content, read)
             except DwcpError as error:
                 may_be_applied |= is_write and _may_be_applied(error)
                 error.is_outcome_unknown = may_be_applied and not _is_verdict(error)
                 gives_up = _gives_up(request, error) and not may_be_applied
                 if gives_up or not is_transient(error, is_write=is_write):
                     raise
-                node = self._first = (node + 1) % len(self.urls)
+                held_s = 0.0
+                if attempt.sent_s is not None:
+                    node = self._leave(attempt.node, error)
+                    held_s = time.monotonic() - attempt.sent_s
                 if isinstance(error.__cause__, TimeoutError):
                     if passes_silence and answer_s == request.answer_s:
                         backoff = Backoff(self.retry_s)  # the first wait may have used it up
@@ -231,14 +277,76 @@ class Nodes:
                 tries_another = has_others and is_unsent(error)
                 tries_another |= passes_silence and error.reason == "Unreachable"
                 is_safe = is_repeatable or tries_another or _asks_for_retry(request, error)
-                if not is_safe or not await backoff.wait():
+                if is_safe and error.status and attempt.limit_s > SILENT_S:
+                    await self.liveness.check_alternatives(self.urls[attempt.node], self.urls)
+                # An urgent request should be waiting at a node at the moment when that recovers.
+                if not is_safe or not await backoff.wait(held_s if request.is_urgent else 0.0):
                     raise
 
+    async def _attempt(
+        self,
+        attempt: _Attempt,
+        request: Request,
+        content: bytes | Upload | None,
+        read: Callable[[int, aiohttp.ClientResponse], Awaitable[T]],
+    ) -> T:
+        def end_in(delay_s: float) -> None:
+            if not timeout.expired():
+                timeout.reschedule(asyncio.get_running_loop().time() + delay_s)
+
+        def note_piece() -> None:
+            self.liveness.note_bytes(self.urls[attempt.node])
+            end_in(attempt.limit_s)
+
+        turn = request.turn or contextlib.nullcontext()
+        try:
+            async with asyncio.timeout(attempt.limit_s) as timeout, turn:
+                node = self.liveness.choose(self.urls, attempt.node)
+                if node != attempt.node:
+                    attempt.node = self._first = node
+                attempt.sent_s = time.monotonic()
+                request.on_attempt()
+                with self._watching(node, request, partial(end_in, 0), attempt.limit_s):
+                    response = await self._send(attempt, request, _payload(content, note_piece))
+                    return await read(node, response)
+        except asyncio.CancelledError:
+            if attempt.sent_s is not None and not request.wait_s:
+                self.liveness.note_abandoned(self.urls[attempt.node], attempt.sent_s)
+            raise
+        except _BROKEN as error:
+            is_unconnected = attempt.is_connecting and isinstance(error, TimeoutError)
+            cause = aiohttp.ConnectionTimeoutError() if is_unconnected else error
+            raise _unreachable(self.urls[attempt.node], error) from cause
+
+    def _watching(
+        self, node: int, request: Request, on_silent: Callable[[], None], limit_s: float = math.inf
+    ) -> contextlib.AbstractContextManager[None]:
+        """Probe only where that can end a wait sooner, so a fleet's renewals cause no probes."""
+        if len(self.urls) == 1 or limit_s <= SILENT_S:
+            return contextlib.nullcontext()
+        return self.liveness.watching(self.urls[node], self.urls, request.quiet_s, on_silent)
+
+    def _leave(self, node: int, error: DwcpError) -> int:
+        """Return the node to ask after one that has failed."""
+        if isinstance(error.__cause__, TimeoutError) or is_unsent(error):
+            self.liveness.avoid(self.urls[node])
+        self._first = (node + 1) % len(self.urls)
+        return self._first
+
+    async def _send_probe(self, session: aiohttp.ClientSession, url: str) -> aiohttp.ClientResponse:
+        credentials = self.credentials(url, is_write=False)
+        return await session.get(
+            f"{url.rstrip('/')}/ready",
+            headers={**credentials.headers, **checking_headers("/ready")},
+            ssl=credentials.context or True,
+        )
+
     async def _send(
-        self, url: str, request: Request, data: io.BytesIO | AsyncIterable[bytes] | None
+        self, attempt: _Attempt, request: Request, data: io.BytesIO | AsyncIterable[bytes] | None
     ) -> aiohttp.ClientResponse:
         if self.session is None:
             raise RuntimeError("use the client in `async with`")
+        url = self.urls[attempt.node]
         credentials = self.credentials(url, is_write=data is not None)
         headers = {"Content-Type": "application/json", **request.headers, **credentials.headers}
         headers |= checking_headers(request.path)
@@ -260,11 +368,28 @@ class Nodes:
                 sock_connect=_ANSWER_S if len(self.urls) > 1 else None,
                 sock_read=_SILENCE_S if request.is_stream else self.silence_s,
             ),
+            trace_request_ctx={"attempt": attempt},
         )
+        self.liveness.note_answer(url, response)
         if response.status < HTTPStatus.MULTIPLE_CHOICES:
             return response
         async with response:
             raise _refusal(url, response.status, await response.read())
+
+    async def _lines_of(
+        self, request: Request, node: int, response: aiohttp.ClientResponse
+    ) -> AsyncGenerator[Json, None]:
+        async with response:
+            # Older nodes ignore these parameters, and would send every entity.
+            is_filtered = any(request.params.get(name) for name in _FILTERS.get(request.path, ()))
+            if is_filtered and response.headers.get("Dwcp-Filtered") != "true":
+                text = f"{response.url.origin()} cannot filter or page: upgrade it"
+                raise DwcpError("ModuleOff", text)
+            on_bytes = partial(self.liveness.note_bytes, self.urls[node])
+            async with contextlib.aclosing(parse_lines(request.path, response, on_bytes)) as lines:
+                async for line in lines:
+                    if request.has_confirmations or "current_for_s" not in line:
+                        yield line
 
 
 def is_transient(error: DwcpError, *, is_write: bool) -> bool:
@@ -292,23 +417,22 @@ def segment(name: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class _Sending:
-    """An upload whose time limit starts again with each piece. aiohttp may iterate twice."""
+    """An upload that reports each piece. aiohttp may iterate twice."""
 
     upload: Upload
-    timeout: asyncio.Timeout
-    limit_s: float
+    on_piece: Callable[[], None]
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
         async for piece in self.upload.pieces():
-            self.timeout.reschedule(asyncio.get_running_loop().time() + self.limit_s)
+            self.on_piece()
             yield piece
 
 
 def _payload(
-    content: bytes | Upload | None, timeout: asyncio.Timeout, limit_s: float
+    content: bytes | Upload | None, on_piece: Callable[[], None]
 ) -> io.BytesIO | _Sending | None:
     if isinstance(content, Upload):
-        return _Sending(content, timeout, limit_s)
+        return _Sending(content, on_piece)
     return None if content is None else io.BytesIO(content)  # aiohttp warns of large bytes
 
 
@@ -355,23 +479,21 @@ def _refusal(url: str, status: int, text: bytes) -> DwcpError:
     return refusal
 
 
+def _unreachable(url: str, error: Exception) -> DwcpError:
+    return DwcpError("Unreachable", f"{url}: {str(error) or 'no answer in time'}")
+
+
 @contextlib.contextmanager
 def _as_unreachable(url: str) -> Iterator[None]:
     try:
         yield
-    except (aiohttp.ClientError, TimeoutError, ValueError) as error:
-        raise DwcpError("Unreachable", f"{url}: {str(error) or 'no answer in time'}") from error
+    except _BROKEN as error:
+        raise _unreachable(url, error) from error
 
 
-async def _lines_of(
-    request: Request, response: aiohttp.ClientResponse
-) -> AsyncGenerator[Json, None]:
-    async with response:
-        # Older nodes ignore these parameters, and would send every entity.
-        is_filtered = any(request.params.get(name) for name in _FILTERS.get(request.path, ()))
-        if is_filtered and response.headers.get("Dwcp-Filtered") != "true":
-            text = f"{response.url.origin()} cannot filter or page: upgrade it"
-            raise DwcpError("ModuleOff", text)
-        async with contextlib.aclosing(parse_lines(request.path, response)) as lines:
-            async for line in lines:
-                yield line
+async def _note_connecting(_session: object, trace: SimpleNamespace, _event: object) -> None:
+    trace.trace_request_ctx["attempt"].is_connecting = True
+
+
+async def _note_connected(_session: object, trace: SimpleNamespace, _event: object) -> None:
+    trace.trace_request_ctx["attempt"].is_connecting = False

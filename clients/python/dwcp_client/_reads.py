@@ -5,14 +5,15 @@ import contextlib
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Collection, Mapping
 from dataclasses import replace
-from types import MappingProxyType
 from typing import Any, Final
 from urllib.parse import urlencode
 
 from ._nodes import Backoff, Json, Nodes, Request, is_transient, segment
+from ._tables import Confirmation, LiveTable, Table
 from ._values import DwcpError, Entity, OnStale, Progress, invalid
 
 _PAGE_S: Final = 30.0  # a field without an index is scanned
+_RESUME_S: Final = 6.0  # a balancer may choose the silent node again, and needs time to notice
 _HOLDS_BYTES_MAX: Final = 6_000  # proxies take 8 kB of headers
 
 
@@ -138,12 +139,12 @@ class Reads:
         Raises:
             DwcpError: `PositionExpired`: discard what you hold, and watch from `"start"`.
         """
-        params = filter_params(prefix, type, where)
-        async with contextlib.aclosing(self._watch(params, start, {})) as events:
+        request = Request("/watch", params=filter_params(prefix, type, where))
+        async with contextlib.aclosing(self._watch(request, start)) as events:
             async for event in events:
                 if isinstance(event, Entity):
                     yield event
-                elif on_progress is not None:
+                elif isinstance(event, Progress) and on_progress is not None:
                     on_progress(event)
 
     async def follow(
@@ -153,11 +154,12 @@ class Reads:
         type: str | None = None,
         where: Mapping[str, Any] | None = None,
         keep_unheard: bool = False,
-    ) -> AsyncIterator[Mapping[str, Entity]]:
+    ) -> AsyncIterator[LiveTable]:
         """Keep a table of the entities that match as in `query`, by id.
 
         It is yielded when it has caught up with the region, and after each later change. It is
         always the same mapping. A broken watch is resumed, at another node if there is one.
+        Nothing is yielded meanwhile, so ask the table's `is_current` before you act on it.
 
         With `keep_unheard`, an entity that a silent region may have renewed stays in the table,
         with its last document and the `absence` "unheard".
@@ -166,14 +168,22 @@ class Reads:
             DwcpError: The query is refused, or no node has served it for `retry_s`.
         """
         params, table = filter_params(prefix, type, where), Table(keep_unheard=keep_unheard)
-        backoff = Backoff(self._nodes.retry_s)
+        request = Request("/watch", params=params, has_confirmations=True)
+        prompt_request = replace(request, is_idempotent=True, is_urgent=True, answer_s=_RESUME_S)
+        backoff, is_silent = Backoff(self._nodes.retry_s), False
         while True:
             failure = DwcpError("Unreachable", "the node has ended the watch")
-            table.is_caught_up = has_begun = has_advanced = False
-            events = self._watch(params, table.position, _holds_header(table.view))
+            has_begun = has_advanced = False
+            headers = _holds_header(table.view)
+            events = self._watch(
+                replace(prompt_request if is_silent else request, headers=headers), table.position
+            )
             try:
                 async with contextlib.aclosing(events):
                     async for event in events:
+                        if isinstance(event, Confirmation):
+                            table.currency.confirm(event)
+                            continue
                         # The first progress line comes before the node has read anything.
                         has_advanced |= has_begun or isinstance(event, Entity) or event.caught_up
                         has_begun = True
@@ -185,53 +195,29 @@ class Reads:
                 elif not is_transient(error, is_write=False):
                     raise
                 failure = error
+            finally:
+                has_confirmed = table.currency.is_confirmed
+                table.disconnect()
+            is_silent = has_confirmed and isinstance(failure.__cause__, TimeoutError)
             if has_advanced:
                 backoff = Backoff(self._nodes.retry_s)
             if not await backoff.wait():
                 raise failure
 
     async def _watch(
-        self, params: Json, start: str | None, headers: Mapping[str, str]
-    ) -> AsyncGenerator[Entity | Progress, None]:
-        request = Request("/watch", params=params | {"from": start}, headers=headers)
+        self, request: Request, start: str | None
+    ) -> AsyncGenerator[Entity | Progress | Confirmation, None]:
+        request = replace(request, params={**request.params, "from": start})
         async with contextlib.aclosing(self._follower_nodes.lines(request)) as lines:
             async for line in lines:
-                if start is not None and "position" not in line:
+                if "current_for_s" in line:
+                    yield Confirmation(line["elapsed_s"], line["current_for_s"])
+                elif start is not None and "position" not in line:
                     raise DwcpError("ModuleOff", "this node cannot resume a watch: upgrade it")
-                if "entity" in line:
+                elif "entity" in line:
                     yield _entity(line)
                 else:
                     yield Progress(line["position"], line["caught_up"])
-
-
-class Table:
-    """The result of a live query, and where its watch continues."""
-
-    def __init__(self, *, keep_unheard: bool = False) -> None:
-        self._keep_unheard = keep_unheard
-        self._entities: dict[str, Entity] = {}
-        self.view = MappingProxyType(self._entities)
-        self.position = "start"
-        self.is_caught_up = False
-
-    def clear(self) -> None:
-        """Begin again."""
-        self._entities.clear()
-        self.position = "start"
-
-    def apply(self, event: Entity | Progress) -> bool:
-        """Take in a line of the watch, and tell whether the table should be shown."""
-        self.position = event.position
-        if isinstance(event, Progress):
-            is_news = event.caught_up and not self.is_caught_up
-            self.is_caught_up |= event.caught_up
-            return is_news
-        if self._keep_unheard and event.absence == "unheard" and event.entity in self._entities:
-            event = replace(self._entities[event.entity], absence=event.absence)
-        if event.document is None:
-            return self._entities.pop(event.entity, None) is not None and self.is_caught_up
-        self._entities[event.entity] = replace(event, position="")
-        return self.is_caught_up
 
 
 def filter_params(prefix: str, type: str | None, where: Mapping[str, Any] | None) -> Json:

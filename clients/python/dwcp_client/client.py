@@ -10,9 +10,10 @@ from dataclasses import replace
 from types import TracebackType
 from typing import Any, Self
 
+from dwcp_client._answers import LINE_BYTES_MAX
 from dwcp_client._guarded import post_guarded
 from dwcp_client._logs import Logs
-from dwcp_client._nodes import LINE_BYTES_MAX, RETRY_S_MAX, Nodes, Request, segment
+from dwcp_client._nodes import RETRY_S_MAX, Nodes, Request, segment
 from dwcp_client._reads import Reads
 from dwcp_client._values import (
     Document,
@@ -106,9 +107,12 @@ class Client(Reads, Writes, Logs):
         trace: TracebackType | None,
     ) -> None:
         """Close all connections."""
-        await self._nodes.close()
-        await self._key_nodes.close()
-        await self._follower_nodes.close()
+        try:
+            await self.keys.close()
+        finally:
+            await self._nodes.close()
+            await self._key_nodes.close()
+            await self._follower_nodes.close()
 
     async def health(self) -> Health:
         """Return the health of the node that answers. To check each node, give each a client."""

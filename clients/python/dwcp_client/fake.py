@@ -4,6 +4,7 @@
 import asyncio
 import copy
 import json
+import math
 import time
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from dataclasses import replace
@@ -11,7 +12,8 @@ from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
 from dwcp_client._documents import DOUBLE_OVERFLOW, Delta, LayeredEntity, PlainEntity, has_value
-from dwcp_client._reads import Table, filter_params
+from dwcp_client._reads import filter_params
+from dwcp_client._tables import Confirmation, LiveTable, Table
 from dwcp_client._values import DwcpError, Entity, OnStale, Progress, invalid
 from dwcp_client._writes import Writes
 
@@ -142,12 +144,16 @@ class FakeClient(Writes):
         type: str | None = None,
         where: Mapping[str, Any] | None = None,
         keep_unheard: bool = False,
-    ) -> AsyncIterator[Mapping[str, Entity]]:
+    ) -> AsyncIterator[LiveTable]:
         """See `Client.follow`."""
         table = Table(keep_unheard=keep_unheard)
-        async for event in self._events(prefix, _matcher(type, where), "start"):
-            if table.apply(event):
-                yield table.view
+        table.currency.confirm(Confirmation(0, math.inf))
+        try:
+            async for event in self._events(prefix, _matcher(type, where), "start"):
+                if table.apply(event):
+                    yield table.view
+        finally:
+            table.disconnect()
 
     async def watch(
         self,

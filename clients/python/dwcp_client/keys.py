@@ -26,6 +26,10 @@ class Keys:
         self._commands = KeyCommands(nodes)
         self._locks = Locks(self._commands)
 
+    async def close(self) -> None:
+        """Finish releasing lost locks, or give that up. The client calls this when it closes."""
+        await self._locks.close()
+
     async def get(self, key: str) -> KeyValue:
         """Read a key, such as `jobs/next`. The part before the first slash is its key-space."""
         return await self._commands.get(key)

@@ -54,6 +54,15 @@ class WatchProgress(TypedDict):
     """All that the region had published a moment ago has been sent"""
 
 
+class WatchConfirmation(TypedDict):
+    """With `from` and `Dwcp-Progress`: for how long the lines before it count as current."""
+
+    elapsed_s: float
+    """Since the watch began; it shows how long this line has waited in buffers"""
+    current_for_s: float
+    """0 if the node cannot tell that they are current"""
+
+
 class WriteVersion(TypedDict):
     """The stamp of a write, and its place in its region's log."""
 

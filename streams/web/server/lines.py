@@ -11,6 +11,18 @@ from connectors.json_lines import CONTENT_TYPE, END_HEADER, END_MARKER, WITH_END
 CHUNK_BYTES: Final = 256 << 10  # of a list
 WRITE_BYTES: Final = 64 << 10  # of a watch: thousands of connections may each buffer so much
 KEEP_ALIVE_S: Final = 15.0
+PROGRESS_S: Final = 2.0  # between the lines of a watch that has asked for frequent progress
+
+
+def wants_progress(request: web.Request) -> bool:
+    """Tell whether a client has asked for frequent progress, to notice a silent node."""
+    return request.headers.get("Dwcp-Progress") == "true"
+
+
+async def announce_progress(request: web.Request, response: web.StreamResponse) -> None:
+    """Promise such a client frequent lines in a watch, and prompt answers from `/ready`."""
+    if wants_progress(request):
+        response.headers["Dwcp-Progress-S"] = f"{PROGRESS_S:g}"
 
 
 async def begin_lines(

@@ -18,7 +18,7 @@ from streams.state.queries.client_table import ClientTable, IdBudget
 from streams.state.queries.filters import Filter
 from streams.web.server.access import json_error
 from streams.web.server.forwarding import FILTERED, Forwarder
-from streams.web.server.lines import begin_lines, error_line
+from streams.web.server.lines import begin_lines, error_line, wants_progress
 from streams.web.state.live.feeds import Feeds
 from streams.web.state.live.source import Source
 from streams.web.state.live.watch import TopicWatch
@@ -70,11 +70,17 @@ class ResumableWatches:
         await self._feeds.close()
 
     async def open(
-        self, start: str, wanted: Filter, held_ids: Sequence[str] | None = None
+        self,
+        start: str,
+        wanted: Filter,
+        held_ids: Sequence[str] | None = None,
+        *,
+        is_frequent: bool = False,
     ) -> AsyncGenerator[bytes, None]:
         """Begin a watch now, at the topic's start, or at a position; see `Feeds.chunks`.
 
-        `held_ids` are all entities in the client's table, if it has named them.
+        `held_ids` are all entities in the client's table, if it has named them. With
+        `is_frequent`, the watch reports frequent progress.
 
         Raises:
             InvalidChangeError: `start` is none of these.
@@ -89,11 +95,14 @@ class ResumableWatches:
         position = given or Position(region, *hashes, ends.asked_s, ends.retention_s, cursors)
         ends.check(position)
         table = ClientTable(self._id_budget, is_empty=start == START or held_ids is not None)
-        return self._feeds.chunks(TopicWatch(wanted, position, table), held_ids or ())
+        watch = TopicWatch(wanted, position, table, is_frequent=is_frequent)
+        return self._feeds.chunks(watch, held_ids or ())
 
     async def _serve(self, request: web.Request, wanted: Filter) -> web.StreamResponse:
         try:
-            chunks = await self.open(request.query[FROM], wanted, _held_ids(request))
+            chunks = await self.open(
+                request.query[FROM], wanted, _held_ids(request), is_frequent=wants_progress(request)
+            )
         except PositionExpiredError as error:
             return json_error(410, error.reason, str(error))
         except LogError as error:

@@ -15,7 +15,15 @@ from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.queries.client_table import ClientTable, IdBudget
 from streams.state.queries.filters import Filter
 from streams.web.server.forwarding import FILTERED, PARTITIONS, Forwarder
-from streams.web.server.lines import KEEP_ALIVE_S, WRITE_BYTES, begin_lines, error_line, in_chunks
+from streams.web.server.lines import (
+    KEEP_ALIVE_S,
+    PROGRESS_S,
+    WRITE_BYTES,
+    begin_lines,
+    error_line,
+    in_chunks,
+    wants_progress,
+)
 
 WATCH_PENDING_MAX: Final = 10_000  # entities, not changes: what is not read yet is coalesced
 WATCH_PENDING_BYTES_MAX: Final = 32 << 20
@@ -127,9 +135,10 @@ class Watching:
         return response
 
     async def _write_all(self, response: web.StreamResponse) -> None:
+        silence_s = PROGRESS_S if wants_progress(self._request) else KEEP_ALIVE_S
         while not self._end[0]:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(KEEP_ALIVE_S):
+                async with asyncio.timeout(silence_s):
                     await self._arrived.wait()
             self._arrived.clear()
             # An empty line when nothing came, so that a client that left is noticed.

@@ -129,12 +129,12 @@ async def test_a_followed_table_is_whole_after_a_break(server, monkeypatch, has_
     watches, starts = server.routes.resumable, []
     open_watch = watches.open
 
-    async def open_or_refuse(start, *arguments):
+    async def open_or_refuse(start, *arguments, **options):
         starts.append(start)
         if has_expired and start != "start":
             raise PositionExpiredError("it is too old")
         # As after compaction, which has removed the deletion.
-        return await open_watch(after_deletion if has_expired else start, *arguments)
+        return await open_watch(after_deletion if has_expired else start, *arguments, **options)
 
     async with Client(server.url) as dwcp, contextlib.aclosing(dwcp.follow(type="vm")) as tables:
         await dwcp.put("a", {}, type="vm")
@@ -183,12 +183,12 @@ async def test_the_live_queries_of_one_client_leave_it_connections(server):
 
 async def test_a_query_that_was_served_but_never_caught_up_is_resumed(server, monkeypatch):
     watches = server.routes.resumable
-    is_filled = AsyncMock(return_value=False)
-    monkeypatch.setattr(watches._source, "is_filled", is_filled)
+    lag_s = AsyncMock(return_value=None)
+    monkeypatch.setattr(watches._source, "publishers_lag_s", lag_s)
     async with Client(server.url, retry_s=2) as dwcp, contextlib.aclosing(dwcp.follow()) as tables:
         first_table = asyncio.ensure_future(anext(tables))
         await asyncio.sleep(5)
         await watches.stop(None)
-        is_filled.return_value = True
+        lag_s.return_value = 0
 
         assert await first_table == {}

@@ -2,6 +2,9 @@
 
 Lines without an entity tell how far a watch has got: its position would otherwise expire while
 nothing that matches changes. For them the feed asks for the topic's ends, and reads up to those.
+
+A quiet topic may also mean that its publisher has died. So a watch is confirmed as current only if,
+before the ends were asked for, the owner of every partition has said how far it has published.
 """
 
 import asyncio
@@ -16,7 +19,7 @@ from connectors.log import BatchReader, FetchedBatches, LogRecord
 from schemas.errors import DwcpError, LogError, LogUnavailableError
 from streams.state.merged.records import entity_id_of
 from streams.topics import MERGED
-from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S
+from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S, PROGRESS_S
 from streams.web.state.live.audience import Audience
 from streams.web.state.live.recent import RecentResults, size_bytes
 from streams.web.state.live.source import Source, TopicEnds, now_s, read_for, records_in
@@ -25,6 +28,7 @@ from streams.web.state.positions import Cursor, Position, PositionExpiredError
 
 STEP_WORK: Final = 50  # records and lines in a turn of the event loop; a renewal needs dozens
 OUTAGE_S: Final = 30.0  # without the topic's ends; a broker's restart should end no watch
+CURRENT_S: Final = 5.0  # a current watch has all that the region had applied so long ago
 STALL_S: Final = 5.0  # how long a reader is kept for clients that all read nothing
 _ASK_AGAIN_S: Final = 2.0  # while the topic is not filled, or Kafka does not answer
 _READ_S: Final = 1.0
@@ -37,6 +41,8 @@ class _Goal(NamedTuple):
     ends: TopicEnds
     is_filled: bool
     positions: dict[TopicWatch, Position]
+    asked_s: float
+    current_until_s: float
 
 
 class Feed:
@@ -64,6 +70,7 @@ class Feed:
         self._goal: _Goal | None = None
         self._asking: asyncio.Future[_Goal] | None = None
         self._ask_at_s = math.inf
+        self._report_at_s = -math.inf
         self._give_up_at_s = math.inf
         self._ages_checked_s = 0
         self._work = 0
@@ -72,7 +79,6 @@ class Feed:
         """Check each watch's position, and choose where to read from."""
         for watch in watches:
             self.audience.watches.add(watch)
-        self._ask_at_s = _time() + KEEP_ALIVE_S
         self._set_goal(await self._ask_for_goal())
         for partition, bounds in enumerate(self.ends.partitions):
             cursors = {watch: watch.position.cursors[partition] for watch in self.audience.watches}
@@ -104,8 +110,15 @@ class Feed:
         if goal is None or goal.ends.lag(audience.cursors):
             return
         self._goal, self.has_caught_up = None, True
+        is_report_due = goal.asked_s >= self._report_at_s
+        if is_report_due:
+            self._report_at_s = goal.asked_s + KEEP_ALIVE_S
+        self._ask_at_s = min(self._ask_at_s, self._report_at_s)
         for watch in goal.positions:
-            if watch in audience.watches and watch.has_room.is_set():
+            if watch not in audience.watches or not watch.has_room.is_set():
+                continue
+            watch.confirm(goal.current_until_s)
+            if is_report_due or not watch.is_filled:
                 audience.update_position(watch)
                 watch.position.complete_s = goal.ends.asked_s
                 watch.position.retention_s = goal.ends.retention_s
@@ -122,7 +135,7 @@ class Feed:
         for watch in other.audience.watches:
             other.audience.remove(watch)
             self.audience.add(watch)
-            if not watch.is_filled:
+            if watch.is_frequent or not watch.is_filled:
                 self._ask_soon()
 
     async def close(self) -> None:
@@ -193,13 +206,33 @@ class Feed:
             reader.resume(MERGED, partition)
 
     async def _ask_for_goal(self) -> _Goal:
-        watches = [*self.audience.watches]
+        watches, asked_s = [*self.audience.watches], _time()
+        frequent = [watch for watch in watches if watch.is_frequent]
+        self._ask_at_s = asked_s + (PROGRESS_S if frequent else KEEP_ALIVE_S)
         for watch in watches:
             self.audience.update_position(watch)
         # Copies, because the watches may pass the ends before those arrive.
         positions = {watch: replace(watch.position) for watch in watches}
-        is_filled = all(watch.is_filled for watch in watches) or await self._source.is_filled()
-        return _Goal(await self._source.ends(), is_filled, positions)
+        was_filled = all(watch.is_filled for watch in watches)
+        lag_s = await self._source.publishers_lag_s() if frequent or not was_filled else None
+        current_until_s = -math.inf if lag_s is None else asked_s - lag_s + CURRENT_S
+        ends = await self._ask_for_ends(frequent)
+        return _Goal(ends, was_filled or lag_s is not None, positions, asked_s, current_until_s)
+
+    async def _ask_for_ends(self, frequent: list[TopicWatch]) -> TopicEnds:
+        """Send the `frequent` watches away meanwhile, if only this node has lost Kafka."""
+        asking = shared_task(self._source.ends())
+        try:
+            while frequent and not asking.done():
+                await asyncio.wait([asking], timeout=_READ_S)
+                is_replaced = not asking.done() and await self._source.is_replaced()
+                if is_replaced and not asking.done():
+                    text = "this node does not reach Kafka: resume the watch at another"
+                    self.audience.fail(frequent, LogUnavailableError(text))
+                    break
+            return await asking
+        finally:
+            asking.cancel()
 
     def _set_goal(self, goal: _Goal) -> None:
         if self.audience.cursors and not goal.ends.is_of_topic(self.ends):
@@ -214,7 +247,6 @@ class Feed:
     def _renew_goal(self) -> None:
         """Ask in the background, because a silent node or broker must delay no record."""
         if self._asking is None and _time() >= self._ask_at_s:
-            self._ask_at_s = _time() + KEEP_ALIVE_S
             self._asking = shared_task(self._ask_for_goal())
         elif self._asking is not None and self._asking.done():
             asked, self._asking = self._asking, None

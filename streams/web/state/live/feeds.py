@@ -13,6 +13,7 @@ import asyncio
 import itertools
 import math
 from collections.abc import AsyncGenerator, Iterable
+from functools import partial
 from typing import Final, NamedTuple
 
 import structlog
@@ -74,8 +75,10 @@ class Feeds:
         """
         for entity_id in held_ids:
             watch.table.add(entity_id)
+        watch.confirm(-math.inf)  # lets the client compare clocks before any backlog
         watch.queue_progress(is_caught_up=False)
         self._watch_count += 1
+        joining: asyncio.Future[None] | None = None
         try:
             while True:
                 if watch.has_lines:
@@ -84,10 +87,15 @@ class Feeds:
                 elif watch.error is not None:
                     raise watch.error.with_traceback(None)
                 elif watch.needs_feed:
-                    await self._join(watch)
+                    watch.needs_feed = False
+                    # In the background, so that lines go on while Kafka is silent.
+                    joining = asyncio.create_task(self._join(watch))
+                    joining.add_done_callback(partial(_fail_unless_joined, watch))
                 else:
                     await watch.wait(SILENCE_S)
         finally:
+            if joining is not None:
+                joining.cancel()
             self._watch_count -= 1
             self._leave(watch)
             watch.close()
@@ -107,7 +115,6 @@ class Feeds:
         may_count = self._watch_count > UNCOUNTED_WATCHES_MAX and is_guessing(watch)
         needs_census = may_count and is_census_due(self._guessing_count() + 1, ends.size)
         lag_class = _Class(needs_census, math.ceil(bits / _CLASS_BITS))
-        watch.needs_feed = False
         self._waiting[watch] = lag_class
         self._start_feed(lag_class)
 
@@ -148,8 +155,7 @@ class Feeds:
         if self._live is feed:
             self._live = None
         if not task.cancelled() and (error := task.exception()) is not None:
-            log.error("watches.failed", exc_info=error)
-            feed.audience.fail(feed.audience.watches, NodeError(f"the watch failed: {error!r}"))
+            feed.audience.fail(feed.audience.watches, _for_clients(error))
         self._let_next_start(feed)
 
     async def _run(self, feed: Feed, lag_class: _Class) -> None:
@@ -210,3 +216,16 @@ class Feeds:
                 await feed.deliver(results)  # its own fetches might always come a moment later
             else:
                 return
+
+
+def _fail_unless_joined(watch: TopicWatch, joining: asyncio.Future[None]) -> None:
+    if not joining.cancelled() and (error := joining.exception()) is not None:
+        watch.fail(_for_clients(error))
+
+
+def _for_clients(error: BaseException) -> DwcpError:
+    """Return the error that ends a task's watches. Their clients resume them, with a backoff."""
+    if isinstance(error, DwcpError):
+        return error
+    log.error("watches.failed", exc_info=error)
+    return NodeError(f"the watch failed: {error!r}")

@@ -97,12 +97,21 @@ class Source:
         self._status = status
         self.ends = SharedQuestion(self._ask_for_ends)
 
-    async def is_filled(self) -> bool:
-        """Ask the owners whether the topic has all entities, not only those written so far."""
-        others = await self._forwarder.ask_others("/status", within_s=KNOWN_S)
-        statuses = filter(None, (self._status(), *(s.get("merged_topic") for s in others)))
-        filled = {partition for status in statuses for partition in status["publishing"]}
-        return len(filled) == self._view.store.partition_count
+    async def publishers_lag_s(self) -> float | None:
+        """Ask the owners how far the topic is behind; None unless it has all of their entities."""
+        statuses = await self._others_statuses()
+        if own := self._status():
+            statuses.append(own)
+        if not self._cover_topic(statuses):
+            return None
+        return max(float(status["behind_s"]) for status in statuses)
+
+    async def is_replaced(self) -> bool:
+        """Ask whether other nodes publish all partitions, even those that we take for ours."""
+        if not self._cover_topic(await self._others_statuses()):
+            return False
+        owners = map(self._forwarder.owner_of, range(self._view.store.partition_count))
+        return self._forwarder.is_behind_group or not all(owners)
 
     async def diverged(
         self, partition: int, cursors: Iterable[Cursor], leader_epoch: int
@@ -146,6 +155,14 @@ class Source:
             return open_document(entity_id, _parse(text), self._view.opened)
 
         return EntityChange(entity_id, entity["entity_type"], read_document, text=text), version
+
+    async def _others_statuses(self) -> list[dict[str, Any]]:
+        others = await self._forwarder.ask_others("/status", within_s=KNOWN_S)
+        return [status for other in others if (status := other.get("merged_topic"))]
+
+    def _cover_topic(self, statuses: Iterable[dict[str, Any]]) -> bool:
+        filled = {partition for status in statuses for partition in status["publishing"]}
+        return len(filled) == self._view.store.partition_count
 
     async def _ask_for_ends(self) -> TopicEnds:
         asked_s = now_s()

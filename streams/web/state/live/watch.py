@@ -9,9 +9,10 @@ from schemas.errors import DwcpError
 from streams.state.queries.client_table import ClientTable
 from streams.state.queries.filters import Filter
 from streams.state.queries.watch_index import EntityChange
-from streams.web.server.lines import WRITE_BYTES, in_chunks
+from streams.web.server.lines import PROGRESS_S, WRITE_BYTES, in_chunks
 from streams.web.state.positions import Position
 
+_PULSE_S: Final = PROGRESS_S + 0.5  # a feed that keeps up confirms sooner
 _to_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 
@@ -20,16 +21,20 @@ class TopicWatch:
 
     Attributes:
         position: At or after its last queued line.
+        is_frequent: Its client has asked for frequent progress, and understands confirmations.
         is_filled: The topic was found to have all entities since the watch began.
         needs_feed: It is new, or was too slow for its last feed.
         error: Ends the watch after its queued lines.
         has_room: Clear while a feed should queue no more.
     """
 
-    def __init__(self, wanted: Filter, position: Position, table: ClientTable) -> None:
+    def __init__(
+        self, wanted: Filter, position: Position, table: ClientTable, *, is_frequent: bool = False
+    ) -> None:
         self.filter = wanted
         self.position = position
         self.table = table
+        self.is_frequent = is_frequent
         self.is_filled = False
         self.needs_feed = True
         self.error: DwcpError | None = None
@@ -39,6 +44,9 @@ class TopicWatch:
         self._has_news = asyncio.Event()
         self._silent_until_s = 0.0
         self._timer: asyncio.TimerHandle | None = None
+        self._began_s = asyncio.get_running_loop().time()
+        self._has_new_position = False
+        self._progress_due_s = 0.0
         self.has_room.set()
 
     @property
@@ -49,11 +57,15 @@ class TopicWatch:
     def queue(self, head: bytes) -> None:
         """Queue a line that ends with the present position."""
         tail = f',"position":{_to_json(str(self.position))}}}\n'.encode()
-        self._pieces += head, tail
-        self._size_bytes += len(head) + len(tail)
-        if self._size_bytes >= WRITE_BYTES:
-            self.has_room.clear()
-        self._has_news.set()
+        self._has_new_position = True
+        self._queue(head, tail)
+
+    def confirm(self, until_s: float) -> None:
+        """Say that the lines so far are current until a time of the loop, which may be past."""
+        if self.is_frequent:
+            now_s = asyncio.get_running_loop().time()
+            elapsed_s, left_s = now_s - self._began_s, max(0.0, until_s - now_s)
+            self._queue(b'{"elapsed_s":%.3f,"current_for_s":%.3f}' % (elapsed_s, left_s), b"\n")
 
     def queue_progress(self, *, is_caught_up: bool) -> None:
         """Queue a line without an entity."""
@@ -67,7 +79,12 @@ class TopicWatch:
     async def wait(self, silence_s: float) -> None:
         """Wait for a line or an error. Clients take a longer silence for a dead node."""
         self._has_news.clear()
-        self._silent_until_s = asyncio.get_running_loop().time() + silence_s
+        now_s = asyncio.get_running_loop().time()
+        if self._has_new_position:
+            self._has_new_position = False
+            self._progress_due_s = now_s + silence_s
+        pulse_s = _PULSE_S if self.is_frequent else silence_s
+        self._silent_until_s = min(self._progress_due_s, now_s + pulse_s)
         if self._timer is None:  # one outlasts many lines, to save CPU
             self._set_timer()
         await self._has_news.wait()
@@ -84,6 +101,13 @@ class TopicWatch:
         self.has_room.set()
         return in_chunks(pieces)
 
+    def _queue(self, head: bytes, tail: bytes) -> None:
+        self._pieces += head, tail
+        self._size_bytes += len(head) + len(tail)
+        if self._size_bytes >= WRITE_BYTES:
+            self.has_room.clear()
+        self._has_news.set()
+
     def _set_timer(self) -> None:
         due_s = self._silent_until_s
         self._timer = asyncio.get_running_loop().call_at(due_s, self._on_timer, due_s)
@@ -92,7 +116,11 @@ class TopicWatch:
         self._timer = None
         if self._silent_until_s > due_s:
             self._set_timer()
-        elif not self._has_news.is_set():
+        elif self._has_news.is_set():
+            return
+        elif due_s < self._progress_due_s:
+            self._queue(b"", b"\n")
+        else:
             self.queue_progress(is_caught_up=False)
 
 
