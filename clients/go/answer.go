@@ -11,6 +11,7 @@ import (
 	"net/url"
 	"slices"
 	"strings"
+	"time"
 )
 
 const (
@@ -55,13 +56,20 @@ func (c *Client) httpClient() *http.Client {
 	return &client
 }
 
-// setCheckingHeaders asks the node to mark the end of a list, and to refuse a path that a proxy has normalised.
+// setCheckingHeaders asks the node to show progress, mark the end of a list, and refuse a normalised path.
 func setCheckingHeaders(header http.Header, target string) {
 	header.Set(endMarkerHeader, "true")
+	header.Set("Dwcp-Progress", "true")
 	path, _, _ := strings.Cut(target, "?")
 	if plain := unescaped(path); strings.Contains(plain, "//") || strings.Contains(plain, "/.") {
 		header.Set("Dwcp-Path", path)
 	}
+}
+
+// progressInterval returns how often a node's watches send a line, or 0 if it has not announced that.
+func progressInterval(response *http.Response) time.Duration {
+	interval, _ := time.ParseDuration(response.Header.Get("Dwcp-Progress-S") + "s")
+	return max(0, interval)
 }
 
 // decodeAnswer reads the body of a successful request for a path and query.

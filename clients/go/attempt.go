@@ -14,6 +14,7 @@ import (
 	"net/http/httptrace"
 	"os"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 )
@@ -34,10 +35,16 @@ type failure struct {
 }
 
 // attempt sends a request to one node. A timeout of 0 means none.
-func (c *Client) attempt(ctx context.Context, url string, r request, timeout time.Duration) (*http.Response, *failure) {
+func (c *Client) attempt(ctx context.Context, node *nodeState, r request, timeout time.Duration) (*http.Response, *failure) {
 	ctx, cancel := context.WithCancelCause(ctx)
+	giveUp := func() { cancel(errSilent) }
 	if timeout > 0 {
-		defer time.AfterFunc(timeout, func() { cancel(errSilent) }).Stop()
+		defer time.AfterFunc(timeout, giveUp).Stop()
+	}
+	settings := *c // a stream outlives this call
+	watch := func() func() { return settings.watchNode(ctx, node, cmp.Or(r.quiet, quietTime), giveUp) }
+	if isWorthProbing(timeout) {
+		defer watch()()
 	}
 	// net/http itself resends a request with an Idempotency-Key, and reports only the last try.
 	var isTraced atomic.Bool // a caller's RoundTripper may not trace
@@ -46,14 +53,24 @@ func (c *Client) attempt(ctx context.Context, url string, r request, timeout tim
 		GetConn:              func(string) { isTraced.Store(true) },
 		GotConn:              func(httptrace.GotConnInfo) { sent.Add(1) },
 		GotFirstResponseByte: func() { answered.Add(1) },
-	}), url, r)
+	}), node.url, r)
 	if err != nil {
 		cancel(nil)
 		return nil, &failure{err: fmt.Errorf("dwcp: %w", err)}
 	}
+	if _, isUpload := r.body.(upload); isUpload && prepared.Body != nil && prepared.Body != http.NoBody {
+		prepared.Body = movingBody{prepared.Body, node}
+	}
 	response, err := c.httpClient().Do(prepared)
+	if err == nil {
+		node.noteAnswer(response)
+		response.Body = movingBody{response.Body, node}
+	}
 	if err == nil && response.StatusCode == http.StatusOK && r.read == nil {
-		response.Body = cancellingBody{response.Body, cancel}
+		if interval := progressInterval(response); interval > 0 && strings.HasPrefix(r.path, "/watch?") {
+			watch = func() func() { return watchLines(interval, giveUp) }
+		}
+		response.Body = streamBody{response.Body, node, ctx, cancel, watch}
 		return response, nil
 	}
 	defer cancel(nil)
@@ -75,7 +92,7 @@ func (c *Client) attempt(ctx context.Context, url string, r request, timeout tim
 	isBroken := errors.As(err, &socket) || sent.Load() > 0 || os.IsTimeout(err) || ctx.Err() != nil
 	isUnsent := isTraced.Load() && sent.Load() == 0
 	if context.Cause(ctx) == errSilent {
-		err = fmt.Errorf("%s: %w", url, errSilent)
+		err = fmt.Errorf("%s: %w", node.url, errSilent)
 	}
 	return nil, &failure{fmt.Errorf("dwcp: %w", err), isBroken, isUnsent, isWrite && !isUnsent}
 }
@@ -152,12 +169,5 @@ func (e *Error) mayBeApplied() bool {
 	return e.Status >= http.StatusInternalServerError && !slices.Contains(beforeWriting, e.Reason)
 }
 
-type cancellingBody struct {
-	io.ReadCloser
-	cancel context.CancelCauseFunc
-}
-
-func (b cancellingBody) Close() error {
-	defer b.cancel(nil)
-	return b.ReadCloser.Close()
-}
+// isWorthProbing reports whether probes can end an attempt sooner. A fleet's renewals cause none.
+func isWorthProbing(timeout time.Duration) bool { return timeout == 0 || timeout > silentTime }

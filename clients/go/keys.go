@@ -112,6 +112,7 @@ func (k *Keys) renew(ctx context.Context, key string, version int64, ttl time.Du
 	// A repeat does no harm, so it needs no session. A silent node must leave time for another.
 	command := object{"renew": version, "ttl_ms": milliseconds(ttl)}
 	r := keyRequest(key, command, min(keyTimeout, ttl/4))
+	r.isUrgent = true
 	r.onAttempt = func() { leaseStart = time.Now() }
 	_, err = k.send(ctx, key, r)
 	return leaseStart, err

@@ -41,6 +41,12 @@ func TestQueriesInPagesAndLive(t *testing.T) {
 	equal(t, errors.Is(err, context.Canceled), true)
 }
 
+func TestALiveQueryBecomesCurrent(t *testing.T) {
+	live := &LiveQuery{Filter: Filter{Prefix: "none/"}, OnChange: func(map[string]Entity) {}}
+	go west.FollowQuery(t.Context(), live)
+	eventually(t, "a current table", live.IsCurrent)
+}
+
 func TestAFollowerKeepsAnEntityUntilItHasExpired(t *testing.T) {
 	ctx := t.Context()
 	result := must(east.Submit(ctx, Change{Entity: "brief/1", Document: object{"n": 1}}, WriteOptions{}))

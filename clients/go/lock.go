@@ -18,6 +18,10 @@ const (
 	lockWait     = 20 * time.Second
 	lockHold     = 5 * time.Second // how long a node may keep a waiter's request
 	leaveTimeout = time.Second
+
+	keyOutage          = 17500 * time.Millisecond // keys can be away for 17 s while Kafka replaces a broker
+	minRenewalInterval = 2500 * time.Millisecond
+	busyFactor         = 3 // of a renewal's duration: holders ask a busy node less often
 )
 
 // ErrLockLost is the cause of a [Lock]'s context when its lease could not be renewed.
@@ -124,6 +128,7 @@ func (k *Keys) askInTurn(ctx context.Context, key string, command object, place 
 		hold = min(hold, limit/2)
 	}
 	r.header, r.timeout = http.Header{"Prefer": {fmt.Sprintf("wait=%d", hold/time.Second)}}, hold+keyTimeout
+	r.quiet = lockHold + tick // so that standbys send no probes while all is well
 	taken, err := k.send(ctx, key, r)
 	var refusal *Error
 	if errors.As(err, &refusal) && refusal.Reason == "Conflict" {
@@ -155,7 +160,9 @@ func (k *Keys) take(ctx context.Context, key string, options LockOptions, place 
 	command := object{"value": options.Holder, "expected": 0, "ttl_ms": milliseconds(ttl)}
 	taken, err := k.inSession(ctx, key, command, func() (KeyValue, error) { return k.askInTurn(ctx, key, command, place) })
 	for err == nil && time.Since(leaseStart) > ttl/3 { // a late answer: the lease may be over
-		leaseStart, err = k.renew(ctx, key, taken.Version, ttl)
+		if leaseStart, err = k.renew(ctx, key, taken.Version, ttl); err != nil {
+			go k.releaseLater(ctx, key, taken.Version)
+		}
 	}
 	if err != nil {
 		return nil, taken.Version, err
@@ -168,8 +175,8 @@ func (k *Keys) take(ctx context.Context, key string, options LockOptions, place 
 
 // renew counts a lease from before its request, so it ends here before it ends at the node.
 func (l *Lock) renew(leaseStart time.Time) error {
-	for {
-		if err := sleep(l.ctx, time.Until(leaseStart.Add(l.ttl/6))); err != nil {
+	for took := time.Duration(0); ; took = time.Since(leaseStart) {
+		if err := sleep(l.ctx, time.Until(leaseStart.Add(renewalInterval(l.ttl, took)))); err != nil {
 			return err
 		}
 		ctx, cancel := context.WithDeadline(l.ctx, leaseStart.Add(l.ttl/3*2))
@@ -182,16 +189,38 @@ func (l *Lock) renew(leaseStart time.Time) error {
 	}
 }
 
+// renewalInterval is so short that an outage fits between a renewal and the loss of the lease.
+func renewalInterval(ttl, took time.Duration) time.Duration {
+	return min(ttl/6, max(ttl/3*2-keyOutage, minRenewalInterval, busyFactor*took))
+}
+
 // Context ends with Unlock, or with [ErrLockLost] while a third of the lease is left to stop in.
 func (l *Lock) Context() context.Context { return l.ctx }
 
-// Unlock releases the lock, unless it has already passed on. After an error the lease runs out.
+// Unlock releases the lock, unless it has already passed on. Call it also after the lock is lost.
+// After an error it goes on trying in the background, for up to five minutes.
 func (l *Lock) Unlock(ctx context.Context) error {
 	l.end(nil)
 	ctx, cancel := context.WithTimeout(ctx, l.ttl)
 	defer cancel()
-	if _, err := l.keys.CompareAndSwap(ctx, l.key, l.Fence, nil, 0); Reason(err) != "Conflict" {
-		return err
+	_, err := l.keys.CompareAndSwap(ctx, l.key, l.Fence, nil, 0)
+	if err == nil || Reason(err) == "Conflict" {
+		return nil
 	}
-	return nil
+	go l.keys.releaseLater(ctx, l.key, l.Fence)
+	return err
+}
+
+// releaseLater outlives ctx. A lease stands still in an outage, and would outlast it.
+func (k *Keys) releaseLater(ctx context.Context, key string, fence int64) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxRetry)
+	defer cancel()
+	for {
+		_, err := k.CompareAndSwap(ctx, key, fence, nil, 0)
+		var refusal *Error
+		isFinal := err == nil || errors.As(err, &refusal) && !refusal.isTransient(true)
+		if isFinal || sleep(ctx, maxPause) != nil {
+			return
+		}
+	}
 }

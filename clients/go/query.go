@@ -13,13 +13,15 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
 const (
 	defaultPageSize = 1000
 	pageTimeout     = 30 * time.Second // a field without an index is scanned
-	watchSilence    = 45 * time.Second // a node sends a line about every 15 s
+	watchSilence    = 45 * time.Second // every node sends a position about every 15 s
+	resumeTimeout   = 6 * time.Second  // a balancer may choose the silent node again, and needs time to notice
 )
 
 // Filter selects the entities that match all of its parts. The zero value selects every entity.
@@ -108,35 +110,37 @@ func (c *Client) page(ctx context.Context, filter Filter, options QueryOptions) 
 // WatchQuery is [Client.WatchFrom] with a filter. An entity that stops matching arrives as
 // [Entity.Deleted], and so may one that never matched. A position is valid only with its filter.
 func (c *Client) WatchQuery(ctx context.Context, filter Filter, from Position) (*Stream, error) {
-	return c.watchQuery(ctx, filter, from, nil)
+	return c.watchQuery(ctx, filter, from, request{})
 }
 
-func (c *Client) watchQuery(ctx context.Context, filter Filter, from Position, header http.Header) (*Stream, error) {
+func (c *Client) watchQuery(ctx context.Context, filter Filter, from Position, r request) (*Stream, error) {
 	query, err := filter.values()
 	if err != nil {
 		return nil, err
 	}
 	query.Set("from", string(from))
-	return c.stream(ctx, "/watch", query, header)
+	return c.stream(ctx, "/watch", query, r)
 }
 
 // Follow keeps a table of the matching entities by id. It calls onChange when the table has
 // caught up with the region, and after each later change. onChange must not modify or keep the map.
 //
 // A broken watch is resumed, at another node if there is one. Follow returns when ctx ends, when
-// the query is refused, or when no node has served it for [Client.RetryFor].
+// the query is refused, or when no node has served it for [Client.RetryFor]. Use
+// [Client.FollowQuery] to know whether the table is current meanwhile.
 func (c *Client) Follow(ctx context.Context, filter Filter, onChange func(map[string]Entity)) error {
-	return c.follow(ctx, liveQuery{filter: filter, onChange: onChange})
+	return c.FollowQuery(ctx, &LiveQuery{Filter: filter, OnChange: onChange})
 }
 
 // FollowWithUnheard is [Client.Follow], but an entity that a silent region may have renewed stays
 // in the table, with its last document and [AbsenceUnheard].
 func (c *Client) FollowWithUnheard(ctx context.Context, filter Filter, onChange func(map[string]Entity)) error {
-	return c.follow(ctx, liveQuery{filter: filter, onChange: onChange, keepsUnheard: true})
+	return c.FollowQuery(ctx, &LiveQuery{Filter: filter, OnChange: onChange, KeepUnheard: true})
 }
 
-func (c *Client) follow(ctx context.Context, live liveQuery) error {
-	if _, err := live.filter.values(); err != nil {
+// FollowQuery is [Client.Follow] for a query that can be asked [LiveQuery.IsCurrent].
+func (c *Client) FollowQuery(ctx context.Context, live *LiveQuery) error {
+	if _, err := live.Filter.values(); err != nil {
 		return err
 	}
 	live.table = map[string]Entity{}
@@ -159,52 +163,70 @@ func (c *Client) follow(ctx context.Context, live liveQuery) error {
 	}
 }
 
-type liveQuery struct {
-	filter   Filter
-	onChange func(map[string]Entity)
-	table    map[string]Entity
-	position Position
+// LiveQuery is for one call of [Client.FollowQuery] at a time.
+type LiveQuery struct {
+	Filter      Filter
+	OnChange    func(map[string]Entity) // as in [Client.Follow]
+	KeepUnheard bool                    // as in [Client.FollowWithUnheard]
 
-	keepsUnheard bool
+	table     map[string]Entity
+	position  Position
+	currency  atomic.Pointer[currency] // nil unless a connection has caught up
+	wasSilent bool                     // the last node missed the progress that it had announced
+}
+
+// IsCurrent reports whether the table is known to have all that the region had applied 5 s ago. It is
+// false while a node or Kafka is silent, and while OnChange lags behind. Any goroutine may call it.
+func (q *LiveQuery) IsCurrent() bool {
+	connection := q.currency.Load()
+	return connection != nil && connection.isCurrent()
 }
 
 // watch applies the lines of one connection until it fails.
-func (q *liveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err error) {
+func (q *LiveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err error) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	silence := time.AfterFunc(watchSilence, func() { cancel(errSilent) })
 	defer silence.Stop()
-	stream, err := c.watchQuery(ctx, q.filter, q.position, q.holdsHeader())
+	r := request{header: q.holdsHeader()}
+	if q.wasSilent {
+		r.isIdempotent, r.timeout = true, resumeTimeout
+	}
+	stream, err := c.watchQuery(ctx, q.Filter, q.position, r)
 	if err != nil {
 		return false, err
 	}
 	defer stream.Close()
+	defer q.currency.Store(nil)
 	isCaughtUp, hasBegun := false, false
 	stream.OnProgress = func(position Position, caughtUp bool) {
 		silence.Reset(watchSilence)
 		q.position = position
+		stream.currency.noteProgress(caughtUp)
 		// The first progress line comes before the node has read anything.
 		hasAdvanced, hasBegun = hasAdvanced || hasBegun, true
 		if caughtUp && !isCaughtUp {
 			isCaughtUp, hasAdvanced = true, true
-			q.onChange(q.table)
+			q.currency.Store(stream.currency)
+			q.OnChange(q.table)
 		}
 	}
 	for {
 		entity, err := stream.Next()
 		if err != nil {
+			q.wasSilent = errors.Is(err, errSilent) && stream.currency.isConfirmed()
 			return hasAdvanced, err
 		}
 		silence.Reset(watchSilence)
 		hasAdvanced = true
 		if q.apply(entity) && isCaughtUp {
-			q.onChange(q.table)
+			q.OnChange(q.table)
 		}
 	}
 }
 
 // holdsHeader names a small table, so that the node need not find out which removals it needs.
-func (q *liveQuery) holdsHeader() http.Header {
+func (q *LiveQuery) holdsHeader() http.Header {
 	const maxBytes = 6000 // proxies take 8 kB of headers
 	text := fmt.Sprintf("count=%d", len(q.table))
 	for id := range q.table {
@@ -215,9 +237,9 @@ func (q *liveQuery) holdsHeader() http.Header {
 	return http.Header{"Dwcp-Holds": {text}}
 }
 
-func (q *liveQuery) apply(entity Entity) (isChanged bool) {
+func (q *LiveQuery) apply(entity Entity) (isChanged bool) {
 	q.position, entity.Position = entity.Position, ""
-	if last, isHeld := q.table[entity.ID]; isHeld && q.keepsUnheard && entity.Absence == AbsenceUnheard {
+	if last, isHeld := q.table[entity.ID]; isHeld && q.KeepUnheard && entity.Absence == AbsenceUnheard {
 		entity = last
 		entity.Absence = AbsenceUnheard
 	}

@@ -10,7 +10,6 @@ import (
 	"net/url"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 )
 
@@ -22,10 +21,6 @@ const (
 	maxPause      = time.Second
 )
 
-// firstNodes maps a list of URLs to the index of the node to ask first. It is not a field of
-// Client, which callers may copy.
-var firstNodes sync.Map
-
 type request struct {
 	path   string
 	body   any // nil makes it a GET, and an upload a PUT
@@ -35,6 +30,8 @@ type request struct {
 	passesSilentNode bool                       // send it to another node if one gives no answer; any answer is final
 	givesUpOn        []string                   // reasons that end the retries, unless it may have been applied
 	timeout          time.Duration              // of the first attempt, if another may follow
+	quiet            time.Duration              // when to begin probing a node that has not answered; 0 means quietTime
+	isUrgent         bool                       // it should be waiting at a node at the moment when that recovers
 	read             func(*http.Response) error // if nil, the caller reads and closes the response
 	onAttempt        func()                     // if not nil, called before each attempt
 }
@@ -49,10 +46,9 @@ func (c *Client) urls() []string {
 
 // do sends a request to one node after the other, for as long as repeating it is safe.
 func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
-	urls, retries := c.urls(), c.newBackoff()
-	stored, _ := firstNodes.Load(c.URL)
-	node, _ := stored.(int)
-	hasOthers := len(urls) > 1
+	list, retries := c.nodeList(), c.newBackoff()
+	index := int(list.first.Load())
+	hasOthers := len(list.nodes) > 1
 	isRepeatable := r.isIdempotent || r.body == nil && hasOthers
 	var timeout time.Duration
 	passesSilence := r.passesSilentNode && hasOthers && c.RetryFor >= 0
@@ -65,14 +61,16 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 		if r.onAttempt != nil {
 			r.onAttempt()
 		}
-		response, failed := c.attempt(ctx, urls[node], r, timeout)
+		node, sent := c.choose(ctx, list, index), time.Now()
+		response, failed := c.attempt(ctx, node, r, timeout)
 		if failed == nil {
 			return response, nil
 		}
 		mayBeApplied = (mayBeApplied || failed.mayBeApplied) && !isVerdict(failed.err)
 		if failed.isTransient && hasOthers {
-			node = (node + 1) % len(urls)
-			firstNodes.Store(c.URL, node)
+			isLate := errors.Is(failed.err, errSilent) || errors.Is(failed.err, context.DeadlineExceeded)
+			node.leave(isLate || failed.isUnsent)
+			index = node.next
 		}
 		if errors.Is(failed.err, errSilent) {
 			if passesSilence && timeout == r.timeout { // the first wait must leave time for the next node
@@ -87,6 +85,12 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 		givesUp := slices.Contains(r.givesUpOn, Reason(failed.err)) && !mayBeApplied
 		if !failed.isTransient || !isSafe || givesUp {
 			return nil, withOutcome(failed.err, mayBeApplied)
+		}
+		if Reason(failed.err) != "" && isWorthProbing(timeout) {
+			c.checkAlternatives(ctx, node)
+		}
+		if r.isUrgent {
+			retries.waited = time.Since(sent)
 		}
 		if err := retries.wait(ctx, failed.err); err != nil {
 			return nil, withOutcome(err, mayBeApplied)
@@ -128,15 +132,16 @@ func withOutcome(err error, mayBeApplied bool) error {
 type backoff struct {
 	pause    time.Duration
 	deadline time.Time
+	waited   time.Duration // counts towards the next pause
 }
 
 func (c *Client) newBackoff() backoff {
-	return backoff{firstPause, time.Now().Add(min(cmp.Or(c.RetryFor, defaultRetry), maxRetry))}
+	return backoff{pause: firstPause, deadline: time.Now().Add(min(cmp.Or(c.RetryFor, defaultRetry), maxRetry))}
 }
 
 // wait pauses before a retry. If there is to be none, it returns an error with the last failure.
 func (b *backoff) wait(ctx context.Context, last error) error {
-	if err := sleep(ctx, min(b.pause/2+rand.N(b.pause/2), time.Until(b.deadline))); err != nil {
+	if err := sleep(ctx, min(b.pause/2+rand.N(b.pause/2)-b.waited, time.Until(b.deadline))); err != nil {
 		if errors.Is(last, err) {
 			return last
 		}

@@ -78,7 +78,7 @@ func TestAReadIsRetriedAtASingleAddress(t *testing.T) {
 }
 
 func TestAResumedTableNamesItsIDsWhileTheyFit(t *testing.T) {
-	live := liveQuery{table: map[string]Entity{"a &b": {}}}
+	live := LiveQuery{table: map[string]Entity{"a &b": {}}}
 	equal(t, live.holdsHeader().Get("Dwcp-Holds"), "count=1&id=a+%26b")
 	for n := range 1000 {
 		live.table[strconv.Itoa(n)] = Entity{}

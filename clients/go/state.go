@@ -103,6 +103,7 @@ type Stream struct {
 
 	body       io.Closer
 	decoder    *json.Decoder
+	currency   *currency
 	resumable  bool
 	isFromNode bool // by its content type, or by a line
 	awaitsEnd  bool // the node has announced an end marker
@@ -110,24 +111,25 @@ type Stream struct {
 
 // Entities lists the entities whose ids begin with prefix.
 func (c *Client) Entities(ctx context.Context, prefix string) (*Stream, error) {
-	return c.stream(ctx, "/state", url.Values{"prefix": {prefix}}, nil)
+	return c.stream(ctx, "/state", url.Values{"prefix": {prefix}}, request{})
 }
 
 // Watch follows the entities that change after it returns. After an error from Next, changes may
 // have been missed: watch again, then read [Client.Entities].
 func (c *Client) Watch(ctx context.Context, prefix string) (*Stream, error) {
-	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}}, nil)
+	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}}, request{})
 }
 
 // WatchFrom follows entities with their versions. After an error, call it again with the same
 // prefix and the last position, at any node of the region. If the [Reason] is PositionExpired,
 // discard what you hold and watch FromStart.
 func (c *Client) WatchFrom(ctx context.Context, prefix string, from Position) (*Stream, error) {
-	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}, "from": {string(from)}}, nil)
+	return c.stream(ctx, "/watch", url.Values{"prefix": {prefix}, "from": {string(from)}}, request{})
 }
 
-func (c *Client) stream(ctx context.Context, path string, query url.Values, header http.Header) (*Stream, error) {
-	response, err := c.do(ctx, request{path: path + "?" + query.Encode(), header: header})
+func (c *Client) stream(ctx context.Context, path string, query url.Values, r request) (*Stream, error) {
+	r.path = path + "?" + query.Encode()
+	response, err := c.do(ctx, r)
 	if err != nil {
 		return nil, err
 	}
@@ -144,6 +146,7 @@ func newStream(response *http.Response, query url.Values) (*Stream, error) {
 	return &Stream{
 		body:       response.Body,
 		decoder:    json.NewDecoder(response.Body),
+		currency:   &currency{},
 		resumable:  query.Has("from"),
 		isFromNode: isFiltered || strings.HasPrefix(response.Header.Get("Content-Type"), "application/x-ndjson"),
 		awaitsEnd:  response.Header.Get(endMarkerHeader) != "",
@@ -161,6 +164,9 @@ func (s *Stream) Next() (Entity, error) {
 			CaughtUp *bool `json:"caught_up"`
 			Error    *Error
 			End      bool
+
+			Elapsed    float64  `json:"elapsed_s"`
+			CurrentFor *float64 `json:"current_for_s"`
 		}
 		switch err := s.decoder.Decode(&line); {
 		case err == io.EOF && s.awaitsEnd:
@@ -170,7 +176,12 @@ func (s *Stream) Next() (Entity, error) {
 		case err != nil:
 			return Entity{}, err
 		case line.Error != nil:
+			if body, ok := s.body.(streamBody); ok {
+				body.node.leave(false)
+			}
 			return Entity{}, line.Error
+		case line.CurrentFor != nil:
+			s.currency.confirm(fromSeconds(line.Elapsed), fromSeconds(*line.CurrentFor))
 		case line.End:
 			s.awaitsEnd = false
 		case line.ID == "" && line.CaughtUp == nil:

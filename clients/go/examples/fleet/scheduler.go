@@ -46,16 +46,18 @@ func (s *scheduler) run(ctx context.Context, lock *dwcp.Lock) error {
 	defer context.AfterFunc(lock.Context(), func() { stop(context.Cause(lock.Context())) })()
 
 	var hosts, vms atomic.Pointer[map[string]dwcp.Entity]
-	follow := func(filter dwcp.Filter, latest *atomic.Pointer[map[string]dwcp.Entity]) {
-		stop(s.client.Follow(ctx, filter, func(table map[string]dwcp.Entity) {
+	follow := func(filter dwcp.Filter, latest *atomic.Pointer[map[string]dwcp.Entity]) *dwcp.LiveQuery {
+		query := &dwcp.LiveQuery{Filter: filter, OnChange: func(table map[string]dwcp.Entity) {
 			table = maps.Clone(table)
 			latest.Store(&table)
-		}))
+		}}
+		go func() { stop(s.client.FollowQuery(ctx, query)) }()
+		return query
 	}
-	go follow(dwcp.Filter{Type: "host", Prefix: hostPrefix}, &hosts)
-	go follow(dwcp.Filter{Type: "vm", Prefix: vmPrefix, Where: map[string]any{"/power": "on"}}, &vms)
+	hostQuery := follow(dwcp.Filter{Type: "host", Prefix: hostPrefix}, &hosts)
+	vmQuery := follow(dwcp.Filter{Type: "vm", Prefix: vmPrefix, Where: map[string]any{"/power": "on"}}, &vms)
 	for ; ctx.Err() == nil; pause(ctx, s.ttl/6) {
-		if hosts.Load() != nil && vms.Load() != nil {
+		if hosts.Load() != nil && vms.Load() != nil && hostQuery.IsCurrent() && vmQuery.IsCurrent() {
 			s.reconcile(ctx, *hosts.Load(), *vms.Load())
 		}
 	}
