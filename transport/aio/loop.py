@@ -5,6 +5,7 @@ import gc
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
+from transport.aio.garbage import CHECK_S, collect_on_growth
 from transport.aio.memory import keep_large_buffers
 
 T = TypeVar("T")
@@ -22,4 +23,6 @@ def run(main: Coroutine[Any, Any, T]) -> T:
     except ImportError:
         return asyncio.run(main)
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
+        loop = runner.get_loop()
+        loop.call_later(CHECK_S, collect_on_growth, loop)
         return runner.run(main)

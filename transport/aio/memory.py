@@ -6,6 +6,8 @@ thresholds keeps such blocks in the heap (mallopt(3)). Elsewhere than on glibc n
 """
 
 import ctypes
+import functools
+from collections.abc import Callable
 from typing import Final
 
 _M_TRIM_THRESHOLD: Final = -1
@@ -23,3 +25,33 @@ def keep_large_buffers() -> bool:
     return bool(
         mallopt(_M_MMAP_THRESHOLD, MAPPED_BYTES_MIN) and mallopt(_M_TRIM_THRESHOLD, KEPT_BYTES)
     )
+
+
+class _MallocInfo(ctypes.Structure):
+    """`struct mallinfo2`, see mallinfo(3)."""
+
+    _fields_ = (
+        ("before", ctypes.c_size_t * 4),
+        ("hblkhd", ctypes.c_size_t),  # bytes in mapped blocks
+        ("between", ctypes.c_size_t * 2),
+        ("uordblks", ctypes.c_size_t),  # bytes in use in the heaps
+        ("after", ctypes.c_size_t * 2),
+    )
+
+
+def malloc_bytes() -> int | None:
+    """Return how much is allocated, without the free memory that is kept; None if unknown."""
+    if (mallinfo := _mallinfo()) is None:
+        return None
+    info = mallinfo()
+    return int(info.hblkhd + info.uordblks)
+
+
+@functools.cache
+def _mallinfo() -> Callable[[], _MallocInfo] | None:
+    try:
+        mallinfo = ctypes.CDLL(None).mallinfo2
+    except (AttributeError, OSError, TypeError):  # not glibc, or one before 2.33
+        return None
+    mallinfo.restype = _MallocInfo
+    return mallinfo

@@ -133,6 +133,8 @@ class InboundSession(ControlConnection):
     def end_flow(self) -> None:
         """Free what the state flow remembers; nothing is decoded afterwards."""
         self._flow.close()
+        # An ended session lingers in reference cycles, and an unused decoder has no window.
+        self._flow = FlowDecoder(self.settings.unit_bytes_max, self.settings.flow)
 
     def refuse(self, code: str, text: str) -> NoReturn:
         """Queue a refusal, and raise it as `PeerRefusedError`."""

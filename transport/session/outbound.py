@@ -154,6 +154,8 @@ class OutboundSession(ControlConnection):
     def end_flow(self) -> None:
         """Free what the state flow remembers; nothing is encoded afterwards."""
         self._encoder.close()
+        # An ended session lingers in reference cycles, and an unused encoder has no window.
+        self._encoder = FlowEncoder(self.settings.flow)
 
     def _step(self, frame: Frame, now_ns: int, wall_ms: int) -> Event:
         if frame.type is FrameType.WELCOME and not self.is_established:

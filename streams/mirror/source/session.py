@@ -143,7 +143,7 @@ class MirrorSource:
                     await self._serve(await self._requests.get())
         finally:
             if self._shipper is not None:
-                await asyncio.gather(*(r.close() for r in self._shipper.readers.values()))
+                await self._shipper.close()
 
     def _problem(self, topic: str) -> Problem:
         if self._settings.transit and not is_control(topic):

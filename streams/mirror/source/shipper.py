@@ -192,6 +192,11 @@ class Shipper:
                 for group in _groups(await outbox.take_backlog(), outbox.window.piece_bytes):
                     await self._ship(traffic, group)
 
+    async def close(self) -> None:
+        """Close the readers, and free the zstd windows without waiting for the cycle collector."""
+        self._writers.clear()
+        await asyncio.gather(*(reader.close() for reader in self.readers.values()))
+
     def _has_unsent(self) -> bool:
         return any(outbox.waiting for outbox in self._outboxes.values())
 

@@ -159,7 +159,8 @@ class Upstream:
         Raises:
             ProtocolError: It is damaged, or leaves a hole.
         """
-        self.on_ranges(self._readers[traffic].read(unit))
+        if self._readers:  # otherwise `run` has ended, and the next session asks again
+            self.on_ranges(self._readers[traffic].read(unit))
 
     def on_ranges(self, ranges: Iterable[Range]) -> None:
         """Take ranges; raises `ProtocolError` if one leaves a hole."""
@@ -174,10 +175,13 @@ class Upstream:
 
     async def run(self) -> None:
         """Translate schema ids and pass on group offsets, until cancelled or the link breaks."""
-        async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self.groups.run())
-            tasks.create_task(self._translate_all(tasks))
-            raise await self._send_errors.get()
+        try:
+            async with asyncio.TaskGroup() as tasks:
+                tasks.create_task(self.groups.run())
+                tasks.create_task(self._translate_all(tasks))
+                raise await self._send_errors.get()
+        finally:
+            self._readers.clear()  # their zstd windows must not wait for the cycle collector
 
     def _addressee(self, record: Record) -> Partition | None:
         """Return the partition that a message is about, unless it answers an earlier request."""
