@@ -135,6 +135,7 @@ class Connections:
         """Return a new connection that reports silence, and that the caller has to close."""
         loop = asyncio.get_running_loop()
         began_s = loop.time()
+        timer: asyncio.TimerHandle
 
         def give_up() -> None:
             if not timer.cancelled() and not timeout.expired():

@@ -41,7 +41,7 @@ async def answer_wanted(log_: Log, producer: str, find: Find, send: Send) -> Non
         except LogError as error:  # it must not hold up the later questions
             log.warning("wanted.not_answered", error=str(error))
 
-    await Follower(log_, WANTED_TOPIC, only_new=True, retry_s=RETRY_S).each(answer)
+    await Follower(log_, WANTED_TOPIC, only_new=True, retry_s=RETRY_S, on=Exception).each(answer)
 
 
 async def _answer(value: bytes, producer: str, find: Find, send: Send) -> None:
