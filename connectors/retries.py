@@ -29,6 +29,13 @@ def backoff_s(failure_count: int, max_s: float = PAUSE_MAX_S) -> float:
     return min(FIRST_PAUSE_S * 2.0 ** min(failure_count - 1, _DOUBLINGS_MAX), max_s)
 
 
+def describe(error: BaseException) -> str:
+    """Return an error as text for a status. A bug's message is left out: it may hold secrets."""
+    if _is_bug(error):
+        return f"unexpected {type(error).__name__}: see this node's log"
+    return str(error) or type(error).__name__
+
+
 class Retries:
     """The failures of one piece of work, and the pauses between its attempts.
 
@@ -75,12 +82,8 @@ class Retries:
 
     @property
     def trouble(self) -> str:
-        """The error as text, if any. A bug's message is left out: it may hold secrets."""
-        if self.error is None:
-            return ""
-        if _is_bug(self.error):
-            return f"unexpected {type(self.error).__name__}: see this node's log"
-        return str(self.error) or type(self.error).__name__
+        """The error as text; empty while there is none."""
+        return "" if self.error is None else describe(self.error)
 
     async def until_done(self, step: Callable[[], Awaitable[_T]]) -> _T:
         """Return the result of the first attempt that succeeds."""
@@ -140,12 +143,12 @@ class Retries:
         else:
             self.clear()
 
-    def occasion(self, **details: object) -> "contextlib.AbstractContextManager[None, bool]":
+    def occasion(self) -> "contextlib.AbstractContextManager[None, bool]":
         """Like `attempt`, for work that only its next input begins again.
 
         That input may never come, or not touch the fault. So a failure shows for `STEADY_S`.
         """
-        return self._occasion(**details)  # type: ignore[return-value]
+        return self._occasion()  # type: ignore[return-value]
 
     def note_failure(self, error: BaseException, **details: object) -> None:
         """Count a failure and show it in health. It is logged unless it equals the last one."""
@@ -201,11 +204,11 @@ class Retries:
             self.clear()
 
     @contextlib.contextmanager
-    def _occasion(self, **details: object) -> Iterator[None]:
+    def _occasion(self) -> Iterator[None]:
         try:
             yield
         except Exception as raised:  # noqa: BLE001 - see `_cause_or_raise`
-            self.note_failure(self._cause_or_raise(raised), **details)
+            self.note_failure(self._cause_or_raise(raised))
             self._clear_after(STEADY_S)
 
     def _clear_after(self, delay_s: float) -> None:

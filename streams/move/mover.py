@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+from connectors.retries import describe
 from schemas.errors import DwcpError, InvalidChangeError, MoveError
 from schemas.registry import Record
 from streams.links.questions import AskCapacity, Question, unknown_capacity
@@ -174,6 +175,10 @@ class Mover:
             move.state, move.reason = status.FAILED, str(error)
         except asyncio.CancelledError:
             move.state, move.reason = status.CANCELLED, ""
+            raise
+        except Exception as error:  # or the move would seem to run for ever
+            move.state = status.FAILED
+            move.reason = describe(error)
             raise
         finally:
             move.duration_s = round(time.monotonic() - self._began_s.pop(move.id), 3)

@@ -14,6 +14,7 @@ import structlog
 
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
+from connectors.retries import Retries
 from schemas.errors import BadUnitError, EventError, LogError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
@@ -74,6 +75,7 @@ class Baselines:
         self._ends: dict[int, int] = {}  # of our log, when the newest one was made
         self._posted: NewRecord | None = None  # used in place of trained ones
         self._links: dict[str, PeerLinks] = {}  # by peer; kept while it has left
+        self._retries = Retries("baseline.not_made")
         self._making = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -100,10 +102,8 @@ class Baselines:
             if (posted := self._posted) is not None:
                 await self._append([posted])  # outlives the topic's retention, reaches new peers
                 return {"baseline": (posted.key or b"").hex()}
-            try:
+            with self._retries.occasion():  # the next interval tries again
                 await self._make()
-            except LogError as error:  # the next interval tries again
-                log.warning("baseline.not_made", error=str(error))
             name = self._chain.newest.name
             return {"baseline": f"{name:016x}" if name else None}
 

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import itertools
 from typing import Final
+from weakref import WeakKeyDictionary
 
 from connectors.log import PartitionOffsets, TopicDescription
 from connectors.retries import Retries
@@ -44,7 +45,7 @@ class Upkeep:
         self._offset_watch = member.catalog.log.watch_offsets()
         self._is_slow_round = True
         self._end_offsets: dict[StoredLog, int] = {}
-        self._retries = Retries("service_log.upkeep_failed", on=(DwcpError, *ROUND_ERRORS))
+        self._retries = WeakKeyDictionary[StoredLog, Retries]()
 
     async def run(self) -> None:
         """Run until cancelled. Each log has its own task, so a stuck one holds up no other."""
@@ -120,7 +121,11 @@ class Upkeep:
         )
 
     async def _maintain(self, stored: StoredLog, bounds: PartitionOffsets) -> None:
-        with self._retries.occasion(topic=stored.topic):
+        errors = (DwcpError, *ROUND_ERRORS)
+        retries = self._retries.setdefault(
+            stored, Retries("service_log.upkeep_failed", on=errors, topic=stored.topic)
+        )
+        with retries.occasion():  # a deleted log gets no further round
             may_trim = self._is_slow_round or not stored.trim_error
             if may_trim:
                 await stored.trim()
@@ -133,6 +138,7 @@ class Upkeep:
                 await self._target.resume_after_takeover(stored)
             if may_trim and (present := self._catalog.latest(stored.name)):
                 await stored.trim_behind(present)
+            retries.clear()
 
     async def _mark(self, stored: StoredLog) -> None:
         history = stored.history
