@@ -118,7 +118,7 @@ class MemoryCluster:
         if spec.name not in self._topics:
             self._make(spec.name, old.partition_count)
         settings = _DEFAULTS | dict(old.settings)
-        return check_topic(spec, old.partition_count, old.replication_factor, settings)
+        return check_topic(spec, len(self._topics[spec.name]), old.replication_factor, settings)
 
     def recreate(self, topic: str) -> None:
         """Delete a topic and make it again, as an operator may."""

@@ -544,6 +544,16 @@ async def test_a_foreign_topic_is_left_alone(region, partition_count, policy, ca
     assert "state.partition_count" not in health(region.node)
 
 
+async def test_added_partitions_stay_empty_and_stop_no_publisher(region):
+    await region.restart()
+    region.cluster.grow(topics.MERGED, len(PARTITIONS) + 1)
+    await region.restart()
+    await write_slowly(region, *map(put, NAMES))
+
+    assert (health(region.node), region.table().keys()) == ("", set(NAMES))
+    assert region.cluster.offsets(topics.MERGED)[-1] == (0, 0)
+
+
 @pytest.mark.parametrize("seed", range(4))
 async def test_kills_zombies_and_aborts_at_random(region, seed):
     region.dice.seed(seed)

@@ -24,7 +24,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 
 import structlog
@@ -41,9 +41,16 @@ from connectors.log import (
     record_sizes,
 )
 from connectors.records import batches_until, records_until
+from connectors.retries import Retries
 from connectors.shared_transactions import SharedTransactions
 from schemas.absence import Absence
-from schemas.errors import DwcpError, LogError, LogUnavailableError, TopicMismatchError
+from schemas.errors import (
+    DwcpError,
+    LogError,
+    LogUnavailableError,
+    TopicMismatchError,
+    WriterFencedError,
+)
 from streams.security.kafka_access import group_of
 from streams.state.merged.records import (
     RESERVED_VERSIONS,
@@ -65,7 +72,7 @@ from streams.topics import APPLIED, MERGED
 log = structlog.get_logger(__name__)
 
 CHECK_S: Final = 5.0  # between looks whether the topic is still what we wrote to
-RETRY_S: Final = (1.0, 30.0)  # after the first failure, and at most
+RETRY_S: Final = 3.0  # after an error that does not pass by itself
 WAIT_S: Final = 60.0  # for records to be applied, or for a snapshot
 CLOSE_S: Final = 3_900.0  # after a delete; beyond the topic's max.compaction.lag.ms
 POLL_S: Final = 0.1
@@ -105,7 +112,7 @@ class MergedPublisher:
     """The publisher of one partition.
 
     Attributes:
-        trouble: Why the last attempt failed, until another has caught up.
+        retries: Has the last attempt's error, until another has caught up.
         is_filled: The topic has been made equal to the entities, and follows them.
         behind_since_s: Since when something is waiting to be written, by the event loop's clock.
         left_out: Why an entity cannot be written, by id. Its last record stays.
@@ -113,7 +120,10 @@ class MergedPublisher:
 
     def __init__(self, shared: Publishing, owned: OwnedPartition) -> None:
         self.owned = owned
-        self.trouble: DwcpError | None = None
+        # An attempt proves that the partition is still ours before it opens a writer.
+        self.retries = Retries(
+            "merged.failed", on=(DwcpError, WriterFencedError), partition=owned.number
+        )
         self.is_filled = False
         self.behind_since_s: float | None = asyncio.get_running_loop().time()
         self.left_out: dict[str, str] = {}
@@ -136,21 +146,17 @@ class MergedPublisher:
 
     async def run(self) -> None:
         """Publish until cancelled, or until the partition is lost."""
-        retry_s = RETRY_S[0]
-        while self.owned.phase is Phase.ACTIVE:
-            try:
-                await self._attempt()
-            except DwcpError as error:
-                if str(error) != str(self.trouble):
-                    log.warning("merged.failed", partition=self._partition, error=str(error))
-                retry_s = RETRY_S[0] if self.is_filled else min(2 * retry_s, RETRY_S[1])
-                self.trouble, self.is_filled = error, False
+        with self.retries:
+            while self.owned.phase is Phase.ACTIVE:
+                with self.retries.attempt():
+                    await self._attempt()
+                self.is_filled = False
                 if self.behind_since_s is None:
                     self.behind_since_s = asyncio.get_running_loop().time()
-            await asyncio.sleep(retry_s)
+                await self.retries.pause(RETRY_S)
 
     async def _attempt(self) -> None:
-        await create_topic(self._log, self._shared.spec)
+        await self._prepare_topic()
         self._topic_id = (await self._log.topic_ids([MERGED]))[MERGED]
         if self._topic_id != self._note.topic_id:
             await self._check_not_foreign()
@@ -166,7 +172,8 @@ class MergedPublisher:
                 await self._write_round(writer)
                 if self._note.aborted_from is not None:
                     await self.owned.note_merged(self._note._replace(aborted_from=None))
-                self.trouble, self.is_filled = None, True
+                self.retries.clear()
+                self.is_filled = True
                 await self._follow(writer)
         finally:
             self._shared.transactions.release(self._partition)
@@ -175,6 +182,21 @@ class MergedPublisher:
     @property
     def _note(self) -> MergedNote:
         return self.owned.merged_note
+
+    async def _prepare_topic(self) -> None:
+        """Create or check the topic. Partitions that were added to ours stay empty."""
+        spec = self._shared.spec
+        for topic in await self._log.describe_topics([MERGED]):
+            is_ours = topic.topic_id == self._note.topic_id and self._note.reserved > 0
+            if is_ours and topic.partition_count > spec.partition_count:
+                spec = replace(spec, partition_count=topic.partition_count)
+            # The remedy that `create_topics` gives for this would harm state.
+            if topic.partition_count != spec.partition_count:
+                raise TopicMismatchError(
+                    f"{MERGED} has {topic.partition_count} partitions and needs "
+                    f"{spec.partition_count}: {_REMEDY}"
+                )
+        await self._log.create_topics([spec])
 
     async def _check_not_foreign(self) -> None:
         """Look at the first record of every partition: ours may be empty in a stranger's topic."""
@@ -436,17 +458,6 @@ class MergedPublisher:
             f"belongs in partition {home}, but another producer wrote it here: delete {MERGED}, "
             "which is then filled again"
         )
-
-
-async def create_topic(log_: Log, spec: TopicSpec) -> list[str]:
-    """As `Log.create_topics`, whose remedy for a wrong partition count would harm state."""
-    for topic in await log_.describe_topics([spec.name]):
-        if topic.partition_count != spec.partition_count:
-            raise TopicMismatchError(
-                f"{spec.name} has {topic.partition_count} partitions and needs "
-                f"{spec.partition_count}: {_REMEDY}"
-            )
-    return await log_.create_topics([spec])
 
 
 def _next_check_s() -> float:

@@ -1,42 +1,19 @@
 """Lets a node's publishers write and check at the same moments, so that they share requests."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Final, Generic, NamedTuple, TypeVar
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicPartition
 from schemas.errors import LogError
 from streams.topics import MERGED
 from transport.aio.pace import Pace
+from transport.aio.shared_question import SharedQuestion
 
 ROUND_S: Final = 0.04  # for the requests of a transaction
 PAUSE_FACTOR: Final = 8  # times the CPU that a partition's records took
 PAUSE_MAX_S: Final = 1.0
 GATHERING_S: Final = 0.01  # for the publishers whose checks are due together
-
-_T = TypeVar("_T")
-
-
-class _Gathering(Generic[_T]):
-    """All who call until `gather` has returned share one call of `work`."""
-
-    def __init__(
-        self, gather: Callable[[], Awaitable[None]], work: Callable[[], Awaitable[_T]]
-    ) -> None:
-        self._gather = gather
-        self._work = work
-        self._next: asyncio.Task[_T] | None = None
-
-    async def __call__(self) -> _T:
-        if self._next is None or self._next.done():
-            self._next = asyncio.ensure_future(self._run())
-            self._next.add_done_callback(lambda task: task.cancelled() or task.exception())
-        return await asyncio.shield(self._next)
-
-    async def _run(self) -> _T:
-        await self._gather()
-        self._next = None
-        return await self._work()
 
 
 class TopicCheck(NamedTuple):
@@ -58,8 +35,10 @@ class Rounds:
     def __init__(self, log_: Log) -> None:
         self._log = log_
         self._pace = Pace(credit_s=2 * ROUND_S, pause_max_s=PAUSE_MAX_S)
-        self.next_round = _Gathering(self._pace.wait, self._note_round)
-        self._next_check = _Gathering(lambda: asyncio.sleep(GATHERING_S), self._check_all)
+        self.next_round = SharedQuestion(self._note_round, gather=self._pace.wait)
+        self._next_check = SharedQuestion(
+            self._check_all, gather=lambda: asyncio.sleep(GATHERING_S)
+        )
         self._checked: set[TopicPartition] = set()
 
     def spend(self, cpu_s: float) -> None:

@@ -8,9 +8,10 @@ import structlog
 
 from connectors.log import TopicSpec
 from connectors.shared_transactions import SharedTransactions
+from connectors.supervisor import in_module, vital
 from schemas.errors import DwcpError
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
-from streams.state.merged.publisher import MergedPublisher, Publishing, create_topic, id_prefix
+from streams.state.merged.publisher import MergedPublisher, Publishing, id_prefix
 from streams.state.merged.records import Encode, encode_value
 from streams.state.merged.rounds import Rounds
 from streams.state.partitions.manager import PartitionManager
@@ -51,7 +52,10 @@ class MergedTopic:
             view, self._log, spec, rounds, transactions, reading, self._encode
         )
         try:
-            for warning in await create_topic(self._log, spec):
+            existing = await self._log.describe_topics([MERGED])
+            # Only the publishers can tell whether one with another count is ours.
+            fits = all(topic.partition_count == spec.partition_count for topic in existing)
+            for warning in await self._log.create_topics([spec]) if fits else ():
                 log.warning("topic.weaker", text=warning)
         except DwcpError as error:  # the publishers try again, and report it
             log.warning("merged.failed", error=str(error))
@@ -115,20 +119,20 @@ class MergedTopic:
         for partition, owned in wanted.items():
             if partition not in self._running:
                 publisher = MergedPublisher(self._shared, owned)
-                task = asyncio.ensure_future(publisher.run())
-                task.add_done_callback(self._on_ended)
+                with in_module("state"):
+                    task = asyncio.create_task(self._publish(publisher))
+                task.add_done_callback(self._tasks.discard)
                 self._tasks.add(task)
                 self._running[partition] = (publisher, task)
 
-    def _on_ended(self, task: "asyncio.Task[None]") -> None:
-        self._tasks.discard(task)
-        if not task.cancelled() and (error := task.exception()) is not None:
-            self._fail(error)  # a bug of ours: the topic would go stale, and nobody know
+    async def _publish(self, publisher: MergedPublisher) -> None:
+        with vital(self._fail):  # after a bug of ours, the topic would go stale unnoticed
+            await publisher.run()
 
 
 def _trouble(publisher: MergedPublisher, behind_s: float) -> str:
-    if publisher.trouble is not None:
-        return f"is not written: {publisher.trouble}"
+    if publisher.retries.trouble:
+        return f"is not written: {publisher.retries.trouble}"
     for entity_id, why in publisher.left_out.items():
         return f"is outdated (entities: {len(publisher.left_out):,}): {entity_id!r} {why}"
     if behind_s > BEHIND_S:
