@@ -8,6 +8,7 @@ from streams.state.crdt.rules2_types import Lifetime
 
 def holds_clear_text(entity: Entity) -> bool:
     """Look at the document and all fields, also those that a deletion only hides."""
+    entity = entity.unpacked()
     return is_clear_document(entity.document) or any(map(_is_clear, entity.fields.values()))
 
 

@@ -73,7 +73,7 @@ def test_the_time_of_an_older_manifest_begins_the_outage_of_an_upgrade():
     regions["home"].note_serving(60_000, is_new_owner=True)
 
     assert regions["home"].outages == [(7_500, 60_000)]
-    assert read_outages(manifest._replace(headers=outage_headers(regions)), "home") == regions
+    assert read_outages(manifest._replace(headers=outage_headers(regions, 0)), "home") == regions
 
 
 async def test_an_owner_does_not_claim_to_serve_while_a_write_hangs():

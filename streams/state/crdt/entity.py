@@ -12,7 +12,7 @@ keep separate fields, so writes of both can arrive in any order.
 import math
 from collections.abc import Collection, Iterable, Mapping
 from functools import partial
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 import xxhash
 
@@ -37,6 +37,7 @@ class Entity(PackedEntity):
     """An entity's fields and what they add to the fingerprint."""
 
     __slots__ = ()
+    is_compressed: ClassVar[bool] = False  # see `compression`
 
     @property
     def fingerprint(self) -> int:
@@ -72,6 +73,16 @@ class Entity(PackedEntity):
     def lifetime(self) -> Lifetime | None:
         """The field that `ttl_s` writes."""
         return self.fields.get(LIFETIME)  # type: ignore[return-value] # the key names the type
+
+    @property
+    def ttl_s(self) -> float | None:
+        """The lifetime that counts; None if it does not expire."""
+        return None if (lifetime := self.lifetime) is None else lifetime.read()
+
+    @property
+    def is_overdue(self) -> bool:
+        """Whether its deadline hides it: it is unheard or expired."""
+        return self.fields.is_expired
 
     @property
     def deadline_ms(self) -> float:
@@ -113,6 +124,10 @@ class Entity(PackedEntity):
             and not self.fields.is_retired(key)
             and (field.merge_rules == 1 or choose(_stamps(field)) <= limit)
         ]
+
+    def unpacked(self) -> "Entity":
+        """Return it for reading only, so that a compressed one can stay compressed."""
+        return self
 
     def with_fields(self, fields: Fields) -> "Entity":
         """Return a short-lived copy with other fields, and without bases."""

@@ -97,7 +97,7 @@ class Expiry:
 
     def absence(self, entity: Entity | None) -> Absence:
         """Tell why an entity is not visible; None is one that has been collected."""
-        if entity is None or not entity.fields.is_expired:
+        if entity is None or not entity.is_overdue:
             return Absence.DELETED
         expires_ms = self._expires_ms(entity)
         is_unheard = expires_ms > self._confirmed_ms and self.silent_since(expires_ms)
@@ -107,7 +107,8 @@ class Expiry:
         """Hide or show an entity with a lifetime, whose deadline may have changed."""
         deadline_ms = _deadline_ms(entity)
         is_expired = entity.fields.is_expired = deadline_ms <= self.now_ms
-        is_unheard = is_expired and self.absence(entity) is Absence.UNHEARD
+        is_loading = not self._confirmed_ms  # peers and outages may not be known yet
+        is_unheard = is_expired and (is_loading or self.absence(entity) is Absence.UNHEARD)
         self.deadlines.set(entity.entity_id, math.inf if is_expired else deadline_ms)
         self._unheard.set(entity.entity_id, self._expires_ms(entity) if is_unheard else math.inf)
 
@@ -172,7 +173,7 @@ class Expiry:
     def _grace_end_ms(self, entity: Entity, regions: Iterable[str]) -> float:
         deadline_ms = entity.deadline_ms
         interrupted = self._interrupted(regions)
-        if not interrupted or entity.lifetime is None or not (ttl_s := entity.lifetime.read()):
+        if not interrupted or not (ttl_s := entity.ttl_s):
             return deadline_ms
         return max(one.grace_end_ms(deadline_ms, math.ceil(ttl_s * 1_000)) for one in interrupted)
 

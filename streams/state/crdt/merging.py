@@ -57,6 +57,7 @@ def merge_bucket(
         if ours.fingerprint != before or ours.is_visible != was_visible:
             touched.append(ours)
     state.drop_empty(bucket)
+    state.compress()
     state.buckets_ahead[bucket] = join_positions(seen, vector)
     state.dirty.add(bucket)
     state.merges += 1

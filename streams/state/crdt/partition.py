@@ -30,6 +30,7 @@ from schemas.patching import patched_text
 from schemas.tokens import join_positions
 from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
+from streams.state.crdt.compression import Compressor
 from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
 from streams.state.crdt.expiry import Expiry
 from streams.state.crdt.field_types import shared
@@ -100,6 +101,7 @@ class PartitionState:
         skipped: Records that an operator lets all regions pass over, by region and offset.
         listeners: Told the id of each entity that readers may see differently now.
         expiry: Of the entities that have a lifetime.
+        compressor: Of those that are overdue.
         overlay: What `shown` applies; set by the partition's owner.
         tracker: Applies all changes while our log has hidden records: `rules.unseen`.
     """
@@ -123,6 +125,7 @@ class PartitionState:
         self.skipped: set[tuple[str, int]] = set()
         self.listeners: list[Callable[[str], None]] = []
         self.expiry = Expiry(self.entities, self.heard_ms)
+        self.compressor = Compressor(self.entities)
         self.overlay: Amended | None = None
         self.tracker: Tracker | None = None
 
@@ -342,7 +345,8 @@ class PartitionState:
         collected = [
             collect(entity, self._horizon_of(entity, horizon), vector, is_switched=is_switched)
             for entity in self.buckets[bucket]
-            if entity.document is None or entity.fields.may_have_garbage
+            if not entity.is_compressed
+            and (entity.document is None or entity.fields.may_have_garbage)
         ]
         if any(collected):
             self.dirty.add(bucket)
@@ -367,6 +371,8 @@ class PartitionState:
         if entity.fields and LIFETIME in entity.fields:
             was_expired = entity.fields.is_expired
             self.expiry.note_written(entity)
+            if entity.fields.is_expired:
+                self.compressor.waiting.add(entity.entity_id)
             if self.is_amended(entity):
                 self.expiry.amended.add(entity.entity_id)
             if added and (was_expired or entity.fields.is_expired):  # its absence may be another
@@ -383,10 +389,21 @@ class PartitionState:
         changed = self.expiry.advance(now_ms, steps)
         hidden = self.expiry.hide_due(steps)
         self.visible_count -= len(hidden)
+        self.compressor.waiting.update(entity.entity_id for entity in hidden)
         changed = [*dict.fromkeys(changed + hidden)]
         for entity in changed:
             self.announce(entity, was_visible=True)
         return changed
+
+    @property
+    def compressible_count(self) -> int:
+        """The entities that await `compress`; 0 while a tracker's copies share their fields."""
+        return len(self.compressor.waiting) if self.tracker is None else 0
+
+    def compress(self, bytes_max: float = math.inf) -> None:
+        """Compress overdue entities, until they had about so many bytes."""
+        if self.compressible_count:
+            self.compressor.compress(bytes_max)
 
     def announce(self, entity: Entity, *, was_visible: bool) -> None:
         """Tell the listeners of an entity that changed, unless it was hidden and still is."""

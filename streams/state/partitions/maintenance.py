@@ -19,6 +19,8 @@ from streams.topics import APPLIED, STATE
 MARK_MS: Final = 1_000  # of silence, after which our log gets a mark
 BUSY_MARK_MS: Final = 1_500  # after the last mark; a gap of twice that is an outage
 EXPIRY_S: Final = 0.25  # between looks at the deadlines
+COMPRESSION_STEP_BYTES: Final = 64 << 10  # in one turn of the event loop
+COMPRESSION_STEPS: Final = 32  # for each look at the deadlines
 
 # A note about reviews takes a transaction of its own, so a node's partitions take turns.
 NOTES_AT_ONCE: Final = 4
@@ -60,12 +62,22 @@ class Maintenance:
             )
         for partition in awaiting:
             await partition.expire()
+        await self._compress()
 
     async def close(self) -> None:
         """Give up the marks that are under way."""
         for task in self._marks.values():
             task.cancel()
         await asyncio.gather(*self._marks.values(), return_exceptions=True)
+
+    async def _compress(self) -> None:
+        states = [partition.state for partition in self._manager.active.values()]
+        for _ in range(COMPRESSION_STEPS):
+            busiest = max(states, key=lambda state: state.compressible_count, default=None)
+            if busiest is None or not busiest.compressible_count:
+                return
+            busiest.compress(COMPRESSION_STEP_BYTES)
+            await asyncio.sleep(0)
 
     def _needs_mark(self, partition: OwnedPartition) -> bool:
         staleness, region = self._view.staleness, self._view.region

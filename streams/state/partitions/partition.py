@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import gc
-import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
@@ -32,6 +31,7 @@ from streams.state.snapshots.loading import SnapshotLoad
 from streams.state.snapshots.previews import PreviewKey
 from streams.state.snapshots.store import SnapshotStore
 from streams.topics import APPLIED, REPLICA, STATE
+from transport.aio.garbage import is_worth_freezing
 from transport.aio.time_slices import in_time_slices
 
 log = structlog.get_logger(__name__)
@@ -414,7 +414,7 @@ class OwnedPartition:
     async def _expire_recovered(self) -> None:
         """Hide what has expired before anyone reads; a snapshot has neither that nor the time."""
         is_amended = any(entity.lifetime for entity in self._amender.amending.overlay.entities())
-        if is_amended or self.state.expiry.deadlines.next_ms < math.inf:
+        if is_amended or self.state.expiry.has_deadlines:
             marked_ms = await self.mark()
             await self._applier.replay(STATE, await self._context.log_ends.now(self.number))
             await self._expire(self.state.heard_ms.get(self._region, marked_ms))
@@ -478,7 +478,7 @@ async def load_snapshot(state: PartitionState, log_: Log) -> SnapshotLoad:
 def _gc_paused() -> Iterator[None]:
     """Pause the cycle collector: entities form no cycles, and it takes a third of a load's time.
 
-    What is loaded is then frozen, so that a large state does not lengthen the collector's pauses.
+    A large state is then frozen, so that it does not lengthen the collector's pauses.
     Reference counting still frees it.
     """
     if gc.isenabled():  # else another load has just collected
@@ -487,5 +487,6 @@ def _gc_paused() -> Iterator[None]:
     try:
         yield
     finally:
-        gc.freeze()
+        if is_worth_freezing():
+            gc.freeze()
         gc.enable()

@@ -87,4 +87,6 @@ class FieldIndex:
 
 def cost_bytes(entity: Entity) -> int:
     """Return about how much work it is to read an entity."""
+    if entity.is_compressed:  # hidden, so nobody reads its content
+        return PART_BYTES
     return len(entity.document or "") + PART_BYTES * (1 + len(entity.fields))

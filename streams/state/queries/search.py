@@ -114,7 +114,8 @@ def has_values(entity: Entity, wanted: Filter, view: StateView) -> bool:
     """Tell whether an entity, as this node's readers see it, meets a filter's `where`."""
     if not wanted.where:
         return True
-    if not entity.fields and wanted.rules_out(entity.document or ""):
+    is_plain = not entity.is_compressed and not entity.fields
+    if is_plain and wanted.rules_out(entity.document or ""):
         return False
     return wanted.matches(view.document(entity))
 

@@ -140,6 +140,8 @@ class Amending:
         horizon = self._state.horizon(regions)
         self.overlay.forget_waiting(regions, horizon)
         for entity in self._state.buckets[bucket]:
+            if entity.is_compressed and not self._is_sweep_due(entity, horizon):
+                continue
             if entity.fields.may_have_garbage:
                 self._reset_orphans(entity)
             if entity.entity_id in self.overlay:
@@ -237,6 +239,11 @@ class Amending:
                 self._queue_all(entity.entity_id, [delete])
             else:
                 self.overlay.forget_entity(entity.entity_id)
+
+    def _is_sweep_due(self, compressed: Entity, horizon: int) -> bool:
+        """Its garbage can wait until it is restored or deleted."""
+        is_old = compressed.deadline_ms < stamp_wall_ms(horizon)
+        return is_old or compressed.entity_id in self.overlay
 
     def _delete_expired(self, entity: Entity, horizon: int) -> None:
         drafts = _deleting_expired(entity, horizon)

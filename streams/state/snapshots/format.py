@@ -129,7 +129,8 @@ def encode_bucket(state: PartitionState, bucket: int, *, is_stored: bool = False
         bucket: Its number.
         is_stored: It is for our own topic, not for a peer, which computes all hashes itself.
     """
-    chunks, vector = _in_chunks(state.buckets[bucket]), state.bucket_vector(bucket)
+    chunks = _in_chunks(entity.unpacked() for entity in state.buckets[bucket])
+    vector = state.bucket_vector(bucket)
     switches = positions(state.switches)
     common = {"vector": positions(vector), "chunk_count": len(chunks), "switches": switches}
     values = []
@@ -279,6 +280,7 @@ class SnapshotReader:
 
     def _load(self, bucket: int, chunks: list[Record], replaced: list[str]) -> int:
         entity_count = sum(load_chunk(self._state, chunk) for chunk in chunks)
+        self._state.compress()
         self._state.dirty.discard(bucket)
         for region, offset in vector_of(chunks[0].get("switches", ()) if chunks else ()).items():
             # What is left of a replaced log says whether it has switched.

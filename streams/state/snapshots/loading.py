@@ -6,6 +6,7 @@ from connectors.log import Log, LogRecord
 from connectors.records import records_until
 from streams.state.crdt.partition import PartitionState
 from streams.state.snapshots.format import MANIFEST_KEY, REVIEW_KEY, SnapshotReader, origin_key
+from streams.state.snapshots.outages import hidden_until_ms
 from streams.topics import SNAPSHOTS
 
 
@@ -30,6 +31,8 @@ class SnapshotLoad:
         """Read the topic to its end, and fill the state; raises `LogError`."""
         self.topic_id, offsets = await self._describe()
         await self._read(offsets)
+        if self.manifest is not None:  # so that overdue entities are compressed as they come
+            self.state.expiry.now_ms = hidden_until_ms(self.manifest)
         for count in self.reader.steps():
             self.entity_count += count
             await asyncio.sleep(0)  # lets the other partitions go on

@@ -1,4 +1,4 @@
-"""Each region's `Availability`, as a header of a snapshot's manifest. Pure."""
+"""Each region's `Availability` and the time of expiry, as headers of a manifest. Pure."""
 
 import json
 from collections.abc import Mapping
@@ -8,12 +8,19 @@ from connectors.log import Headers, LogRecord
 from streams.state.crdt.outages import Availability, Outage
 
 HEADER: Final = "dwcp.outages"  # older releases ignore headers
+TIME_HEADER: Final = "dwcp.hidden-until-ms"
 
 
-def outage_headers(regions: Mapping[str, Availability]) -> Headers:
-    """Return what a manifest keeps."""
+def outage_headers(regions: Mapping[str, Availability], now_ms: int) -> Headers:
+    """Return what a manifest keeps; `now_ms` is that of `Expiry`."""
     rows = {name: (one.marked_ms, one.is_reported, one.outages) for name, one in regions.items()}
-    return ((HEADER, json.dumps(rows, separators=(",", ":")).encode()),)
+    text = json.dumps(rows, separators=(",", ":"))
+    return (HEADER, text.encode()), (TIME_HEADER, b"%d" % now_ms)
+
+
+def hidden_until_ms(manifest: LogRecord) -> int:
+    """Return the time up to which deadlines had passed when a snapshot was taken."""
+    return int(dict(manifest.headers).get(TIME_HEADER, 0))
 
 
 def read_outages(manifest: LogRecord, own_region: str) -> dict[str, Availability]:

@@ -253,7 +253,7 @@ class SnapshotStore:
         manifest = encode_manifest(floor, self._region, replica_offset)
         unsaved, merges = take_dirty(state), state.merges
         self._note_transferred(floor)
-        outages = outage_headers(state.expiry.availability)
+        outages = outage_headers(state.expiry.availability, state.expiry.now_ms)
         headers, written = self._headers() + outages, 0
         try:
             try:

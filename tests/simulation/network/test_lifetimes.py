@@ -10,6 +10,7 @@ from streams import topics
 from streams.clear_text.entities import holds_clear_text
 from streams.security.residency import Residency
 from streams.state.admin.dump_restorer import DumpRestorer
+from streams.state.crdt.compression import CompressedEntity
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.web_node import encrypted, put
 
@@ -96,3 +97,26 @@ async def test_a_lifetime_is_no_clear_text(tmp_path):
         assert all(map(rules.is_free, node.region.stored(topics.STATE, partition)))
         assert not holds_clear_text(node.manager.view.store.get("patients/1"))
         assert await node.lines("/state?merged=true") == []
+
+
+async def test_an_expired_entity_stays_compressed_until_a_heartbeat_restores_it(monkeypatch):
+    async with WebRegion(indexes=["/cpus"]) as region:
+        partition = region.partition_of("h")
+        await region.produce(HOST)
+        await region.produce({"entity": "h", "add": {"/vms": 2}, "insert": {"/tags": ["ssd"]}})
+        await asyncio.sleep(7)
+        assert region.owner(partition).manager.view.store.get("h").is_compressed
+        with monkeypatch.context() as patched:
+            patched.delattr(CompressedEntity, "expand")
+            patched.setattr("streams.state.partitions.maintenance.COMPRESSION_STEPS", 0)
+            await region.move(partition, with_snapshot=True)
+            await asyncio.sleep(2)
+            owned = region.owner(partition).manager.active[partition]
+            entity = owned.entity("h")
+            owned.collect(entity.bucket)
+            assert await region.nodes[0].lines("/state?where=/vms=2") == []
+            assert len(await region.nodes[0].lines("/state?expired=true")) == 1
+            assert (entity.rehashed(), entity.is_compressed) == (owned.state.fingerprint, True)
+
+        await region.nodes[0].write({"entity": "h", "ttl_s": 5})
+        assert await region.document("h") == {"cpus": 8, "vms": 2, "tags": ["ssd"]}

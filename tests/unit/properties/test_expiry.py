@@ -21,6 +21,7 @@ def pass_time(world, seconds):
     world.now_ms += round(seconds * 1_000)
     for region in world:
         region.state.expire(world.now_ms, 1_000)
+        region.state.compress()
 
 
 def any_timed_change(dice):
