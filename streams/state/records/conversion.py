@@ -38,10 +38,11 @@ def _as_shipped(record: LogRecord) -> LogRecord:
     """Give every mark its kind, so that one without shows peers an owner of an older release."""
     if form_of(record.value):
         return record._replace(key=None, value=MARK, headers=(MarkKind.TIME_ONLY.header,))
-    if record.value == MARK and (kind := kind_at_origin(record)):
-        return record._replace(headers=(kind.header,))
     if record.headers and reviewed_end_of(record) is not None:
-        return record._replace(headers=())
+        kind = mark_kind_in(record.headers)
+        return record._replace(headers=() if kind is None else (kind.header,))
+    if record.value == MARK and mark_kind_in(record.headers) is None:
+        return record._replace(headers=(*record.headers, MarkKind.TIME_ONLY.header))
     return record
 
 

@@ -4,6 +4,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Any
 
+from schemas.state_records import MARK
 from streams import topics
 from streams.state.crdt.partition import PartitionState
 from streams.state.gossip.receiving.replica_writer import ReplicaWriter
@@ -100,6 +101,8 @@ class Checker(LinkChecker):
             if offset < cluster.offsets(topics.STATE)[partition][0]:
                 continue  # gone meanwhile
             (sent,) = cluster.read(topics.STATE, partition, offset, offset + 1).records
+            if sent.value == MARK and not sent.headers:  # peers are told that it is no owner's
+                sent = sent._replace(headers=(("dwcp-mark", b"t"),))
             if sent[1:4] != record[1:4] or sent.headers != tuple(
                 h for h in record.headers[:-3] if h[0] != "dwcp-origin-gap"
             ):

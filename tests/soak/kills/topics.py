@@ -20,6 +20,7 @@ _MAGIC: Final = b"\xc3\x01"
 _HEADER_BYTES: Final = 10
 _ORIGIN: Final = ("dwcp-origin-region", "dwcp-origin-partition", "dwcp-origin-offset")
 _GAP: Final = "dwcp-origin-gap"  # after a transaction marker, such as one that a node restores
+_TIME_ONLY: Final = ("dwcp-mark", b"t")  # a producer's time mark gets it on its way
 _KEPT: Final = ROOT / "schemas" / "avro" / "history"
 
 
@@ -105,6 +106,7 @@ def _by_fingerprint() -> dict[bytes, Any]:
 
 def _digest(record: Content) -> bytes:
     """Return what tells whether two records are equal: of key, value, time and headers."""
+    record = record._replace(headers=tuple(one for one in record.headers if one != _TIME_ONLY))
     return hashlib.blake2b(repr(record).encode(), digest_size=16).digest()
 
 
