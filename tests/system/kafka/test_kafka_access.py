@@ -102,6 +102,12 @@ async def test_a_node_does_all_its_work_with_exactly_the_rights_we_list(
     }
     starting = asyncio.ensure_future(node.start(config))
     access, stock = NodeAccess(TOKEN), StockKafka(kafka.broker.bootstrap)
+
+    async def is_healthy() -> bool:
+        """A background task that lacks a right would show."""
+        modules = (await get_json(node.url, "/status", access))["modules"]
+        return not any(module["cause"] for module in modules.values())
+
     try:
         await until(lambda: is_ready(node.url, access), 60, "the node")
         changes = [{"entity": f"vm-{n}", "document": {"n": n}} for n in range(50)]
@@ -115,6 +121,7 @@ async def test_a_node_does_all_its_work_with_exactly_the_rights_we_list(
         assert (await get_json(node.url, "/state/vm-7", access))["document"] == {"n": 7}
         eventually(lambda: any(stock.read(topics.SNAPSHOTS).values()), "a snapshot")
         eventually(lambda: any(stock.read(topics.DEADLETTER).values()), "a letter")
+        await until(is_healthy, 60, "health")
         with pytest.raises(NodeError, match="Bearer"):
             await get_json(node.url, "/status")
     finally:
