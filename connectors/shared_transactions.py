@@ -30,6 +30,7 @@ SHARED_BYTES_MAX: Final = 256 << 10  # of one partition; more is worth a transac
 ROUND_S_MAX: Final = 0.25  # then the next round begins, although this one has not ended
 RETRY_S: Final = 30.0  # without sharing, after a failure
 ABANDONED_S: Final = 0.5  # longer than a live node keeps a transaction open
+EXPIRED_S: Final = 20.0  # by then, with default settings, Kafka has aborted it
 
 
 class _Request(NamedTuple):
@@ -189,6 +190,8 @@ class SharedTransactions:
             self.abort_count += 1
             for part in parts:
                 self._begin_alone(part)
+                # The abort may not have arrived, if the round failed for a lost coordinator.
+                self._spawn(self._end_abandoned(part.append.partition))
         else:
             for part, own_offsets in zip(parts, offsets, strict=True):
                 part.succeed(own_offsets)
@@ -224,18 +227,28 @@ class SharedTransactions:
 
     async def _end_abandoned(self, partition: int) -> None:
         """Without this, the partition's readers would wait until the broker's timeout."""
-        tp = (self._topic, partition)
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + EXPIRED_S
         with contextlib.suppress(DwcpError):
-            if (offset := await self._open_offset(partition)) is None:
-                return
-            await asyncio.sleep(ABANDONED_S)
-            async with self._taking_id:
-                if offset != await self._open_offset(partition):
-                    return
-                producer = await self._log.transactional_producer(tp, offset)
-                name = (producer and producer.transactional_id) or ""
-                if name.startswith(self._id_prefix):
-                    await (await self._log.open_shared_writer(name, self._partitions)).close()
+            while loop.time() < deadline_s:
+                with contextlib.suppress(LogUnavailableError):
+                    if await self._try_ending(partition):
+                        return
+                await asyncio.sleep(ABANDONED_S)
+
+    async def _try_ending(self, partition: int) -> bool:
+        """Return False if no coordinator says whose transaction is open."""
+        if (offset := await self._open_offset(partition)) is None:
+            return True
+        await asyncio.sleep(ABANDONED_S)
+        async with self._taking_id:
+            if offset != await self._open_offset(partition):
+                return True
+            producer = await self._log.transactional_producer((self._topic, partition), offset)
+            name = (producer and producer.transactional_id) or ""
+            if name.startswith(self._id_prefix):
+                await (await self._log.open_shared_writer(name, self._partitions)).close()
+        return bool(name)
 
     async def _open_offset(self, partition: int) -> int | None:
         """Return where the first open transaction begins, if there is one."""

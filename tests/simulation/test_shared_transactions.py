@@ -8,6 +8,7 @@ from random import Random
 from types import SimpleNamespace
 
 import pytest
+from aiokafka import errors
 
 from connectors.errors import LogDivergedError
 from connectors.kafka.producer.writer import SHARING_S
@@ -233,6 +234,23 @@ async def test_a_leader_that_goes_with_the_answer_to_a_commit_fails_no_partition
     assert await asyncio.gather(*(node.write(p, "d") for p in PARTITIONS[1:])) == [[6]] * 3
     broker.cluster.leaderless.clear()
     assert await broker.decided(0) == [*"abc"]
+
+
+async def test_an_abort_that_a_lost_coordinator_missed_is_made_up_for(broker, node):
+    back_s = asyncio.get_running_loop().time() + 6
+
+    async def send(address, request, lane):
+        is_for_coordinator = type(request).__name__.endswith(("Transactions", "InitProducerId"))
+        if is_for_coordinator and asyncio.get_running_loop().time() < back_s:
+            raise errors.RequestTimedOutError
+        return await Broker.send(broker, address, request, lane)
+
+    broker.send = send
+    writing = node.write_all("c")
+    await pause_s(8)  # less than the transaction timeout
+
+    assert [broker.committed(p) for p in PARTITIONS] == [[*"abc"]] * 4
+    await writing
 
 
 async def test_sharing_resumes_after_a_failure(broker, node):
