@@ -29,7 +29,7 @@ async def east(monkeypatch, request):
     monkeypatch.setattr(handover, "LARGE_ENTITIES", 1)
     rules = getattr(request, "param", 2)
     state = {"partition_count": 2, "merge_rules": rules, "snapshot_interval_s": 2}
-    settings = LEAN | {"state": state}
+    settings = LEAN | {"state": state | {"indexes": ["/n"]}}
     async with World(["east"], node_count=2, settings=settings, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         await pause_s(2)
@@ -64,6 +64,8 @@ async def counting(node, wait_s_max):
     await pause_s(1)
     documents = [line["document"] for line in await node.lines("/state")]
     assert documents == [{"n": len(waits_s)}] * len(IDS)
+    assert len(await node.lines(f"/state?where=/n={len(waits_s)}")) == len(IDS)
+    assert not node.manager.view.preloaded
     assert max(waits_s) < wait_s_max
 
 

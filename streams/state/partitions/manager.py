@@ -149,7 +149,7 @@ class PartitionManager:
         keys = settings.encryption
         self.view = StateView(store, log_, settings.merges, keys.open_value if keys else None)
         self.view.readable = _Readable(self._owned, self._assignments)
-        self.preloads = Preloads(store, log_, fail)
+        self.preloads = Preloads(self.view, log_, fail)
         self.generation = -1
         self.steps = Steps()
         letters = DeadLetterWriter(settings.region, log_)

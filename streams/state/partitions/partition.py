@@ -152,6 +152,8 @@ class OwnedPartition:
         try:
             cost = await self._load_and_replay(delivered)
             await self._expire_recovered()
+            for entity in self._amender.amending.overlay.entities():
+                self.state.announce(entity, was_visible=True)  # an early index lacks amendments
             self._lifecycle.enter(Phase.ACTIVE)
             self._applier.expect_gaps()
             self.state.reach(self.state.floor(self._region))

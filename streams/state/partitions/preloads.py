@@ -14,8 +14,8 @@ from connectors.log import Log
 from connectors.supervisor import Fail, vital
 from schemas.errors import DwcpError
 from streams.state.crdt.partition import PartitionState
-from streams.state.crdt.store import StateStore
 from streams.state.partitions.partition import load_snapshot
+from streams.state.partitions.view import StateView
 from streams.state.snapshots.loading import SnapshotLoad
 
 log = structlog.get_logger(__name__)
@@ -26,8 +26,8 @@ LOAD_S: Final = 120.0  # for one partition; its owner writes no snapshot meanwhi
 class Preloads:
     """Loads one partition at a time, beside the node's other work."""
 
-    def __init__(self, store: StateStore, log_: Log, fail: Fail) -> None:
-        self._store = store
+    def __init__(self, view: StateView, log_: Log, fail: Fail) -> None:
+        self._view = view
         self._log = log_
         self._fail = fail
         self._tasks: dict[int, asyncio.Task[SnapshotLoad | None]] = {}
@@ -55,7 +55,8 @@ class Preloads:
             self._tasks.pop(number).cancel()
 
     async def _load(self, number: int) -> SnapshotLoad | None:
-        state = PartitionState(number, self._store.partition_count, self._store.resident)
+        store = self._view.store
+        state = PartitionState(number, store.partition_count, store.resident)
         with vital(self._fail):
             try:
                 async with self._turn, asyncio.timeout(LOAD_S):
@@ -64,4 +65,5 @@ class Preloads:
                 log.warning("preload.failed", partition=number, error=repr(error))
                 return None
         log.info("preloaded", partition=number, entities=snapshot.entity_count)
+        self._view.preloaded[number] = snapshot
         return snapshot

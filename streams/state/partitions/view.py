@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from typing import Any
+from weakref import WeakValueDictionary
 
 from connectors.log import Log, LogRecord
 from streams.state.crdt.entity import Entity
@@ -11,6 +12,7 @@ from streams.state.crdt.store import StateStore
 from streams.state.partitions.progress import Progress
 from streams.state.partitions.staleness import Staleness
 from streams.state.records.last_writes import LastWrite, last_writes
+from streams.state.snapshots.loading import SnapshotLoad
 
 
 class StateView:
@@ -18,6 +20,7 @@ class StateView:
 
     Attributes:
         readable: The partitions of `store`, and the last state of those that await a new writer.
+        preloaded: By partition, until it is recovered or given up; only for building indexes.
         merges: The services' own merge functions.
         opened: Decrypts values; None if this node has no keys.
         regions: The active regions, ours too. A fresh read has to show their writes.
@@ -29,6 +32,7 @@ class StateView:
     def __init__(self, store: StateStore, log_: Log, merges: Merges, opened: Opened | None) -> None:
         self.store = store
         self.readable: Mapping[int, PartitionState] = store.partitions
+        self.preloaded: WeakValueDictionary[int, SnapshotLoad] = WeakValueDictionary()
         self.region = store.region
         self.merges = merges
         self.opened = opened

@@ -47,6 +47,7 @@ class Search:
         while True:
             await asyncio.sleep(UPDATE_S if self._indexes else FREE_S)
             states = list(self._view.readable.values())
+            states += [snapshot.state for snapshot in self._view.preloaded.values()]
             self._partitions = {state: self._partition(state) for state in states}
             for partition in list(self._partitions.values()):
                 await _update(partition)
