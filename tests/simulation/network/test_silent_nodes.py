@@ -132,6 +132,16 @@ async def test_a_live_query_waits_for_kafka_on_one_connection_and_yields_nothing
     assert (len(yielded), len(region.requests), yielded[0].is_current) == (1, 1, False)
 
 
+async def test_a_new_live_query_soon_notices_that_publishers_are_back(region, dwcp):
+    source = region.node.routes.resumable._source
+    async with contextlib.aclosing(dwcp.follow()) as tables:
+        with mock.patch.object(source, "publishers_lag_s", return_value=None):
+            first_table = asyncio.ensure_future(anext(tables))
+            await asyncio.sleep(2.3)
+
+        assert (await asyncio.wait_for(first_table, 1)).is_current
+
+
 async def test_confirmations_that_waited_for_a_slow_reader_do_not_count(dwcp):
     async with contextlib.aclosing(dwcp.follow()) as tables:
         await anext(tables)

@@ -31,6 +31,7 @@ OUTAGE_S: Final = 30.0  # without the topic's ends; a broker's restart should en
 CURRENT_S: Final = 5.0  # a current watch has all that the region had applied so long ago
 STALL_S: Final = 5.0  # how long a reader is kept for clients that all read nothing
 _ASK_AGAIN_S: Final = 2.0  # while the topic is not filled, or Kafka does not answer
+_HURRY_S: Final = 0.5  # the same for an impatient watch, whose client shows nothing meanwhile
 _READ_S: Final = 1.0
 _LOOK_S: Final = 0.1
 
@@ -117,8 +118,10 @@ class Feed:
         for watch in goal.positions:
             if watch not in audience.watches or not watch.has_room.is_set():
                 continue
-            watch.confirm(goal.current_until_s)
-            if is_report_due or not watch.is_filled:
+            if goal.current_until_s > goal.asked_s:
+                watch.confirm(goal.current_until_s)
+            has_news = not watch.is_filled and (goal.is_filled or not watch.is_impatient)
+            if is_report_due or has_news:
                 audience.update_position(watch)
                 watch.position.complete_s = goal.ends.asked_s
                 watch.position.retention_s = goal.ends.retention_s
@@ -136,7 +139,7 @@ class Feed:
             other.audience.remove(watch)
             self.audience.add(watch)
             if watch.is_frequent or not watch.is_filled:
-                self._ask_soon()
+                self._ask_soon([watch])
 
     async def close(self) -> None:
         """Release the reader."""
@@ -242,7 +245,7 @@ class Feed:
         self._goal = self._goal or goal  # a goal that kept moving might never be reached
         self._give_up_at_s = math.inf
         if not self._goal.is_filled:
-            self._ask_soon()
+            self._ask_soon(goal.positions)
 
     def _renew_goal(self) -> None:
         """Ask in the background, because a silent node or broker must delay no record."""
@@ -258,8 +261,9 @@ class Feed:
                     raise
                 self._ask_soon()
 
-    def _ask_soon(self) -> None:
-        self._ask_at_s = min(self._ask_at_s, _time() + _ASK_AGAIN_S)
+    def _ask_soon(self, waiting: Iterable[TopicWatch] = ()) -> None:
+        pause_s = _HURRY_S if any(watch.is_impatient for watch in waiting) else _ASK_AGAIN_S
+        self._ask_at_s = min(self._ask_at_s, _time() + pause_s)
 
     def _check_ages(self) -> None:
         if (checked_s := now_s()) != self._ages_checked_s:

@@ -13,6 +13,7 @@ from streams.web.server.lines import PROGRESS_S, WRITE_BYTES, in_chunks
 from streams.web.state.positions import Position
 
 _PULSE_S: Final = PROGRESS_S + 0.5  # a feed that keeps up confirms sooner
+_IMPATIENT_S: Final = 10.0
 _to_json: Final = json.JSONEncoder(separators=(",", ":")).encode
 
 
@@ -53,6 +54,13 @@ class TopicWatch:
     def has_lines(self) -> bool:
         """Whether `take` would return any."""
         return bool(self._pieces)
+
+    @property
+    def is_impatient(self) -> bool:
+        """Whether it has just begun and waits for a publisher, as after the loss of a node."""
+        if self.is_filled or not self.is_frequent:
+            return False
+        return asyncio.get_running_loop().time() - self._began_s < _IMPATIENT_S
 
     def queue(self, head: bytes) -> None:
         """Queue a line that ends with the present position."""
