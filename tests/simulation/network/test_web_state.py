@@ -117,9 +117,7 @@ async def test_a_silent_log_says_that_it_goes_on(node: WebNode) -> None:
     assert await answer() < 30
 
 
-async def test_silent_partitions_are_marked_together_unless_the_last_marks_failed(
-    node, monkeypatch
-):
+async def test_silent_partitions_are_marked_together_also_after_a_failure(node, monkeypatch):
     attempts = []
 
     async def refuse(_topic, partition, _records):
@@ -127,11 +125,11 @@ async def test_silent_partitions_are_marked_together_unless_the_last_marks_faile
         raise LogUnavailableError("no broker")
 
     monkeypatch.setattr(node.log, "append", refuse)
-    for expected in (len(node.manager.view.store.partitions), 1):
+    for _ in range(2):
         attempts.clear()
         with pytest.raises(LogUnavailableError):
             await node.maintenance.mark_time()
-        assert len(attempts) == expected
+        assert len(attempts) == len(node.manager.view.store.partitions)
 
 
 async def test_the_last_writes_are_shown_with_writer_region_and_time(node: WebNode) -> None:
