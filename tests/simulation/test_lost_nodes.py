@@ -233,3 +233,19 @@ async def test_a_node_gets_back_what_it_gave_up_on_wrong_news(east):
 
     assert await counts_at(owner) == {0}
     assert "partitions.replaced" in [entry["event"] for _, _, entry in east.world.events]
+
+
+async def test_a_batch_whose_gap_cannot_be_read_is_applied_by_a_recovery(east):
+    _, owner = other_and_owner(east)
+    partition = owner.manager.active[1]
+
+    async def time_out(*_):
+        raise LogUnavailableError("Kafka did not answer")
+
+    partition._applier._fill_gap = time_out
+    _, answer = await owner.post("/state", ADD)
+    await pause_s(3)
+
+    east.world.check()
+    assert answer["error"]["reason"] == "OutcomeUnknown"
+    assert await counts_at(owner) == {1}

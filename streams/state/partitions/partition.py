@@ -175,6 +175,8 @@ class OwnedPartition:
             await self._applier.apply(topic, records, fetched_s, gap_from)
         except LogTroubleError as error:
             await self.stop(error)
+        except LogError as error:  # the consumer does not deliver the batch again
+            self._lifecycle.lose(error)
 
     async def catch_up(self, end: int | None = None) -> None:
         """Apply what our log has now, or up to an offset. It is safe to cancel."""
