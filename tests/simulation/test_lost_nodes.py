@@ -249,3 +249,21 @@ async def test_a_batch_whose_gap_cannot_be_read_is_applied_by_a_recovery(east):
     east.world.check()
     assert answer["error"]["reason"] == "OutcomeUnknown"
     assert await counts_at(owner) == {1}
+
+
+async def test_a_snapshot_from_a_clock_that_was_ahead_hides_no_live_entity(east, monkeypatch):
+    other, owner = other_and_owner(east)
+    host = {"entity": VM, "document": {"on": True, "n": 1}}
+    await owner.post("/state", host | {"ttl_s": 10_000})
+    with monkeypatch.context() as ahead:
+        ahead.setattr(east.cluster, "_wall_ms", lambda: int(time.time() + 3_600) * 1_000)
+        await pause_s(3)
+        await owner.manager.active[1].snapshot()
+    await pause_s(3)
+    entity = next(id_ for id_ in "stuvwxyz" if partition_of(id_, 2) == 1)
+    await owner.post("/state", host | {"entity": entity, "ttl_s": 3_000})
+
+    owner.kill()
+    await pause_s(REPLACED_S)
+
+    assert (await other.get(f"/state/{entity}"))[0] == 200

@@ -1,6 +1,7 @@
 """Loads a partition's snapshot. That needs no writer, so it can precede the assignment."""
 
 import asyncio
+import time
 
 from connectors.log import Log, LogRecord
 from connectors.records import records_until
@@ -32,7 +33,8 @@ class SnapshotLoad:
         self.topic_id, offsets = await self._describe()
         await self._read(offsets)
         if self.manifest is not None:  # so that overdue entities are compressed as they come
-            self.state.expiry.now_ms = hidden_until_ms(self.manifest)
+            now_ms = time.time_ns() // 1_000_000  # the broker's clock may have been set back since
+            self.state.expiry.now_ms = min(hidden_until_ms(self.manifest), now_ms)
         for count in self.reader.steps():
             self.entity_count += count
             await asyncio.sleep(0)  # lets the other partitions go on
