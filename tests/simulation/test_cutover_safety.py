@@ -234,7 +234,7 @@ async def test_an_abort_that_was_only_announced_lets_no_other_overtake_a_promoti
 
     with pytest.raises(NodeError, match="its promotion may be in flight"):
         await abort(linked)
-    await journal.save_cutover(record.model_copy(update={"step": Step.GRANT}))
+    await journal.save_cutover(record.model_copy(update={"step": Step.GRANT}), is_promoted=True)
     assert journal.cutovers("east")["t"].step is Step.GRANT
 
 

@@ -122,7 +122,7 @@ class Coordinator:
         if _proves_tables(record) and (is_promoting or goes_on):
             only = request.tables if goes_on else []
             answer.tables = await prove_tables(node, self._source, record.topics, only)
-        await node.journal.save_cutover(record)
+        await node.journal.save_cutover(record, is_promoted=bool(self._promoted))
         if request.begin and record.failback and step not in UNDOING and not self._promoted:
             answer.warnings += await self._fence_target(record)
         answer.warnings += await self._carry_out(record)

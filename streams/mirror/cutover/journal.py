@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final, cast
 
 from schemas.errors import InvalidChangeError
-from streams.mirror.cutover.plan import AFTER_PROMOTION, ENDED, UNDOING, Record, Step
+from streams.mirror.cutover.plan import ENDED, UNDOING, Record, Step
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import LastDrill, RecentCutover
 from streams.mirror.model.timing import wall_ms
@@ -80,7 +80,7 @@ class Journal:
         ]
         return cast("list[RecentCutover]", rows)
 
-    async def save_cutover(self, record: Record) -> None:
+    async def save_cutover(self, record: Record, *, is_promoted: bool = False) -> None:
         """Store a cutover's progress; raises InvalidChangeError if it is too large, or aborted."""
         key, fields = f"{record.source}/{record.topic}", record.to_stored() | {"at_ms": wall_ms()}
         if len(json.dumps(fields)) > RECORD_BYTES_MAX:
@@ -92,7 +92,7 @@ class Journal:
             await self._view.delete(self._announcements_of(record))
             return
         await self._view.save({CUTOVERS + key: fields})
-        if record.step not in AFTER_PROMOTION and self._announcements_of(record):
+        if not is_promoted and self._announcements_of(record):
             await self._view.save(abort)  # this step is not carried out, so the abort is in time
         if self._is_aborted(record.source, record.topic):
             raise AbortedError(record.topic)
