@@ -2,7 +2,9 @@
 
 import pytest
 
+from tests.harness.simulated.together.faults import Faults
 from tests.harness.simulated.together.run import run_together
+from tests.harness.waiting import pause_s
 
 JUDGED = {"documents", "puts", "live tables", "locks", "log reads", "mirrored records"}
 
@@ -13,6 +15,13 @@ def test_all_promises_are_kept(seed):
     assert not report.check, report.describe()
     assert report.faults
     assert (+report.judged).keys() >= JUDGED
+
+
+def test_without_faults_the_guest_arrives(monkeypatch):
+    monkeypatch.setattr(Faults, "use", lambda _: pause_s(5))
+    report = run_together(1)
+    assert not report.check, report.describe()
+    assert report.judged["moves done"]
 
 
 def test_a_seed_repeats_exactly():

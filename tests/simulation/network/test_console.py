@@ -119,6 +119,6 @@ async def test_the_overview_and_the_agents_answer_alone(linked: WebNode) -> None
 
     assert [link["to"] for link in overview["links"]] == ["west", "east"]
     assert agents["node"] == node.name
-    assert history["east"]["behind_records"][-1] == 0
+    assert set(history["east"]["behind_records"]) == {0}
     async with node.client.get("/history?from=east&to=nowhere") as answer:
         assert answer.status == 400

@@ -98,6 +98,7 @@ async def test_a_takeover_keeps_an_append_that_was_acknowledged(is_swapped, east
 
                 assert promoted.outcome == "ok", promoted
                 kept = [FIRST, SECOND][: promoted.body["last_index"]]
+                assert FIRST in kept
                 assert SECOND in kept or appended.outcome != "ok"
                 assert (await log.read(west)).entries == kept
                 assert (await log.append(east, Entry(1, 3, "late"))).outcome == "NotOrigin"

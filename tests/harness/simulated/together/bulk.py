@@ -60,7 +60,7 @@ class MovingGuest(Load):
     async def prepare(self):
         regions = self.dice.sample(self.run.founders, 2)
         source, target = (self.dice.choice(region.nodes) for region in regions)
-        self._move = GuestMove("vm", source, target, page_s=self.dice.choice((0.02, 0.2, 0.6)))
+        self._move = GuestMove("vm", source, target, page_s=self.dice.choice((0.02, 0.2, 0.28)))
 
     async def use(self):
         await asyncio.sleep(self.dice.uniform(0, self.run.stormy_s / 2))

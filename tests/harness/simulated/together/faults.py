@@ -40,6 +40,7 @@ class Faults(Load):
         self._clients = {region: await self.client(region) for region in self.world}
         self._turns = defaultdict(asyncio.Lock)  # one fault at a time on each host, Kafka or link
         self._aliases = itertools.count()
+        self._stuck = []
 
     async def use(self):
         kinds = (
@@ -53,6 +54,8 @@ class Faults(Load):
         async with asyncio.TaskGroup() as tasks:
             for _ in range(self.dice.randint(3, 6)):
                 tasks.create_task(self._strike(self.dice.choice(kinds), Random(self.dice.random())))
+        for region, name in self._stuck:
+            await self._restart_coordinator_if_told(region, name)
 
     async def node_stops(self, hit):
         async with self._node(hit, "stops") as node:
@@ -131,7 +134,7 @@ class Faults(Load):
             if hit.dice.random() < 0.5:
                 self.run.note(f"the transaction coordinator of {hit.region} restarts")
                 broker.restart_coordinator()
-        self.run.follow(self._restart_coordinator_if_told(hit.region, name))
+        self._stuck.append((hit.region, name))
 
     async def link_is_cut_one_way(self, hit):
         names = (hit.region.name, hit.dice.choice(self._others(hit.region)).name)
@@ -184,13 +187,12 @@ class Faults(Load):
     async def _restart_coordinator_if_told(self, region, name):
         """The only fault that needs an operator. A node has to name the remedy."""
         broker = region.kafka.broker
-        while True:
+        while broker.is_stuck_without_marker(name):
             await asyncio.sleep(2)
-            if self.run.is_calm and broker.is_stuck_without_marker(name):
-                statuses = [await node.read("/status") for node in region.nodes if node.app]
-                if "restart its coordinator" in str(statuses):
-                    self.run.note(f"as its status asks, the coordinator of {region} is restarted")
-                    broker.restart_coordinator()
+            statuses = [await node.read("/status") for node in region.nodes if node.app]
+            if "restart its coordinator" in str(statuses):
+                self.run.note(f"as its status asks, the coordinator of {region} is restarted")
+                broker.restart_coordinator()
 
     def _others(self, region):
         return [other for other in self.run.members if other is not region]

@@ -23,6 +23,7 @@ from tests.harness.simulated.together.faults import ALIAS, Faults
 from tests.harness.simulated.together.locks import Locks
 from tests.harness.simulated.together.service_log import ServiceLog
 from tests.harness.simulated.together.state import Documents, Fleet
+from tests.harness.simulated.watching import LinkChecker, Violation
 
 LOADS = (Documents, Fleet, Locks, ServiceLog, MirroredTopic, MovingGuest)
 RUN_S_MAX = 400
@@ -99,6 +100,7 @@ class Run(contextlib.AsyncExitStack):
             async with asyncio.timeout(RUN_S_MAX), asyncio.TaskGroup() as self._tasks:
                 await self._start()
                 await self._use_and_judge()
+                self._judge_logs()
                 for follower in self._followers:
                     follower.cancel()
 
@@ -133,6 +135,16 @@ class Run(contextlib.AsyncExitStack):
             await load.judge()
 
         await asyncio.wait([*map(self._tasks.create_task, map(finish, loads, users))])
+
+    def _judge_logs(self):
+        checker = LinkChecker()
+        try:
+            for *_, entry in self.world.events:
+                # Here peers also leave while they run, and are then rightly refused.
+                if not str(entry.get("error")).startswith("PeerRefused: region_left"):
+                    checker.on_log(entry)
+        except Violation as violation:
+            raise BrokenPromiseError("nodes log no breach", violation) from None
 
     async def _supervise(self):
         """As systemd would, restart a node that could not start without Kafka."""
