@@ -108,7 +108,7 @@ class Client(Reads, Writes, Logs):
     ) -> None:
         """Close all connections."""
         try:
-            await self.keys.close()
+            await self.keys._close()  # noqa: SLF001 - not for users
         finally:
             await self._nodes.close()
             await self._key_nodes.close()

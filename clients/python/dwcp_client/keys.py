@@ -26,7 +26,7 @@ class Keys:
         self._commands = KeyCommands(nodes)
         self._locks = Locks(self._commands)
 
-    async def close(self) -> None:
+    async def _close(self) -> None:
         """Finish releasing lost locks, or give that up. The client calls this when it closes."""
         await self._locks.close()
 
