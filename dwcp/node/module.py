@@ -1,5 +1,6 @@
 """What a module of a node is, and what it is given."""
 
+from collections.abc import Iterable
 from contextlib import AsyncExitStack
 from dataclasses import dataclass, field
 from typing import Any
@@ -10,6 +11,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.supervisor import Fail
 from dwcp.config.region import RegionConfig
 from streams.federation.peers import Peers
+from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.web.console import Sources
@@ -106,6 +108,10 @@ class Module:
     def status(self) -> Json:
         """Return its keys of `/status`. It may be asked before the start and after the stop."""
         return {}
+
+    def problems(self) -> Iterable[Problem]:
+        """Return what is wrong now, without I/O. It may be asked whenever `status` may."""
+        return ()
 
     def troubles(self) -> Json:
         """Return what else `streams.monitoring.health` needs to judge it."""
