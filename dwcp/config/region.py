@@ -213,6 +213,10 @@ class LinkConfig(Section):
         default=False,
         description="true: no encryption or peer authentication; never use it on a WAN",
     )
+    members_only: bool = Field(
+        default=False,
+        description="set it to true: only regions that are in `peers`, or have joined, may link",
+    )
     heartbeat_ms: int = Field(1_000, ge=50, description="time between heartbeats")
     silence_ms: int = Field(5_000, ge=150, description="session timeout; at least three heartbeats")
     credit_mib: int = Field(
@@ -371,6 +375,14 @@ class RegionConfig(Section):
         yield from self._mirror_problems()
         if self.compliance:
             yield from raised_by(check_settings, self)
+
+    def warnings(self) -> Iterator[str]:
+        """See `Section`."""
+        if self.is_linked and "members_only" not in self.link.model_fields_set:
+            yield (
+                "link.members_only is not set, so regions that are not in `peers` may link and "
+                "change state: add `link: {members_only: true}`, or write false to admit them"
+            )
 
     def omissions(self) -> Iterator[ConfigError]:
         """See `Section`."""

@@ -72,10 +72,13 @@ class RegionNode:
         self._bootstrap: str = client["bootstrap_servers"]
         timeout_ms = round(config.group.transaction_timeout_s * 1_000)
         self._log = KafkaLog(client, transaction_timeout_ms=timeout_ms)
-        addresses = (
-            config.peer_addresses if config.link.enabled else dict.fromkeys(config.peers, ())
+        peers = Peers(
+            config.region,
+            config.peer_addresses,
+            members_only=config.link.members_only,
+            has_links=config.link.enabled,
         )
-        self._node = Node(config, client, self._log, Peers(config.region, addresses), self._fail)
+        self._node = Node(config, client, self._log, peers, self._fail)
         self._modules = build_modules(self._node)
         self._guard = web_guard(config)
         self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)

@@ -4,6 +4,7 @@
 module          holds
 ==============  ====================================================================
 `peers`         who the other regions are: the configuration, and what commands said
+`problems`      warnings about regions and addresses that the configuration does not list
 `io.senders`    one sender for each address of each peer, while they come and go
 ==============  ====================================================================
 """

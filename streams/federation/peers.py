@@ -1,8 +1,11 @@
-"""Who the other regions are: as the configuration says, and as commands changed it. Pure."""
+"""The table of members: whom a node dials and admits, by its file and by commands. Pure.
+
+A command stores only what it was given. So the file's addresses count until a `join` names others.
+"""
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from schemas.errors import InvalidChangeError
@@ -15,6 +18,7 @@ STATES: Final = (LINKED, LEFT, EVICTED)
 
 _ADDRESS: Final = re.compile(r"([^\s:,]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})")
 _PORT_MAX: Final = 65_535
+_IS_COPY: Final = "is_copy"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,15 +44,29 @@ class Peers:
     Args:
         region: Our own.
         configured: Link addresses of the others, from the configuration file.
+        members_only: Whether only linked regions may come in.
+        has_links: Whether this node dials at all; if not, no peer has an address.
 
     Attributes:
         known: By name; changed in place.
+        has_old_siblings: Whether a node of our region may be of release 0.2.0 or earlier.
     """
 
-    def __init__(self, region: str, configured: Mapping[str, Iterable[str]]) -> None:
-        self._region = region
-        self.known = {name: Peer(tuple(found)) for name, found in sorted(configured.items())}
-        self._configured = dict(self.known)
+    def __init__(
+        self,
+        region: str,
+        configured: Mapping[str, Iterable[str]],
+        *,
+        members_only: bool = False,
+        has_links: bool = True,
+    ) -> None:
+        self.region = region
+        self.configured = {name: tuple(addresses) for name, addresses in configured.items()}
+        self.members_only = members_only
+        self.has_old_siblings = False
+        self._has_links = has_links
+        self._stored: dict[str, Peer] = {}
+        self.known = {name: self.in_effect(name, Peer()) for name in sorted(configured)}
 
     @property
     def linked(self) -> dict[str, Peer]:
@@ -65,6 +83,32 @@ class Peers:
         """Those whose writes may still come."""
         return frozenset(name for name, peer in self.known.items() if peer.state != EVICTED)
 
+    @property
+    def listed(self) -> frozenset[str] | None:
+        """The only ones that may come in; None for all that have not left."""
+        return frozenset(self.linked) if self.members_only else None
+
+    def stored_addresses(self, name: str) -> tuple[str, ...]:
+        """Return the addresses that a command gave a region; they override the file's."""
+        return self._stored.get(name, Peer()).addresses
+
+    def in_effect(self, name: str, stored: Peer) -> Peer:
+        """Return what a command's result means at this node."""
+        if stored.state == EVICTED or not self._has_links:
+            return Peer(state=stored.state)
+        return Peer(stored.addresses or self.configured.get(name, ()), stored.state)
+
+    def setting(self, name: str, stored: Peer) -> dict[str, Any]:
+        """Return a command's result as `learn` reads it.
+
+        Releases up to 0.2.0 ignore their file once anything is stored, and would dial nobody. They
+        get a copy of the file's addresses, which is marked so that we ignore it.
+        """
+        is_from_file = name in self.configured and not stored.addresses and stored.state != EVICTED
+        if is_from_file and self.has_old_siblings:
+            return Peer(self.configured[name], stored.state).to_json() | {_IS_COPY: True}
+        return stored.to_json()
+
     def learn(self, name: str, setting: Any) -> None:
         """Take what a command said; it wins over the configuration.
 
@@ -77,16 +121,15 @@ class Peers:
         """
         if setting["state"] not in STATES:
             raise ValueError(f"state = {setting['state']}: upgrade this node")
-        peer = Peer(tuple(setting["addresses"]), setting["state"])
-        if peer.addresses or peer.state != LINKED:
-            self.known[name] = peer
-        elif name in self._configured:
-            self.known[name] = self._configured[name]
+        addresses = () if setting.get(_IS_COPY) else tuple(setting["addresses"])
+        stored = self._stored[name] = Peer(addresses, setting["state"])
+        if addresses or stored.state != LINKED or name in self.configured:
+            self.known[name] = self.in_effect(name, stored)
         else:
             self.known.pop(name, None)
 
     def joined(self, name: Any, addresses: Any, distant: Collection[str] = ()) -> Peer:
-        """Return a region as it is once it has joined; no addresses: those that it had.
+        """Return what to store of a region that joins; no addresses: those that were stored.
 
         Args:
             name: The region.
@@ -97,19 +140,32 @@ class Peers:
             ConfigError: It cannot have this name.
             InvalidChangeError: It is our own, was evicted, or an address is none.
         """
-        if check_region("region", str(name)) == self._region:
+        if check_region("region", str(name)) == self.region:
             raise InvalidChangeError("region", name, "that is this region itself: name another one")
         if name in self.known.keys() - self.members:
             remedy = "it was evicted: start it with an empty Kafka, under another name"
             raise InvalidChangeError("region", name, remedy)
         if addresses == [] and (name in self.known or name in distant):
-            return Peer(self.known.get(name, Peer()).addresses)
+            return Peer(self.stored_addresses(name))
         if not isinstance(addresses, list) or not addresses:
             raise InvalidChangeError("addresses", addresses, "give a list of host:port")
         try:
             return Peer(tuple(dict.fromkeys(check_address(str(one)) for one in addresses)))
         except ValueError as error:
             raise InvalidChangeError("addresses", addresses, str(error)) from error
+
+    def joined_from_file(self, name: Any, addresses: Any) -> Peer:
+        """Return what to store of a region that joins at the file's addresses.
+
+        Raises:
+            InvalidChangeError: The file lacks it, it was evicted, or addresses are given as well.
+        """
+        if addresses != []:
+            raise InvalidChangeError("addresses", addresses, "give none: the file's are to count")
+        if not isinstance(name, str) or name not in self.configured:
+            remedy = "this node's file does not list it: add it to `peers` and restart"
+            raise InvalidChangeError("region", name, remedy)
+        return replace(self.joined(name, []), addresses=())
 
     def get(self, name: Any) -> Peer:
         """Return a region.

@@ -13,7 +13,7 @@ POST /federation/evict        the same for ever: nothing waits for it any more
 Each region decides for itself; all its nodes follow, also after a restart.
 """
 
-from collections.abc import Callable
+from collections.abc import Collection
 from typing import Any
 
 import structlog
@@ -22,7 +22,8 @@ from aiohttp import web
 from schemas.errors import InvalidChangeError
 from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import EVICTED, LEFT, Peer, Peers
-from streams.state.repair.transfer import StateTransfers
+from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.status import directory_json
 from streams.web.answers.federation import PeerLink
 from streams.web.server.body import read_json
 
@@ -30,24 +31,18 @@ log = structlog.get_logger(__name__)
 
 
 def add_routes(
-    app: web.Application,
-    region: str,
-    senders: PeerSenders,
-    transfers: StateTransfers,
-    *,
-    can_link: bool,
-    directory: Callable[[], list[dict[str, Any]]] = list,
+    app: web.Application, senders: PeerSenders, exchange: Exchange, *, can_link: bool
 ) -> None:
     """Add the routes.
 
     Args:
         app: The node's web application.
-        region: Its region.
-        senders: Its links to the others.
-        transfers: State that it takes from them.
+        senders: Its links to other regions.
+        exchange: Knows all regions, neighbours or not, and the state that is taken from them.
         can_link: Whether peers can reach this node.
-        directory: Returns all regions that are known, neighbours or not.
     """
+    region = exchange.region
+    peers = senders.peers
 
     def row(name: str, peer: Peer) -> dict[str, Any]:
         links: list[PeerLink] = [
@@ -55,17 +50,26 @@ def add_routes(
             for one in senders.senders
             if one.status.peer == name
         ]
-        return {"region": name, **peer.to_json(), "links": links}
+        return {
+            "region": name,
+            **peer.to_json(),
+            "stored_addresses": peers.stored_addresses(name),
+            "file_addresses": peers.configured.get(name, ()),
+            "links": links,
+        }
 
     async def show(_: web.Request) -> web.Response:
-        peers = [row(name, peer) for name, peer in sorted(senders.peers.known.items())]
-        found = {"region": region, "peers": peers, "taking_state": transfers.to_json()}
-        return web.json_response(found | {"regions": directory()})
+        rows = [row(name, peer) for name, peer in sorted(peers.known.items())]
+        found = {"region": region, "peers": rows, "taking_state": exchange.transfers.to_json()}
+        return web.json_response(found | {"regions": directory_json(exchange)})
 
     async def join(request: web.Request) -> web.Response:
-        fields = await _fields(request, "region", "addresses")
-        distant = [known["region"] for known in directory() if known["state"] != EVICTED]
-        peer = senders.peers.joined(fields["region"], fields["addresses"], distant)
+        fields = await _fields(request, "region", "addresses", flag="from_file")
+        if fields.get("from_file"):
+            peer = peers.joined_from_file(fields["region"], fields["addresses"])
+        else:
+            distant = exchange.standings.keys() - exchange.evicted()
+            peer = peers.joined(fields["region"], fields["addresses"], distant)
         if not can_link:
             remedy = "this region has no link port: set link.listen and link.tls, and restart"
             raise InvalidChangeError("region", fields["region"], remedy)
@@ -73,20 +77,24 @@ def add_routes(
 
     async def leave(request: web.Request) -> web.Response:
         name = (await _fields(request, "region"))["region"]
-        peer = _known(name, senders.peers, directory())
-        if peer.state == EVICTED:
+        if _known(name, peers, exchange.standings).state == EVICTED:
             raise InvalidChangeError("region", name, "it was evicted already")
-        return await change(name, Peer(peer.addresses, LEFT))
+        return await change(name, Peer(peers.stored_addresses(name), LEFT))
 
     async def evict(request: web.Request) -> web.Response:
-        name = (await _fields(request, "region"))["region"]
-        _known(name, senders.peers, directory())
+        fields = await _fields(request, "region", flag="if_silent")
+        name = fields["region"]
+        _known(name, peers, exchange.standings)
+        if fields.get("if_silent") and _answers(name, senders, exchange):
+            remedy = "it still answers: stop its nodes, or use `dwcp federation leave`"
+            raise InvalidChangeError("region", name, remedy)
         return await change(name, Peer(state=EVICTED))
 
-    async def change(name: str, peer: Peer) -> web.Response:
-        await senders.change(name, peer)
-        log.info("federation.changed", peer=name, **peer.to_json())
-        return web.json_response({"in": region, "region": name, **peer.to_json()})
+    async def change(name: str, stored: Peer) -> web.Response:
+        await senders.change(name, stored)
+        result = peers.in_effect(name, stored).to_json()
+        log.info("federation.changed", peer=name, **result)
+        return web.json_response({"in": region, "region": name, **result})
 
     app.router.add_get("/federation", show)
     app.router.add_post("/federation/join", join)
@@ -94,15 +102,26 @@ def add_routes(
     app.router.add_post("/federation/evict", evict)
 
 
-def _known(name: Any, peers: Peers, regions: list[dict[str, Any]]) -> Peer:
+def _known(name: Any, peers: Peers, regions: Collection[str]) -> Peer:
     """Return a peer, or a region that is known through one."""
-    if any(row["region"] == name for row in regions):
+    if isinstance(name, str) and name in regions:
         return peers.known.get(name, Peer())
     return peers.get(name)
 
 
-async def _fields(request: web.Request, *names: str) -> dict[str, Any]:
+def _answers(region: str, senders: PeerSenders, exchange: Exchange) -> bool:
+    """Tell whether this node hears from a region, directly or through others."""
+    states = {sender.status.state for sender in senders.senders if sender.status.peer == region}
+    routed = [row["region"] for row in directory_json(exchange) if row["has_route"]]
+    is_reached = not states.isdisjoint({"up", "path", "refused"})
+    return is_reached or region in routed or exchange.has_session(region)
+
+
+async def _fields(request: web.Request, *names: str, flag: str | None = None) -> dict[str, Any]:
+    """Read a body that has all of `names`, and perhaps the boolean `flag`."""
     body = await read_json(request)
-    if not isinstance(body, dict) or body.keys() != set(names):
+    if not isinstance(body, dict) or body.keys() - {flag} != set(names):
         raise InvalidChangeError("body", body, f"send an object with {' and '.join(names)}")
+    if flag is not None and not isinstance(body.get(flag, False), bool):
+        raise InvalidChangeError(flag, body[flag], "write true or false")
     return body

@@ -26,6 +26,7 @@ class Identity:
         left: Regions that left the federation and may not come in.
         log_id: Tells our log from an earlier one of the same region; empty while not known.
         capabilities: What this node announces; by default all that it runs at full speed.
+        listed: The only regions that may come in; None for all that have not left.
     """
 
     cluster_id: str
@@ -38,6 +39,11 @@ class Identity:
     left: frozenset[str] = frozenset()
     log_id: str = ""
     capabilities: frozenset[str] = field(default_factory=_announced)
+    listed: frozenset[str] | None = None
+
+    def admits(self, region: str) -> bool:
+        """Tell whether a region may come in."""
+        return region not in self.left and (self.listed is None or region in self.listed)
 
     @property
     def held(self) -> frozenset[int]:

@@ -83,6 +83,13 @@ def broken_rule(
                 "the address"
             ),
         ),
+        "region_unlisted": (
+            ours.admits(hello["region"]),
+            (
+                f"{ours.region!r} admits only its peers, and {hello['region']!r} is none: add it "
+                "to `peers` there, or run `dwcp federation join REGION HOST:PORT` there"
+            ),
+        ),
         "partition_count": (
             hello["partition_count"] == ours.partition_count,
             (

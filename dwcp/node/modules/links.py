@@ -33,6 +33,7 @@ from streams.links.io.stream_count import LinkSteering, Steered
 from streams.links.status import SenderStatus
 from streams.mirror.mirror import Mirror
 from streams.move.mover import Mover
+from streams.ownership.assignment import LOG_FAILOVER, Assignment
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.remote import RemoteState
 from streams.state.gossip.rules_switch import RulesSwitch
@@ -71,6 +72,7 @@ class LinksModule(Module):
         self._node = node
         self._name = config.node_name
         self._state = state
+        self._peer_states: set[tuple[str, str]] = set()
         self._steerings: list[LinkSteering] = []
         self._gossip = Gossip(view.store)
         self._limits = session_settings(config.link, config.hde)
@@ -134,6 +136,7 @@ class LinksModule(Module):
         node, view, forwarder = self._node, self._state.view, server.forwarder
         server.app.task(supervised(self.senders.run))
         follow_assignment(server.app, self._switch.assign)
+        follow_assignment(server.app, self._note_siblings)
         with in_module("state"):
             server.app.task(supervised(self._switch.run))
         if self._switch.is_beginning:
@@ -149,12 +152,7 @@ class LinksModule(Module):
         sync.remote = self._remote
         sync.add_to(server.web)
         federation.add_routes(
-            server.web,
-            node.config.region,
-            self.senders,
-            self.exchange.transfers,
-            can_link=node.config.is_linked,
-            directory=partial(directory_json, self.exchange),
+            server.web, self.senders, self.exchange, can_link=node.config.is_linked
         )
         verify.add_routes(server.web, view, self._verifier, forwarder, self._remote)
         server.console.digests = self._gossip.peers
@@ -260,13 +258,26 @@ class LinksModule(Module):
             config.state.partition_count,
             partitions=tuple(sorted(self._state.partitions.announced)),
             left=self._node.peers.left,
+            listed=self._node.peers.listed,
             log_id=self._state.partitions.log_id,
         )
 
     def _on_peers(self) -> None:
-        """Follow peers that came or went; sessions begin anew, without those that left."""
-        self.regions[1:] = sorted(self._node.peers.linked)
-        self.exchange.restart("regions joined or left")
+        """End the sessions from regions that came or went; a new address concerns none.
+
+        One that came must send the directory again, since it was not believed before.
+        """
+        peers = self._node.peers
+        states = {(name, peer.state) for name, peer in peers.known.items()}
+        for region, _ in sorted(states ^ self._peer_states):
+            self._listener.end_from(region, "the region joined or left")
+        self._peer_states = states
+        self.regions[1:] = sorted(peers.linked)
+        self.exchange.wake()
+
+    def _note_siblings(self, assignment: Assignment) -> None:
+        # The first capability that all nodes announce and release 0.2.0 lacks.
+        self._node.peers.has_old_siblings = LOG_FAILOVER not in assignment.capabilities
 
     def _hear(self, peer: str, record: Record) -> None:
         for contradiction in self._gossip.hear(peer, record):

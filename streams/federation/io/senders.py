@@ -52,7 +52,7 @@ class PeerSenders:
         self._former_shapes: dict[str, Shape] = {}
         self._make = make
         self._on_change = on_change
-        self._linked: dict[str, Peer] | None = None
+        self._known: dict[str, Peer] | None = None
         self._changed = asyncio.Event()
 
     async def load(self) -> None:
@@ -70,7 +70,7 @@ class PeerSenders:
         Raises:
             LogError: Kafka did not take it.
         """
-        await save_setting(self._log, PREFIX + region, peer.to_json())
+        await save_setting(self._log, PREFIX + region, self.peers.setting(region, peer))
 
     async def run(self) -> None:
         """Reach all peers and follow what commands say, until cancelled."""
@@ -88,10 +88,10 @@ class PeerSenders:
 
     def _update(self) -> None:
         """Make senders for those who came, and forget those who went."""
-        linked = self.peers.linked
-        if linked == self._linked:
+        if self.peers.known == self._known:
             return
-        self._linked = linked
+        self._known = dict(self.peers.known)
+        linked = self.peers.linked
         there = {(one.status.peer, one.status.address): one for one in self.senders}
         wanted = {(name, address) for name, peer in linked.items() for address in peer.addresses}
         for name in self.links.keys() - linked.keys():

@@ -56,6 +56,12 @@ class LinkListener:
         for taking in list(self._takings):
             taking.end(text)
 
+    def end_from(self, region: str, text: str) -> None:
+        """End the sessions from one region, and say why."""
+        for taking in list(self._takings):
+            if taking.session.peer_region == region:
+                taking.end(text)
+
     async def stop(self) -> None:
         """Stop listening and end all sessions; what is being appended is waited for."""
         await self._listener.stop()
@@ -88,8 +94,11 @@ class LinkListener:
             for one in older:
                 one.end()
             await older[0].ended.wait()
-        if self.incoming.identity().held != session.identity.held:
+        identity = self.incoming.identity()
+        if identity.held != session.identity.held:
             raise LinkClosedError("our partitions moved during the handshake")
+        if not identity.admits(session.peer_region):
+            raise LinkClosedError("the region was removed during the handshake")
         self._takings.append(taking)
         self._by_token[session.token] = taking
 

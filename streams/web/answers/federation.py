@@ -22,8 +22,10 @@ class _Membership(TypedDict):
 
 
 class Peer(_Membership):
-    """A region that is, or was, linked directly."""
+    """A region that is, or was, linked directly. Addresses that `join` stored override the file."""
 
+    stored_addresses: list[str]
+    file_addresses: list[str]
     links: list[PeerLink]
 
 
