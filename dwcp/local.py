@@ -36,6 +36,7 @@ START_ATTEMPTS: Final = 3
 POLL_S: Final = 0.2
 _LAST_LINES: Final = 15
 _RULES_FILE: Final = "merge-rules.txt"  # data of release 0.3.0 has none
+_MEMBERS_FILE: Final = "members-only"  # older data has none, and keeps admitting unlisted regions
 
 
 def local_folder() -> Path:
@@ -92,7 +93,19 @@ def local_rules(folder: Path) -> int:
     try:
         return 2 if (folder / _RULES_FILE).read_text().strip() == "2" else 1
     except FileNotFoundError:
-        return 1 if any(folder.glob("*/kafka")) else 2
+        return 1 if _has_data(folder) else 2
+
+
+def node_settings(folder: Path) -> dict[str, Any]:
+    """Return the sections that all nodes in a folder have in common."""
+    return {
+        "state": {"merged_topic": True, "merge_rules": local_rules(folder)},
+        "link": {"members_only": (folder / _MEMBERS_FILE).exists()},
+    }
+
+
+def _has_data(folder: Path) -> bool:
+    return any(folder.glob("*/kafka"))
 
 
 def start_local(
@@ -110,6 +123,8 @@ def start_local(
         raise NodeError("regions are being started here already: wait, or `dwcp down` first")
     (folder / "regions.json").unlink(missing_ok=True)
     (folder / _RULES_FILE).write_text(f"{merge_rules or local_rules(folder)}\n")
+    if not _has_data(folder):
+        (folder / _MEMBERS_FILE).touch()
     log_path = folder / "up.log"
     with log_path.open("wb") as log:
         process = subprocess.Popen(  # noqa: S603 - our own module
@@ -238,7 +253,7 @@ async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
         web_port=WEB_PORT,
         topology=topology,
         gossip=True,
-        node_config={"state": {"merged_topic": True, "merge_rules": local_rules(folder)}},
+        node_config=node_settings(folder),
     )
     with contextlib.suppress(asyncio.CancelledError):  # by `stop`, also while they start
         cluster = await start_cluster(settings)

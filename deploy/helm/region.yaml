@@ -4,6 +4,7 @@ config:
   region: eu-west
   kafka: {bootstrap: "kafka:9092"}
   peers: {us-east: "dwcp.us-east.example:7400"}
+  link: {members_only: true}
   gossip: {enabled: true}
   state: {merged_topic: true, merge_rules: 2, partition_count: 12, keep_partition_count: true}
 link: {secret: dwcp-link}

@@ -42,16 +42,28 @@ def federation() -> None:
 @federation.command()
 @click.argument("region")
 @click.argument("addresses", nargs=-1, metavar="[HOST:PORT]...")
+@click.option(
+    "--from-file", is_flag=True, help="Forget stored addresses, and use those in `peers`."
+)
 @asks_node
 def join(
-    region: str, addresses: tuple[str, ...], url: str, access: NodeAccess, *, as_json: bool
+    region: str,
+    addresses: tuple[str, ...],
+    url: str,
+    access: NodeAccess,
+    *,
+    from_file: bool,
+    as_json: bool,
 ) -> None:
     """Link with REGION at HOST:PORT, or at its previous addresses.
 
     It receives this region's state, including changes that have expired from the topics. A distant
-    region that has left needs no address: gossip reaches it again.
+    region that has left needs no address: gossip reaches it again. Addresses that you give are
+    stored in Kafka, and override `peers` in every node's file.
     """
-    body = {"region": region, "addresses": list(addresses)}
+    body: dict[str, object] = {"region": region, "addresses": list(addresses)}
+    if from_file:  # earlier releases refuse the field
+        body["from_file"] = True
     _report(asyncio.run(post_json(url, "/federation/join", body, access)), as_json=as_json)
 
 
@@ -67,8 +79,11 @@ def leave(region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
 @federation.command()
 @click.argument("region")
 @click.option("--yes", is_flag=True, help="Do not ask at a terminal.")
+@click.option("--if-silent", is_flag=True, help="Refuse if the node still hears from REGION.")
 @asks_node
-def evict(region: str, url: str, access: NodeAccess, *, yes: bool, as_json: bool) -> None:
+def evict(
+    region: str, url: str, access: NodeAccess, *, yes: bool, if_silent: bool, as_json: bool
+) -> None:
     """Remove REGION permanently.
 
     Tombstones are no longer kept for it. It can return only under a new name, with an empty Kafka
@@ -82,7 +97,10 @@ def evict(region: str, url: str, access: NodeAccess, *, yes: bool, as_json: bool
         if not yes:
             click.echo(f"{region} was not evicted.", err=True)
             raise SystemExit(FAILED)
-    found = asyncio.run(post_json(url, "/federation/evict", {"region": region}, access))
+    body: dict[str, object] = {"region": region}
+    if if_silent:  # earlier releases refuse the field
+        body["if_silent"] = True
+    found = asyncio.run(post_json(url, "/federation/evict", body, access))
     _report(found, as_json=as_json)
 
 
@@ -128,6 +146,8 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
             neighbours = ", ".join(row["neighbours"] or ["unknown"])
             table.add_row(row["region"], row["state"], "-", f"none; its peers: {neighbours}")
     console.print(table)
+    if joined := [peer["region"] for peer in found["peers"] if peer.get("stored_addresses")]:
+        console.print(f"The addresses that `join` stored override `peers` for {', '.join(joined)}.")
     for one in found["taking_state"]:
         console.print(
             f"partition {one['partition']} is loading state from {one['peer']}: "

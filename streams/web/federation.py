@@ -44,22 +44,8 @@ def add_routes(
     region = exchange.region
     peers = senders.peers
 
-    def row(name: str, peer: Peer) -> dict[str, Any]:
-        links: list[PeerLink] = [
-            {"address": one.status.address, "state": one.status.state, "error": one.status.error}
-            for one in senders.senders
-            if one.status.peer == name
-        ]
-        return {
-            "region": name,
-            **peer.to_json(),
-            "stored_addresses": peers.stored_addresses(name),
-            "file_addresses": peers.configured.get(name, ()),
-            "links": links,
-        }
-
     async def show(_: web.Request) -> web.Response:
-        rows = [row(name, peer) for name, peer in sorted(peers.known.items())]
+        rows = [_row(name, peer, senders) for name, peer in sorted(peers.known.items())]
         found = {"region": region, "peers": rows, "taking_state": exchange.transfers.to_json()}
         return web.json_response(found | {"regions": directory_json(exchange)})
 
@@ -100,6 +86,20 @@ def add_routes(
     app.router.add_post("/federation/join", join)
     app.router.add_post("/federation/leave", leave)
     app.router.add_post("/federation/evict", evict)
+
+
+def _row(name: str, peer: Peer, senders: PeerSenders) -> dict[str, Any]:
+    statuses = (sender.status for sender in senders.senders if sender.status.peer == name)
+    links: list[PeerLink] = [
+        {"address": link.address, "state": link.state, "error": link.error} for link in statuses
+    ]
+    return {
+        "region": name,
+        **peer.to_json(),
+        "stored_addresses": senders.peers.stored_addresses(name),
+        "file_addresses": senders.peers.configured.get(name, ()),
+        "links": links,
+    }
 
 
 def _known(name: Any, peers: Peers, regions: Collection[str]) -> Peer:

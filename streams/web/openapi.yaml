@@ -290,6 +290,7 @@ paths:
   /federation/join:
     post:
       summary: Link this region with another one
+      description: "Addresses are stored, and override `peers`. An empty list keeps those that were stored, unless `from_file` is true."
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: sa-east, addresses: ["link.sa-east.example:7400"]}}}}
       responses:
         "200": {json: [PeerChanged]}
@@ -304,6 +305,7 @@ paths:
   /federation/evict:
     post:
       summary: Remove a region permanently; its name cannot be reused
+      description: "If `if_silent` is true, a region that this node still hears from is refused."
       requestBody: {content: {application/json: {schema: {type: object}, example: {region: sa-east}}}}
       responses:
         "200": {json: [PeerChanged]}

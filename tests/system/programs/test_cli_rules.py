@@ -30,6 +30,7 @@ def test_up_keeps_the_rules_of_its_data_unless_asked(
             local.start_local(tmp_path, ["east"], merge_rules=merge_rules)
         (tmp_path / "east" / "kafka").mkdir(parents=True, exist_ok=True)
         assert local.local_rules(tmp_path) == expected
+        assert local.node_settings(tmp_path)["link"] == {"members_only": not has_data}
 
 
 def test_status_shows_the_rules_and_who_has_not_switched():
