@@ -48,6 +48,7 @@ class Retries:
             whose state is sound wherever it fails. `WriterFencedError` is retried only if it is
             named itself, because a new writer would fence the rightful one.
         has_own_status: The caller shows the failure in a status of its own, which health judges.
+        is_optional: The node does its job without this work, so a failure is only a warning.
 
     Attributes:
         error: Why the work fails; None while it does not.
@@ -60,6 +61,7 @@ class Retries:
         on: type[Exception] | tuple[type[Exception], ...] = LogError,
         pause_max_s: float = PAUSE_MAX_S,
         has_own_status: bool = False,
+        is_optional: bool = False,
         **fields: object,
     ) -> None:
         self.error: BaseException | None = None
@@ -67,6 +69,7 @@ class Retries:
         self._retried = on if isinstance(on, tuple) else (on,)
         self._pause_max_s = pause_max_s
         self._has_own_status = has_own_status
+        self._is_optional = is_optional
         self._fields = fields
         self._clearing: asyncio.TimerHandle | None = None
         self._failure_count = 0
@@ -163,7 +166,8 @@ class Retries:
             self._supervisor.screen(error)
             if not self._has_own_status:
                 subject = "".join(f", {name} {value}" for name, value in fields.items())
-                self._supervisor.show(self, f"{self._event}{subject}: {self.trouble}")
+                cause = f"{self._event}{subject}: {self.trouble}"
+                self._supervisor.show(self, cause, is_optional=self._is_optional)
         if is_new and _is_bug(error):
             log.error(self._event, **fields, error=repr(error), exc_info=error)
         elif is_new:

@@ -41,19 +41,27 @@ class Supervisor:
         self.fail = fail
         self.screen = screen
         self._failures: dict[object, Failure] = {}
+        self._warnings: dict[object, Failure] = {}
 
     @property
     def failures(self) -> list[Failure]:
         """The distinct current failures, oldest first."""
         return list(dict.fromkeys(self._failures.values()))
 
-    def show(self, task: object, cause: str) -> None:
+    @property
+    def warnings(self) -> list[Failure]:
+        """Likewise for optional work, without which the node still does its job."""
+        return list(dict.fromkeys(self._warnings.values()))
+
+    def show(self, task: object, cause: str, *, is_optional: bool = False) -> None:
         """Show a task in the health of the caller's module, until `forget`."""
-        self._failures[task] = Failure(_MODULE.get(), cause)
+        shown = self._warnings if is_optional else self._failures
+        shown[task] = Failure(_MODULE.get(), cause)
 
     def forget(self, task: object) -> None:
         """Stop showing a task, because it works again or has ended."""
         self._failures.pop(task, None)
+        self._warnings.pop(task, None)
 
     @contextlib.contextmanager
     def supervising(self) -> Iterator[None]:
