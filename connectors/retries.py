@@ -153,6 +153,11 @@ class Retries:
         """
         return self._occasion()  # type: ignore[return-value]
 
+    def note_occasion(self, error: BaseException) -> None:
+        """Like `occasion`, for an error that the caller has caught."""
+        self.note_failure(error)
+        self._clear_after(STEADY_S)
+
     def note_failure(self, error: BaseException, **details: object) -> None:
         """Count a failure and show it in health. It is logged unless it equals the last one."""
         is_new = repr(error) != repr(self.error)
@@ -212,8 +217,7 @@ class Retries:
         try:
             yield
         except Exception as raised:  # noqa: BLE001 - see `_cause_or_raise`
-            self.note_failure(self._cause_or_raise(raised))
-            self._clear_after(STEADY_S)
+            self.note_occasion(self._cause_or_raise(raised))
 
     def _clear_after(self, delay_s: float) -> None:
         self._clearing = asyncio.get_running_loop().call_later(delay_s, self.clear)

@@ -22,6 +22,7 @@ import structlog
 
 from connectors.errors import TransactionAbortedError
 from connectors.log import Append, AtomicWriter, Log, SharedWriter
+from connectors.retries import Retries
 from schemas.errors import DwcpError, LogError, LogUnavailableError, RecordTooLargeError
 
 log = structlog.get_logger(__name__)
@@ -229,12 +230,15 @@ class SharedTransactions:
         """Without this, the partition's readers would wait until the broker's timeout."""
         loop = asyncio.get_running_loop()
         deadline_s = loop.time() + EXPIRED_S
-        with contextlib.suppress(DwcpError):
+        retries = Retries(
+            "transaction.not_ended", on=LogUnavailableError, is_optional=True, topic=self._topic
+        )
+        with contextlib.suppress(DwcpError), retries:
             while loop.time() < deadline_s:
-                with contextlib.suppress(LogUnavailableError):
+                with retries.attempt():
                     if await self._try_ending(partition):
                         return
-                await asyncio.sleep(ABANDONED_S)
+                await retries.pause(ABANDONED_S)
 
     async def _try_ending(self, partition: int) -> bool:
         """Return False if no coordinator says whose transaction is open."""

@@ -8,11 +8,9 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Any, Final
 
-import structlog
-
 from connectors.retries import PAUSE_MAX_S, Retries
 from schemas.consensus_errors import AnswerLostError, LogGapError, UnavailableError
-from schemas.errors import LogError, UnknownSchemaError
+from schemas.errors import LogError, UnknownSchemaError, WriterFencedError
 from streams.consensus.group import Entry, Group, entry_of, from_snapshot
 from streams.consensus.log import GroupLog, Part, Written
 from streams.consensus.machine import Answer, Command
@@ -20,8 +18,6 @@ from streams.consensus.member import Member, Request
 from streams.consensus.numbering import EPOCHS_KEY, client_items, epoch_commands, numbering_of
 from streams.consensus.scopes import Scope
 from streams.consensus.usage import GroupUsage, usage_of
-
-log = structlog.get_logger(__name__)
 
 LOOK_S: Final = 0.1
 """How often a node looks whether an unsettled entry is to be written again."""
@@ -286,10 +282,10 @@ class GroupAgent:
         return True
 
     async def _keep(self, snapshot: bytes, offset: int) -> None:
-        try:
+        errors = (LogError, WriterFencedError)  # nothing is repeated: the next one stands for it
+        retries = Retries("consensus.snapshot_failed", on=errors, is_optional=True, group=self.name)
+        with retries.occasion():
             await self._log.save_snapshot(snapshot, offset)
-        except LogError as error:  # the next one stands for it
-            log.warning("consensus.snapshot_failed", group=self.name, error=str(error))
 
     async def _leave(self) -> None:
         """Fail what waits and resign; the log may be gone, so not for long."""

@@ -17,7 +17,7 @@ from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
 from connectors.supervisor import in_module, supervised
-from schemas.errors import EventError, LogError
+from schemas.errors import EventError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.forecast.features import Observation
@@ -97,11 +97,9 @@ async def learn(forecasts: LinkForecasts, sample: Record, log_: Log) -> None:
     record = forecasts.learn(sample) or forecasts.unwritten.pop(sample["peer"], None)
     if record is None:
         return
-    try:
+    with Retries("forecast.lost", is_optional=True, peer=record["peer"]).occasion():
         value = encode_event("Forecast", record)
         await log_.append(topics.FORECASTS, 0, [NewRecord(_key(record), value)])
-    except LogError as error:
-        log.warning("forecast.lost", peer=record["peer"], error=str(error))
     is_due = forecasts.model == "river" and record["sample_count"] >= RIVER_AFTER_SAMPLES
     if is_due and forecasts.make_expert is None:
         try:

@@ -12,15 +12,13 @@ agent                reads                      does
 """
 
 import asyncio
-import contextlib
-from collections.abc import Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 import structlog
 
 from connectors.retries import Retries
-from connectors.supervisor import Fail, supervised
+from connectors.supervisor import Fail, supervised, vital
 from schemas.errors import LogError, WriterFencedError
 from streams import topics
 from streams.state.partitions.handover import Handover
@@ -57,7 +55,7 @@ def follow_group(app: Any, manager: PartitionManager, handover: Handover, fail: 
         by_topic = [
             {tp.partition for tp in assigned if tp.topic == topic} for topic in topics.APPLIED
         ]
-        with _failing(fail):
+        with vital(fail):
             assert by_topic[0] == by_topic[1], f"topics shared out differently: {by_topic}"
             steps = app.transport.assignor.steps
             confirm = app.consumer.confirm_membership
@@ -87,7 +85,7 @@ async def _apply_all(stream: Any, topic: str, manager: PartitionManager, fail: F
     async def apply_events() -> None:
         async for delivery in stream:
             partition = delivery.fetched.partition
-            with _failing(fail):
+            with vital(fail):  # Faust would restart the agent behind the record, leaving a hole
                 gap_from = delivery.gap_from
                 for records in delivery.portions():
                     await manager.apply(topic, partition, records, delivery.fetched_s, gap_from)
@@ -95,18 +93,6 @@ async def _apply_all(stream: Any, topic: str, manager: PartitionManager, fail: F
                     await asyncio.sleep(0)
 
     await in_time_slices(apply_events())
-
-
-@contextlib.contextmanager
-def _failing(fail: Fail) -> Iterator[None]:
-    """End the node on a bug of ours; Faust would restart an agent behind the record: a hole."""
-    try:
-        yield
-    except LogError:
-        raise
-    except Exception as error:
-        fail(error)
-        raise
 
 
 def _add_timers(app: Any, manager: PartitionManager, snapshots: SnapshotTimes) -> None:

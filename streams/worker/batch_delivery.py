@@ -12,24 +12,22 @@ import time
 from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
-import structlog
-
 from connectors.batches.opening import opened
 from connectors.batches.record_batch import read_header
 from connectors.errors import CorruptBatchError
 from connectors.kafka.log import KafkaLog
 from connectors.log import FetchedBatches, LogRecord, TopicPartition
+from connectors.retries import PAUSE_MAX_S, Retries
+from connectors.supervisor import in_module
 from schemas.errors import LogError, OffsetOutOfRangeError
 from streams.topics import UNREADABLE
 from transport.aio.pace import Pace
-
-log = structlog.get_logger(__name__)
 
 # Of one portion, which is applied without a turn of the event loop.
 PORTION_RECORDS: Final = 256
 PORTION_BYTES: Final = 256 << 10
 ROUND_S: Final = 0.035
-RETRY_S: Final = (0.01, 1.0)  # after a damaged batch or a wrong offset, and after other errors
+SKIP_S: Final = 0.01  # the pause after a damaged batch or a wrong offset
 
 
 class Delivery(NamedTuple):
@@ -126,16 +124,17 @@ class DeliveryReader:
 
     async def _retry(self, tp: TopicPartition, error: LogError) -> None:
         topic, partition = tp
-        offset, delay_s = self.offsets[tp], RETRY_S[0]
-        if isinstance(error, CorruptBatchError):
-            offset += 1
-        elif isinstance(error, OffsetOutOfRangeError):
-            try:
-                offset = (await self._log.start_offsets(topic, [partition]))[partition]
-            except LogError:
-                delay_s = RETRY_S[1]
-        else:
-            log.warning("fetch.failed", topic=topic, partition=partition, error=str(error))
-            delay_s = RETRY_S[1]
-        await asyncio.sleep(delay_s)
+        offset = self.offsets[tp]
+        retries = Retries("fetch.failed", on=Exception, topic=topic, partition=partition)
+        with in_module("state"), retries:
+            if isinstance(error, CorruptBatchError):
+                offset += 1
+            elif isinstance(error, OffsetOutOfRangeError):
+                starts = await retries.until_done(
+                    lambda: self._log.start_offsets(topic, [partition])
+                )
+                offset = starts[partition]
+            else:
+                retries.note_failure(error)
+            await retries.pause(SKIP_S if retries.error is None else PAUSE_MAX_S)
         self._follow(tp, offset)

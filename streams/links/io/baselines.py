@@ -15,7 +15,8 @@ import structlog
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
-from schemas.errors import BadUnitError, EventError, LogError
+from connectors.supervisor import in_module
+from schemas.errors import BadUnitError, EventError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.links.baselines import POSTED, Chain, Directory, name_bytes, train
@@ -75,7 +76,8 @@ class Baselines:
         self._ends: dict[int, int] = {}  # of our log, when the newest one was made
         self._posted: NewRecord | None = None  # used in place of trained ones
         self._links: dict[str, PeerLinks] = {}  # by peer; kept while it has left
-        self._retries = Retries("baseline.not_made")
+        self._retries = Retries("baseline.not_made", is_optional=True)
+        self._append_retries = Retries("baseline.not_kept", on=Exception, is_optional=True)
         self._making = asyncio.Lock()
         self._tasks: set[asyncio.Task[None]] = set()
 
@@ -189,10 +191,8 @@ class Baselines:
         self._chain = Chain(self._region, self._chain.node, self._settings.chain_max)
 
     async def _append(self, records: list[NewRecord]) -> None:
-        try:
+        with in_module("encoding"), self._append_retries.occasion():  # the next one replaces it
             await self._log.append(topics.BASELINES, 0, records)
-        except LogError as error:  # it is made anew at the next interval
-            log.warning("baseline.not_kept", error=str(error))
 
 
 def _own_baseline(value: bytes, region: str) -> Record:

@@ -75,7 +75,9 @@ class LinkSteering:
         self.peer_node = ""
         self._class_bytes = dict.fromkeys(Traffic, 0)
         self._limited: deque[bool] = deque(maxlen=_MINUTE)
-        self._retries = Retries("link.sample_lost", on=Exception, peer=steered.peer)
+        self._retries = Retries(
+            "link.sample_lost", on=Exception, is_optional=True, peer=steered.peer
+        )
         self._writing: asyncio.Future[None] | None = None
 
     async def run(self, session: Steerable) -> None:

@@ -8,7 +8,8 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from schemas.errors import LogError
+from connectors.retries import Retries
+from connectors.supervisor import in_module
 from streams.mirror.cutover.clusters import Clusters, Consumer
 from streams.mirror.cutover.standby_rights import standby_topics
 from streams.mirror.groups.homes import Homes
@@ -46,7 +47,8 @@ class StrayGroups:
         self._translator = translator
         self._not_ahead: set[tuple[Origin, int, int]] = set()
         self._searches: dict[str, asyncio.Task[None]] = {}
-        self._results: dict[str, tuple[float, list[GroupRow] | LogError]] = {}
+        self._results: dict[str, tuple[float, list[GroupRow] | str]] = {}  # rows, or a doubt
+        self._retries = Retries("mirror.strays_unknown", on=Exception, is_optional=True)
 
     async def find(
         self, source: str, targets: Mapping[str, str], groups: Sequence[GroupRow]
@@ -93,8 +95,8 @@ class StrayGroups:
             at_s, result = self._results.get(source, (0.0, None))
             if result is None or now_s() - at_s > STALE_S:
                 strays.doubts[source] = "they are still being read: ask again"
-            elif isinstance(result, LogError):
-                strays.doubts[source] = str(result)
+            elif isinstance(result, str):
+                strays.doubts[source] = result
             else:
                 strays.rows.extend(result)
         return strays
@@ -102,11 +104,11 @@ class StrayGroups:
     async def _search(
         self, source: str, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
     ) -> None:
-        try:
-            result: list[GroupRow] | LogError = await self.find(source, targets_of(topics), groups)
-        except LogError as error:
-            result = error
-        self._results[source] = now_s(), result
+        with in_module("mirror"), self._retries.occasion():
+            rows = await self.find(source, targets_of(topics), groups)
+            self._results[source] = now_s(), rows
+            return
+        self._results[source] = now_s(), self._retries.trouble
 
     async def _is_ahead(
         self,

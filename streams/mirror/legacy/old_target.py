@@ -4,10 +4,8 @@ import asyncio
 import contextlib
 from typing import Any, Final, NoReturn
 
-import structlog
-
 from connectors.log import TopicPartition
-from schemas.errors import LogError
+from connectors.retries import Retries
 from schemas.registry import Record
 from streams.mirror.groups.home_positions import OWN, HomeGroup
 from streams.mirror.model import copy_status as status
@@ -18,8 +16,6 @@ from streams.mirror.protocol.units import NOTHING
 from streams.mirror.source.lag_reporter import LagReporter
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.source.shipper import Shipper
-
-log = structlog.get_logger(__name__)
 
 OTHER_NODES_S: Final = 10.0  # between translations of other nodes' partitions
 
@@ -69,16 +65,17 @@ class _GroupPusher(GroupSender):
     async def _keep_pushing(self) -> NoReturn:
         at_home, due_s = self._groups.at_home, now_s()
         sent: dict[str, HomeGroup] = {}
+        retries = Retries("groups.unknown", is_optional=True)
         while True:
             question = 0
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(PUSH_S):
                     question = await self._questions.get()
             if question or now_s() >= due_s:
-                try:
+                with retries.occasion():
                     await at_home.look(whole_slots=True)
-                except LogError as error:
-                    log.warning("groups.unknown", error=str(error))
+                    retries.clear()
+                if retries.error is not None:
                     continue
                 due_s = now_s() + OTHER_NODES_S
             groups = _updated(sent, at_home.groups)

@@ -16,7 +16,8 @@ import structlog
 
 from connectors.errors import NoTransactionsError, UndecidedTransactionError
 from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicPartition, Written
-from schemas.errors import LogError, LogUnavailableError
+from connectors.retries import Retries
+from schemas.errors import LogError, LogUnavailableError, WriterFencedError
 from streams import topics
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.timing import now_s
@@ -179,10 +180,11 @@ class PositionStore:
                     self._claimed.remove(slot)
                     async with self._watching(writer):
                         await writer.append_all([Append(topics.MIRROR, slot, maps)])
-            except LogError as error:  # another node has the slot, or Kafka is away
-                log.info(
-                    "mirror.offsets_not_saved", source=self.source, slot=slot, error=str(error)
-                )
+            except WriterFencedError:  # another node has the slot
+                log.info("mirror.offsets_not_saved", source=self.source, slot=slot)
+            except LogError as error:
+                retries = Retries("mirror.offsets_not_saved", is_optional=True, source=self.source)
+                retries.note_occasion(error)
             finally:
                 await self._leave_writer(slot)
 

@@ -139,7 +139,7 @@ class PeerLags:
         async def keep(slot: int) -> None:
             await (self._save(slot) if slot in self._saved else self._load(slot))
 
-        retries = Retries("mirror.lag_not_kept", on=Exception)
+        retries = Retries("mirror.lag_not_kept", on=Exception, is_optional=True)
         while True:
             self._saved = {
                 slot: saved for slot, saved in self._saved.items() if slot in self._workload.held

@@ -7,19 +7,15 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-import structlog
-
 from connectors.batches.record_batch import read_header
 from connectors.log import BatchReader, FetchedBatches, Log, TopicDescription
 from connectors.retries import Retries
-from schemas.errors import DwcpError, OffsetOutOfRangeError
+from schemas.errors import OffsetOutOfRangeError
 from streams.forecast.catch_up import CatchUp, Outlook, Trend
 from streams.forecast.retention import Headroom, RetentionTrend, headroom
 from streams.mirror.model.copy_status import CATCHING_UP, UP, row_key
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.topic_rows import PartitionRow, TopicRow
-
-log = structlog.get_logger(__name__)
 
 RETENTION_CHECK_S: Final = 10.0
 _REST_FACTOR: Final = 20
@@ -56,6 +52,7 @@ class MirrorOutlook:
         self._log = log_
         self._rows = rows
         self._backlogs: dict[tuple[str, str, str], _Backlog] = {}
+        self._retries = Retries("mirror.retention_unknown", on=Exception, is_optional=True)
 
     def annotated(self, row: TopicRow) -> TopicRow:
         """Return a row with the forecasts."""
@@ -107,18 +104,21 @@ class MirrorOutlook:
 
     async def check_retention(self, wall_s: Callable[[], float] = time.time) -> None:
         """Compare the backlog of each of our topics with its retention."""
-        for row in list(self._rows()):
-            backlog = self._backlogs.get(row_key(row))
-            if backlog is None or row["from"] != self._region:
-                continue
+        rows = {row_key(row): row for row in self._rows() if row["from"] == self._region}
+
+        async def check(key: tuple[str, str, str]) -> None:
+            if (backlog := self._backlogs.get(key)) is None:
+                return
+            loss_s = None
             try:
                 async with asyncio.timeout(RETENTION_CHECK_S):
-                    backlog.loss_s = await self._time_to_loss(row, backlog, wall_s())
+                    loss_s = await self._time_to_loss(rows[key], backlog, wall_s())
             except OffsetOutOfRangeError:  # deleted already
-                backlog.loss_s = 0.0
-            except (DwcpError, TimeoutError) as error:
-                backlog.loss_s = None
-                log.warning("mirror.retention_unknown", topic=row["topic"], error=repr(error))
+                loss_s = 0.0
+            finally:
+                backlog.loss_s = loss_s
+
+        await self._retries.attempt_each("flow", rows, check)
 
     async def _watch_retention(self) -> None:
         loop, rest_s = asyncio.get_running_loop(), 0.0

@@ -4,18 +4,14 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-import structlog
-
 from connectors.log import Log
-from schemas.errors import LogError
+from connectors.retries import Retries
 from streams.mirror.model.timing import now_s
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.topics.topic import MirroredTopic
 from streams.security.kafka_access import sources_of_group
-
-log = structlog.get_logger(__name__)
 
 GROUPS_S: Final = 20.0  # between looks at the cluster's consumer groups
 
@@ -53,14 +49,12 @@ class Conflicts:
         if not sources_of_group(region, group_id) or now_s() < self._looked_s + GROUPS_S:
             return
         self._looked_s = now_s()
-        try:
+        with Retries("mirror.groups_unknown", is_optional=True).occasion():
             async with self._log.consumer_groups() as groups:
                 active = await groups.active()
-        except LogError as error:
-            log.warning("mirror.groups_unknown", error=str(error))
-            return
-        self._rival_groups = sorted(
-            group
-            for group, has_members in active.items()
-            if has_members and group != group_id and self._source in sources_of_group(region, group)
-        )
+            others = (group for group, has_members in active.items() if has_members)
+            self._rival_groups = sorted(
+                group
+                for group in others
+                if group != group_id and self._source in sources_of_group(region, group)
+            )

@@ -12,6 +12,7 @@ from typing import Any, Final, TypeVar
 
 import structlog
 
+from connectors.retries import Retries
 from schemas.errors import DwcpError, MoveError
 from schemas.registry import Record
 from streams.move.host.notes import ArrivalNotes
@@ -170,8 +171,14 @@ class Arrivals:
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.ensure_future(work)
         self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        task.add_done_callback(self._on_done)
         return task
+
+    def _on_done(self, task: asyncio.Task[None]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and (error := task.exception()) is not None:
+            # The move's note stays, so the node's next start tries again.
+            Retries("move.not_discarded", is_optional=True).note_occasion(error)
 
     def _forget(self, move_id: str) -> _Active | None:
         active = self._active.pop(move_id, None)

@@ -1,7 +1,6 @@
 """What a node does for its logs without a request: it finds, follows, fences and trims them."""
 
 import asyncio
-import contextlib
 import itertools
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -67,19 +66,22 @@ class Upkeep:
     async def _watch_deleted(self) -> None:
         """A log whose copies are deleted too was removed on purpose."""
         removed: set[str] = set()
+        retries = Retries("service_log.copies_unknown", on=DwcpError, is_optional=True)
+
+        async def look_for_copies(name: str) -> None:
+            survey = await self._member.survey(name, (), Membership())
+            if survey.copies or survey.unreachable:
+                self.deleted.add(name)
+            else:
+                self.deleted.discard(name)
+                removed.add(name)
+
         while True:
             await asyncio.sleep(LISTING_S)
             missing = set(filter(self._lacks_topic, self._settings.memberships))
             removed &= missing
             self.deleted &= missing
-            for name in sorted(missing - removed):
-                with contextlib.suppress(DwcpError):  # the node's health shows Kafka's outage
-                    survey = await self._member.survey(name, (), Membership())
-                    if survey.copies or survey.unreachable:
-                        self.deleted.add(name)
-                    else:
-                        self.deleted.discard(name)
-                        removed.add(name)
+            await retries.attempt_each("log", sorted(missing - removed), look_for_copies)
 
     def _lacks_topic(self, name: str) -> bool:
         is_origin = self._settings.membership(name).epoch.origin == self._catalog.region

@@ -19,7 +19,8 @@ from typing import Final, NamedTuple
 import structlog
 from aiohttp import web
 
-from schemas.errors import LogError, NodeError
+from connectors.retries import Retries
+from schemas.errors import LogError, NodeError, WriterFencedError
 from streams.ownership.assignment import STATE, Owner
 from streams.state.partitions.manager import PartitionManager
 from streams.web.server.forwarding import Forwarder, Neighbours
@@ -71,20 +72,26 @@ class OwnershipCheck:
 
     async def send_heartbeats(self, rejoin: Callable[[], None]) -> None:
         """Ask the group whenever readers need it."""
+        retries = Retries(
+            "membership.unconfirmed",
+            on=(LogError, WriterFencedError),  # a heartbeat opens no writer
+            pause_max_s=CONFIRMED_S / 2,
+            is_optional=True,  # readers ask the other nodes instead
+        )
         while True:
             await self._wants_heartbeat.wait()
             sent_s = time.monotonic()
             was_replaced = self._newest() is self._later
-            try:
+            with retries.occasion():
                 await self._partitions.confirm_membership()
-            except LogError:
-                await asyncio.sleep(CONFIRMED_S / 2)
-            else:
+                retries.clear()
                 self._confirmed_until_s = sent_s + CONFIRMED_S
                 self._is_coordinator_late = False
                 self._is_confirmed.set()
                 if was_replaced and self._newest() is self._later:
                     rejoin()  # the news was wrong: a recreated group counts generations anew
+            if retries.error is not None:
+                await retries.pause()
             self._wants_heartbeat.clear()
 
     async def watch_silence(self) -> None:

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Iterable
 from functools import partial
 from typing import Final
 
-import structlog
-
+from connectors.retries import Retries
+from connectors.supervisor import in_module
 from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
 from streams.state.partitions.view import StateView
@@ -17,8 +17,6 @@ from streams.state.queries.filters import Filter
 from streams.state.queries.watch_index import EntityChange, WatchIndex, is_guessing
 from streams.web.state.documents import change_json
 from streams.web.state.watching import Budgets, Watching
-
-log = structlog.get_logger(__name__)
 
 STEP_WORK: Final = 100  # entities and lines, between which the node does other things
 
@@ -76,8 +74,9 @@ class PlainWatches:
                 await self._deliver_changes()
                 while self._uncounted:
                     await self._take_census()
-        except Exception as error:  # such as of a service's merge function
-            log.exception("watches.failed")
+        except Exception as error:  # noqa: BLE001 - such as of a service's merge function
+            with in_module("state"):
+                Retries("watches.failed").note_occasion(error)
             for watch in self.watches:
                 watch.fail(NodeError(f"the watch failed: {error!r}"))
             self._let_begin(self.watches)

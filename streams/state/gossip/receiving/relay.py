@@ -3,11 +3,11 @@
 import asyncio
 from typing import Final
 
-import structlog
 import zstandard
 
 from connectors.log import RecordRange
-from schemas.errors import BadUnitError, LogError, MalformedMessageError
+from connectors.retries import Retries
+from schemas.errors import BadUnitError, MalformedMessageError
 from schemas.registry import Record
 from streams import topics
 from streams.links.channel import Port
@@ -18,8 +18,6 @@ from streams.state.gossip.subscription import Obstacle, Subscription, by_origin
 from streams.state.partitions.manager import PartitionManager
 from streams.state.records.replication import decode_batch, encode_batch
 from transport.frame import FrameType
-
-log = structlog.get_logger(__name__)
 
 RECORDS_MAX: Final = 4_000  # read for one answer, of all origins
 ANSWER_BYTES: Final = 1 << 20
@@ -43,13 +41,14 @@ class RelaySource:
 
     async def run(self) -> None:
         """Answer, until cancelled."""
+        retries = Retries("gossip.read_failed", peer=self._port.peer)
         while True:
             request = await self._requests.get()
-            try:
+            ranges: list[RecordRange] = []
+            places = {position["partition"]: UNKNOWN for position in request["positions"]}
+            with retries.occasion():  # the peer asks again
                 ranges, places = await self._read(request["origin"], request["positions"])
-            except LogError as error:
-                log.warning("gossip.read_failed", peer=self._port.peer, error=str(error))
-                ranges, places = [], {p["partition"]: UNKNOWN for p in request["positions"]}
+                retries.clear()
             answer = {
                 "origin": request["origin"],
                 "places": [{"partition": p, "place": place} for p, place in places.items()],

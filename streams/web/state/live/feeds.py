@@ -19,6 +19,8 @@ from typing import Final, NamedTuple
 import structlog
 
 from connectors.errors import CorruptBatchError
+from connectors.retries import Retries
+from connectors.supervisor import in_module
 from schemas.errors import DwcpError, EventError, NodeError
 from streams.state.queries.census import GUESSING_MAX, is_census_due
 from streams.state.queries.watch_index import is_guessing
@@ -227,5 +229,6 @@ def _for_clients(error: BaseException) -> DwcpError:
     """Return the error that ends a task's watches. Their clients resume them, with a backoff."""
     if isinstance(error, DwcpError):
         return error
-    log.error("watches.failed", exc_info=error)
+    with in_module("state"):
+        Retries("watches.failed").note_occasion(error)
     return NodeError(f"the watch failed: {error!r}")
