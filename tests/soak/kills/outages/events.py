@@ -53,7 +53,6 @@ class Machines:
 
     def __init__(self, region):
         self._region, self._kafka = region, region.broker
-        self._admin = StockKafka(region.broker.bootstrap).admin
 
     async def nodes(self):
         """Return the nodes, with the leader of the keys first."""
@@ -62,7 +61,9 @@ class Machines:
 
     async def coordinator(self):
         """Return the broker that coordinates the nodes' group."""
-        (answer,) = self._admin.describe_consumer_groups([group_of(self._region.name)]).values()
+        # A new client, because one that has seen the coordinator restart can time out.
+        admin = StockKafka(self._kafka.bootstrap).admin
+        (answer,) = admin.describe_consumer_groups([group_of(self._region.name)]).values()
         group = await asyncio.to_thread(answer.result, TIMEOUT_S)
         return self._kafka.brokers[group.coordinator.id - 1]
 
@@ -76,7 +77,8 @@ class Machines:
                 broker = await self.coordinator()
                 await self._kafka.prefer(broker)
                 await self._kafka.elect_preferred_leaders()
-                metadata = await asyncio.to_thread(self._admin.list_topics, LOG, TIMEOUT_S)
+                admin = StockKafka(self._kafka.bootstrap).admin
+                metadata = await asyncio.to_thread(admin.list_topics, LOG, TIMEOUT_S)
                 assert metadata.topics[LOG].partitions[0].leader == broker.number
                 return [broker]
             case Victim.ALL_BROKERS:
