@@ -18,7 +18,7 @@ log = structlog.get_logger(__name__)
 
 RESTART_DELAYS_S: Final = (1.0, 2.0, 5.0, 10.0)  # by early exits in a row; one more is fatal
 STABLE_S: Final = 60.0  # a worker that ran this long did not exit early
-STOP_TIMEOUT_S: Final = 30.0
+STOP_TIMEOUT_S: Final = 50.0  # the chart and the systemd unit allow a minute
 _PORT_MAX: Final = 65_535
 
 

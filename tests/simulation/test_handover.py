@@ -2,13 +2,17 @@
 
 import asyncio
 import contextlib
+import json
 import time
 
 import pytest
 
 from schemas.errors import LogUnavailableError
+from schemas.framing import merged_entity
+from streams.state.merged.records import TopicContents
 from streams.state.partitions import handover
 from streams.state.snapshots.loading import SnapshotLoad
+from streams.topics import MERGED
 from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.simulated.nodes.world import LEAN, World
@@ -29,7 +33,7 @@ async def east(monkeypatch, request):
     monkeypatch.setattr(handover, "LARGE_ENTITIES", 1)
     rules = getattr(request, "param", 2)
     state = {"partition_count": 2, "merge_rules": rules, "snapshot_interval_s": 2}
-    settings = LEAN | {"state": state | {"indexes": ["/n"]}}
+    settings = LEAN | {"state": state | {"indexes": ["/n"], "merged_topic": True}}
     async with World(["east"], node_count=2, settings=settings, rare=Timers.BESIDE_STATE) as world:
         await world.start()
         await pause_s(2)
@@ -65,8 +69,23 @@ async def counting(node, wait_s_max):
     documents = [line["document"] for line in await node.lines("/state")]
     assert documents == [{"n": len(waits_s)}] * len(IDS)
     assert len(await node.lines(f"/state?where=/n={len(waits_s)}")) == len(IDS)
+    assert published(node.region) == await listed(node)
     assert not node.manager.view.preloaded
     assert max(waits_s) < wait_s_max
+
+
+async def listed(node):
+    return {line["entity"]: line["document"] for line in await node.lines("/state")}
+
+
+def published(region):
+    cluster = region.kafka.cluster
+    values = {
+        record.key.decode(): record.value
+        for partition, bounds in enumerate(cluster.offsets(MERGED))
+        for record in cluster.read(MERGED, partition, *bounds).records
+    }
+    return {id_: json.loads(merged_entity(v)["document"]) for id_, v in values.items() if v}
 
 
 def logged(east, event):
@@ -81,6 +100,52 @@ async def test_a_restart_does_not_wait_for_a_load(east, slot):
 
     assert [len(node.manager.active) for node in east.nodes] == [1, 1]
     assert not logged(east, "partition.lost")
+
+
+async def test_a_successor_compares_only_what_has_changed_since_its_load(east, monkeypatch):
+    staying, leaving = east.nodes
+    late_ids, has_document = set(), TopicContents.has_document
+
+    def note_if_late(contents, entity, *arguments):
+        if len(staying.manager.assigned) == 2:
+            late_ids.add(entity.entity_id)
+        return has_document(contents, entity, *arguments)
+
+    monkeypatch.setattr(TopicContents, "has_document", note_if_late)
+    (partition,) = leaving.manager.active.values()
+    changed_id, deleted_id, *_ = partition.state.entities
+    stopping = asyncio.create_task(leaving.stop())
+    await pause_s(LOAD_S - 2)
+    monkeypatch.setattr(partition.state, "listeners", [])  # the owner publishes nothing more
+    changes = [{"entity": changed_id, "add": {"/n": 1}}, {"entity": deleted_id, "document": None}]
+    assert (await staying.post("/state", {"changes": changes}))[0] == 200
+    await stopping
+    await pause_s(3)
+
+    assert late_ids == {changed_id}
+    assert published(east) == await listed(staying)
+
+
+@pytest.mark.parametrize("loss", ["recreated", "cut", "truncated"])
+async def test_a_successor_notices_records_that_are_lost_after_its_load(east, loss):
+    staying, leaving = east.nodes
+    cluster = east.kafka.cluster
+
+    async def lose_records(state):
+        _, end = cluster.offsets(MERGED)[state.partition]
+        match loss:
+            case "recreated":
+                cluster.recreate(MERGED)
+            case "cut":
+                cluster.cut_end(MERGED, state.partition, 1)
+            case "truncated":
+                cluster.truncate(MERGED, state.partition, end)
+
+    staying.manager.preloads.preparations.append(lose_records)
+    await leaving.stop()
+    await pause_s(10)
+
+    assert published(east) == {id_: {} for id_ in IDS}
 
 
 async def test_a_snapshot_that_was_written_meanwhile_is_loaded_instead(east):

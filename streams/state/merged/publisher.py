@@ -40,7 +40,7 @@ from connectors.log import (
     TopicSpec,
     record_sizes,
 )
-from connectors.records import batches_until, records_until
+from connectors.records import records_until
 from connectors.retries import Retries
 from connectors.shared_transactions import SharedTransactions
 from schemas.absence import Absence
@@ -52,10 +52,10 @@ from schemas.errors import (
     WriterFencedError,
 )
 from streams.security.kafka_access import group_of
+from streams.state.merged.comparison import Comparison
 from streams.state.merged.records import (
     RESERVED_VERSIONS,
     Encode,
-    TopicContents,
     entity_id_of,
     home_of,
     merged_record,
@@ -118,8 +118,13 @@ class MergedPublisher:
         left_out: Why an entity cannot be written, by id. Its last record stays.
     """
 
-    def __init__(self, shared: Publishing, owned: OwnedPartition) -> None:
+    def __init__(
+        self, shared: Publishing, owned: OwnedPartition, prepared: Comparison | None = None
+    ) -> None:
         self.owned = owned
+        self._prepared = (
+            prepared  # before the takeover; it listens to the entities until it is used
+        )
         # An attempt proves that the partition is still ours before it opens a writer.
         self.retries = Retries(
             "merged.failed", on=(DwcpError, WriterFencedError), partition=owned.number
@@ -153,7 +158,14 @@ class MergedPublisher:
                 self.is_filled = False
                 if self.behind_since_s is None:
                     self.behind_since_s = asyncio.get_running_loop().time()
+                self._take_prepared()  # by the next attempt, compaction may have removed tombstones
                 await self.retries.pause(RETRY_S)
+
+    def _take_prepared(self) -> Comparison | None:
+        prepared, self._prepared = self._prepared, None
+        if prepared is not None:
+            self.owned.state.listeners.remove(prepared.doubt)
+        return prepared
 
     async def _attempt(self) -> None:
         await self._prepare_topic()
@@ -245,7 +257,8 @@ class MergedPublisher:
 
     async def _compare(self) -> None:
         """Reserve versions, and note as changed whatever the topic has wrong."""
-        contents, note = await self._read(), self._note
+        comparison = await self._read()
+        contents, note = comparison.contents, self._note
         self._last_delete = contents.last_delete
         is_known = note.topic_id == self._topic_id
         if contents.has_foreign_records and not is_known:
@@ -264,37 +277,24 @@ class MergedPublisher:
         for key in keys:
             self._on_changed(entity_id_of(key))
         merges, encode = self._shared.view.merges, self._shared.encode
-        for number, entity in enumerate([*self.owned.state.entities.values()], start=1):
-            if not contents.take_if_current(self.owned.state.shown(entity), merges, encode):
-                self._on_changed(entity.entity_id)
-            if number % TRANSACTION_RECORDS == 0:
-                await asyncio.sleep(0)
-        for entity_id in contents.entities:  # deleted, and forgotten since
+        for entity_id in await comparison.outdated_ids(self.owned.state, merges, encode):
             self._on_changed(entity_id)
-        await self._compare_absences(contents)
 
-    async def _compare_absences(self, contents: TopicContents) -> None:
-        state = self.owned.state
-        for number, (entity_id, published) in enumerate(contents.absences.items(), start=1):
-            if published is not state.expiry.absence(state.read(entity_id)):
-                self._on_changed(entity_id)
-            if number % TRANSACTION_RECORDS == 0:
-                await asyncio.sleep(0)
-
-    async def _read(self) -> TopicContents:
-        start, stable, end, _ = self._own(await self._log.partition_offsets([self._tp]))
+    async def _read(self) -> Comparison:
+        bounds = self._own(await self._log.partition_offsets([self._tp]))
+        start, stable, end, _ = bounds
         if stable < end:
             await self._end_hanging()  # the next attempt finds its marker
             raise LogUnavailableError(
                 f"{MERGED}/{self._partition} has an open transaction at offset {stable}"
             )
-        self._offsets, contents = range(start, end), TopicContents(start, self.owned.state.entities)
+        self._offsets = range(start, end)
         self._unchecked = range(end, end)
-        at, ends = {self._partition: start}, {self._partition: end}
-        async for _, records in batches_until(self._log, MERGED, at, ends):
-            for record in records:
-                contents.add(record)
-        return contents
+        comparison = self._take_prepared()
+        if comparison is None or not comparison.can_resume(self._topic_id, bounds):
+            comparison = Comparison(self.owned.state, self._topic_id, bounds)
+        await comparison.read(self._log, end)
+        return comparison
 
     async def _end_hanging(self) -> None:
         prefix = id_prefix(self._shared.view.region)

@@ -119,8 +119,8 @@ class TopicContents:
         self.has_foreign_records = False
         self.last_delete: tuple[str, float] | None = None
 
-    def add(self, record: LogRecord) -> None:
-        """Take the next record."""
+    def add(self, record: LogRecord) -> str:
+        """Take the next record, and return its entity's id."""
         entity_id, version = entity_id_of(record.key), version_of(record.headers)
         self.next_offset = record.offset + 1
         self.highest_version = max(self.highest_version, version or 0)
@@ -135,12 +135,16 @@ class TopicContents:
             entity, value_hash = self._held.get(entity_id), xxhash.xxh3_64_intdigest(record.value)
             published = (-1 if version is None else version) * _HASHES + value_hash
             self.entities[entity_id if entity is None else entity.entity_id] = published
+        return entity_id
 
-    def take_if_current(self, entity: Entity, merges: Merges, encode: Encode) -> bool:
-        """Forget an entity's record, and tell whether it is the one that we would write."""
-        published = self.entities.pop(entity.entity_id, None)
-        if published is None or not entity.is_visible:
-            return published is None and not entity.is_visible
+    def has_absence(self, entity_id: str, absence: Absence) -> bool:
+        """Tell whether a key has neither a document nor a tombstone with another reason."""
+        return entity_id not in self.entities and self.absences.get(entity_id, absence) is absence
+
+    def has_document(self, entity: Entity, merges: Merges, encode: Encode) -> bool:
+        """Tell whether a visible entity's record is the one that we would write."""
+        if (published := self.entities.get(entity.entity_id)) is None:
+            return False
         version, value_hash = divmod(published, _HASHES)
         if version < 0:
             return False

@@ -1,16 +1,20 @@
 """A node's part in `dwcp.merged`: a publisher for each partition that it holds, and its status."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any, Final
+from weakref import WeakKeyDictionary
 
 import structlog
 
 from connectors.log import TopicSpec
 from connectors.shared_transactions import SharedTransactions
 from connectors.supervisor import in_module, vital
-from schemas.errors import DwcpError
+from schemas.errors import DwcpError, LogError
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import MERGED_TOPIC, Assignment
+from streams.state.crdt.partition import PartitionState
+from streams.state.merged.comparison import Comparison
 from streams.state.merged.publisher import MergedPublisher, Publishing, id_prefix
 from streams.state.merged.records import Encode, encode_value
 from streams.state.merged.rounds import Rounds
@@ -40,6 +44,8 @@ class MergedTopic:
         self._is_agreed = False
         self._running: dict[int, tuple[MergedPublisher, asyncio.Task[None]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()  # also those that are ending
+        self._prepared: WeakKeyDictionary[PartitionState, Comparison] = WeakKeyDictionary()
+        manager.preloads.preparations.append(self._prepare)
 
     async def start(self, spec: TopicSpec) -> None:
         """Turn it on, and create the topic before a consumer's broker does, with its defaults."""
@@ -64,6 +70,9 @@ class MergedTopic:
     def assign(self, assignment: Assignment) -> None:
         """Learn whether all nodes of the region have it on."""
         self._is_agreed = MERGED_TOPIC in assignment.capabilities
+        while self._prepared and not self._is_agreed:
+            state, comparison = self._prepared.popitem()
+            state.listeners.remove(comparison.doubt)
         self.follow_partitions()
 
     async def close(self) -> None:
@@ -74,6 +83,12 @@ class MergedTopic:
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if shared is not None:
             await shared.transactions.close()
+
+    def problems(self) -> Iterator[Problem]:
+        """Say why the topic is behind or incomplete."""
+        status = self.to_json()
+        for trouble in status["troubles"] if status else ():
+            yield Problem("state", ProblemKind.MERGED_TOPIC, Severity.DEGRADED, trouble)
 
     def to_json(self) -> dict[str, Any] | None:
         """Return the status of this node's partitions; None if the topic is off."""
@@ -118,12 +133,28 @@ class MergedTopic:
                 del self._running[partition]
         for partition, owned in wanted.items():
             if partition not in self._running:
-                publisher = MergedPublisher(self._shared, owned)
+                prepared = self._prepared.pop(owned.state, None)
+                publisher = MergedPublisher(self._shared, owned, prepared)
                 with in_module("state"):
                     task = asyncio.create_task(self._publish(publisher))
                 task.add_done_callback(self._tasks.discard)
                 self._tasks.add(task)
                 self._running[partition] = (publisher, task)
+
+    async def _prepare(self, state: PartitionState) -> None:
+        """Compare a preloaded partition with the topic; raises `LogError`."""
+        if self._shared is None or not self._is_agreed:
+            return
+        tp = (MERGED, state.partition)
+        topic_ids = await self._log.topic_ids([MERGED])
+        bounds = (await self._log.partition_offsets([tp]))[tp]
+        if isinstance(bounds, LogError):
+            raise bounds
+        comparison = Comparison(state, topic_ids[MERGED], bounds)
+        state.listeners.append(comparison.doubt)
+        self._prepared[state] = comparison
+        await comparison.read(self._log, bounds.last_stable_offset)
+        await comparison.outdated_ids(state, self._manager.view.merges, self._encode)
 
     async def _publish(self, publisher: MergedPublisher) -> None:
         with vital(self._fail):  # after a bug of ours, the topic would go stale unnoticed

@@ -14,7 +14,7 @@ log = structlog.get_logger(__name__)
 
 LARGE_ENTITIES: Final = 20_000  # on a node; fewer load in about the time of one more rebalance
 GROUP_S: Final = 5.0  # that a stopping node waits for its group's first answer
-LEAVE_S: Final = 20.0  # and for its successors; workers are killed 30 s after SIGTERM
+LEAVE_S: Final = 35.0  # and for its successors; workers are killed 50 s after SIGTERM
 _REJOIN_S: Final = 0.25  # a request to rejoin is dropped during a join
 
 
