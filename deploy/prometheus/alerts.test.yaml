@@ -151,3 +151,18 @@ tests:
     promql_expr_test:
       - {eval_time: 22m, expr: 'count(ALERTS{alertname="DwcpServiceLogStalled", alertstate="firing"})', exp_samples: []}
       - {eval_time: 25m, expr: 'count(ALERTS{alertname="DwcpServiceLogStalled", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+  - interval: 1m
+    input_series: [{series: 'dwcp_problem{kind="settings_lost", severity="degraded"}', values: _x20 1x15}]
+    promql_expr_test:
+      - {eval_time: 19m, expr: 'count(ALERTS{alertname="DwcpSettingsLost", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 20m, expr: 'count(ALERTS{alertname="DwcpSettingsLost", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+  - interval: 1m
+    input_series: [{series: 'dwcp_problem{kind="not_checked", severity="unknown"}', values: _x20 1x15}]
+    promql_expr_test:
+      - {eval_time: 29m, expr: 'count(ALERTS{alertname="DwcpInDoubt", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 30m, expr: 'count(ALERTS{alertname="DwcpInDoubt", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+  - interval: 1m
+    input_series: [{series: 'dwcp_problem{kind="fallback_untried", severity="warning"}', values: _x20 1x15}]
+    promql_expr_test:
+      - {eval_time: 29m, expr: 'count(ALERTS{alertname="DwcpWarning", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 30m, expr: 'count(ALERTS{alertname="DwcpWarning", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}

@@ -18,6 +18,20 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.module }} is degraded at {{ $labels.instance }}"}
+      - alert: DwcpSettingsLost
+        expr: dwcp_problem{kind="settings_lost", severity="degraded"} == 1
+        labels: {severity: critical}
+        annotations: {summary: "Kafka has lost settings that {{ $labels.instance }} knows only until it restarts"}
+      - alert: DwcpInDoubt
+        expr: dwcp_problem{severity="unknown"} == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations: {summary: "The health of {{ $labels.module }} is unknown at {{ $labels.instance }}: {{ $labels.kind }}"}
+      - alert: DwcpWarning
+        expr: dwcp_problem{severity="warning"} == 1
+        for: 10m
+        labels: {severity: info}
+        annotations: {summary: "{{ $labels.instance }} warns of {{ $labels.kind }}"}
       - alert: DwcpLinkDown
         expr: max by (instance, peer) (dwcp_link_up) == 0
         for: 1m

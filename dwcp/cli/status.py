@@ -1,7 +1,8 @@
 """`dwcp status`: nodes and their links."""
 
 import asyncio
-from collections.abc import Iterator
+from collections import Counter
+from itertools import groupby
 from typing import Any, Final
 
 import click
@@ -13,8 +14,12 @@ from dwcp.cli.client import access_options, urls_option
 from dwcp.cli.literal import styled
 from dwcp.cli.output import FAILED, check_option, console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_from_all
+from dwcp.node.health.older_nodes import verdict_in
+from streams.monitoring.health import OK
+from streams.monitoring.problems import Severity, number_ranges
 
 _GOOD: Final = ("up", "path")  # path: another way to the same node, kept open
+_VERDICTS: Final = {OK: styled("healthy", "green"), "unknown": styled("in doubt", "yellow")}
 _TLS: Final[dict[bool | None, str | Text]] = {True: "yes", False: styled("NO", "red"), None: "-"}
 
 
@@ -25,7 +30,8 @@ Examples:
   dwcp status --region eu-west
   dwcp status --url http://127.0.0.1:6066 --url http://127.0.0.1:6067 --json
 
-Exit code 1: a node did not answer; with --check, also if one needs attention or is in doubt."""
+Exit code 1: a node did not answer; with --check, also if one needs attention or is in doubt.
+Warnings change no exit code."""
 )
 @urls_option
 @access_options
@@ -39,20 +45,13 @@ def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: b
     else:
         _show(nodes)
     report_silent(silent)
-    if check and any([*_problems(node), *_doubts(node)] for node in nodes):
+    if check and any(verdict_in(node)["health"] != OK for node in nodes):
         raise SystemExit(FAILED)
 
 
 def _show(nodes: list[dict[str, Any]]) -> None:
     for node in nodes:
-        problems = list(_problems(node))
-        health = styled("needs attention", "red") if problems else styled("healthy", "green")
-        name = styled(f"{node['region']} · {node['node']}", "bold")
-        console.print(name, f"{node['version']}:", health)
-        for problem in problems:
-            console.print(f"  {problem}", style="red")
-        for doubt in _doubts(node):
-            console.print(f"  {doubt}", style="yellow")
+        _show_verdict(node)
         if kernel := node.get("batch_kernel"):
             console.print(f"  batch kernel: {kernel}", style="dim")
         if node["modules"].get("state", {}).get("health") != "off":
@@ -67,6 +66,18 @@ def _show(nodes: list[dict[str, Any]]) -> None:
             console.print(_origin_table(node))
         if logs := node.get("service_logs"):
             _show_logs(logs)
+
+
+def _show_verdict(node: dict[str, Any]) -> None:
+    verdict = verdict_in(node)
+    health = _VERDICTS.get(verdict["health"], styled("needs attention", "red"))
+    name = styled(f"{node['region']} · {node['node']}", "bold")
+    console.print(name, f"{node['version']}:", health)
+    for remedy, problems in groupby(verdict["problems"], key=lambda row: row["remedy"]):
+        for row in problems:
+            colour = "yellow" if row["severity"] in (Severity.WARNING, Severity.UNKNOWN) else "red"
+            console.print(f"  {row['module']} {row['severity']}: {row['cause']}", style=colour)
+        console.print(f"    remedy: {remedy}")
 
 
 def _show_logs(logs: list[dict[str, Any]]) -> None:
@@ -115,33 +126,10 @@ def _origin_table(node: dict[str, Any]) -> Table:
             row["origin"],
             styled(row["state"].replace("_", " "), colour),
             route or "-",
-            _ranges(row["partitions"]),
+            number_ranges(row["partitions"]),
             "unknown" if staleness_s is None else f"{staleness_s:.1f} s",
         )
     return table
-
-
-def _problems(node: dict[str, Any]) -> Iterator[str]:
-    for module, found in node["modules"].items():
-        if found["health"] in ("degraded", "failed"):
-            yield f"{module} {found['health']}: {found['cause']}"
-
-
-def _doubts(node: dict[str, Any]) -> Iterator[str]:
-    """Yield what the health of modules does not cover."""
-    if not node["is_ready"]:
-        yield "it is not ready yet"
-    if starting := sum(row["state"] == "starting" for row in node.get("copies", ())):
-        yield f"mirror topics that are not checked yet: {starting:,}"
-    for row in node.get("group_sync", ()):
-        if row["state"] in ("failed", "unknown"):
-            text = f"groups of {row['home']} whose offset sync is in the state {row['state']}"
-            yield f"{text}: {row['groups']:,}; see `dwcp mirror groups`"
-    for row in node.get("service_logs", ()):
-        if row["last_index"] is None and row["failover"]:  # others may wait for their first use
-            yield f"the service log {row['log']} is not read yet"
-        elif peers := [peer for peer, lag in row["regions"].items() if lag["lag_entries"] is None]:
-            yield f"the lag of the service log {row['log']} is unknown in {', '.join(peers)}"
 
 
 def _node_table(node: dict[str, Any]) -> Table:
@@ -157,7 +145,7 @@ def _node_table(node: dict[str, Any]) -> Table:
         table.add_column(name, justify="right")
     visible = node["visible_ms"]
     table.add_row(
-        _ranges(node["ownership"]["holds"]),
+        number_ranges(node["ownership"]["holds"]),
         f"{node['entities']:,}",
         f"{sum(node['changes_folded'].values()):,}",
         f"{sum(node['deadletters'].values()):,}",
@@ -167,29 +155,20 @@ def _node_table(node: dict[str, Any]) -> Table:
     return table
 
 
-def _ranges(partitions: list[int]) -> str:
-    """Return numbers in few letters: 0-3,7."""
-    runs: list[list[int]] = []
-    for partition in partitions:
-        if runs and runs[-1][-1] == partition - 1:
-            runs[-1][1:] = [partition]
-        else:
-            runs.append([partition])
-    return ",".join("-".join(map(str, run)) for run in runs) or "none"
-
-
 def _link_table(node: dict[str, Any]) -> Table:
     table = Table(box=None)
     for name in ("link to", "state", "TLS", "encoding"):
         table.add_column(name)
     for name in ("round trip", "sent", "saved"):
         table.add_column(name, justify="right")
+    link_counts = Counter(link["peer"] for link in node["links_out"])
     for link in node["links_out"]:
+        has_siblings = link_counts[link["peer"]] > 1
         # An idle link carries little but its own headers, and so more than it was given.
         saved = max(link["saved_share"] or 0, 0)
         colour = "green" if link["state"] in _GOOD else "red"
         table.add_row(
-            link["peer"],
+            f"{link['peer']} · {link['node']}" if has_siblings and link["node"] else link["peer"],
             styled(link["state"], colour),
             _TLS[link["is_encrypted"]],
             link["encoding"] or "-",

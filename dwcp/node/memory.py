@@ -3,14 +3,39 @@
 import resource
 from collections.abc import Iterator
 from pathlib import Path, PurePosixPath
-from typing import Any, Final
+from typing import Final, TypedDict
 
 import psutil
 
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+
+HIGH_SHARE: Final = 0.85  # of the budget
 _UNLIMITED_BYTES: Final = 1 << 62  # cgroup v1 writes "no limit" as a number above this
 
 
-def memory_json(budget_mib: int | None, root: Path = Path("/")) -> dict[str, Any]:
+class MemoryUse(TypedDict):
+    """`memory` of the status. `source` names the budget, and `error` says why it is unknown."""
+
+    used_bytes: int
+    budget_bytes: int | None
+    source: str
+    error: str
+
+
+def memory_problems(memory: MemoryUse) -> Iterator[Problem]:
+    """Say that the budget is nearly used up, or unknown."""
+    used_bytes, budget_bytes = memory["used_bytes"], memory["budget_bytes"]
+    if memory["error"]:
+        yield Problem("memory", ProblemKind.MEMORY_UNKNOWN, Severity.DEGRADED, memory["error"])
+    if budget_bytes is not None and used_bytes >= HIGH_SHARE * budget_bytes:
+        cause = (
+            f"{used_bytes >> 20:,} of {budget_bytes >> 20:,} MiB are in use ({memory['source']})"
+        )
+        remedy = "raise it, or add nodes"
+        yield Problem("memory", ProblemKind.MEMORY_HIGH, Severity.DEGRADED, cause, remedy)
+
+
+def memory_json(budget_mib: int | None, root: Path = Path("/")) -> MemoryUse:
     """Return the use of the budget that is nearest to its end; without any, the resident bytes.
 
     Only this process counts. Its cgroup may also hold a page cache, a broker or a whole build.

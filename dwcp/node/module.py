@@ -101,6 +101,11 @@ class Module:
         """Whether a load balancer should send it requests."""
         return self.is_ready
 
+    @property
+    def holds_partitions(self) -> bool:
+        """Whether it serves any state partition."""
+        return False
+
     def unverified_sources(self) -> list[str]:
         """Return the clusters for which this node's settings are not known to have worked."""
         return []
@@ -113,9 +118,9 @@ class Module:
         """Return what is wrong now, without I/O. It may be asked whenever `status` may."""
         return ()
 
-    def troubles(self) -> Json:
-        """Return what else `streams.monitoring.health` needs to judge it."""
-        return {}
+    def report(self) -> tuple[Json, Iterable[Problem]]:
+        """Return `status` and `problems`. Override it if they share costly work."""
+        return self.status(), self.problems()
 
     async def prepare_stop(self) -> None:
         """Prepare an orderly stop, while all modules still work."""

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import socket
 import time
-from collections.abc import AsyncIterator, Iterable
+from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final
@@ -18,7 +18,10 @@ from connectors.supervisor import Supervisor, in_module, supervised
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
-from dwcp.node.memory import memory_json
+from dwcp.node.health.certificates import web_certificate_problems
+from dwcp.node.health.lost_settings import LostSettings
+from dwcp.node.health.readiness import not_ready
+from dwcp.node.memory import MemoryUse, memory_json, memory_problems
 from dwcp.node.mirror import announce_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules import build_modules, modules_on
@@ -31,7 +34,8 @@ from dwcp.node.status import idle_status
 from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
 from streams.federation.peers import Peers
-from streams.monitoring.health import module_health
+from streams.monitoring.health import Verdict, module_health, task_problems, verdict_of
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
 from streams.ownership.namesakes import describe, distinct_name
 from streams.web import faust_pages, routes
@@ -83,6 +87,7 @@ class RegionNode:
         self._guard = web_guard(config)
         self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)
         self._probe = SettingsProbe(self._log)
+        self._lost_settings = LostSettings(self._log)
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set.
@@ -118,16 +123,42 @@ class RegionNode:
 
     def status(self) -> Json:
         """Return the node's status. Its keys are the same whichever modules are on."""
-        config = self._config
-        status = self._status_of(self._modules) | {"memory": memory_json(config.memory.budget_mib)}
-        troubles = {
-            "kafka_trouble": self._probe.trouble,
-            "name_troubles": describe(self._namesakes),
-        }
+        memory = memory_json(self._config.memory.budget_mib)
+        status = self._status_of(()) | {"memory": memory}
+        reported: list[Problem] = []
         for module in self._modules:
-            troubles |= module.troubles()
-        health = module_health(status | troubles, modules_on(config), self._supervisor.failures)
-        return status | {"modules": health}
+            keys, module_problems = module.report()
+            status |= keys
+            reported += module_problems
+        problems = self._all_problems(reported, memory)
+        modules = module_health(problems, modules_on(self._config))
+        return {**status, **verdict_of(problems), "modules": modules}
+
+    def verdict(self) -> Verdict:
+        """Return `health` and `problems` of the status."""
+        reported = [problem for module in self._modules for problem in module.problems()]
+        memory = memory_json(self._config.memory.budget_mib)
+        return verdict_of(self._all_problems(reported, memory))
+
+    def _all_problems(self, reported: Iterable[Problem], memory: MemoryUse) -> list[Problem]:
+        """Add the node's own problems to those of the modules that are on."""
+        enabled = modules_on(self._config)
+        problems = [*self._own_problems(), *memory_problems(memory)]
+        problems += (problem for problem in reported if enabled.get(problem.module, True))
+        if not self.is_ready:
+            holds = any(module.holds_partitions for module in self._modules)
+            problems.append(not_ready(problems, has_state=enabled["state"], holds_partitions=holds))
+        problems += task_problems(self._supervisor.failures, Severity.DEGRADED, enabled)
+        problems += task_problems(self._supervisor.warnings, Severity.WARNING, enabled)
+        return list(dict.fromkeys(problems))
+
+    def _own_problems(self) -> Iterator[Problem]:
+        yield from self._probe.problems()
+        yield from self._lost_settings.problems()
+        for cause in describe(self._namesakes):
+            yield Problem("kafka", ProblemKind.NAME_SHARED, Severity.DEGRADED, cause)
+        if (path := self._config.web.tls.cert) is not None:
+            yield from web_certificate_problems(path)
 
     async def _keep_partition_count(self) -> None:
         state, count = self._config.state, await count_in_use(self._log)
@@ -160,7 +191,7 @@ class RegionNode:
             await asyncio.gather(loading, stopping, return_exceptions=True)
 
     def _status_of(self, modules: Iterable[Module]) -> Json:
-        """Leave out memory and health: the console looks each second, and records neither."""
+        """Leave out memory and health: they cost too much for the console's look each second."""
         config = self._config
         status = {
             "region": config.region,
@@ -207,7 +238,7 @@ class RegionNode:
         rebalances = self._node.rebalances
         neighbours = neighbours_of(config, partial(owners, app), rebalances, partial(nodes, app))
         cheap = [module for module in self._modules if module.has_cheap_status]
-        console = Sources(app, config.region, partial(self._status_of, cheap))
+        console = Sources(app, config.region, partial(self._status_of, cheap), self.verdict)
         server = Server(app, neighbours, Forwarder(neighbours), console)
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
@@ -217,6 +248,7 @@ class RegionNode:
         faust_pages.add_routes(server.web, app)
         follow_assignment(app, self._note_namesakes)
         app.task(supervised(self._probe.run))
+        app.task(supervised(self._lost_settings.run))
         for module in self._modules:
             with in_module(module.health_name):
                 module.routes(server)

@@ -5,12 +5,14 @@ connection, so it also shows a refused login or an unreachable broker.
 """
 
 import asyncio
+from collections.abc import Iterator
 from typing import Final
 
 from connectors.log import Log
 from connectors.retries import PAUSE_MAX_S
 from schemas.errors import LogError
 from streams import topics
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.settings_topic import load_settings
 
 INTERVAL_S: Final = 15.0
@@ -23,6 +25,11 @@ class SettingsProbe:
     def __init__(self, log: Log) -> None:
         self.trouble = ""
         self._log = log
+
+    def problems(self) -> Iterator[Problem]:
+        """Say why the last read failed."""
+        if self.trouble:
+            yield Problem("kafka", ProblemKind.KAFKA_UNREADABLE, Severity.DEGRADED, self.trouble)
 
     async def run(self) -> None:
         """Read until cancelled. It begins with a wait, because a node reads them as it starts."""

@@ -5,7 +5,7 @@ import contextlib
 import os
 import time
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from connectors.retries import PAUSE_MAX_S, Retries
@@ -18,6 +18,7 @@ from streams.consensus.member import Member, Request
 from streams.consensus.numbering import EPOCHS_KEY, client_items, epoch_commands, numbering_of
 from streams.consensus.scopes import Scope
 from streams.consensus.usage import GroupUsage, usage_of
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 
 LOOK_S: Final = 0.1
 """How often a node looks whether an unsettled entry is to be written again."""
@@ -176,6 +177,23 @@ class GroupAgent:
     def usage(self) -> GroupUsage:
         """Return how full the group is, as this node last read it."""
         return usage_of(self.name, self._group.machine)
+
+    def problems(self) -> Iterator[Problem]:
+        """Say why the group does not answer, or will soon refuse writes."""
+        if self._trouble or not self._group.node:
+            cause = f"{self.name}: {self._trouble or 'no leader'}"
+            yield Problem("consensus", ProblemKind.GROUP_STOPPED, Severity.FAILED, cause)
+        usage = self.usage()
+        if (space := usage["largest_key_space"]) is not None:
+            percent = 100 * usage["used_chars"] // usage["limit_chars"]
+            yield Problem(
+                "consensus",
+                ProblemKind.GROUP_FILLING,
+                Severity.DEGRADED,
+                f"{self.name} is {percent} % full, and a full group refuses writes and locks",
+                f"delete keys, of which {space}/ takes the most room "
+                "(`dwcp kv get --prefix` lists them)",
+            )
 
     def unavailable(self) -> UnavailableError:
         """Return what to raise when nobody leads."""

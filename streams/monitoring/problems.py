@@ -4,8 +4,14 @@ Status, `dwcp status --check`, the metrics and the console show these problems, 
 themselves.
 """
 
+from collections.abc import Collection
 from dataclasses import dataclass
 from enum import StrEnum, auto
+from typing import Final
+
+from typing_extensions import TypedDict
+
+NODE: Final = "node"  # in place of a module
 
 
 class Severity(StrEnum):
@@ -20,10 +26,113 @@ class Severity(StrEnum):
 class ProblemKind(StrEnum):
     """What is wrong. Programs and alert rules rely on these names."""
 
+    # Links and routes
+    LINK_DOWN = auto()
+    ADDRESS_DOWN = auto()
     PARTITIONS_UNREACHED = auto()
+    PARTITIONS_UNSENT = auto()
+    NO_ROUTE = auto()
+    STATE_TRANSFER = auto()
+    FALLBACK_IN_USE = auto()
+    FALLBACK_FAILED = auto()
+    FALLBACK_UNTRIED = auto()
     REGION_UNLISTED = auto()
     ADDRESS_OVERRIDDEN = auto()
-    STATE_TRANSFER = auto()
+    CERTIFICATE_EXPIRED = auto()
+    CERTIFICATE_EXPIRING = auto()
+    CERTIFICATE_UNUSABLE = auto()
+    UNITS_REFUSED = auto()
+    # State
+    STATE_TOO_OLD = auto()
+    PEER_BEHIND = auto()
+    PARTITION_STOPPED = auto()
+    STATE_DIFFERED = auto()
+    OPEN_TRANSACTION = auto()
+    CLOCK_SKEW = auto()
+    MERGE_RULES = auto()
+    MERGED_TOPIC = auto()
+    CLEAR_TEXT = auto()
+    REGISTRY_UNAVAILABLE = auto()
+    # The mirror and service logs
+    TOPIC_NOT_MIRRORED = auto()
+    TOPIC_TOO_OLD = auto()
+    TOPIC_MAY_DIFFER = auto()
+    TOPIC_UNWRITTEN = auto()
+    RETENTION_RISK = auto()
+    SOURCE_UNVERIFIED = auto()
+    GROUPS_NOT_SYNCED = auto()
+    LOG_TROUBLE = auto()
+    LOG_TOO_OLD = auto()
+    # Other modules, and the node
+    GROUP_STOPPED = auto()
+    GROUP_FILLING = auto()
+    PLACEMENT_FAILED = auto()
+    KAFKA_UNREADABLE = auto()
+    SETTINGS_LOST = auto()
+    KEYS_AT_RISK = auto()
+    NAME_SHARED = auto()
+    MEMORY_HIGH = auto()
+    MEMORY_UNKNOWN = auto()
+    TASK_FAILING = auto()
+    NOT_READY = auto()
+    NOT_CHECKED = auto()
+    OTHER = auto()
+
+
+_USUAL_REMEDIES: Final = {
+    ProblemKind.LINK_DOWN: "check that the peer runs, its address in `peers`, and the firewall",
+    ProblemKind.ADDRESS_DOWN: "check the node at that address, or remove it from `peers`",
+    ProblemKind.PARTITIONS_UNSENT: "see docs/state/log-trouble.md",
+    ProblemKind.NO_ROUTE: "see docs/state/log-trouble.md",
+    ProblemKind.STATE_TRANSFER: "wait for it; `dwcp federation list` shows its progress",
+    ProblemKind.FALLBACK_IN_USE: "restore the link: see `dwcp status` in that region",
+    ProblemKind.FALLBACK_FAILED: "restore the link, or correct `fallback.kafka`",
+    ProblemKind.FALLBACK_UNTRIED: (
+        "if that lasts, check `fallback.kafka`, its login and the firewall"
+    ),
+    ProblemKind.CERTIFICATE_UNUSABLE: "correct the files before the node restarts",
+    ProblemKind.UNITS_REFUSED: "look for `link.rewound` in this node's log, and check the network",
+    ProblemKind.PARTITION_STOPPED: "see docs/state/log-trouble.md",
+    ProblemKind.STATE_DIFFERED: (
+        "confirm the repair with `dwcp state verify`, then restart this node"
+    ),
+    ProblemKind.OPEN_TRANSACTION: "see Transactions in docs/state/producing.md",
+    ProblemKind.MERGE_RULES: "see Switching to merge rules 2 in docs/upgrading.md",
+    ProblemKind.MERGED_TOPIC: "check the topic dwcp.merged, and `state.merged_topic` at each node",
+    ProblemKind.CLEAR_TEXT: "give that writer the encryption keys, and write the entities again",
+    ProblemKind.REGISTRY_UNAVAILABLE: "check the Schema Registry, and `state.schema_registry`",
+    ProblemKind.TOPIC_NOT_MIRRORED: "see `dwcp mirror status`",
+    ProblemKind.TOPIC_TOO_OLD: (
+        "if `dwcp mirror status` expects no catch-up, add bandwidth or nodes"
+    ),
+    ProblemKind.TOPIC_MAY_DIFFER: "see Warnings in docs/mirror.md",
+    ProblemKind.TOPIC_UNWRITTEN: "check that topic, and this node's permission to write it",
+    ProblemKind.SOURCE_UNVERIFIED: "check the source's address, login and permissions",
+    ProblemKind.GROUPS_NOT_SYNCED: "see `dwcp mirror groups`",
+    ProblemKind.LOG_TROUBLE: "see docs/state/service-logs.md",
+    ProblemKind.GROUP_STOPPED: "if that lasts, check this region's Kafka and its other nodes",
+    ProblemKind.PLACEMENT_FAILED: "check that task graph, and see this node's log",
+    ProblemKind.KAFKA_UNREADABLE: "check this region's brokers, and this node's login",
+    ProblemKind.KEYS_AT_RISK: "check the topic dwcp.keys, and keep this node running meanwhile",
+    ProblemKind.NAME_SHARED: "restart them with distinct names",
+    ProblemKind.MEMORY_UNKNOWN: "see Memory in docs/reference/limits.md",
+    ProblemKind.TASK_FAILING: "the node tries again by itself; if that lasts, see its log",
+    ProblemKind.NOT_READY: "wait; if that lasts, see this node's log",
+    ProblemKind.NOT_CHECKED: "wait; if that lasts, see `dwcp mirror status`",
+}
+
+
+class ProblemRow(TypedDict):
+    """One thing that is wrong at a node."""
+
+    module: str
+    """A key of `modules`, or `node`"""
+    kind: str
+    """A stable name, such as `link_down`; later releases add more"""
+    severity: str
+    """`warning`, `unknown`, `degraded` or `failed`; a warning leaves the node healthy"""
+    cause: str
+    remedy: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,9 +140,9 @@ class Problem:
     """One thing that is wrong at a node.
 
     Attributes:
-        module: A key of the status' `modules`, such as `links`.
+        module: A key of the status' `modules`, such as `links`; or `NODE`.
         cause: What was observed, as a clause without a full stop.
-        remedy: What to do about it, likewise.
+        remedy: What to do about it, if not the usual thing for its kind.
     """
 
     module: str
@@ -41,3 +150,33 @@ class Problem:
     severity: Severity
     cause: str
     remedy: str = ""
+
+    def __str__(self) -> str:
+        """Return its part of a module's `cause`."""
+        return f"{self.cause}: {self.remedy}" if self.remedy else self.cause
+
+    def to_json(self) -> ProblemRow:
+        """Return its row of the status."""
+        return ProblemRow(
+            module=self.module,
+            kind=self.kind.value,
+            severity=self.severity.value,
+            cause=self.cause,
+            remedy=self.remedy or _USUAL_REMEDIES.get(self.kind, "see this node's log"),
+        )
+
+
+def name_partitions(partitions: Collection[int]) -> str:
+    """Return `partition 3`, or `partitions 0-3,7`."""
+    return f"{'partition' if len(partitions) == 1 else 'partitions'} {number_ranges(partitions)}"
+
+
+def number_ranges(numbers: Collection[int]) -> str:
+    """Return numbers in few letters: 0-3,7."""
+    runs: list[list[int]] = []
+    for number in sorted(numbers):
+        if runs and runs[-1][-1] == number - 1:
+            runs[-1][1:] = [number]
+        else:
+            runs.append([number])
+    return ",".join("-".join(map(str, run)) for run in runs) or "none"

@@ -7,7 +7,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from prometheus_client.registry import Collector
 
 from schemas.errors import DwcpError, EventError, ProtocolError
-from streams.monitoring.health import STATES
+from streams.monitoring.health import OK, STATES
+from streams.monitoring.problems import ProblemRow
 from streams.web.consensus_metrics import consensus_metrics
 from streams.web.deprecated import deprecated_metrics
 from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metrics
@@ -127,6 +128,7 @@ class StatusCollector(Collector):
         if "memory" in status:
             yield from _memory(status["memory"])
         yield from _visible(status["visible_ms"])
+        yield from _verdict(status["health"], status["problems"])
         yield from _modules(status["modules"])
         yield from _links(status["links_out"])
         yield from _received(status["links_in"])
@@ -202,6 +204,15 @@ def _visible(visible: dict[str, Any]) -> Iterator[Metric]:
     yield gauge
 
 
+def _verdict(health: str, problems: Iterable[ProblemRow]) -> Iterator[Metric]:
+    yield GaugeMetricFamily("dwcp_healthy", "1 if `dwcp status --check` passes", health == OK)
+    text = "1 for each kind of problem that `dwcp status` shows"
+    gauge = GaugeMetricFamily("dwcp_problem", text, labels=["module", "kind", "severity"])
+    for values in sorted({(row["module"], row["kind"], row["severity"]) for row in problems}):
+        gauge.add_metric(values, 1)
+    yield gauge
+
+
 def _modules(modules: dict[str, dict[str, str]]) -> Iterator[Metric]:
     text = "0 ok, 1 degraded, 2 failed; none: off"
     gauge = GaugeMetricFamily("dwcp_module_health", text, labels=["module"])
@@ -221,6 +232,10 @@ def _received(links: list[dict[str, Any]]) -> Iterator[Metric]:
 
 def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
     labels = ["peer", "address"]
+    links = [  # learned nodes may share a balancer's address
+        link | {"address": f"{link['node']}/{link['node_id']}"} if link.get("is_learned") else link
+        for link in links
+    ]
     up = GaugeMetricFamily("dwcp_link_up", "1 while the link is up", labels=labels)
     rtt = GaugeMetricFamily("dwcp_link_rtt_milliseconds", "Round trip", labels=labels)
     rate = GaugeMetricFamily(

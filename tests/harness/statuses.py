@@ -1,23 +1,9 @@
 """What a node that is well reports, for tests that change one part of it."""
 
-from typing import Any
 
 from streams.links.status import SenderStatus
 from streams.monitoring.health import module_health
 
-Json = dict[str, Any]
-
-LINK: Json = {"peer": "us", "state": "up", "error": "", "rewinds": 0, "units": 500}
-WELL: Json = {
-    "is_ready": True,
-    "links_out": [LINK],
-    "fallbacks": {"us": {"state": "ready", "error": ""}},
-    "ownership": {"holds": [0], "troubles": {}},
-    "contradictions": {},
-    "copies": [{"from": "us", "topic": "orders", "state": "up", "reason": ""}],
-    "groups": [{"group": "regional-0", "leader": "eu-1", "trouble": ""}],
-    "placement_troubles": {},
-}
 STATUS = {
     "region": "eu-west",
     "node": "eu-west-1",
@@ -38,11 +24,10 @@ STATUS = {
 }
 
 
-def health(enabled: dict[str, bool] | None = None, **changed: Any) -> dict[str, tuple[str, str]]:
+def health(problems):
     """Return the modules that are not well."""
-    found = module_health(WELL | changed, enabled or {})
     return {
-        module: (one["health"], one["cause"])
-        for module, one in found.items()
-        if one["cause"] or one["health"] != "ok"
+        name: (module["health"], module["cause"])
+        for name, module in module_health([*problems], {}).items()
+        if module["health"] != "ok"
     }

@@ -16,7 +16,6 @@ from schemas.ids import check_region
 from schemas.partitioning import partition_of
 from schemas.registry import decode_event
 from streams import topics
-from streams.monitoring.health import _state
 from streams.ownership.assignment import (
     CAPABILITIES,
     MERGED_TOPIC,
@@ -27,6 +26,7 @@ from streams.ownership.assignment import (
 from streams.security.kafka_access import node_access
 from streams.state.admin.offset_reset import accept
 from streams.state.crdt.entity_records import entity_record, load_entity
+from streams.state.crdt.merging import Buckets
 from streams.state.crdt.partition import PartitionState
 from streams.state.merged import publisher as merged_publisher
 from streams.state.partitions.maintenance import Maintenance
@@ -48,9 +48,7 @@ async def region():
 
 
 def health(node):
-    ownership = {"holds": node.manager.announced, "troubles": {}}
-    status = {"ownership": ownership, "contradictions": {}, "is_ready": True}
-    return "; ".join(_state(status | {"merged_topic": node.publishing})[1])
+    return "; ".join(problem.cause for problem in node.merged.problems())
 
 
 def metric(node, name):
@@ -427,7 +425,9 @@ async def test_state_from_a_peer_is_published_once_a_kill_cannot_undo_it(region,
         copy.entities["a"].reconcile(state.entities["a"])
         state.replace(copy.entities["a"])
     else:
-        await region.node.manager.get(PARTITION).merge_bucket(entity.bucket, [record], {"fra": 1})
+        await region.node.manager.get(PARTITION).merge_buckets(
+            Buckets({entity.bucket: [record]}, {"fra": 1}), (), time.monotonic()
+        )
     await pause_s(1)
     assert region.counts("a") == [1, 6]
 
@@ -444,7 +444,9 @@ async def test_a_transfer_that_brings_nothing_new_writes_nothing(region):
     bucket = state.entities["a"].bucket
     _, chunk = decode_event(*encode_bucket(state, bucket))
 
-    await region.node.manager.get(PARTITION).merge_bucket(bucket, chunk["entities"], state.vector)
+    await region.node.manager.get(PARTITION).merge_buckets(
+        Buckets({bucket: chunk["entities"]}, state.vector), (), time.monotonic()
+    )
     await pause_s(1)
 
     assert region.counts("a") == [1]

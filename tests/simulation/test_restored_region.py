@@ -15,7 +15,6 @@ from streams.state.admin.offset_reset import accept
 from streams.state.admin.salvage import salvage
 from tests.harness.partitions import DrivenManager
 from tests.harness.simulated.topology import federate, simulated
-from tests.harness.statuses import health
 
 REMEDY = "dwcp topics salvage"
 
@@ -87,8 +86,8 @@ def logs(federation, *names):
 
 
 def assert_alarm(region):
-    row = region.origin("a")
-    assert REMEDY in health(origins=[row])["links"][1]
+    assert REMEDY in region.origin("a")["reason"]
+    assert REMEDY in region.node.product.status()["modules"]["links"]["cause"]
 
 
 @pytest.mark.parametrize("new_count", [0, 7, "equal", 100])

@@ -26,7 +26,7 @@ def end_of(cluster):
 
 
 def state_health(monitor):
-    return health(open_transactions=monitor.to_json()).get("state")
+    return health(monitor.problems()).get("state")
 
 
 def gauge(monitor):
@@ -112,7 +112,8 @@ async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
     for name in "bc":
         row = line[name].origin("a")
         assert (row["state"], row["path"][0]) == ("down", "a")
-        assert "an open transaction may hold back" in health(origins=[row])["links"][1]
+        problems = line[name].node.module("links").problems()
+        assert "an open transaction may hold back" in health(problems)["links"][1]
         assert "see `dwcp status` in a" in obstacle(line[name].node.exchange, None, "a", 0)
 
     line["a"].node.manager.is_leaving = False

@@ -30,4 +30,4 @@ async def test_older_peers_restore_the_entities_and_health_says_so(origin, is_bu
             break
     for region in regions:
         assert written <= region.entities()
-        assert "repaired: 6" in health(repaired=region.node.status()["repaired"])["state"][1]
+        assert "repaired: 6" in health(region.node.module("links").problems())["state"][1]

@@ -1,74 +1,160 @@
-"""A module that is not well says why."""
+"""Problems, the ages behind them, and the verdict that follows from them."""
 
-from tests.harness.statuses import LINK, health
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from unittest.mock import Mock
 
+import pytest
 
-def test_all_is_well() -> None:
-    assert health() == {}
+from dwcp.config.region import parse_config
+from dwcp.node.health import certificates
+from dwcp.node.health.links import link_problems
+from dwcp.node.health.reach import ReachHealth
+from dwcp.node.health.readiness import not_ready
+from dwcp.node.region_node import RegionNode
+from streams.links.reach import Direction, Gap, Unreached
+from streams.links.status import ReceiverStatus, SenderStatus
+from streams.monitoring.ages import AgeLimit, Backlogs, Positions
+from streams.monitoring.health import ALIKE_SHOWN, verdict_of
+from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
+from streams.web.console.problems import joint_verdict
+from tests.harness.certs import Certificates
+from tests.harness.statuses import health
 
-
-def test_a_refused_checkpoint_topic_degrades_the_mirror():
-    assert health(unwritten_topics={"A.checkpoints.internal": "denied"}) == {
-        "mirror": ("degraded", "A.checkpoints.internal is not written: denied")
-    }
-
-
-def test_a_module_that_is_off_has_no_trouble() -> None:
-    assert health({"links": False}, links_out=[LINK | {"state": "down"}]) == {"links": ("off", "")}
-
-
-def test_a_peer_is_reached_if_one_of_its_nodes_is() -> None:
-    down = {"state": "refused", "error": "PeerRefused: partition_count"}
-    ap = LINK | down | {"peer": "ap"}
-
-    assert health(links_out=[LINK, LINK | down]) == {}
-    assert health(links_out=[LINK, ap]) == {
-        "links": ("degraded", "ap: PeerRefused: partition_count")
-    }
-    assert health(links_out=[ap]) == {"links": ("failed", "ap: PeerRefused: partition_count")}
+UP = SenderStatus("us", "us:1", state="up", units=500)
 
 
-def test_each_module_names_its_cause() -> None:
-    stopped = {"1": {"reason": "LogTruncated", "message": "it ends at 5"}}
-    found = health(
-        links_out=[LINK | {"rewinds": 50}],
-        ownership={"holds": [0], "troubles": stopped},
-        contradictions={"us": 1},
-        copies=[
-            {"from": "us", "topic": "orders", "state": "stopped", "reason": "records are gone"}
-        ],
-        groups=[{"group": "regional-0", "leader": "", "trouble": ""}],
-        placement_troubles={"jobs": "no answer within 300 s"},
-    )
+def links(*outgoing, incoming=()):
+    return health(link_problems(outgoing, incoming, []))
 
-    assert found == {
-        "encoding": ("degraded", "us could not decode 50 of 500 units"),
-        "state": ("degraded", "partition 1: it ends at 5; state differs from that of us"),
-        "mirror": ("degraded", "us orders: records are gone"),
-        "consensus": ("failed", "regional-0: no leader"),
-        "placement": ("degraded", "jobs: no answer within 300 s"),
-    }
+
+def refused(peer):
+    return SenderStatus(peer, f"{peer}:2", state="refused", error="partition_count")
+
+
+def test_links_have_failed_once_no_peer_is_reached():
+    assert links(UP, refused("us")) == {}
+    assert links(UP, refused("ap")) == {"links": ("degraded", "ap: partition_count")}
+    assert links(refused("ap")) == {"links": ("failed", "ap: partition_count")}
 
 
 def test_a_peer_that_is_too_old_is_named_until_it_links():
-    closed = LINK | {"state": "down", "error": "LinkClosed"}
-    refused = {"peer": "us", "state": "refused", "error": "node us-1 of us is too old"}
+    caller = ReceiverStatus("us", state="refused", error="node us-1 of us is too old")
 
-    assert "us-1 of us is too old" in health(links_out=[closed], links_in=[refused])["links"][1]
-    assert health(links_in=[refused]) == {}
+    assert "us-1 of us is too old" in links(refused("us"), incoming=[caller])["links"][1]
+    assert links(UP, incoming=[caller]) == {}
 
 
-def test_a_filling_group_is_degraded_until_it_has_no_leader():
-    usage = {"group": "local", "used_chars": 90, "limit_chars": 100, "largest_key_space": "jobs"}
-    leaderless = [{"group": "local", "leader": "", "trouble": ""}]
+def test_refused_units_degrade_the_encoding():
+    link = SenderStatus("us", "us:1", state="up", units=500, rewinds=50)
+    assert links(link) == {"encoding": ("degraded", "us could not decode 50 of 500 units")}
 
-    assert health(consensus_usage=[usage | {"largest_key_space": None}]) == {}
-    assert health(consensus_usage=[usage])["consensus"][0] == "degraded"
-    assert health(consensus_usage=[usage], groups=leaderless)["consensus"][0] == "failed"
+
+def test_a_gap_counts_once_it_lasts_and_only_warns_without_state():
+    reach = ReachHealth("eu")
+    gap = Unreached("us", Direction.OUT, (0, 1, 2, 5), Gap.NODE_UNREACHED, "us-2", "refused")
+
+    assert not [*reach.gap_problems([gap], {"eu"}, 0)]
+    (problem,) = reach.gap_problems([gap], {"eu"}, 10)
+    assert problem.severity == "degraded"
+    assert "partitions 0-2,5: its node us-2" in problem.cause
+    assert [problem.severity for problem in reach.gap_problems([gap], {"us"}, 11)] == ["warning"]
+
+
+async def test_modules_name_their_causes_unless_they_are_off():
+    node = RegionNode(parse_config({"region": "eu", "link": {"enabled": False}}))
+    modules = {module.health_name: module for module in node._modules}
+    modules["links"]._outgoing = lambda: [refused("us")]
+    modules["links"]._gossip.contradictions["us"] = 1
+    modules["mirror"].mirror.unwritten_topics = lambda: {"heartbeats": "denied"}
+    modules["placement"]._placements = Mock(troubles={"jobs": "no answer"})
+
+    assert {(row["module"], row["cause"]) for row in node.status()["problems"]} == {
+        ("state", "state differs from that of us"),
+        ("state", "partitions are being loaded"),
+        ("mirror", "heartbeats is not written: denied"),
+        ("placement", "jobs: no answer"),
+    }
 
 
 def test_a_node_that_loads_its_first_partitions_has_not_failed():
-    loading = {"is_ready": False, "ownership": {"holds": [], "troubles": {}}}
+    no_kafka = Problem("kafka", ProblemKind.KAFKA_UNREADABLE, Severity.DEGRADED, "no answer")
 
-    assert health(**loading) == {"state": ("degraded", "partitions are being loaded")}
-    assert health(**loading, kafka_trouble="no broker answers")["state"][0] == "failed"
+    assert not_ready([], has_state=True, holds_partitions=False).severity == "degraded"
+    assert not_ready([no_kafka], has_state=True, holds_partitions=False).severity == "failed"
+    assert not_ready([], has_state=False, holds_partitions=False).severity == "unknown"
+
+
+@pytest.mark.parametrize(
+    ("severity", "verdict", "modules"),
+    [("warning", "ok", []), ("unknown", "unknown", []), ("degraded", "degraded", ["kafka"])],
+)
+def test_the_verdict_is_the_worst_severity(severity, verdict, modules):
+    problems = [Problem(NODE, ProblemKind.OTHER, Severity(severity), "cause")]
+    assert (verdict_of(problems)["health"], [*health(problems)]) == (verdict, modules)
+
+
+def test_many_problems_of_one_kind_hide_no_other():
+    risk = Problem("links", ProblemKind.ADDRESS_DOWN, Severity.WARNING, "risk")
+    topic = Problem("mirror", ProblemKind.TOPIC_TOO_OLD, Severity.DEGRADED, "late")
+    rows = verdict_of([risk, *[topic] * (ALIKE_SHOWN + 7)])["problems"]
+
+    assert [row["cause"] for row in rows[ALIKE_SHOWN:]] == [
+        "other problems of this kind: 7",
+        "risk",
+    ]
+
+
+def test_the_console_does_not_take_an_older_node_for_healthy():
+    views = [{"problems": []}, {"region": "us", "node": "us-1"}]
+    assert [joint_verdict(views[:count])["health"] for count in (1, 2)] == ["ok", "unknown"]
+
+
+def test_the_manual_lists_every_kind():
+    manual = (Path(__file__).parents[2] / "docs/reference/status.md").read_text()
+    assert {kind for kind in ProblemKind if f"`{kind}`" not in manual} == {ProblemKind.OTHER}
+
+
+@pytest.mark.parametrize("delay_s", [0, 5, 48, 1_000])
+def test_a_backlog_is_as_old_as_its_oldest_record_at_most(delay_s):
+    backlogs = Backlogs()
+    for now_s in range(3_000):
+        age_s = backlogs.ages_s({"log": Positions(now_s, now_s - delay_s)}, now_s)["log"]
+        assert min(delay_s - 1, now_s, 100) <= age_s <= delay_s
+    assert backlogs.ages_s({"log": Positions(7, 7)}, 4_000) == {"log": 0}  # cut, and idle
+
+
+def test_an_age_around_the_limit_does_not_flap():
+    limit = AgeLimit()
+    ages_s = {0: 29, 1: 31, 2: 29, 3: 14, 4: 29, 5: 31, 60: 20, 70: 20}
+    counted = [now_s for now_s, age_s in ages_s.items() if limit.too_old({"log": age_s}, now_s)]
+    assert counted == [1, 2, 5, 60]
+
+
+@pytest.mark.parametrize(
+    ("days", "expected"),
+    [
+        (0, []),
+        (80, ["warning"]),
+        (91, ["degraded"]),
+        (-2, ["degraded"] * 2),
+        (9_999, ["degraded"] * 2),
+    ],
+)
+def test_certificates_and_their_authority_are_judged_by_date(tmp_path, monkeypatch, days, expected):
+    issuer = Certificates(tmp_path)
+    tls, path = issuer.tls("eu"), issuer.files("eu").cert
+    then = datetime.now(UTC) + timedelta(days=days)
+    monkeypatch.setattr(certificates, "datetime", Mock(now=lambda _: then))
+
+    assert [p.severity for p in certificates.link_certificate_problems(tls)] == expected
+    assert [p.severity for p in certificates.web_certificate_problems(path)] == expected[:1]
+
+
+def test_a_renewal_that_cannot_be_used_is_a_warning(tmp_path):
+    issuer = Certificates(tmp_path)
+    tls = issuer.tls("eu")
+    issuer.files("eu").key.write_text("half")
+
+    (problem,) = certificates.link_certificate_problems(tls)
+    assert (problem.kind, problem.severity) == ("certificate_unusable", "warning")

@@ -10,8 +10,8 @@ from connectors.retries import STEADY_S, Retries
 from connectors.supervisor import Failure, Supervisor
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, LogUnavailableError, WriterFencedError
-from streams.monitoring.health import module_health
-from tests.harness.statuses import WELL
+from streams.monitoring.health import module_health, task_problems
+from streams.monitoring.problems import Severity
 from tests.harness.waiting import pause_s
 
 AWAY = LogUnavailableError("away")
@@ -81,5 +81,5 @@ async def test_one_item_neither_holds_up_nor_hides_behind_the_others():
 
 def test_failures_of_a_module_that_is_off_still_show_and_are_bounded():
     failures = [Failure("links", cause) for cause in "abcde"]
-    health = module_health(WELL, {"links": False}, failures)
+    health = module_health([*task_problems(failures, Severity.DEGRADED, {"links": False})], {})
     assert health["kafka"] == {"health": "degraded", "cause": "a; b; c; other failing tasks: 2"}

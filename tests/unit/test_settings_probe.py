@@ -18,13 +18,13 @@ async def test_damaged_settings_degrade_health_until_they_are_readable_again():
     probe = SettingsProbe(log)
     probing = asyncio.create_task(probe.run())
     await pause_s(20)
-    assert health(kafka_trouble=probe.trouble) == {}
+    assert health(probe.problems()) == {}
     cluster.corrupt(topics.SETTINGS, 0, 0)
     await pause_s(20)
-    state, cause = health(kafka_trouble=probe.trouble)["kafka"]
+    state, cause = health(probe.problems())["kafka"]
     assert state == "degraded"
     assert cause.startswith("CorruptBatch: dwcp.settings")
     cluster.recreate(topics.SETTINGS)
     await pause_s(20)
-    assert health(kafka_trouble=probe.trouble) == {}
+    assert health(probe.problems()) == {}
     probing.cancel()

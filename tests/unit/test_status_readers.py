@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from dwcp.cli import main
 from dwcp.cli.mirror.status import show_rows
 from dwcp.cli.output import console
+from dwcp.node.health.mirror import TopicHealth
 from streams.mirror.model.older_rows import read_topics
 from streams.mirror.offset_sync.reports import move_report
 from streams.web.console.merging import join_nodes, join_regions
@@ -57,7 +58,8 @@ def test_both_ends_export_state_and_known_lag_only(region, prefix, other):
 
 
 def test_a_waiting_topic_degrades_health():
-    assert health(copies=[UNKNOWN]) == {"mirror": ("degraded", "west orders: NoLeader: wait")}
+    problems = TopicHealth().problems([UNKNOWN | {"warnings": [], "retention_loss_s": None}], 0)
+    assert health(problems) == {"mirror": ("degraded", "west orders: NoLeader: wait")}
 
 
 def test_the_overview_shows_the_worst_node_and_no_partial_lag():
@@ -200,6 +202,8 @@ def test_both_status_commands_name_the_batch_kernel(monkeypatch):
         ({}, 0),
         ({"modules": {"links": {"health": "degraded", "cause": "west: down"}}}, 1),
         ({"is_ready": False}, 1),
+        ({"health": "unknown", "problems": []}, 1),
+        ({"health": "ok", "problems": [], "copies": [UP | {"state": "starting"}]}, 0),
         ({"copies": [UP | {"state": "starting"}]}, 1),
         ({"group_sync": [{"home": "west", "state": "unknown", "groups": 2}]}, 1),
         ({"group_sync": [{"home": "west", "state": "left out", "groups": 2}]}, 0),

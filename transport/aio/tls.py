@@ -17,6 +17,7 @@ from typing import Any, Final
 from urllib.parse import quote, unquote
 
 from cryptography import x509
+from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 
 from schemas.access_errors import (
     CertificateExpiredError,
@@ -155,6 +156,15 @@ class LinkTls:
             )
         return peer
 
+    def chain(self) -> list[x509.Certificate]:
+        """Return the certificate in use, and then its authorities as far as our files have them."""
+        return self._loaded.get().chain
+
+    @property
+    def reload_error(self) -> str:
+        """Why the newest files were not taken at the last look; empty if they were."""
+        return self._loaded.error
+
     def to_json(self) -> dict[str, Any]:
         """Return what an operator wants to know of our certificate."""
         loaded = self._loaded.get()
@@ -179,9 +189,11 @@ class LinkTls:
                 f"{identity_uri(self._cluster, self._region)}: issue one with `dwcp certs issue`",
             )
         _read("link.tls.key", files.key, bytes)
-        _read("link.tls.ca", files.ca, x509.load_pem_x509_certificates)
+        authorities = _read("link.tls.ca", files.ca, x509.load_pem_x509_certificates)
+        authorities += _read("link.tls.cert", files.cert, x509.load_pem_x509_certificates)[1:]
+        chain = _chain(own, authorities)
         client, server = _context(files, _CLIENT), _context(files, _SERVER)
-        return _Loaded(client, server, own.not_valid_after_utc, own.serial_number)
+        return _Loaded(client, server, own.not_valid_after_utc, own.serial_number, chain)
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +202,7 @@ class _Loaded:
     server: ssl.SSLContext
     expires: datetime
     serial: int
+    chain: list[x509.Certificate]
 
 
 _CLIENT: Final = ssl.PROTOCOL_TLS_CLIENT
@@ -201,6 +214,25 @@ def _read(field: str, path: Path, parse: Callable[[bytes], Any]) -> Any:
         return parse(path.read_bytes())
     except (OSError, ValueError) as error:
         raise ConfigError(field, str(path), f"give a readable PEM file ({error})") from error
+
+
+def _chain(own: x509.Certificate, authorities: list[x509.Certificate]) -> list[x509.Certificate]:
+    """Follow the issuers up to a root. Of a renewed authority, the later certificate counts."""
+    chain = [own]
+    while not _has_issued(chain[-1], chain[-1]):
+        issuers = [ca for ca in authorities if ca not in chain and _has_issued(ca, chain[-1])]
+        if not issuers:
+            break
+        chain.append(max(issuers, key=lambda issuer: issuer.not_valid_after_utc))
+    return chain
+
+
+def _has_issued(authority: x509.Certificate, certificate: x509.Certificate) -> bool:
+    try:
+        certificate.verify_directly_issued_by(authority)
+    except (InvalidSignature, UnsupportedAlgorithm, TypeError, ValueError):
+        return False
+    return True
 
 
 def _identity_of(certificate: x509.Certificate, path: Path) -> CertifiedPeer:

@@ -1,5 +1,6 @@
 """The module of linearizable keys: a node's part in the consensus groups of its region."""
 
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from typing import Final
 
@@ -11,6 +12,7 @@ from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog, prepare_topics
 from streams.consensus.scopes import KeySpaces, Scope
+from streams.monitoring.problems import Problem
 from streams.web.consensus import KeyRoutes
 
 APPEND_TIMEOUT_S: Final = 5.0
@@ -71,6 +73,8 @@ class ConsensusModule(Module):
         usage = [agent.usage() for agents in self._groups.values() for agent in agents]
         return {"consensus_usage": usage}
 
-    def troubles(self) -> Json:
+    def problems(self) -> Iterator[Problem]:
         """See `Module`."""
-        return {"groups": self.keys.to_json()}
+        for agents in self._groups.values():
+            for agent in agents:
+                yield from agent.problems()

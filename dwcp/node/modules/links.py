@@ -1,6 +1,7 @@
 """The module that links a node with other regions, and exchanges state with them."""
 
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
 from dataclasses import replace
 from functools import partial
@@ -8,9 +9,14 @@ from functools import partial
 import structlog
 from aiohttp import web
 
+from connectors.retries import Retries
 from connectors.supervisor import in_module, supervised
 from dwcp.node.baselines import add_baselines, make_baselines
 from dwcp.node.fallbacks import Fallbacks
+from dwcp.node.health.arrival import StateArrival
+from dwcp.node.health.certificates import link_certificate_problems
+from dwcp.node.health.links import link_problems, link_severity
+from dwcp.node.health.reach import ReachHealth
 from dwcp.node.link_settings import (
     link_shape,
     link_tls,
@@ -25,28 +31,39 @@ from schemas.errors import ConfigError
 from schemas.registry import Record
 from streams import topics
 from streams.federation.io.senders import PeerSenders
+from streams.federation.problems import member_problems
+from streams.links.addresses import announced_address, named_node
 from streams.links.io.capacities import LinkCapacities, ProbeLimits
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.io.stream_count import LinkSteering, Steered
+from streams.links.reach import Unreached
 from streams.links.status import SenderStatus
 from streams.mirror.mirror import Mirror
+from streams.monitoring.ages import MEASURE_S
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.move.mover import Mover
-from streams.ownership.assignment import LOG_FAILOVER, Assignment
+from streams.ownership.assignment import LINK, LOG_FAILOVER, Assignment, Member
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.remote import RemoteState
 from streams.state.gossip.rules_switch import RulesSwitch
-from streams.state.gossip.status import directory_json, origins_json
+from streams.state.gossip.status import (
+    directory_json,
+    origin_routes,
+    origins_json,
+    transfer_warnings,
+)
 from streams.state.repair.digests import Gossip
 from streams.state.repair.verifier import Verifier
 from streams.web import federation, shaping
 from streams.web.server.access import Handler
 from streams.web.state import verify
 from streams.web.state.synchronising import SyncRoutes
-from streams.worker.app import follow_assignment
+from streams.worker.app import follow_assignment, members
 from transport.amst.capacity import Capacity
 from transport.session.events import Identity
+from transport.session.nodes import NamedNode
 
 log = structlog.get_logger(__name__)
 
@@ -74,6 +91,9 @@ class LinksModule(Module):
         self._state = state
         self._peer_states: set[tuple[str, str]] = set()
         self._steerings: list[LinkSteering] = []
+        self._members: Callable[[], tuple[Member, ...]] = tuple
+        member = self.announce(Member(config.node_name, config.web_url, frozenset()))
+        self._node_id = named_node(config.region, member).node_id
         self._gossip = Gossip(view.store)
         self._limits = session_settings(config.link, config.hde)
         self._verifier = Verifier(
@@ -83,6 +103,7 @@ class LinksModule(Module):
         self.senders = PeerSenders(
             node.peers, node.log, link_shape(config.link), self._make_sender, self._on_peers
         )
+        self.senders.on_gone = self._forget_steering
         probes = ProbeLimits(config.link.probe_mib_per_day << 20, stream_limits(config.link).most)
         self.capacities = LinkCapacities(self.senders.links, node.log, lambda: self._name, probes)
         mover.ask_capacity = self.capacities.ask
@@ -113,10 +134,13 @@ class LinksModule(Module):
                 self._tls,
                 self._baselines.on_baseline,
                 find=self._baselines.directory.find,
+                nodes=self._nodes,
             )
         )
         exchange.reconnect = self._listener.end_all
         self._fallbacks = Fallbacks(config, exchange, mirror)
+        self._arrival = StateArrival(exchange, self._gossip.peers, self._outgoing)
+        self._reach = ReachHealth(config.region)
 
     async def load(self) -> None:
         """Learn who the peers are, the directory of regions, and whether our log is new."""
@@ -134,7 +158,9 @@ class LinksModule(Module):
     def routes(self, server: Server) -> None:
         """See `Module`."""
         node, view, forwarder = self._node, self._state.view, server.forwarder
+        self._members = partial(members, server.app)
         server.app.task(supervised(self.senders.run))
+        server.app.task(supervised(self._keep_measuring))
         follow_assignment(server.app, self._switch.assign)
         follow_assignment(server.app, self._note_siblings)
         with in_module("state"):
@@ -163,6 +189,14 @@ class LinksModule(Module):
         """See `Module`."""
         return not self._switch.is_beginning
 
+    def announce(self, member: Member) -> Member:
+        """See `Module`."""
+        config = self._node.config
+        if not config.is_linked:
+            return member
+        address = announced_address(config.link.listen, config.web_url)
+        return member._replace(roles=member.roles | {LINK + address})
+
     def rename(self, name: str) -> None:
         """See `Module`. All sessions begin anew under that name."""
         self._name = name
@@ -184,13 +218,42 @@ class LinksModule(Module):
             "refused_connections": dict(self._listener.refused),
             "baselines": self._baselines.to_json(),
             "taking_state": self.exchange.transfers.to_json(),
+            "giving_state": [progress.to_json() for progress in self.exchange.transfers.giving()],
             "links_out": [sender.status.to_json() for sender in self.senders.senders],
+            "unreached": [unreached.to_json() for unreached in self.unreached()],
             "former_links": self.senders.former.to_json(),
             "origins": origins_json(self.exchange),
             "merge_rules": self._switch.to_json(),
             "fallbacks": self._fallbacks.to_json(),
             "links_in": [link.to_json() for _, link in sorted(self._listener.status.items())],
         }
+
+    def unreached(self) -> list[Unreached]:
+        """Return the partitions and nodes that have no session now, in both directions."""
+        rows = list(self.senders.unreached(self._identity().held))
+        for peer in sorted(self.senders.links):
+            rows += self._listener.unreached(peer)
+        return rows
+
+    def problems(self) -> Iterator[Problem]:
+        """See `Module`."""
+        exchange, outgoing = self.exchange, self._outgoing()
+        routes = origin_routes(exchange)
+        yield from link_problems(outgoing, self._listener.status.values(), routes)
+        yield from self._fallbacks.problems(link_severity(outgoing))
+        neighbours = {name: entry.neighbours for name, entry in exchange.directory.entries.items()}
+        yield from member_problems(exchange.peers, exchange.linked, exchange.relays(), neighbours)
+        if self._tls is not None:
+            yield from link_certificate_problems(self._tls)
+        for peer in self._gossip.contradictions:
+            cause = f"state differs from that of {peer}"
+            yield Problem("state", ProblemKind.STATE_DIFFERED, Severity.DEGRADED, cause)
+        if repaired := self._verifier.repaired:  # digests of busy partitions are never comparable
+            cause = f"entities differed from a peer's (repaired: {repaired:,}): see the log"
+            yield Problem("state", ProblemKind.STATE_DIFFERED, Severity.DEGRADED, cause)
+        yield from self._switch.problems()
+        yield from transfer_warnings(exchange, routes)
+        yield from self._lasting_problems()
 
     def unreachable(self) -> set[str]:
         """Return the peers with no link in either direction, and no route through others."""
@@ -222,6 +285,28 @@ class LinksModule(Module):
             remedy = f"choose a free port ({error})"
             raise ConfigError("link.listen", config.link.listen, remedy) from error
 
+    async def _keep_measuring(self) -> None:
+        """Keep ages and durations current, also while nobody asks for the status."""
+
+        async def measure() -> None:
+            self._lasting_problems()
+
+        await Retries("links.not_measured", on=Exception).repeat(measure, MEASURE_S)
+
+    def _lasting_problems(self) -> list[Problem]:
+        now_s, exchange = time.monotonic(), self.exchange
+        replicating = exchange.view.regions
+        if not exchange.settings.is_replicated:
+            replicating -= {exchange.region}
+        return [
+            *self._reach.gap_problems(self.unreached(), replicating, now_s),
+            *self._reach.address_problems(self._outgoing(), now_s),
+            *self._arrival.problems(),
+        ]
+
+    def _outgoing(self) -> list[SenderStatus]:
+        return [sender.status for sender in self.senders.senders]
+
     def _make_sender(self, peer: str, address: str, links: PeerLinks) -> OutboundSettings:
         node, config = self._node, self._node.config
         limits = stream_limits(config.link)
@@ -243,6 +328,13 @@ class LinksModule(Module):
             residency=self.exchange.settings.residency,
         )
 
+    def _forget_steering(self, sender: OutboundSettings) -> None:
+        if sender.status.is_learned:
+            self._steerings[:] = [kept for kept in self._steerings if kept.run != sender.steer]
+
+    def _nodes(self) -> tuple[NamedNode, ...]:
+        return tuple(named_node(self._node.config.region, member) for member in self._members())
+
     def _identity_towards(self, link: SenderStatus) -> Identity:
         """A peer up to 0.4.0 refuses a name's suffix if our certificate names the node."""
         name = self._node.config.node_name if link.state == "refused" else self._name
@@ -260,6 +352,7 @@ class LinksModule(Module):
             left=self._node.peers.left,
             listed=self._node.peers.listed,
             log_id=self._state.partitions.log_id,
+            node_id=self._node_id,
         )
 
     def _on_peers(self) -> None:

@@ -1,6 +1,7 @@
 """The module that mirrors topics and consumer group offsets."""
 
 import asyncio
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final
@@ -8,13 +9,17 @@ from typing import Final
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import running, supervised
 from dwcp.config.region import KafkaConfig
+from dwcp.node.health.mirror import TopicHealth, unsynced_groups
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.source_check import RETRY_S, SourceCheck
+from streams.mirror.model.timing import now_s
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.sharing.selection import Selection
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import MIRROR, UNVERIFIED, VERIFIED, Member
 from streams.ownership.io.rejoin import request_rejoin
 from streams.security.audit import avoid_transactions
@@ -39,6 +44,7 @@ class MirrorModule(Module):
         ):
             avoid_transactions(node.log)
         self._node = node
+        self._health = TopicHealth()
         self._roles = {MIRROR, str(self.mirror.label)}  # the label says what our file selects
         self._source_logs: dict[str, KafkaLog] = {}
         self._sources: list[DirectSource] = []
@@ -102,23 +108,37 @@ class MirrorModule(Module):
 
     def status(self) -> Json:
         """See `Module`."""
-        mirror = self.mirror
-        return {
-            "group_sync": mirror.group_sync.state_counts(),
-            "copies": mirror.to_json(),
-            "drills": mirror.journal.drills(),
-        }
+        return self._status(self.mirror.to_json())
 
-    def troubles(self) -> Json:
+    def problems(self) -> Iterator[Problem]:
         """See `Module`."""
-        return {
-            "unwritten_topics": self.mirror.unwritten_topics(),
-            "unverified_sources": {n: self._checks[n].trouble for n in self.unverified_sources()},
-        }
+        return self._problems(self.mirror.to_json())
+
+    def report(self) -> tuple[Json, Iterator[Problem]]:
+        """See `Module`."""
+        rows = self.mirror.to_json()
+        return self._status(rows), self._problems(rows)
 
     async def hand_over(self) -> None:
         """Save the offset maps before a successor fences our writers."""
         self.mirror.hold(frozenset())
+
+    def _status(self, rows: list[TopicRow]) -> Json:
+        return {
+            "group_sync": self.mirror.group_sync.state_counts(),
+            "copies": rows,
+            "drills": self.mirror.journal.drills(),
+        }
+
+    def _problems(self, rows: list[TopicRow]) -> Iterator[Problem]:
+        for topic, error in self.mirror.unwritten_topics().items():
+            cause = f"{topic} is not written: {error}"
+            yield Problem("mirror", ProblemKind.TOPIC_UNWRITTEN, Severity.DEGRADED, cause)
+        yield from self._health.problems(rows, now_s())
+        for name in self.unverified_sources():
+            cause = f"the settings for {name} have not worked yet: {self._checks[name].trouble}"
+            yield Problem("mirror", ProblemKind.SOURCE_UNVERIFIED, Severity.DEGRADED, cause)
+        yield from unsynced_groups(self.mirror.group_sync.state_counts())
 
     def _selected(self, source: str, topics: list[str]) -> list[str]:
         return [t for t in match_rules(self.mirror.rules.of(source), topics) if not is_internal(t)]

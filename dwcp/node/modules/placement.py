@@ -1,9 +1,12 @@
 """The module that places the tasks of graphs in regions."""
 
-from dwcp.node.module import Json, Module, Node, Server
+from collections.abc import Iterator
+
+from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.links import LinksModule
 from dwcp.node.modules.state import StateModule
 from streams import topics
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.placement.agent import Placing, add_placement
 from streams.placement.placements import Placements
 from streams.web.placements import add_routes
@@ -34,7 +37,9 @@ class PlacementModule(Module):
         self._placements = add_placement(server.app, self._placing)
         add_routes(server.web, self._placements, self._placing)
 
-    def troubles(self) -> Json:
+    def problems(self) -> Iterator[Problem]:
         """See `Module`."""
-        placements = self._placements
-        return {} if placements is None else {"placement_troubles": placements.troubles}
+        troubles = {} if self._placements is None else self._placements.troubles
+        for graph, trouble in troubles.items():
+            cause = f"{graph}: {trouble}"
+            yield Problem("placement", ProblemKind.PLACEMENT_FAILED, Severity.DEGRADED, cause)

@@ -1,12 +1,17 @@
 """The module of the calls that span regions: resources, the erasure search and service logs."""
 
+from collections.abc import Iterator
+
 from connectors.supervisor import in_module, supervised
+from dwcp.node.health.service_logs import LogHealth
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from dwcp.node.region_queries import RegionQueries
+from dwcp.node.service_survey import ServiceSurvey
 from streams.clear_text.io.search import RemainsSearch
 from streams.mirror.mirror import Mirror
+from streams.monitoring.problems import Problem
 from streams.resources.io.lending import Lending
 from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.service import ServiceLogs
@@ -37,6 +42,7 @@ class ServicesModule(Module):
         self._keys = keys
         self._mirror = mirror
         self._logs: ServiceLogs | None = None
+        self._health = LogHealth(lambda: self._logs.status() if self._logs else [])
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
@@ -58,15 +64,17 @@ class ServicesModule(Module):
             ServiceLogRoutes(self._logs).add_to(server.web)
             follow_assignment(server.app, self._logs.assign)
             server.app.task(supervised(self._logs.run))
+            server.app.task(supervised(self._health.run))
+        survey = ServiceSurvey(node, exchange, self._keys, self._logs, server.forwarder)
+        server.console.services = survey.view
 
     def status(self) -> Json:
         """See `Module`."""
         return {"service_logs": self._logs.status()} if self._logs else {}
 
-    def troubles(self) -> Json:
+    def problems(self) -> Iterator[Problem]:
         """See `Module`."""
-        encryption = self._state.encryption
-        return {"key_troubles": encryption.troubles()} if encryption else {}
+        return self._health.problems()
 
     def _others(self) -> list[str]:
         exchange = self._exchange

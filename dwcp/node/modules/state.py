@@ -1,7 +1,7 @@
 """The module that holds the region's entities."""
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
 from typing import Final
@@ -16,6 +16,7 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.registry_login import registry_of
 from streams import topics
 from streams.clear_text.io.monitor import ClearTextMonitor
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, NEW_LOGS, STATE, Member, Owner
 from streams.ownership.io.rejoin import request_rejoin
 from streams.state.agents import SnapshotTimes, add_agents, follow_group
@@ -160,6 +161,11 @@ class StateModule(Module):
         """Also while it takes over from a node that has stopped, or the region would have none."""
         return self.partitions.has_served or self.is_ready
 
+    @property
+    def holds_partitions(self) -> bool:
+        """See `Module`."""
+        return bool(self.partitions.announced)
+
     def status(self) -> Json:
         """See `Module`."""
         view, context, held = self.view, self.partitions.context, [*self.view.store.partitions]
@@ -178,10 +184,21 @@ class StateModule(Module):
             "merged_topic": self._merged.to_json(),
         }
 
-    def troubles(self) -> Json:
+    def problems(self) -> Iterator[Problem]:
         """See `Module`."""
-        ids = self._schema_ids
-        return {"registry_trouble": ids.trouble} if ids else {}
+        manager, view = self.partitions, self.view
+        severity = Severity.DEGRADED if self.holds_partitions else Severity.FAILED
+        for partition, error in sorted({**manager.pauses, **manager.troubles}.items()):
+            cause = f"partition {partition}: {error}"
+            yield Problem("state", ProblemKind.PARTITION_STOPPED, severity, cause)
+        if self._schema_ids and (trouble := self._schema_ids.trouble):
+            yield Problem("state", ProblemKind.REGISTRY_UNAVAILABLE, severity, trouble)
+        yield from self.transactions.problems()
+        yield from view.staleness.problems(view.store.partitions, view.regions)
+        yield from self._merged.problems()
+        yield from self._clear_text.problems()
+        for trouble in self.encryption.troubles() if self.encryption else ():
+            yield Problem("kafka", ProblemKind.KEYS_AT_RISK, Severity.DEGRADED, trouble)
 
     async def prepare_stop(self) -> None:
         """Let the other nodes load our partitions while we still serve them."""

@@ -3,8 +3,8 @@
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Collection, Iterable
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Iterator
+from typing import Final, TypedDict
 
 from connectors.ciphertext.clear_text import is_clear_change, may_name
 from connectors.log import LogRecord
@@ -13,6 +13,7 @@ from schemas.errors import EventError
 from schemas.partitioning import key_space_of
 from schemas.state_records import changes_of
 from streams.clear_text.entities import holds_clear_text
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.view import StateView
@@ -20,6 +21,14 @@ from streams.state.partitions.view import StateView
 LOOK_S: Final = 1.0
 SWEEP_S: Final = 60.0  # for entities that came by a repair or a state transfer
 RECENT_S: Final = 300.0  # a change degrades health for so long, even if it is overwritten
+
+
+class ClearTextCounts(TypedDict):
+    """The clear text of one key-space; `writer` is None unless some was written lately."""
+
+    changes: int
+    entities: int
+    writer: str | None
 
 
 class ClearTextMonitor:
@@ -54,7 +63,18 @@ class ClearTextMonitor:
                     await asyncio.sleep(0)
                 self._swept[partition] = state, time.monotonic() + SWEEP_S
 
-    def to_json(self) -> dict[str, dict[str, Any]]:
+    def problems(self) -> Iterator[Problem]:
+        """Name the key-spaces that hold clear text, or got some lately."""
+        for space, counts in self.to_json().items():
+            if counts["entities"] or counts["writer"]:
+                writer = f", last written by {counts['writer']}" if counts["writer"] else ""
+                cause = (
+                    f"clear text in the encrypted key-space {space} "
+                    f"(entities: {counts['entities']:,}, changes: {counts['changes']:,}{writer})"
+                )
+                yield Problem("state", ProblemKind.CLEAR_TEXT, Severity.DEGRADED, cause)
+
+    def to_json(self) -> dict[str, ClearTextCounts]:
         """Return the counts of each key-space, and who wrote clear text lately."""
         entities = Counter(key_space_of(name) for ids in self._entities.values() for name in ids)
         since_s = time.monotonic() - RECENT_S

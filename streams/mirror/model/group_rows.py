@@ -111,6 +111,14 @@ class GroupOffsets(_StandbyFindings):
     doubt: str
 
 
+class SyncCount(TypedDict):
+    """How many groups of one home region are in one state of the offset sync."""
+
+    home: str
+    state: str
+    groups: int
+
+
 class GroupRow(GroupOffsets, SyncStatus):
     """A consumer group, as all nodes of a region see it."""
 

@@ -4,7 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import structlog
 
@@ -20,7 +20,13 @@ from streams.mirror.groups.rounds import Rounds, for_each
 from streams.mirror.groups.state_check import StateCheck
 from streams.mirror.groups.stored_homes import StoredHomes
 from streams.mirror.inspection.inspector import or_raise
-from streams.mirror.model.group_rows import GroupOffsets, SyncState, SyncStatus, UnsyncedGroup
+from streams.mirror.model.group_rows import (
+    GroupOffsets,
+    SyncCount,
+    SyncState,
+    SyncStatus,
+    UnsyncedGroup,
+)
 from streams.mirror.model.timing import ROUND_ERRORS, now_s
 from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
 from streams.mirror.offset_sync.move_check import check_move
@@ -194,7 +200,7 @@ class GroupSync:
                 rows.append(self._home_row(name, group))
         return sorted(rows, key=lambda row: row["group"])
 
-    def state_counts(self) -> list[dict[str, Any]]:
+    def state_counts(self) -> list[SyncCount]:
         """Count the groups of other regions by their sync state in the last round."""
         counts = Counter((r.home, "failed" if self._has_failed else r.state) for r in self._results)
         return [{"home": home, "state": state, "groups": n} for (home, state), n in counts.items()]

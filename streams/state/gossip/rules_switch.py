@@ -13,7 +13,8 @@ import structlog
 from connectors.retries import Retries
 from schemas.errors import DwcpError, NotYetError
 from schemas.log_trouble import LogTroubleError
-from streams.ownership.assignment import NEW_LOGS, NOTES_REVIEWS, Assignment
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.ownership.assignment import NEW_LOGS, NOTES_REVIEWS, UNEVEN_BUCKETS, Assignment
 from streams.state.gossip.agreement import (
     Awaited,
     agreed_rules,
@@ -77,6 +78,7 @@ class RulesSwitch:
             self._assigned_s = asyncio.get_running_loop().time()
         self._exchange.agreed_rules = agreed_rules(assignment)
         self._exchange.notes_reviews = NOTES_REVIEWS in assignment.capabilities
+        self._exchange.has_older_nodes = UNEVEN_BUCKETS not in assignment.capabilities
         self._exchange.wake()
 
     async def run(self) -> None:
@@ -89,6 +91,11 @@ class RulesSwitch:
                 if self._setting == NEW_RULES and not self.is_beginning:
                     await self._switch_if_agreed()
                 await retries.pause(CHECK_S)
+
+    def problems(self) -> Iterator[Problem]:
+        """Say what the switch waits for, and which peers follow other rules."""
+        for trouble in self.to_json()["troubles"]:
+            yield Problem("state", ProblemKind.MERGE_RULES, Severity.DEGRADED, trouble)
 
     def to_json(self) -> dict[str, Any]:
         """Return `merge_rules` of the node's status."""

@@ -6,84 +6,141 @@ restarting, or may be serving its users and other regions behind a firewall.
 
 import time
 from collections import defaultdict
-from typing import Any, Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final, NamedTuple
 
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.routes import DOWN_S, Kind, OriginPartition, Route
 from streams.state.partitions.open_transactions import HELD_BACK_S
+from streams.state.repair.progress import Progress
 
 SILENT_S: Final = 3.0  # an idle region still writes to each partition every second or two
 
 
-def origins_json(exchange: Exchange) -> list[dict[str, Any]]:
-    """Return a row for each origin, or several if its partitions take different routes."""
-    now_s, rows = time.monotonic(), []
-    for origin, standing in exchange.standings.items():
-        groups: defaultdict[tuple[str, str, tuple[str, ...], str], list[int]] = defaultdict(list)
+class Reason(NamedTuple):
+    """Why an origin's changes do not arrive."""
+
+    cause: str
+    remedy: str = ""
+    kind: ProblemKind = ProblemKind.NO_ROUTE
+
+    def __str__(self) -> str:
+        """Return the cause and the remedy."""
+        return f"{self.cause}: {self.remedy}" if self.remedy else self.cause
+
+
+class OriginRoute(NamedTuple):
+    """The way that some partitions of an origin take; only one that is `down` has a `reason`."""
+
+    origin: str
+    state: str
+    route: str = ""
+    path: tuple[str, ...] = ()
+    reason: Reason | None = None
+    partitions: tuple[int, ...] = ()
+
+
+def origin_routes(exchange: Exchange) -> list[OriginRoute]:
+    """Return one for each origin, or several if its partitions take different routes."""
+    now_s = time.monotonic()
+    groups = defaultdict[OriginRoute, list[int]](list)
+    for origin in exchange.standings:
         for partition in sorted(exchange.partitions.active):
-            key = OriginPartition(origin, partition)
-            route = exchange.routes.get(key)
-            if standing is not Standing.ACTIVE:
-                groups[standing.value, "", (), ""].append(partition)
-            elif fork := exchange.fork(key):
-                groups["down", "", (), fork].append(partition)
-            elif route and route.chosen and (path := route.path(origin, now_s)):
-                kind = min(route.chosen.kind, Kind.FORWARDED).name.lower()
-                reason = silence(exchange, key, HELD_BACK_S)
-                state = "down" if reason else "up"
-                groups[state, kind, (*path, exchange.region), reason].append(partition)
-            else:
-                groups["down", "", (), _reason(exchange, key, route, now_s)].append(partition)
-        rows += [
-            {
-                "origin": origin,
-                "state": state,
-                "route": kind,
-                "path": list(path),
-                "reason": reason,
-                "partitions": partitions,
-                "is_peer": origin in exchange.peers.linked,
-            }
-            for (state, kind, path, reason), partitions in groups.items()
-        ]
-    return rows
+            groups[_route_of(exchange, OriginPartition(origin, partition), now_s)].append(partition)
+    return [route._replace(partitions=tuple(numbers)) for route, numbers in groups.items()]
 
 
-def silence(exchange: Exchange, key: OriginPartition, limit_s: float = SILENT_S) -> str:
-    """Say that a working route has brought nothing for `limit_s`; empty if that is not so.
+def origins_json(exchange: Exchange) -> list[dict[str, Any]]:
+    """Return `origins` of the status."""
+    return [
+        {
+            "origin": route.origin,
+            "state": route.state,
+            "route": route.route,
+            "path": list(route.path),
+            "reason": str(route.reason or ""),
+            "partitions": list(route.partitions),
+            "is_peer": route.origin in exchange.peers.linked,
+        }
+        for route in origin_routes(exchange)
+    ]
+
+
+def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginRoute:
+    origin, route = key.origin, exchange.routes.get(key)
+    if (standing := exchange.standings[origin]) is not Standing.ACTIVE:
+        return OriginRoute(origin, standing.value)
+    if fork := exchange.fork(key):
+        return OriginRoute(origin, "down", reason=Reason(fork))
+    if blocked := exchange.transfers.blocked(*key):
+        return OriginRoute(origin, "down", reason=Reason(blocked.text, blocked.remedy))
+    if route and route.chosen and (path := route.path(origin, now_s)):
+        kind = min(route.chosen.kind, Kind.FORWARDED).name.lower()
+        reason = _silence(exchange, key, HELD_BACK_S)
+        return OriginRoute(
+            origin, "down" if reason else "up", kind, (*path, exchange.region), reason
+        )
+    return OriginRoute(origin, "down", reason=_reason(exchange, key, route, now_s))
+
+
+def writes_marks(exchange: Exchange, origin: str) -> bool:
+    """Tell whether an origin is known to write time marks; release 0.1.0 does not."""
+    return origin in exchange.directory.entries and origin not in exchange.legacy
+
+
+def silence(exchange: Exchange, key: OriginPartition) -> str:
+    """Say that a working route has brought nothing lately; empty if that is not so."""
+    return str(_silence(exchange, key, SILENT_S) or "")
+
+
+def _silence(exchange: Exchange, key: OriginPartition, limit_s: float) -> Reason | None:
+    """Say that a working route has brought nothing for `limit_s`.
 
     The origin's nodes cannot read past an open transaction either, so they report no lag. But their
     marks of time stop, and that shows over any number of hops.
     """
     now_s, origin, route = time.monotonic(), key.origin, exchange.routes.get(key)
     if route is None or route.chosen is None or not route.path(origin, now_s):
-        return ""
-    # Release 0.1.0 writes no marks, nor does a Kafka that is read while its nodes are down.
-    is_marking = origin in exchange.directory.entries and origin not in exchange.legacy
-    if not is_marking or route.chosen.kind is Kind.KAFKA or route.silent_s(now_s) < limit_s:
-        return ""
-    return _transfer(exchange, origin) or (
+        return None
+    # A Kafka that is read while its nodes are down gets no marks.
+    is_marking = writes_marks(exchange, origin) and route.chosen.kind is not Kind.KAFKA
+    if not is_marking or route.silent_s(now_s) < limit_s:
+        return None
+    return _transfer(exchange, origin) or Reason(
         f"its route works, but has brought nothing for over {limit_s:g} s; a state transfer or "
-        f"an open transaction may hold back its log: see `dwcp status` in {origin}"
+        "an open transaction may hold back its log",
+        f"see `dwcp status` in {origin}",
     )
 
 
-def _transfer(exchange: Exchange, origin: str) -> str:
-    """Describe a state transfer from or to an origin; empty if this node has none.
+def _transfer(exchange: Exchange, origin: str) -> Reason | None:
+    """Describe a state transfer from or to an origin, if this node has one.
 
     A partition that has arrived waits for the others, so all of them count.
     """
-    if taken := [row for row in exchange.transfers.to_json() if row["peer"] == origin]:
-        left_count = sum(row["buckets_left"] for row in taken)
-        return f"a state transfer from {origin} is under way: {left_count:,} buckets are left"
-    givers = (giver for giver, peer in exchange.givers.items() if peer == origin)
-    if given_count := sum(giver.given_count for giver in givers):
-        return (
-            f"a state transfer to {origin} is under way: {given_count:,} buckets were sent; "
-            f"see `dwcp federation list` in {origin}"
-        )
-    return ""
+    if taken := [progress for progress in exchange.transfers.taking() if progress.peer == origin]:
+        cause = f"a state transfer from {origin} is under way: {_describe(taken)}"
+        return Reason(cause, kind=ProblemKind.STATE_TRANSFER)
+    if given := [progress for progress in exchange.transfers.giving() if progress.peer == origin]:
+        cause = f"a state transfer to {origin} is under way: {_describe(given)}"
+        return Reason(cause, kind=ProblemKind.STATE_TRANSFER)
+    return None
+
+
+def _describe(partitions: Sequence[Progress]) -> str:
+    left_count = sum(progress.buckets_left for progress in partitions)
+    size_bytes = sum(progress.encoded_bytes for progress in partitions)
+    return f"{left_count:,} buckets are left, after {size_bytes:,} bytes"
+
+
+def transfer_warnings(exchange: Exchange, routes: Iterable[OriginRoute]) -> Iterator[Problem]:
+    """Show the progress of the transfers that are not the reason of one of `routes`."""
+    transfers, shown = exchange.transfers, {route.reason for route in routes}
+    for peer in sorted({progress.peer for progress in (*transfers.taking(), *transfers.giving())}):
+        if (reason := _transfer(exchange, peer)) and reason not in shown:
+            yield Problem("state", reason.kind, Severity.WARNING, reason.cause)
 
 
 def directory_json(exchange: Exchange) -> list[dict[str, Any]]:
@@ -103,42 +160,42 @@ def directory_json(exchange: Exchange) -> list[dict[str, Any]]:
     ]
 
 
-def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s: float) -> str:
+def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s: float) -> Reason:
     origin, region = key.origin, exchange.region
     if route is not None and (route.chosen or route.refusal):
         for neighbour in (origin, *sorted(exchange.holders(key))):
             if transfer := _transfer(exchange, neighbour):
                 return transfer
     if route is not None and route.refusal:
-        return f"{route.refusal}: link {region} with {origin}, or with a region that has them"
+        return Reason(route.refusal, f"link {region} with {origin}, or with a region that has them")
     if route is not None and route.chosen is not None and route.stalled_s(now_s) >= DOWN_S:
         via = route.chosen.via
-        return f"{via} has sent nothing for over {DOWN_S:g} s: see `dwcp status` in {via}"
+        return Reason(
+            f"{via} has sent nothing for over {DOWN_S:g} s", f"see `dwcp status` in {via}"
+        )
     untrusted = sorted(region for region in exchange.holders(key) if not exchange.trusts(region))
     if untrusted:
         remedy = "set `gossip: {enabled: true}`"
         if exchange.settings.is_gossip_enabled:
             remedy = f"add {untrusted[0]} to `peers`"
         remedy += f" in {region}, or link with {origin}"
-        return f"{untrusted[0]} has them but may not forward: {remedy}"
+        return Reason(f"{untrusted[0]} has them but may not forward", remedy)
     return _without_offer(exchange, origin)
 
 
-def _without_offer(exchange: Exchange, origin: str) -> str:
+def _without_offer(exchange: Exchange, origin: str) -> Reason:
     """Say why nobody offers an origin's changes."""
-    region = exchange.region
     if origin in exchange.linked:
-        return (
-            f"its link is up, but it offers none yet: if that lasts, see `dwcp status` in {origin}"
-        )
+        remedy = f"if that lasts, see `dwcp status` in {origin}"
+        return Reason("its link is up, but it offers none yet", remedy)
     if origin in exchange.givers.values():
-        return (
-            f"{origin} answers, but has no link to this node: check its `peers` and the firewall, "
-            f"and see `dwcp status` in {origin}"
-        )
+        remedy = f"check its `peers` and the firewall, and see `dwcp status` in {origin}"
+        return Reason(f"{origin} answers, but has no link to this node", remedy)
     if origin in exchange.peers.linked and origin not in exchange.directory.entries:
-        return f"it has not connected to {region} yet: check its nodes, and its `peers`"
-    return (
-        "no neighbour receives them: check the nodes, links and `gossip.enabled` on the way; "
-        f"if {origin} is gone for good, see docs/state/federation.md"
+        cause = f"it has not connected to {exchange.region} yet"
+        return Reason(cause, "check its nodes, and its `peers`")
+    return Reason(
+        "no neighbour receives them",
+        "check the nodes, links and `gossip.enabled` on the way; "
+        f"if {origin} is gone for good, see docs/state/federation.md",
     )

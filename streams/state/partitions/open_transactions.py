@@ -71,11 +71,16 @@ class PartitionWatch:
             "wait for its transaction.timeout.ms"
         )
 
+    def doubt(self, now_s: float) -> str:
+        """Say why the partition has not been checked lately; empty if it has."""
+        is_unknown = now_s - self._checked_s >= UNKNOWN_S
+        return (self.error or "Kafka does not answer") if is_unknown else ""
+
     def to_json(self, now_s: float) -> dict[str, Any] | None:
         """Return its row of the status; None while nothing is hidden or in doubt."""
         row: dict[str, Any] = {"partition": self.partition}
-        if now_s - self._checked_s >= UNKNOWN_S:
-            return row | {"state": "unknown", "message": self.error or "Kafka does not answer"}
+        if doubt := self.doubt(now_s):
+            return row | {"state": "unknown", "message": doubt}
         if not self.hidden:
             return None
         return row | {

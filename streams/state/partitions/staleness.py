@@ -7,13 +7,15 @@ the future has no known age, and neither has a replayed one: it may have been fr
 
 import math
 import time
-from collections.abc import Collection, Iterable
-from typing import Any, NamedTuple
+from collections.abc import Collection, Iterable, Iterator
+from typing import Any, Final, NamedTuple
 
 from connectors.broker_clock import BrokerClock, monotonic_ms
 from connectors.log import Log
 from schemas.changes import DRIFT_MS_MAX
-from streams.monitoring.health import SKEW_MS_MAX
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+
+SKEW_MS_MAX: Final = 1_000  # between a node and its brokers
 
 
 class _Heard(NamedTuple):
@@ -72,8 +74,23 @@ class Staleness:
         """Return `clocks` of the status."""
         return {
             "node_ahead_ms": self._node_ahead_ms(partitions),
-            "regions_ahead_ms": self._regions_ahead_ms(partitions, regions),
+            "regions_ahead_ms": self.regions_ahead_ms(partitions, regions),
         }
+
+    def problems(self, partitions: Collection[int], regions: Collection[str]) -> Iterator[Problem]:
+        """Name the clocks that are wrong."""
+        for region, ahead_ms in self.regions_ahead_ms(partitions, regions).items():
+            cause = (
+                f"the clock of Kafka in {region} is, or was, {ahead_ms / 1_000:,.1f} s ahead of "
+                "Kafka's here, so its staleness is unknown"
+            )
+            remedy = "synchronise the brokers' clocks (NTP)"
+            yield Problem("state", ProblemKind.CLOCK_SKEW, Severity.DEGRADED, cause, remedy)
+        if abs(skew_ms := self._node_ahead_ms(partitions) or 0) > SKEW_MS_MAX:
+            side = "ahead of" if skew_ms > 0 else "behind"
+            cause = f"this node's clock is {abs(skew_ms) / 1_000:,.1f} s {side} Kafka's"
+            remedy = "synchronise both (NTP)"
+            yield Problem("state", ProblemKind.CLOCK_SKEW, Severity.DEGRADED, cause, remedy)
 
     def _node_ahead_ms(self, partitions: Iterable[int]) -> int | None:
         """Return how far the node's clock is certainly ahead of a leader's; negative: behind."""
@@ -82,7 +99,7 @@ class Staleness:
         skews_ms = (wall_ms - min(max(wall_ms, now.earliest_ms), now.latest_ms) for now in known)
         return max(map(round, skews_ms), key=abs, default=None)
 
-    def _regions_ahead_ms(
+    def regions_ahead_ms(
         self, partitions: Iterable[int], regions: Collection[str]
     ) -> dict[str, int]:
         """Return the regions whose last record came from our broker's future, and by how much."""

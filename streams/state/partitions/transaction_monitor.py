@@ -1,7 +1,7 @@
 """Asks Kafka whether open transactions hold back the partitions of this node."""
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 import structlog
@@ -10,6 +10,7 @@ from connectors.log import Log
 from connectors.retries import Retries
 from schemas.errors import LogError
 from streams import topics
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.state.partitions.manager import shared_id_prefix
 from streams.state.partitions.open_transactions import HELD_BACK_S, PartitionWatch
 
@@ -36,6 +37,21 @@ class TransactionMonitor:
         """Return a row for each partition that has an open transaction, or cannot be checked."""
         now_s = asyncio.get_running_loop().time()
         return [row for watch in self._current().values() if (row := watch.to_json(now_s))]
+
+    def problems(self) -> Iterator[Problem]:
+        """Name the partitions that are held back, or cannot be checked."""
+        now_s = asyncio.get_running_loop().time()
+        unchecked: dict[str, list[str]] = {}
+        for partition, watch in self._current().items():
+            if doubt := watch.doubt(now_s):
+                unchecked.setdefault(doubt, []).append(str(partition))
+            elif watch.age_s >= HELD_BACK_S:
+                cause = f"partition {partition}: {watch.cause()}"
+                yield Problem("state", ProblemKind.OPEN_TRANSACTION, Severity.DEGRADED, cause)
+        for doubt, numbers in unchecked.items():
+            cause = f"partitions that cannot be checked for open transactions ({doubt}): "
+            cause += ", ".join(numbers)
+            yield Problem("state", ProblemKind.KAFKA_UNREADABLE, Severity.DEGRADED, cause)
 
     def with_hidden(self, lag: Mapping[str, int]) -> dict[str, int]:
         """Add the hidden offsets to the lag by origin: no peer has them, so none reports them."""

@@ -4,6 +4,7 @@ from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from streams.monitoring.health import ModuleHealth, Verdict
 from streams.web.answers.common import MayBeOff
 
 
@@ -13,14 +14,7 @@ class Readiness(TypedDict):
     is_ready: bool
 
 
-class ModuleHealth(TypedDict):
-    """`cause` says why a module is degraded or has failed."""
-
-    health: Literal["ok", "off", "degraded", "failed"]
-    cause: str
-
-
-class Status(Readiness):
+class Status(Readiness, Verdict):
     """The node's health. Its modules add further keys for operators."""
 
     region: str

@@ -1,11 +1,13 @@
 """The console's memory on one node: takes the node's status once a second. Pure."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from streams.mirror.model.topic_rows import TopicRow
+from streams.monitoring.problems import ProblemRow
 from streams.web.console.links import Behind, IncomingLink, Json, OutgoingLink
 from streams.web.console.mirrors import brief_rows, state_changes
+from streams.web.console.problems import placed, problem_events
 from streams.web.console.series import Positions
 from streams.web.console.timeline import Timeline, TimelineEvent
 
@@ -42,6 +44,7 @@ class Recorder:
         self._equal_ms: int | None = None
         self._lacking: list[Json] = []
         self._mirrors: list[Json] | None = None
+        self._problems: Sequence[ProblemRow] = ()
 
     def observe(
         self,
@@ -93,6 +96,12 @@ class Recorder:
         for event in () if before is None else state_changes(now_ms, before, incoming):
             self.timeline.note(event)
 
+    def observe_problems(self, now_ms: int, problems: Sequence[ProblemRow]) -> None:
+        """Take the node's problems, which likewise come less often."""
+        for event in problem_events(now_ms, self._problems, problems):
+            self.timeline.note(event)
+        self._problems = problems
+
     def view(self) -> Json:
         """Return what this node knows now: one piece of the overview."""
         return {
@@ -117,6 +126,7 @@ class Recorder:
                 for row in self._last.get("origins", ())
                 if row["state"] in ("up", "down")
             ],
+            "problems": placed(self._problems, self._region, self._last["node"]),
             "mirrors": self._mirrors or [],
             "events": self.timeline.to_json(EVENTS_SHOWN),
         }

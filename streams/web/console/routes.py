@@ -3,7 +3,7 @@
 ============================  ==========================================================
 route                         answer
 ============================  ==========================================================
-GET  /overview                regions, links with the worst first, the last events
+GET  /overview                problems and links, the worst first; regions; last events
 GET  /history?from=&to=       a link over time, as both of its ends saw it
 GET  /events                  what happened in all regions, newest first, in pages
 GET  /answers/{path}          what the other regions answer to `GET /{path}`, by region
@@ -24,12 +24,14 @@ from aiohttp import web
 from connectors.retries import Retries
 from schemas.errors import InvalidChangeError
 from streams.mirror.mirror import Mirror
+from streams.monitoring.health import Verdict
 from streams.web.console.agents import add_agents, monitor_json
 from streams.web.console.demo import add_demo
 from streams.web.console.federation import Federation
 from streams.web.console.merging import join_columns, join_nodes, join_regions, newest
-from streams.web.console.mirror_routes import REGIONS_S, DetailRoutes, ReadinessRoute
-from streams.web.console.mirror_survey import UNWATCHED_S, MirrorSurvey
+from streams.web.console.mirror_routes import REGIONS_S, AskServices, DetailRoutes, ReadinessRoute
+from streams.web.console.mirror_survey import UNWATCHED_S, WATCHED_S, MirrorSurvey
+from streams.web.console.problems import joint_verdict, unheard
 from streams.web.console.recorder import Recorder
 from streams.web.console.series import MINUTES_MAX
 from streams.web.console.site import add_site
@@ -66,18 +68,22 @@ class Sources:
     Attributes:
         app: The Faust application.
         status: Returns the node's status, without the mirror's rows.
+        verdict: Returns the node's health and problems, which costs as much as those rows.
         digests: What peers say they hold; changed in place.
         steerings: Of the links; may grow.
         watchers: Whoever is in it is told of entities that changed.
+        services: Returns logs, state and keys for failover readiness.
     """
 
     app: Any
     region: str
     status: Callable[[], Json]
+    verdict: Callable[[], Verdict]
     mirror: Mirror | None = None
     digests: Mapping[str, "Digest"] = field(default_factory=dict)
     steerings: Sequence[Steering] = ()
     watchers: set[Callable[[list["Entity"]], None]] = field(default_factory=set)
+    services: AskServices | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +126,8 @@ class Console:
             on_sample = self._recorder.observe_mirrors
             self._survey = MirrorSurvey(sources.mirror, self._forwarder, on_sample)
         self._delays_ms: dict[str, list[float]] = {}
+        self._judged_s: float | None = None
+        self._started_s = time.monotonic()
         self._overview = SharedQuestion(self._all_regions, age_s=LOOK_S)
 
     def add_to(self, app: web.Application) -> None:
@@ -128,9 +136,9 @@ class Console:
         app.cleanup_ctx.append(self._run)
         add_site(app, self._settings.modules_off)
         add_agents(app, lambda: name | monitor_json(sources.app), self._federation)
-        ReadinessRoute(self._region, self._survey, self._forwarder, self._mirror_regions).add_to(
-            app
-        )
+        ReadinessRoute(
+            self._region, self._survey, self._forwarder, self._mirror_regions, sources.services
+        ).add_to(app)
         if self._survey is not None:
             DetailRoutes(self._survey, self._forwarder, self._mirror_regions).add_to(app)
         if self._settings.demo:
@@ -145,6 +153,7 @@ class Console:
         scope = request.query.get("scope")
         if self._survey is not None:
             self._survey.sample()
+        self._take_problems(WATCHED_S)
         if scope == "node":
             return web.json_response(self._recorder.view())
         if scope == "region":
@@ -199,13 +208,20 @@ class Console:
     async def _region_view(self) -> Json:
         asked = len(self._federation.node_urls())
         others = await self._federation.nodes("/overview")
-        return join_nodes([self._recorder.view(), *others]) | {"silent_nodes": asked - len(others)}
+        views, silent_count = [self._recorder.view(), *others], asked - len(others)
+        cause = f"nodes that do not answer the console: {silent_count}"
+        silent = unheard(self._region, cause) if silent_count else []
+        return join_nodes(views) | joint_verdict(views, silent) | {"silent_nodes": silent_count}
 
     async def _all_regions(self) -> Json:
         own, others = await asyncio.gather(
             self._region_view(), self._federation.others("/overview")
         )
-        overview = join_regions([own, *others])
+        views = [own, *others]
+        silent = []
+        for name in sorted(self._settings.regions.keys() - {view["region"] for view in views}):
+            silent += unheard(name, "its address in `web.regions` does not answer")
+        overview = join_regions(views) | joint_verdict(views, silent)
         for region in overview["regions"]:
             region["url"] = self._settings.regions.get(region["region"])
         return overview
@@ -227,6 +243,14 @@ class Console:
         self._look()
         if self._survey is not None:
             self._survey.sample(UNWATCHED_S)
+        if time.monotonic() - self._started_s >= UNWATCHED_S:  # a start is no event
+            self._take_problems(UNWATCHED_S)
+
+    def _take_problems(self, max_age_s: float) -> None:
+        now_s = time.monotonic()
+        if self._judged_s is None or now_s - self._judged_s >= max_age_s:
+            self._recorder.observe_problems(_now_ms(), self._sources.verdict()["problems"])
+            self._judged_s = now_s
 
     def _look(self) -> None:
         sources, delays_ms = self._sources, self._delays_ms

@@ -352,6 +352,8 @@ STATUS: Json = {
     "links_in": [{"peer": "ap", "wire_bytes": 50, "flows": {}}],
     "region": "eu-west",
     "staleness_s": {"us-east": 1.5},
+    "health": "degraded",
+    "problems": [{"module": "links", "kind": "link_down", "severity": "degraded"}] * 2,
     "modules": {
         "state": {"health": "ok", "cause": ""},
         "links": {"health": "degraded", "cause": "ap: refused"},
@@ -413,6 +415,8 @@ async def test_the_metrics_are_what_prometheus_reads(node_with_status) -> None:
         ("dwcp_visible_milliseconds", "0.5"): 1,
         ("dwcp_visible_milliseconds", "0.99"): 2,
         ("dwcp_staleness_seconds", "us-east"): 1.5,
+        ("dwcp_healthy",): 0,
+        ("dwcp_problem", "link_down", "links", "degraded"): 1,
         ("dwcp_module_health", "state"): 0,
         ("dwcp_module_health", "links"): 1,
         ("dwcp_baselines_made_total",): 4,

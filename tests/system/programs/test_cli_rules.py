@@ -1,6 +1,7 @@
 """Which merge rules `dwcp up` chooses, and how commands and the console show them."""
 
 import json
+from unittest.mock import Mock
 
 import pytest
 from click.testing import CliRunner
@@ -8,6 +9,7 @@ from click.testing import CliRunner
 from dwcp import local
 from dwcp.cli import main
 from schemas.errors import NodeError
+from streams.state.gossip.rules_switch import RulesSwitch
 from streams.web.console.merging import _lowest_rules
 from tests.harness.canned_node import CannedNode
 from tests.harness.statuses import STATUS, health
@@ -42,8 +44,11 @@ def test_status_shows_the_rules_and_who_has_not_switched():
 
 
 def test_only_waiting_degrades_health():
-    assert health(merge_rules=RULES | {"notes": ["a note"]}) == {}
-    assert health(merge_rules=RULES | {"troubles": ["wait"]}) == {"state": ("degraded", "wait")}
+    def problems(**changed):
+        return RulesSwitch.problems(Mock(to_json=lambda: RULES | changed))
+
+    assert health(problems(notes=["a note"])) == {}
+    assert health(problems(troubles=["wait"])) == {"state": ("degraded", "wait")}
 
 
 def test_the_console_shows_the_node_that_is_furthest_behind():

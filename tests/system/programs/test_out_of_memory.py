@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from dwcp.node.memory import memory_json
+from dwcp.node.memory import memory_json, memory_problems
 from schemas.errors import MalformedEventError
 from schemas.registry import decode_event, event_header
 from tests.harness.repository import ROOT
@@ -164,11 +164,11 @@ def test_the_default_budget_is_the_limit_of_the_cgroup(tmp_path, membership, lim
     memory = memory_json(None, cgroups(tmp_path, membership, limits))
 
     assert memory["budget_bytes"] == budget_bytes
-    assert health(memory=memory) == {}
+    assert health(memory_problems(memory)) == {}
 
 
 def test_memory_near_the_budget_degrades_health(tmp_path):
-    state, cause = health(memory=memory_json(10, tmp_path))["memory"]
+    state, cause = health(memory_problems(memory_json(10, tmp_path)))["memory"]
 
     assert state == "degraded"
     assert "of 10 MiB are in use (memory.budget_mib)" in cause
@@ -177,8 +177,8 @@ def test_memory_near_the_budget_degrades_health(tmp_path):
 def test_a_limit_that_cannot_be_read_is_not_taken_for_none(tmp_path):
     root = cgroups(tmp_path, "0::/", {"sys/fs/cgroup/memory.max": "much"})
 
-    assert "set memory.budget_mib" in health(memory=memory_json(None, root))["memory"][1]
-    assert health(memory=memory_json(1 << 20, root)) == {}
+    assert "set memory.budget_mib" in health(memory_problems(memory_json(None, root)))["memory"][1]
+    assert health(memory_problems(memory_json(1 << 20, root))) == {}
 
 
 def test_an_rlimit_counts_even_below_a_larger_budget():

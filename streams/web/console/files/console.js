@@ -13,6 +13,7 @@ import {
   useRef,
   useState,
 } from "./kit.js";
+import { failing, Problems } from "./problems.js";
 
 const SILENT_S = 4;
 const MODULES_OFF = document.body.dataset.modulesOff.split(" ");
@@ -141,8 +142,8 @@ function Frame({ pages }) {
     return () => removeEventListener("hashchange", turn);
   }, []);
   const page = pages.find((one) => one.name === address.name);
-  const down = overview?.links.filter((link) => link.state === "down").length;
-  const alarm = down ? `▲ ${plural(down, "link")} down · ` : "";
+  const problemCount = overview ? failing(overview).length : 0;
+  const alarm = problemCount ? `▲ ${plural(problemCount, "problem")} · ` : "";
   document.title = `${alarm}${page?.title ?? "Console"} · DWCP`;
   const onDone = () => {
     setWanted("");
@@ -156,7 +157,10 @@ function Frame({ pages }) {
   else if (isOff(page) && !SHOWING_OTHERS.includes(page.module))
     body = html`<${Empty} title=${page.title}>The ${page.module} module is off at this node.<//>`;
   else if (page)
-    body = html`<${Guarded} key=${page.name}><${page.default} overview=${overview} args=${address.args} /><//>`;
+    body = html`<${Guarded} key=${page.name}>
+      <${Problems} rows=${overview.problems.filter((row) => page.problemsOf?.includes(row.module))} />
+      <${page.default} overview=${overview} args=${address.args} />
+    <//>`;
   return html`
     <header>
       <${Navigation} pages=${shown} current=${address.name} overview=${overview} />

@@ -6,6 +6,7 @@ export const title = "Locks and logs";
 export const order = 45;
 export const module = "consensus";
 export const otherModule = "service_logs";
+export const problemsOf = [module, otherModule];
 
 const ms = (value) => (value == null ? "–" : `${count(value)} ms`);
 

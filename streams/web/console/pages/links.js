@@ -31,6 +31,7 @@ import { LinkTable } from "../files/linktable.js";
 export const title = "Links";
 export const order = 20;
 export const module = "links";
+export const problemsOf = [module, "encoding"];
 export const badge = (overview) => overview.links.filter((link) => link.state === "down").length;
 
 const SPEED_STEP_BYTES = 1250; // 0.01 Mbit

@@ -16,24 +16,23 @@ import {
 import { LinkTable, sum } from "../files/linktable.js";
 import { missingOrigins, RegionMap } from "../files/map.js";
 import { useCurrent } from "../files/mirror.js";
+import { failing, healthText, levelOf, Problems } from "../files/problems.js";
 import { Explanation, headline, Readiness, ROWS_SHOWN } from "../files/readiness.js";
 
 export const title = "Overview";
 export const order = 10;
+export const badge = (overview) => failing(overview).length;
 
 const EVENTS_SHOWN = 6;
 const EQUAL_MS = 3000; // regions that were equal a moment ago need no such note
+const STATE_MISSING = ["state_too_old", "peer_behind", "partitions_unreached", "partitions_unsent", "partition_stopped"];
 
-function verdict({ links, contradictions, routes }) {
-  if (contradictions) return ["down", "Two regions contradict each other"];
+function linkCount({ links }) {
   for (const state of ["down", "connecting", "catching up"]) {
     const number = links.filter((link) => link.state === state).length;
-    const words = `${number} of ${plural(links.length, "link")} ${number === 1 ? "is" : "are"}`;
-    if (number) return [state, `${words} ${state}`];
+    if (number) return `${number} of ${plural(links.length, "link")} ${number === 1 ? "is" : "are"} ${state}`;
   }
-  const [missing] = missingOrigins({ routes });
-  if (missing) return ["down", `Changes of ${missing.origin} do not reach ${missing.to}`];
-  return ["up", links.length ? `All ${links.length} links are up` : "This region has no links yet"];
+  return links.length ? `All ${links.length} links are up` : "This region has no links yet";
 }
 
 function Sentence({ overview: { links, contradictions, routes, has_state: hasState, now_ms: nowMs } }) {
@@ -45,7 +44,7 @@ function Sentence({ overview: { links, contradictions, routes, has_state: hasSta
     return html`Name other regions under <code>peers</code> in the configuration, and they appear here.`;
   if (!hasState) return prose(worst.reason);
   const [missing] = missingOrigins({ routes });
-  if (worst.state === "up" && missing) return prose(`${missing.reason}.`);
+  if (worst.state === "up" && missing) return `Changes of ${missing.origin} do not reach ${missing.to}.`;
   const forwardedS = (routes ?? []).filter((route) => !route.is_peer).map((route) => route.staleness_s);
   if (worst.state === "up")
     return `State replication lags by ${span(Math.max(...forwardedS, ...links.map(behind)))}.`;
@@ -72,11 +71,13 @@ const Lacking = ({ one: { region, records, origin } }) => html`
   ${origin && html` from <span class="whole">${origin}</span>`}`;
 
 /** Whether all regions hold the same, except for changes in flight. */
-function agreement({ links, lacking, contradictions, routes }) {
+function agreement({ links, lacking, contradictions, routes, problems }) {
   if (contradictions) return html`<b class="bad">No, they contradict each other.</b>`;
   const late = links.filter((link) => link.state === "down" || link.state === "catching up");
   const [cutOff] = missingOrigins({ routes });
   if (cutOff) return html`<b>No.</b> ${cutOff.to} does not receive what ${cutOff.origin} writes.`;
+  const problem = problems.find((row) => STATE_MISSING.includes(row.kind));
+  if (problem && !late.length) return html`<b>No.</b> In ${problem.region}, ${prose(problem.cause)}.`;
   if (!late.length) return html`<b>Yes</b>, except for changes in flight.`;
   const isLate = (one) => late.some((link) => link.to === one.region && link.from === one.origin);
   const missing = byRegion(lacking.filter(isLate));
@@ -97,22 +98,16 @@ function SameState({ overview }) {
   </section>`;
 }
 
-const NothingMirrored = () => html`<section>
-  <h2>What do I lose if a region goes now?</h2>
-  <p class="verdict"><b>All its Kafka topics:</b> none is mirrored. <a href="#/topics">Add a mirror</a></p>
-</section>`;
-
-/** Heading, its level and the line below: the worst of state, mirror and links. Unknown is no "up". */
+/** Level, heading and the line below. The nodes' health comes first, then their readiness to fail over. */
 function lead(overview, { data: readiness, error }) {
-  const [state, words] = verdict(overview);
-  const ofLinks = [state, words, html`<${Sentence} overview=${overview} />`];
-  if (overview.contradictions) return ofLinks;
-  if (!readiness) return error ? ["warning", "The state of mirror topics is unknown", error] : ["up", "Loading …"];
-  const level = { "at risk": "alarm", unknown: "warning" }[readiness.verdict] ?? "up";
-  const isLinkWorse = state !== "up" && (level === "up" || !readiness.directions.length);
-  if (readiness.verdict === "not mirrored" || isLinkWorse) return ofLinks;
+  const ofHealth = [levelOf(overview.health), healthText(overview)];
+  const ofLinks = html`${linkCount(overview)}. <${Sentence} overview=${overview} />`;
+  if (!readiness && error) return [...ofHealth, html`<b class="warn">The state of mirror topics is unknown.</b> ${error}`];
+  if (!readiness || readiness.verdict === "not mirrored") return [...ofHealth, ofLinks];
   const ofMirror = html`<${Explanation} readiness=${readiness} />`;
-  return [level, headline(readiness), state === "up" ? ofMirror : html`<b>${words}.</b> ${ofMirror}`];
+  const level = { "at risk": "alarm", unknown: "warning" }[readiness.verdict] ?? "up";
+  if (overview.health === "ok") return [level, headline(readiness), html`${healthText(overview)}. ${ofMirror}`];
+  return [...ofHealth, level === "up" ? ofLinks : html`<b>${headline(readiness)}.</b> ${ofMirror}`];
 }
 
 export default function Overview({ overview }) {
@@ -140,7 +135,8 @@ export default function Overview({ overview }) {
         </div>`
       }
     </div>
-    ${mirror.data?.directions.length > 0 && html`<${Readiness} readiness=${mirror.data} />`}
+    <${Problems} rows=${overview.problems} />
+    ${mirror.data && html`<${Readiness} readiness=${mirror.data} />`}
     <div class=${showsState ? "columns" : "group timeline"}>
       <div hidden=${!showsState}>
         <${RegionMap} overview=${overview} />
@@ -150,7 +146,6 @@ export default function Overview({ overview }) {
         </p>
       </div>
       <aside>
-        ${mirror.data?.verdict === "not mirrored" && html`<${NothingMirrored} />`}
         ${showsState && html`<${SameState} overview=${overview} />`}
         <section>
           <h2>Events</h2>

@@ -4,6 +4,7 @@ import { bytes, clock, count, Empty, html, plural, useLive } from "../files/kit.
 export const title = "Placement";
 export const order = 55;
 export const module = "placement";
+export const problemsOf = [module];
 
 function Graph({ one }) {
   const moved = one.moved ? `, ${plural(one.moved, "task")} moved` : "";

@@ -22,6 +22,7 @@ import {
 export const title = "State";
 export const order = 40;
 export const module = "state";
+export const problemsOf = [module];
 
 const SMALL = 15; // fields that are shown without folding
 const CONFLICT_MS = 1000; // closer together, neither region may have seen the write of the other

@@ -14,6 +14,7 @@ from typing import NamedTuple
 from aiokafka import errors
 
 from connectors.kafka.log import APPEND_TIMEOUT_S, REQUEST_TIMEOUT_MS
+from connectors.log import ReadStatus
 from connectors.memory import MemoryWriter
 from connectors.memory.reader import MemoryBatchReader, MemoryOffsetWatch
 from schemas.errors import LogError, LogUnavailableError, OutcomeUnknownError
@@ -151,6 +152,10 @@ class _Remote:
 class _Reader(_Remote):
     _results = None  # kept until they are returned, because callers cancel reads
 
+    def __init__(self, connection, target):
+        super().__init__(connection, target)
+        self._statuses = {}
+
     async def read(self):
         while True:
             self._results = self._results or await self._target.read()
@@ -159,12 +164,19 @@ class _Reader(_Remote):
             if results:
                 return results
 
+    def status(self, *tp):
+        """The reader in the cluster polls on during an outage, but none of that gets here."""
+        if self.connection.kafka.is_up and self.connection.node.reaches_kafka:
+            self._statuses[tp] = self._target.status(*tp)
+        return self._statuses.get(tp, ReadStatus())
+
     def follow(self, topic, partition, *position, **options):
         self.unfollow(topic, partition)
         self._target.follow(topic, partition, *position, **options)
 
     def unfollow(self, *tp):
         self._results = [result for result in self._results or () if result[:2] != tp]
+        self._statuses.pop(tp, None)
         self._target.unfollow(*tp)
 
 

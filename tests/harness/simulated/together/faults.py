@@ -11,6 +11,7 @@ from streams import topics
 from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.simulated.nodes.world import Region
 from tests.harness.simulated.service_logs.calls import TOPIC as SERVICE_LOG
+from tests.harness.simulated.together.health import LATE_S, UNNOTICED_S_MAX
 from tests.harness.simulated.together.load import Load, persist
 
 ALIAS = ".alias-"  # a host name that begins with the address which it resolves to
@@ -35,6 +36,11 @@ class Hit(NamedTuple):
         await asyncio.sleep(self.dice.uniform(*self.dice.choice(_DURATIONS_S)))
 
 
+class _LongHit(Hit):
+    async def last(self):
+        await asyncio.sleep(LATE_S + UNNOTICED_S_MAX + 5)
+
+
 class Faults(Load):
     async def prepare(self):
         self._clients = {region: await self.client(region) for region in self.world}
@@ -56,6 +62,12 @@ class Faults(Load):
                 tasks.create_task(self._strike(self.dice.choice(kinds), Random(self.dice.random())))
         for region, name in self._stuck:
             await self._restart_coordinator_if_told(region, name)
+
+    async def strike_for_long(self):
+        """The other faults end before health has to show them."""
+        kinds = (self.broker_stops, self.kafka_is_silent, self.link_is_cut_one_way)
+        fault = self.dice.choice((*kinds, self.node_loses_kafka))
+        await fault(_LongHit(self.dice.choice(self.run.members), 0, 0, self.dice))
 
     async def node_stops(self, hit):
         async with self._node(hit, "stops") as node:

@@ -20,6 +20,7 @@ from tests.harness.sequential_writes import INDEXES
 from tests.harness.simulated.nodes.world import Timers, World
 from tests.harness.simulated.together.bulk import MirroredTopic, MovingGuest
 from tests.harness.simulated.together.faults import ALIAS, Faults
+from tests.harness.simulated.together.health import Health
 from tests.harness.simulated.together.locks import Locks
 from tests.harness.simulated.together.service_log import ServiceLog
 from tests.harness.simulated.together.state import Documents, Fleet
@@ -123,8 +124,8 @@ class Run(contextlib.AsyncExitStack):
         self.follow(self._supervise())
 
     async def _use_and_judge(self):
-        faults, *loads = (kind(self) for kind in (Faults, *LOADS))
-        for load in (faults, *loads):
+        faults, health, *loads = (kind(self) for kind in (Faults, Health, *LOADS))
+        for load in (faults, *loads, health):
             await load.prepare()
         users = [self._tasks.create_task(load.use()) for load in loads]
         await faults.use()
@@ -135,6 +136,9 @@ class Run(contextlib.AsyncExitStack):
             await load.judge()
 
         await asyncio.wait([*map(self._tasks.create_task, map(finish, loads, users))])
+        if self.world.seed % 8 == 7:  # it doubles the cost of a seed
+            await faults.strike_for_long()
+        await health.judge()
 
     def _judge_logs(self):
         checker = LinkChecker()

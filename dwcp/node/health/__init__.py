@@ -1,0 +1,1 @@
+"""Finds the problems of a node's modules. `streams.monitoring.health` makes the verdict."""

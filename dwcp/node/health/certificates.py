@@ -1,0 +1,53 @@
+"""Whether the next TLS handshake could succeed. Open sessions outlive their certificates."""
+
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from cryptography import x509
+
+from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
+from transport.aio.tls import LinkTls
+
+NOTICE: Final = timedelta(days=14)
+
+
+def link_certificate_problems(tls: LinkTls) -> Iterator[Problem]:
+    """Check the certificate in use, and the authorities that vouch for it."""
+    own, *authorities = tls.chain()
+    remedy = "renew it, for example with `dwcp certs rotate`; the node needs no restart"
+    yield from _check("links", "the certificate in link.tls.cert", own, remedy)
+    for authority in authorities:
+        name = f"the certificate of the authority {authority.subject.rfc4514_string()}"
+        yield from _check("links", name, authority, "replace the authority: see docs/security.md")
+    if tls.reload_error:
+        cause = f"the changed files of link.tls are not in use: {tls.reload_error}"
+        yield Problem("links", ProblemKind.CERTIFICATE_UNUSABLE, Severity.WARNING, cause)
+
+
+def web_certificate_problems(path: Path) -> Iterator[Problem]:
+    """Check the file from which the web server takes its certificate for each connection."""
+    try:
+        certificate = x509.load_pem_x509_certificate(path.read_bytes())
+    except (OSError, ValueError) as error:
+        cause = f"web.tls.cert cannot be read: {error}"
+        yield Problem(NODE, ProblemKind.CERTIFICATE_UNUSABLE, Severity.WARNING, cause)
+    else:
+        remedy = "renew it; the node needs no restart"
+        yield from _check(NODE, "the certificate in web.tls.cert", certificate, remedy)
+
+
+def _check(module: str, name: str, certificate: x509.Certificate, remedy: str) -> Iterator[Problem]:
+    now = datetime.now(UTC)
+    start, end = certificate.not_valid_before_utc, certificate.not_valid_after_utc
+    if now > end:
+        cause = f"{name} expired on {end:%Y-%m-%d %H:%M} UTC, so new connections are refused"
+        yield Problem(module, ProblemKind.CERTIFICATE_EXPIRED, Severity.DEGRADED, cause, remedy)
+    elif now < start:
+        cause = f"{name} is not valid before {start:%Y-%m-%d %H:%M} UTC"
+        remedy = "correct the clock of this machine, or of the one that issued it"
+        yield Problem(module, ProblemKind.CERTIFICATE_EXPIRED, Severity.DEGRADED, cause, remedy)
+    elif end - now < NOTICE:
+        cause = f"{name} expires on {end:%Y-%m-%d %H:%M} UTC"
+        yield Problem(module, ProblemKind.CERTIFICATE_EXPIRING, Severity.WARNING, cause, remedy)

@@ -1,0 +1,43 @@
+"""The problems of links, and of the routes that depend on them. Pure."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from streams.links.status import ReceiverStatus, SenderStatus
+from streams.monitoring.problems import Problem, ProblemKind, Severity, name_partitions
+from streams.state.gossip.status import OriginRoute
+
+REFUSED_SHARE: Final = 0.05  # of units
+
+
+def link_severity(outgoing: Iterable[SenderStatus]) -> Severity:
+    """Return how much a missing link or route matters: without any link, the module has failed."""
+    return Severity.DEGRADED if _reached(outgoing) else Severity.FAILED
+
+
+def link_problems(
+    outgoing: Sequence[SenderStatus],
+    incoming: Iterable[ReceiverStatus],
+    routes: Sequence[OriginRoute],
+) -> Iterator[Problem]:
+    """Name the peers that no address reaches, and the partitions that have no route to us."""
+    reached, severity = _reached(outgoing), link_severity(outgoing)
+    errors = {link.peer: link.error or link.state for link in outgoing if link.peer not in reached}
+    for caller in incoming:  # a peer that is too old just hangs up on us, but its own HELLO tells
+        if caller.state == "refused" and caller.peer in errors:
+            errors[caller.peer] = caller.error
+    for peer, error in errors.items():
+        yield Problem("links", ProblemKind.LINK_DOWN, severity, f"{peer}: {error}")
+    for route in routes:
+        if route.reason is not None and route.origin not in errors:
+            where = name_partitions(route.partitions)
+            cause = f"changes of {route.origin} do not arrive in {where}: {route.reason.cause}"
+            yield Problem("links", route.reason.kind, severity, cause, route.reason.remedy)
+    for link in outgoing:
+        if link.rewinds > REFUSED_SHARE * max(link.units, 100):
+            cause = f"{link.peer} could not decode {link.rewinds:,} of {link.units:,} units"
+            yield Problem("encoding", ProblemKind.UNITS_REFUSED, Severity.DEGRADED, cause)
+
+
+def _reached(outgoing: Iterable[SenderStatus]) -> set[str]:
+    return {link.peer for link in outgoing if link.state in ("up", "path")}

@@ -1,0 +1,66 @@
+"""The problems of mirrored topics and consumer groups, at the source and at the target. Pure."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from streams.mirror.model.copy_status import CATCHING_UP, DOWN, STARTING, STOPPED, WAITING
+from streams.mirror.model.group_rows import SyncCount
+from streams.mirror.model.topic_rows import TopicRow
+from streams.monitoring.ages import AgeLimit
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+
+RETENTION_NOTICE_S: Final = 6 * 3_600
+
+
+class TopicHealth:
+    """Judges a node's rows. A paused topic may be as old as it likes."""
+
+    def __init__(self) -> None:
+        self._limit = AgeLimit[tuple[str, str, str]]()
+
+    def problems(self, rows: Sequence[TopicRow], now_s: float) -> Iterator[Problem]:
+        """Yield what is not copied, too old, at risk or not checked."""
+        lagging = (row for row in rows if row["state"] == CATCHING_UP)
+        too_old = self._limit.too_old({_key(row): row["lag_s"] or 0.0 for row in lagging}, now_s)
+        for row in rows:
+            name = f"{row['from']} {row['topic']}"
+            if row["state"] in (STOPPED, DOWN, WAITING):
+                cause = f"{name}: {row['reason'] or row['state']}"
+                yield Problem("mirror", ProblemKind.TOPIC_NOT_MIRRORED, Severity.DEGRADED, cause)
+            elif (lag_s := too_old.get(_key(row))) is not None:
+                cause = f"{name}: {row['to']} is {lag_s:,.0f} s behind"
+                cause += f" ({row['reason']})" if row["cause"] else ""
+                yield Problem("mirror", ProblemKind.TOPIC_TOO_OLD, Severity.DEGRADED, cause)
+            yield from _risks(name, row)
+        yield from unchecked_topics(rows)
+
+
+def unchecked_topics(rows: Iterable[TopicRow]) -> Iterator[Problem]:
+    """Count the topics that have not been compared with their source yet."""
+    if count := sum(row["state"] == STARTING for row in rows):
+        cause = f"mirror topics that are not checked yet: {count:,}"
+        yield Problem("mirror", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause)
+
+
+def unsynced_groups(counts: Iterable[SyncCount]) -> Iterator[Problem]:
+    """Count the consumer groups whose offsets here may be out of date."""
+    for count in counts:
+        if count["state"] in ("failed", "unknown"):
+            groups = f"groups of {count['home']} whose offset sync is in the state {count['state']}"
+            cause = f"{groups}: {count['groups']:,}"
+            yield Problem("mirror", ProblemKind.GROUPS_NOT_SYNCED, Severity.UNKNOWN, cause)
+
+
+def _risks(name: str, row: TopicRow) -> Iterator[Problem]:
+    if row["warnings"]:
+        cause = f"{name}: {row['warnings'][0]}"
+        yield Problem("mirror", ProblemKind.TOPIC_MAY_DIFFER, Severity.WARNING, cause)
+    loss_s = row["retention_loss_s"]
+    if loss_s is not None and loss_s < RETENTION_NOTICE_S:
+        cause = f"{name}: in {loss_s // 60} min retention may delete records that {row['to']} lacks"
+        remedy = f"raise the topic's retention in {row['from']}"
+        yield Problem("mirror", ProblemKind.RETENTION_RISK, Severity.WARNING, cause, remedy)
+
+
+def _key(row: TopicRow) -> tuple[str, str, str]:
+    return row["from"], row["to"], row["topic"]

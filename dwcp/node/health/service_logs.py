@@ -1,0 +1,62 @@
+"""The problems of service logs. At a target, the mirror reports the age of their topics."""
+
+import time
+from collections.abc import Callable, Iterable, Iterator
+
+from connectors.retries import Retries
+from streams.monitoring.ages import MEASURE_S, AgeLimit, Backlogs, Positions
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.service_logs.summary import LogStatus
+
+
+class LogHealth:
+    """Judges the logs that `rows` returns."""
+
+    def __init__(self, rows: Callable[[], list[LogStatus]]) -> None:
+        self._rows = rows
+        self._unconfirmed = Backlogs[tuple[str, str]]()  # by log and target
+        self._limit = AgeLimit[tuple[str, str]]()
+
+    async def run(self) -> None:
+        """Measure until cancelled, so that the first request for the status gets true ages."""
+
+        async def measure() -> None:
+            self._too_old(self._rows())
+
+        await Retries("service_logs.not_measured", on=Exception).repeat(measure, MEASURE_S)
+
+    def problems(self) -> Iterator[Problem]:
+        """Yield what is in trouble, too old or not checked."""
+        rows = self._rows()
+        for row in rows:
+            for trouble in row["troubles"]:
+                cause = f"{row['log']}: {trouble}"
+                yield Problem("service_logs", ProblemKind.LOG_TROUBLE, Severity.DEGRADED, cause)
+        for (name, target), age_s in self._too_old(rows).items():
+            cause = f"{name}: {target} is at least {age_s:,.0f} s behind"
+            remedy = f"see `dwcp mirror status` in {target}, and check the link's capacity"
+            yield Problem("service_logs", ProblemKind.LOG_TOO_OLD, Severity.DEGRADED, cause, remedy)
+        yield from unchecked_logs(rows)
+
+    def _too_old(self, rows: Iterable[LogStatus]) -> dict[tuple[str, str], float]:
+        now_s = time.monotonic()
+        positions = {
+            (row["log"], target): Positions(row["last_index"], lag["last_index"] or 0)
+            for row in rows
+            if row["last_index"] is not None
+            for target, lag in row["regions"].items()
+            if lag["lag_entries"] is not None
+        }
+        return self._limit.too_old(self._unconfirmed.ages_s(positions, now_s), now_s)
+
+
+def unchecked_logs(rows: Iterable[LogStatus]) -> Iterator[Problem]:
+    """Name the logs whose end, here or at a target, is not known."""
+    for row in rows:
+        if row["last_index"] is None and row["failover"]:  # others may wait for their first use
+            cause = f"the service log {row['log']} is not read yet"
+        elif peers := [peer for peer, lag in row["regions"].items() if lag["lag_entries"] is None]:
+            cause = f"the lag of the service log {row['log']} is unknown in {', '.join(peers)}"
+        else:
+            continue
+        yield Problem("service_logs", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause)

@@ -1,0 +1,226 @@
+"""Health is not `ok` for long while data does not arrive, and is `ok` again after the repair."""
+
+import asyncio
+import contextlib
+from unittest.mock import patch
+
+import pytest
+from click.testing import CliRunner
+
+from connectors.log import NewRecord, TopicSpec
+from dwcp.cli.status import status
+from streams import topics
+from tests.harness.simulated.nodes.kafka import Outage
+from tests.harness.simulated.nodes.world import LEAN, Timers, World
+from tests.harness.waiting import pause_s
+from tests.harness.web_node import ON
+
+NOTICED_S = 40
+
+
+def new_world(names=("east", "west"), **settings):
+    state = {"partition_count": 2, "merge_rules": 2}
+    return World(names, settings=LEAN | {"state": state} | settings, rare=Timers.BESIDE_STATE)
+
+
+def causes(node):
+    return {row["kind"]: row["cause"] for row in node.product.verdict()["problems"]}
+
+
+def unhealthy(*regions):
+    nodes = (node for region in regions for node in region.nodes)
+    return {node: causes(node) for node in nodes if node.product.verdict()["health"] != "ok"}
+
+
+async def becomes_healthy(world):
+    for _ in range(60):
+        await pause_s(1)
+        if not unhealthy(*world):
+            break
+    await stays_healthy(world, 3)
+
+
+async def stays_healthy(regions, duration_s):
+    for _ in range(duration_s):
+        assert not unhealthy(*regions)
+        await pause_s(1)
+
+
+async def shown_everywhere(node, kind):
+    """Check that all readers show a problem, and return the exit code of `--check`."""
+    answer = await node.read("/status")
+    row = next(row for row in answer["problems"] if row["kind"] == kind)
+    overview = await node.read("/overview")
+    assert overview["health"] == answer["health"]
+    assert kind in [row["kind"] for row in overview["problems"]]
+    async with node.world.http.get(f"{node.url}/metrics") as response:
+        metrics = await response.text()
+    assert f'dwcp_problem{{kind="{kind}"' in metrics
+    result = await asyncio.to_thread(CliRunner().invoke, status, ["--check", "--url", node.url])
+    assert row["remedy"] in " ".join(result.stdout.split())
+    assert f"dwcp_healthy {1 - result.exit_code}.0" in metrics
+    assert (await node.get("/ready"))[0] == 200
+    return result.exit_code
+
+
+@contextlib.contextmanager
+def one_way_cut(world):
+    world.cut("east", "west", is_one_way=True)
+    yield
+    world.heal()
+
+
+@contextlib.contextmanager
+def blocked_port(world, slot=0):
+    """Nobody can dial one node of west, while its own connections work."""
+    loop, port = asyncio.get_running_loop(), (world["west"].slots[slot].address, 7400)
+    connect = loop.sock_connect
+
+    async def connect_elsewhere(near, address):
+        if address[:2] == port:
+            raise ConnectionRefusedError
+        await connect(near, address)
+
+    with patch.object(loop, "sock_connect", connect_elsewhere):
+        world["west"].slots[slot].exchange.restart("the firewall")
+        yield
+
+
+def silent_kafka(world):
+    return patch.object(world["west"].kafka, "outage", Outage.SILENT)
+
+
+@contextlib.contextmanager
+def stuck_receiver(world):
+    """Its sessions stay up, but one partition takes nothing."""
+    released, owned = asyncio.Event(), world["west"].node.manager.get(0)
+    append = owned.append_replica
+
+    async def append_later(*arguments):
+        await released.wait()
+        return await append(*arguments)
+
+    with patch.object(owned, "append_replica", append_later):
+        yield
+    released.set()
+
+
+@pytest.mark.parametrize("fault", [one_way_cut, blocked_port, silent_kafka, stuck_receiver])
+async def test_both_ends_show_a_fault_until_it_is_repaired(fault):
+    async with new_world() as world:
+        await world.start()
+        await becomes_healthy(world)
+        with fault(world):
+            await pause_s(NOTICED_S)
+            for _ in range(5):
+                assert len(unhealthy(*world)) == 2
+                await pause_s(1)
+            assert "state_too_old" in causes(world["west"].node)
+            assert "evict" not in str([region.node.product.verdict() for region in world])
+        await becomes_healthy(world)
+
+
+async def test_both_ends_name_the_partitions_of_a_node_that_is_not_reached():
+    async with new_world() as world:
+        world["west"].node_count = 2
+        await world.start()
+        await becomes_healthy(world)
+        hidden = world["west"].slots[1]
+        (partition,) = hidden.manager.active
+        with blocked_port(world, 1):
+            await pause_s(15)
+            assert f"partition {partition}" in causes(world["east"].node)["partitions_unreached"]
+            assert f"partition {partition}: east answers" in causes(hidden)["no_route"]
+        await becomes_healthy(world)
+
+
+async def test_a_thin_link_makes_state_topics_and_logs_too_old_at_both_ends():
+    async with new_world(mirror=ON) as world:
+        east, west = world
+        east.cluster.create(TopicSpec("orders", 1))
+        await world.start()
+        async with east.client() as source, west.client() as target:
+            await target.copy("orders", "east")
+            await source.append_log("journal", [(1, 1, b"")], wait="one")
+            await becomes_healthy(world)
+            await source.shape_link(pacing_mbit_s=0.1)
+            for number in range(2, 60):
+                noise = world.dice.randbytes(30_000)
+                await source.put(f"vm-{number}", {"noise": noise.hex()}, type="vm")
+                await source.append_log("journal", [(1, number, noise)], wait="none")
+                east.cluster.append("orders", 0, NewRecord(b"", noise))
+                await pause_s(1)
+                if number > 50:
+                    assert causes(east.node).keys() >= {"peer_behind", "log_too_old"}
+                    assert "state_too_old" in causes(west.node)
+            assert await shown_everywhere(east.node, "peer_behind") == 1
+            await source.shape_link(pacing_mbit_s=0)
+        await becomes_healthy(world)
+
+
+async def test_a_slow_mirror_is_too_old_at_both_ends_unless_it_is_paused():
+    async with new_world(mirror=ON) as world:
+        east, west = world
+        east.cluster.create(TopicSpec("orders", 1))
+        await world.start()
+        rule = {"from": "east", "topic": "orders"}
+        assert (await west.node.post("/mirror", rule | {"limit_mib_s": 0.01}))[0] == 200
+        for _ in range(NOTICED_S):
+            east.cluster.append("orders", 0, NewRecord(b"", world.dice.randbytes(200_000)))
+            await pause_s(1)
+        assert all("topic_too_old" in causes(region.node) for region in world)
+        await west.node.post("/mirror/pause", rule)
+        await becomes_healthy(world)
+
+
+async def test_regions_that_are_idle_withhold_or_have_left_do_not_age():
+    async with new_world(("east", "west", "north")) as world:
+        east, west, north = world
+        east.configure(residency={"key_spaces": {"patients": []}})
+        west.configure(state={"replicated": False})
+        await world.start()
+        await becomes_healthy(world)
+        for region in (east, west):
+            async with region.client() as dwcp:
+                await dwcp.put("patients/17", {}, type="patient")
+                await dwcp.leave("north")
+        await north.stop()
+        await stays_healthy(world, NOTICED_S)
+
+
+@pytest.mark.parametrize("loss", ["recreated", "cut"])
+async def test_lost_settings_fail_the_check_until_they_are_stored_again(loss):
+    async with new_world(mirror=ON) as world:
+        east, west = world
+        east.cluster.create(TopicSpec("orders", 1))
+        await world.start()
+        rule = {"from": "east", "topic": "orders"}
+        await west.node.post("/mirror", rule)
+        await becomes_healthy(world)
+        ((_, end),) = west.cluster.offsets(topics.SETTINGS)
+        await west.node.post("/mirror/pause", rule)
+        await pause_s(0.1)
+        if loss == "cut":
+            west.cluster.cut_end(topics.SETTINGS, 0, end)
+        else:
+            west.cluster.recreate(topics.SETTINGS)
+        await pause_s(15)
+
+        assert "mirror/east/orders" in causes(west.node)["settings_lost"]
+        assert await shown_everywhere(west.node, "settings_lost") == 1
+        events = (await west.node.read("/events"))["events"]
+        assert "Settings lost (kafka)" in [event["title"] for event in events]
+        await west.node.post("/mirror", rule)
+        await becomes_healthy(world)
+
+
+async def test_a_fallback_is_a_warning_until_its_kafka_has_answered():
+    async with new_world() as world:
+        east, west = world
+        west.configure(fallback={"kafka": {"east": {"bootstrap": east.bootstrap}}})
+        await west.start()
+        await east.start()
+        await becomes_healthy(world)
+        assert await shown_everywhere(west.node, "fallback_untried") == 0
+        await pause_s(30)
+        assert causes(west.node) == {}
