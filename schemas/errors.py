@@ -364,6 +364,14 @@ class LinkClosedError(LinkError):
     """The connection ended."""
 
 
+class OtherNodeError(LinkError):
+    """An address leads to the right region, but not to the node that is wanted."""
+
+
+class NodeUnreachedError(LinkError):
+    """No address leads to a node that its region has named."""
+
+
 class PeerNotReadingError(LinkError):
     """The peer takes nothing, and more waits for it than is allowed."""
 

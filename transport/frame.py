@@ -62,6 +62,8 @@ class FrameType(enum.IntEnum):
     BUCKET = 15
     RELAY = 16
     GOSSIP = 17
+    NODE = 18
+    NODES = 19
 
 
 FRAME_TYPES: Final = {int(kind): kind for kind in FrameType}

@@ -1,5 +1,6 @@
 """Control messages and batches of the link: Avro records inside frames."""
 
+import contextlib
 import zlib
 from collections.abc import Iterable, Mapping
 from typing import Final
@@ -37,6 +38,7 @@ BEHAVIOURS: Final[tuple[str, ...]] = (
 
 KEYED_DELTAS: Final = "keyed-deltas"  # named in `Ack`
 LAST_RECORDS: Final = "last-records"  # named in `GossipMessage`
+SIBLINGS: Final = "siblings"  # named in `Welcome`; also sends NODE and NODES
 
 _RAW_DEFLATE: Final = -zlib.MAX_WBITS  # no header or checksum: the frame has both
 _NEGOTIATING: Final = frozenset({"capabilities"})
@@ -63,6 +65,8 @@ _SCHEMA_OF: Final = {
     FrameType.RECEIVED: "Received",
     FrameType.MOVE: "MoveAnswer",
     FrameType.BUCKET: "BucketWanted",
+    FrameType.NODE: "Node",
+    FrameType.NODES: "Nodes",
 }
 
 
@@ -77,6 +81,7 @@ def message_frame(
     """Wrap a control message for a session with these capabilities."""
     if kind is FrameType.WELCOME:  # it is read before the capabilities are known
         capabilities = frozenset() if record["protocol"] == 1 else _NEGOTIATING
+        capabilities |= {SIBLINGS}.intersection(record.get("capabilities", ()))
     return Frame(kind, encode_bare(_SCHEMA_OF[kind], record, capabilities))
 
 
@@ -88,6 +93,10 @@ def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Re
     """
     if frame.type is FrameType.WELCOME:
         capabilities = frozenset() if frame.payload.startswith(_PROTOCOL_1) else _NEGOTIATING
+        with contextlib.suppress(EventError):  # only the message itself tells which form it has
+            record = decode_bare("Welcome", frame.payload, capabilities | {SIBLINGS})
+            if SIBLINGS in record["capabilities"]:
+                return record
     try:
         return decode_bare(_SCHEMA_OF[frame.type], frame.payload, capabilities)
     except EventError as error:

@@ -3,11 +3,14 @@ image: dwcp-node
 config:
   region: eu-west
   kafka: {bootstrap: "kafka:9092"}
-  peers: {us-east: "dwcp.us-east.example:7400"}
+  peers: {us-east: "dwcp.us-east.example:7400"} # the Service dwcp-link there
   link: {members_only: true}
   gossip: {enabled: true}
   state: {merged_topic: true, merge_rules: 2, partition_count: 12, keep_partition_count: true}
-link: {secret: dwcp-link}
+link:
+  secret: dwcp-link
+  regionService: true
+  podServices: true # false saves a load balancer for each pod, if no peer lists them
 resources: # for a million small entities
   requests: {memory: 2Gi}
   limits: {memory: 2Gi}

@@ -346,7 +346,7 @@ class RegionConfig(Section):
     web: WebConfig = WebConfig()
     peers: dict[str, Peer] = Field(
         {},
-        description="link address of each neighbouring region, or a list of its nodes' addresses",
+        description="link address of each neighbouring region: a node's, a balancer's, or a list",
     )
 
     @model_validator(mode="before")

@@ -5,6 +5,6 @@ module          holds
 ==============  ====================================================================
 `peers`         who the other regions are: the configuration, and what commands said
 `problems`      warnings about regions and addresses that the configuration does not list
-`io.senders`    one sender for each address of each peer, while they come and go
+`io.senders`    a sender for each address and node of each peer, while they come and go
 ==============  ====================================================================
 """

@@ -5,9 +5,12 @@ module               holds
 ===================  ===============================================================
 `channel`            how a feature sends and receives
 `status`             what is known of each link
+`addresses`          which address a node announces, and where a peer looks for it
+`reach`              which partitions and nodes have no session
 `shaping`            rate of a peer's sessions, and shares of the classes of traffic
 `baselines`          what both ends hold before a session begins
-`io.dialler`         reaches one address of a peer, again and again
+`io.dialler`         reaches one address or node of a peer, again and again
+`io.learned`         chooses the nodes that need a sender besides the listed addresses
 `io.outbound`        the end of a session that dialled, and sends units
 `io.listener`        lets peers in
 `io.inbound`         the end of a session that receives units

@@ -39,6 +39,8 @@ class SenderStatus:
         repeated_share: Of the bytes of the last minute, how many TCP sent again.
         encoding: Of the newest unit.
         control: The capacity estimate, and the encoding that each flow has chosen.
+        node_id: Of `node`; empty for an older release.
+        is_learned: The peer named this node. `address` is then the one that last led to it.
     """
 
     peer: str
@@ -68,6 +70,8 @@ class SenderStatus:
     repeated_share: float = 0.0
     encoding: str = ""
     control: LinkControl = field(default_factory=LinkControl)
+    node_id: str = ""
+    is_learned: bool = False
 
     def note(self, topic: str, unit: bytes, raw_bytes: int, cpu_ns: int) -> None:
         """Count a unit of a topic's flow, and the CPU that encoding it took."""
@@ -116,7 +120,8 @@ class FormerLinks:
 
     def add(self, status: SenderStatus) -> None:
         """Keep the counts of a link whose peer has left or has another address now."""
-        place = status.peer, status.address
+        # Learned addresses share a place, because there is no end to them.
+        place = status.peer, "" if status.is_learned else status.address
         self._earlier[place] = self._counts(place) if place in self._last else Counter()
         self._last[place] = status
 

@@ -24,12 +24,15 @@ ROLES: Final = frozenset({STATE, MIRROR})
 # Further roles, followed by a digest of the node's rules: whether its source settings work.
 VERIFIED: Final = "verified:"
 UNVERIFIED: Final = "unverified:"
+# Followed by its link address. It is a role because older leaders pass those on.
+LINK: Final = "link:"
 
 MIRROR_SHARES: Final = "mirror-shares"
 LOG_FAILOVER: Final = "log-failover"
 NOTES_REVIEWS: Final = "notes-reviews"  # in `dwcp.state`, for peers that read it directly
+UNEVEN_BUCKETS: Final = "uneven-buckets"  # loads snapshots with a vector for each key-space
 CAPABILITIES: Final = frozenset(
-    {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS}
+    {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS, UNEVEN_BUCKETS}
 )  # what this release announces
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
 NEW_LOGS: Final = "new-logs"  # can begin a new log under merge rules 2
@@ -294,6 +297,19 @@ def decode_nodes(data: bytes, role: str) -> list[Owner]:
     """Return all members that have a role, also those without a partition."""
     rows = _json_object(data).get("owners", [])
     return [Owner(row["node"], row["url"]) for row in rows if role in row.get("roles", ROLES)]
+
+
+def decode_members(data: bytes) -> tuple[Member, ...]:
+    """Return all members with their roles, as holders of the partitions that they got."""
+    return tuple(
+        Member(
+            row["node"],
+            row["url"],
+            frozenset(row["partitions"]),
+            roles=_names(row.get("roles"), ROLES),
+        )
+        for row in _json_object(data).get("owners", [])
+    )
 
 
 def decode_owners(data: bytes) -> dict[int, Owner]:

@@ -143,6 +143,12 @@ def nodes(app: faust.App) -> Mapping[str, Sequence[Owner]]:
     return by_role
 
 
+def members(app: faust.App) -> tuple[Member, ...]:
+    """Return all members of the group's last generation; none before the first."""
+    assignor: SharingAssignor = app.transport.assignor
+    return assignor.members
+
+
 def follow_assignment(app: faust.App, listener: Callable[[Assignment], None]) -> None:
     """Call `listener` with an empty assignment now, and after each rebalance that changes it.
 

@@ -76,6 +76,8 @@ class _Socket(VirtualSocket):
         super()._tell()
 
     def bind(self, address):
+        if address[0] == "0.0.0.0":  # noqa: S104 - a simulated host has one interface
+            address = (getattr(self.owner, "address", address[0]), address[1])
         if address[:2] in self.network.doors:
             raise OSError(errno.EADDRINUSE, "Address already in use")
         self.region = (address[0], address[1] or next(self.network.ports))

@@ -51,7 +51,18 @@ def test_the_manifests_are_valid_and_select_the_pods(values):
             kubernetes_validate.validate(manifest, "1.31", strict=True)
         if selector := manifest.get("spec", {}).get("selector"):
             one_pod = {"statefulset.kubernetes.io/pod-name": name.replace("-link", "")}
-            assert selector.get("matchLabels", selector) == (one_pod if "link" in name else labels)
+            assert selector.get("matchLabels", selector) == (
+                one_pod if "-link-" in name else labels
+            )
+
+
+def test_the_example_has_one_link_address_for_all_pods():
+    def link_services(**link):
+        manifests = render(REGION_VALUES | {"link": REGION_VALUES["link"] | link})
+        return {name for kind, name in manifests if kind == "Service" and "link" in name}
+
+    assert link_services() == {"dr-link", "dr-link-0", "dr-link-1"}
+    assert link_services(podServices=False) == {"dr-link"}
 
 
 def test_the_example_makes_a_configuration():

@@ -2,8 +2,9 @@
 
 import pytest
 
+from tests.harness.simulated.nodes.balancer import Balancer, Policy
 from tests.harness.simulated.together.faults import Faults
-from tests.harness.simulated.together.run import run_together
+from tests.harness.simulated.together.run import Run, run_together
 from tests.harness.waiting import pause_s
 
 JUDGED = {"documents", "puts", "live tables", "locks", "log reads", "mirrored records"}
@@ -17,7 +18,16 @@ def test_all_promises_are_kept(seed):
     assert (+report.judged).keys() >= JUDGED
 
 
-def test_without_faults_the_guest_arrives(monkeypatch):
+def test_without_faults_the_guest_arrives_even_behind_balancers(monkeypatch):
+    start = Run._start
+
+    async def start_behind_balancers(run):
+        for region in run.founders:
+            region.node_count = 2
+            Balancer(region, Policy.RANDOM)
+        await start(run)
+
+    monkeypatch.setattr(Run, "_start", start_behind_balancers)
     monkeypatch.setattr(Faults, "use", lambda _: pause_s(5))
     report = run_together(1)
     assert not report.check, report.describe()

@@ -33,7 +33,12 @@ RECORDS: dict[FrameType, Record] = {
         "cursors": [{"partition": 0, "offset": 1 << 40}],
         "credit_bytes": 5,
         "log_id": "2e",
-        "capabilities": ["a"],
+        "capabilities": ["a", "siblings"],
+        "node_id": "3d",
+    },
+    FrameType.NODE: {"region": "iad", "node_id": "3d"},
+    FrameType.NODES: {
+        "nodes": [{"node_id": "3d", "name": "n", "address": "h:1", "partitions": [0, 2]}]
     },
     FrameType.REFUSAL: {"code": "protocol", "text": "upgrade"},
     FrameType.ATTACH: {"session_token": b"t", "stream": 1},

@@ -10,6 +10,7 @@ from schemas.errors import LinkClosedError, PeerSilentError
 from transport.aio.options import keep_trying
 from transport.aio.tls import LinkTls
 from transport.aio.wire import Wire
+from transport.frame import Frame, FrameDecoder
 from transport.session.control import ControlConnection
 from transport.session.events import Event
 
@@ -57,6 +58,24 @@ async def dial(
         raise PeerSilentError(f"{address} did not answer within {timeout_s:g} s") from error
     except (OSError, UnicodeError) as error:  # the latter for a name such as `a..b`
         raise LinkClosedError(f"{address}: {error}") from error
+
+
+async def ask(wire: Wire, attach: bytes, timeout_s: float) -> Frame:
+    """Send an ATTACH, and return the answer.
+
+    Raises:
+        LinkError: None came.
+        ProtocolError: It is no frame.
+    """
+    decoder = FrameDecoder()
+    wire.write(attach)
+    try:
+        async with asyncio.timeout(timeout_s):
+            while True:
+                if frames := decoder.feed(await wire.read()):
+                    return frames[0]
+    except TimeoutError as error:
+        raise LinkClosedError("no answer to ATTACH") from error
 
 
 async def _connect(host: str, port: int) -> socket.socket:

@@ -113,7 +113,9 @@ class Listener(Generic[G]):
             greeting = await self._greeting(wire)
             await self._serve(wire, greeting)
         except LinkClosedError as error:
-            self._say(error.reason, logging.WARNING, peer=host, error=str(error))
+            # A balancer's health check connects and hangs up, every few seconds.
+            if wire not in self._half_open:
+                self._say(error.reason, logging.WARNING, peer=host, error=str(error))
         except UnknownSessionError as error:  # how peers learn which addresses lead to one node
             self.refuse(error.reason, str(error), host, level=logging.INFO)
         except DwcpError as error:

@@ -1,27 +1,29 @@
 """Keeps a session's data streams: dials, attaches, spreads them over paths, replaces the dead."""
 
 import asyncio
+import contextlib
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 import structlog
 
-from schemas.errors import LinkClosedError, LinkError, PeerRefusedError
-from transport.aio.connection import dial
+from schemas.errors import LinkClosedError, LinkError, OtherNodeError, PeerRefusedError
+from transport.aio.connection import ask, dial
+from transport.aio.node_finder import FULL_SEARCH_EVERY_S, NodeFinder
 from transport.aio.options import SocketOptions, expected_control
 from transport.aio.sending import SendStream, SendStreams
 from transport.aio.tls import LinkTls
 from transport.aio.wire import Wire
 from transport.amst.limits import SchedulerLimits
 from transport.amst.spread import Dial, Retire, next_step
-from transport.frame import FrameDecoder
 from transport.session.handshake import UNKNOWN_SESSION, check_attached
 
 log = structlog.get_logger(__name__)
 
 STREAMS_MAX: Final = 16
 BACKOFF_S: Final = (0.1, 0.2, 0.4, 0.8)
+BLIND_ATTEMPTS: Final = 16  # for a node of an older release, which cannot be asked for its id
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,11 +47,12 @@ class StreamSettings:
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Whose session it is: the region, how it is encrypted, what ATTACH n is."""
+    """Whose session it is: the region, how it is encrypted, what ATTACH n is, who finds a node."""
 
     region: str
     tls: LinkTls | None
     attach: Callable[[int], bytes]
+    finder: Callable[[str], NodeFinder]
 
 
 class StreamPool:
@@ -64,7 +67,8 @@ class StreamPool:
     Attributes:
         streams: Sockets, counters, queues, pacing and shares.
         target_count: How many streams there should be.
-        paths: Addresses of the peer's node.
+        paths: Addresses of the peer's node; they may also lead to its siblings.
+        node_id: Of that node; empty for an older release.
     """
 
     def __init__(
@@ -72,6 +76,7 @@ class StreamPool:
     ) -> None:
         self.streams = streams
         self.paths = [path]
+        self.node_id = ""
         self.target_count = settings.count
         self._target = target
         self._settings = settings
@@ -107,6 +112,9 @@ class StreamPool:
         """Replace a stream that died; for `SendStreams`."""
         if not stream.is_retiring:
             log.info("stream.lost", peer=self._target.region, path=stream.path, error=stream.error)
+            soon_s = self._now_s() + BACKOFF_S[-1]
+            for path, (failures, until_s) in self._down.items():
+                self._down[path] = (failures, min(until_s, soon_s))
         self._changed.set()
 
     async def join(self, path: str) -> bool:
@@ -116,7 +124,9 @@ class StreamPool:
             LinkError: Nobody does.
         """
         try:
-            await self._attach(path)
+            await self._attach(path, blind_attempts=1)
+        except OtherNodeError:
+            return False
         except PeerRefusedError as error:
             if error.reason_code == UNKNOWN_SESSION:
                 return False
@@ -131,7 +141,7 @@ class StreamPool:
         """Keep the streams until the session ends; never returns.
 
         Raises:
-            LinkClosedError: The peer does not know the session any more.
+            LinkClosedError: The peer does not know the session any more, or no stream reaches it.
         """
         async with asyncio.TaskGroup() as tasks:
             while True:
@@ -167,34 +177,64 @@ class StreamPool:
         except LinkError as error:
             failures = self._down.get(path, (0, 0.0))[0]
             pause_s = BACKOFF_S[min(failures, len(BACKOFF_S) - 1)]
+            if isinstance(error, OtherNodeError):  # the balancer has taken the node out
+                if self.serving_paths:
+                    pause_s = FULL_SEARCH_EVERY_S
+                elif failures:
+                    raise LinkClosedError(f"no data stream reaches the node: {error}") from error
             self._down[path] = (failures + 1, self._now_s() + pause_s)
             if not failures:
                 log.warning("path.down", peer=self._target.region, path=path, error=str(error))
         else:
             self._down.pop(path, None)
 
-    async def _attach(self, path: str) -> None:
+    async def _attach(self, path: str, blind_attempts: int = BLIND_ATTEMPTS) -> None:
         self._number += 1
         number = self._number
-        wire, _ = await self.connect(path, number)
+        wire, _ = await self.connect(path, number, blind_attempts)
         self.streams.add(number, wire.detach(), path)
 
-    async def connect(self, path: str, number: int) -> tuple[Wire, float]:
+    async def connect(
+        self, path: str, number: int, blind_attempts: int = BLIND_ATTEMPTS
+    ) -> tuple[Wire, float]:
         """Attach a connection; return it and the round trip of its ATTACH, or raise `LinkError`."""
-        timeout_s = self._settings.connect_ms / 1_000
-        wire = await dial(path, timeout_s, self._target.tls, self._target.region)
-        sent_s = self._now_s()
+        if not self.node_id:
+            return await self._connect_blindly(path, number, blind_attempts)
+        finder = self._target.finder(path)
+        if not finder.is_balanced:  # asking first costs a round trip
+            with contextlib.suppress(OtherNodeError):
+                return await self._connect_blindly(path, number, 1)
+        wire = await finder.connect(self.node_id)
         try:
-            async with asyncio.timeout(timeout_s):
-                wire.write(self._target.attach(number))
-                await _read_answer(wire, number)
-        except TimeoutError as error:
-            wire.close()
-            raise LinkClosedError(f"{path}: no answer to ATTACH") from error
+            rtt_s = await self._send_attach(wire, number)
         except BaseException:
             wire.close()
             raise
-        return wire, self._now_s() - sent_s
+        finder.is_balanced = True
+        return wire, rtt_s
+
+    async def _connect_blindly(self, path: str, number: int, attempts: int) -> tuple[Wire, float]:
+        timeout_s = self._settings.connect_ms / 1_000
+        wires: list[Wire] = []  # misses stay open, as in `NodeFinder`
+        try:
+            for _ in range(attempts):
+                wires.append(await dial(path, timeout_s, self._target.tls, self._target.region))
+                try:
+                    rtt_s = await self._send_attach(wires[-1], number)
+                    return wires.pop(), rtt_s
+                except PeerRefusedError as error:
+                    if error.reason_code != UNKNOWN_SESSION:
+                        raise
+        finally:
+            for wire in wires:
+                wire.close()
+        raise OtherNodeError(f"no node at {path} knows the session")
+
+    async def _send_attach(self, wire: Wire, number: int) -> float:
+        sent_s = self._now_s()
+        answer = await ask(wire, self._target.attach(number), self._settings.connect_ms / 1_000)
+        check_attached(answer, number)
+        return self._now_s() - sent_s
 
     async def _wait(self) -> None:
         """Wait for a change, or until a path that is down may be tried again."""
@@ -222,12 +262,3 @@ class StreamPool:
     @staticmethod
     def _now_s() -> float:
         return asyncio.get_running_loop().time()
-
-
-async def _read_answer(wire: Wire, number: int) -> None:
-    decoder = FrameDecoder()
-    while True:
-        frames = decoder.feed(await wire.read())
-        if frames:
-            check_attached(frames[0], number)
-            return

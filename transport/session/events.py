@@ -10,6 +10,7 @@ from transport.frame import FrameType, Header
 from transport.hde.flow import FlowSettings
 from transport.hde.keyed import IS_COMPILED
 from transport.messages import KEYED_DELTAS, supported_capabilities
+from transport.session.nodes import NamedNode
 
 
 def _announced() -> frozenset[str]:
@@ -27,6 +28,7 @@ class Identity:
         log_id: Tells our log from an earlier one of the same region; empty while not known.
         capabilities: What this node announces; by default all that it runs at full speed.
         listed: The only regions that may come in; None for all that have not left.
+        node_id: See `NamedNode`. Without one, peers treat the node as they do an older release.
     """
 
     cluster_id: str
@@ -40,6 +42,7 @@ class Identity:
     log_id: str = ""
     capabilities: frozenset[str] = field(default_factory=_announced)
     listed: frozenset[str] | None = None
+    node_id: str = ""
 
     def admits(self, region: str) -> bool:
         """Tell whether a region may come in."""
@@ -106,6 +109,14 @@ class Established:
     cursors: Mapping[int, int]
     config_differs: bool
     log_id: str = ""
+    node_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class NodesNamed:
+    """The peer's region now has these nodes."""
+
+    nodes: tuple[NamedNode, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,6 +218,7 @@ class BucketWanted:
 Event = (
     HelloReceived
     | Established
+    | NodesNamed
     | Acked
     | Rewound
     | HeartbeatDue

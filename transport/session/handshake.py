@@ -6,7 +6,7 @@ from schemas.errors import MalformedMessageError, PeerRefusedError, UnexpectedMe
 from schemas.ids import NAME_SUFFIX
 from schemas.registry import Record
 from transport.frame import Frame, FrameDecoder, FrameType, encode_frame
-from transport.messages import PROTOCOL_MAX, PROTOCOL_MIN, message_frame, read_message
+from transport.messages import PROTOCOL_MAX, PROTOCOL_MIN, SIBLINGS, message_frame, read_message
 from transport.session.events import CertifiedPeer, Identity
 
 UNKNOWN_SESSION: Final = "unknown_session"
@@ -132,6 +132,40 @@ def check_attached(frame: Frame, stream: int) -> None:
         raise UnexpectedMessageError(f"{frame.type.name} as the answer to ATTACH {stream}")
 
 
+def which_node() -> bytes:
+    """Return the question which node a connection has reached; HELLO or ATTACH may follow.
+
+    It is an ATTACH without a token, because older releases refuse that in order.
+    """
+    return encode_frame(message_frame(FrameType.ATTACH, {"session_token": b"", "stream": 1}))
+
+
+def this_node(ours: Identity) -> bytes | None:
+    """Return the answer to `which_node`; None if this node has no id to give."""
+    if not ours.node_id or SIBLINGS not in ours.capabilities:
+        return None
+    record = {"region": ours.region, "node_id": ours.node_id}
+    return encode_frame(message_frame(FrameType.NODE, record))
+
+
+def read_node_id(frame: Frame, region: str) -> str:
+    """Read the answer to `which_node`; an older release has no id.
+
+    Raises:
+        PeerRefusedError: It is a node of another region.
+        ProtocolError: Something else was answered.
+    """
+    if frame.type is FrameType.REFUSAL:
+        return ""
+    if frame.type is not FrameType.NODE:
+        raise UnexpectedMessageError(f"{frame.type.name} instead of NODE")
+    record = read_message(frame)
+    if record["region"] != region:
+        text = f"this address belongs to {record['region'][:64]!r}, not {region!r}"
+        raise PeerRefusedError("region_target", text)
+    return str(record["node_id"])
+
+
 class Greeting:
     """The first frame of a connection: HELLO opens a session, ATTACH joins one.
 
@@ -150,6 +184,11 @@ class Greeting:
         self._decoder = FrameDecoder()
         self.token = b""
         self.stream = 0
+
+    @property
+    def asks_which_node(self) -> bool:
+        """Whether it is `which_node`."""
+        return self.kind is FrameType.ATTACH and not self.token
 
     def feed(self, data: bytes) -> FrameType | None:
         """Take bytes; return HELLO or ATTACH once that frame is whole.

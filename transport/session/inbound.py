@@ -12,7 +12,7 @@ from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.frame import Frame, FrameType
 from transport.hde.flow import Find, FlowDecoder
 from transport.hde.unit import FLAG_KEY, read_unit_header, unit_bytes_max
-from transport.messages import KEYED_DELTAS, LONG_SCHEMAS, PROTOCOL_MAX, positions, ranges
+from transport.messages import KEYED_DELTAS, LONG_SCHEMAS, PROTOCOL_MAX, SIBLINGS, positions, ranges
 from transport.session.control import (
     BASELINE_FLOW,
     BASELINE_UNIT_BYTES_MAX,
@@ -37,6 +37,7 @@ from transport.session.events import (
     Urgent,
 )
 from transport.session.handshake import broken_rule, read_hello
+from transport.session.nodes import NODES_MAX, NamedNode, node_records
 
 CREDIT_ROUND_TRIPS: Final = 4  # until an ACK, with queues, loss and the append
 PROMPT_REPORT_BYTES: Final = 16_384  # a report in a TLS record of its own adds 0.2 % to these
@@ -76,6 +77,7 @@ class InboundSession(ControlConnection):
         self.token = token
         self.encoded_bytes = 0
         self._has_hello = False
+        self._named: tuple[NamedNode, ...] = ()
         self._sequence = 0
         self._received_bytes = 0
         self._credit_bytes = settings.credit_bytes
@@ -124,11 +126,18 @@ class InboundSession(ControlConnection):
             "credit_bytes": self._credit_bytes,
             "log_id": self.identity.log_id,
             "capabilities": sorted(self.capabilities),
+            "node_id": self.identity.node_id,
         }
         self._send(FrameType.WELCOME, record)
         self.is_established = True
         if KEYED_DELTAS in self.capabilities:
             self._send_ack(0, {})
+
+    def name_nodes(self, nodes: tuple[NamedNode, ...]) -> None:
+        """Tell the peer which nodes our region has, unless it knows, or is too old for that."""
+        if SIBLINGS in self.capabilities and nodes != self._named:
+            self._named = nodes
+            self._send(FrameType.NODES, {"nodes": node_records(nodes[:NODES_MAX])})
 
     def end_flow(self) -> None:
         """Free what the state flow remembers; nothing is decoded afterwards."""

@@ -28,11 +28,13 @@ from transport.session.events import (
     Identity,
     LinkSettings,
     MoveAnswered,
+    NodesNamed,
     Reported,
     Rewound,
 )
+from transport.session.nodes import read_nodes
 
-_DATA_PLANE: Final = (FrameType.RECEIVED, FrameType.BUCKET)
+_STATELESS: Final = (FrameType.RECEIVED, FrameType.BUCKET, FrameType.NODES)
 
 
 class OutboundSession(ControlConnection):
@@ -175,8 +177,8 @@ class OutboundSession(ControlConnection):
             return Rewound(record["reason"], read_positions(record["cursors"]))
         if frame.type is FrameType.MOVE and self.is_established:
             return MoveAnswered(self._read(frame))
-        if frame.type in _DATA_PLANE and self.is_established:
-            return _read_data_plane(frame.type, self._read(frame))
+        if frame.type in _STATELESS and self.is_established:
+            return _read_stateless(frame.type, self._read(frame))
         return self._common(frame, now_ns, wall_ms)
 
     def _on_welcome(self, record: Record) -> Established:
@@ -195,10 +197,14 @@ class OutboundSession(ControlConnection):
         cursors = read_positions(record["cursors"])
         if not cursors.keys() <= self.identity.held:
             raise UnexpectedMessageError(f"the peer wants partitions {sorted(cursors)}: not ours")
-        return Established(record["region"], record["node"], cursors, differs, record["log_id"])
+        return Established(
+            record["region"], record["node"], cursors, differs, record["log_id"], record["node_id"]
+        )
 
 
-def _read_data_plane(kind: FrameType, record: Record) -> Event:
+def _read_stateless(kind: FrameType, record: Record) -> Event:
+    if kind is FrameType.NODES:
+        return NodesNamed(read_nodes(record["nodes"]))
     if kind is FrameType.BUCKET:
         return BucketWanted(**record)
     return Reported(

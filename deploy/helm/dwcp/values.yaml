@@ -29,9 +29,13 @@ env: []
 envFrom: []
 
 link:
-  # An existing Secret with ca.pem, tls.crt and tls.key from `dwcp certs`. With it, each pod gets
-  # a Service on port 7400, whose address the other regions list under `peers`.
+  # An existing Secret with ca.pem, tls.crt and tls.key from `dwcp certs`.
+  # With it, the chart makes the Services below, on port 7400.
   secret: ""
+  # One for all pods. Other regions list its address under `peers`, however many pods there are.
+  regionService: false
+  # One for each pod, for regions that list them all.
+  podServices: true
   serviceType: LoadBalancer
   serviceAnnotations: {}
 

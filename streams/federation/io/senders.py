@@ -1,15 +1,21 @@
-"""One sender for each address of each peer, while peers come and go."""
+"""One sender for each listed address and each further node of a peer, while they come and go."""
 
 import asyncio
-from collections.abc import Callable
+import contextlib
+import time
+from collections.abc import Callable, Iterator
+from functools import partial
 
 import structlog
 
 from connectors.log import Log
 from connectors.retries import Retries
+from streams.federation.io.known_nodes import KnownNodes
 from streams.federation.peers import Peer, Peers
 from streams.links.io.dialler import run_sender
+from streams.links.io.learned import GRACE_S, LearnedSenders
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
+from streams.links.reach import Unreached
 from streams.links.shaping import Shape
 from streams.links.status import FormerLinks
 from streams.settings_topic import follow_settings, load_settings, save_setting
@@ -33,6 +39,7 @@ class PeerSenders:
         senders: All of them; changed in place.
         links: By peer; changed in place.
         former: What senders that are gone have counted.
+        on_gone: Told of each sender that is dropped.
     """
 
     def __init__(
@@ -47,6 +54,10 @@ class PeerSenders:
         self.senders: list[OutboundSettings] = []
         self.links: dict[str, PeerLinks] = {}
         self.former = FormerLinks()
+        self.on_gone: Callable[[OutboundSettings], None] = lambda _: None
+        self._listed: dict[str, list[OutboundSettings]] = {}
+        self._learned: dict[str, LearnedSenders] = {}
+        self._known_nodes = KnownNodes(log_)
         self._log = log_
         self._shape = shape
         self._former_shapes: dict[str, Shape] = {}
@@ -62,6 +73,7 @@ class PeerSenders:
             LogError: Kafka is away.
         """
         await load_settings(self._log, PREFIX, self.peers.learn)
+        await self._known_nodes.load()
         self._update()
 
     async def change(self, region: str, peer: Peer) -> None:
@@ -72,19 +84,29 @@ class PeerSenders:
         """
         await save_setting(self._log, PREFIX + region, self.peers.setting(region, peer))
 
+    def unreached(self, held: frozenset[int]) -> Iterator[Unreached]:
+        """Yield what no session reaches, of peers' nodes and the partitions that we hold."""
+        for name, listed in sorted(self._listed.items()):
+            yield from self._learned[name].unreached(name, held, listed)
+
     async def run(self) -> None:
         """Reach all peers and follow what commands say, until cancelled."""
         running: dict[OutboundSettings, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
             following = follow_settings(self._log, PREFIX, self.peers.learn, self._update)
             tasks.create_task(following)
+            tasks.create_task(self._known_nodes.run())
             while True:
                 self._changed.clear()
+                self._follow_nodes()
                 for sender in running.keys() - set(self.senders):
                     running.pop(sender).cancel()
                 for sender in set(self.senders) - running.keys():
                     running[sender] = tasks.create_task(_keep_sending(sender))
-                await self._changed.wait()
+                is_waiting = any(learned.is_waiting for learned in self._learned.values())
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(GRACE_S / 4 if is_waiting else None):
+                        await self._changed.wait()
 
     def _update(self) -> None:
         """Make senders for those who came, and forget those who went."""
@@ -92,20 +114,51 @@ class PeerSenders:
             return
         self._known = dict(self.peers.known)
         linked = self.peers.linked
-        there = {(one.status.peer, one.status.address): one for one in self.senders}
-        wanted = {(name, address) for name, peer in linked.items() for address in peer.addresses}
-        for name in self.links.keys() - linked.keys():
+        dialled = {name: peer.addresses for name, peer in linked.items() if peer.addresses}
+        for name in self.links.keys() - dialled.keys():
             self._former_shapes[name] = self.links.pop(name).shape
-        for place in there.keys() - wanted:
-            self.former.add(there[place].status)
-        for name, address in wanted - there.keys():
-            shape = self._former_shapes.get(name, self._shape)
-            links = self.links.setdefault(name, PeerLinks(shape))
-            there[name, address] = self._make(name, address, links)
-        self.senders[:] = [there[place] for place in sorted(wanted)]
+            del self._listed[name], self._learned[name]
+        for name, addresses in dialled.items():
+            self._list(name, tuple(sorted(set(addresses))))
+        self._follow_nodes()
         log.info("peers", linked=sorted(linked))
         self._changed.set()
         self._on_change()
+
+    def _list(self, name: str, addresses: tuple[str, ...]) -> None:
+        """Give a peer these addresses. What was learned through a former one is forgotten."""
+        links = self.links.setdefault(name, PeerLinks(self._former_shapes.get(name, self._shape)))
+        links.on_change = self._changed.set
+        make = partial(self._make_to, name, links)
+        if name not in self._learned or not set(links.listed) <= set(addresses):
+            self._learned[name] = LearnedSenders(links, make)
+            links.nodes = self._known_nodes.get(name, addresses)
+            for session in links.sessions:
+                if session.status.is_learned or session.status.address not in addresses:
+                    session.nodes = ()
+        links.listed = addresses
+        links.gather_nodes()
+        kept = {sender.status.address: sender for sender in self._listed.get(name, ())}
+        self._listed[name] = [kept.get(address) or make(address) for address in addresses]
+
+    def _make_to(self, name: str, links: PeerLinks, address: str) -> OutboundSettings:
+        return self._make(name, address, links)
+
+    def _follow_nodes(self) -> None:
+        """Bring `senders` up to date with the listed addresses and the nodes that peers name."""
+        senders = []
+        for name, listed in sorted(self._listed.items()):
+            links, learned = self.links[name], self._learned[name]
+            learned.update(listed, time.monotonic())
+            senders += [*listed, *learned.senders.values()]
+            if any(session.nodes for session in links.sessions):
+                is_needed = len(links.nodes) > len(listed) or bool(learned.senders)
+                self._known_nodes.note(name, links.listed, links.nodes if is_needed else ())
+        for sender in self.senders:
+            if sender not in senders:
+                self.former.add(sender.status)
+                self.on_gone(sender)
+        self.senders[:] = senders
 
 
 async def _keep_sending(sender: OutboundSettings) -> None:

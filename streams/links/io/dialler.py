@@ -1,6 +1,11 @@
-"""One address of a peer: opens sessions there, or joins one with the same node, for ever."""
+"""Keeps a session with a peer for ever: at a listed address, or with a node that the peer named.
+
+A second session with a node would end the first. So once there is one, a connection asks which node
+it has reached before it says HELLO.
+"""
 
 import asyncio
+import contextlib
 import time
 from typing import Final
 
@@ -8,24 +13,26 @@ import structlog
 
 from connectors.retries import backoff_s
 from schemas.access_errors import TlsError
-from schemas.errors import DwcpError, PeerRefusedError, first_error
+from schemas.errors import DwcpError, NodeUnreachedError, PeerRefusedError, first_error
 from streams.links.io.outbound import OutboundLink
 from streams.links.io.outbound_settings import OutboundSettings
+from transport.aio.wire import Wire
 
 log = structlog.get_logger(__name__)
 
 REFUSED_S: Final = 5.0  # an operator has to act
 CLOSE_S: Final = 10.0  # threads end, and the peer reads our goodbye
+HEAD_START_S: Final = 0.5  # of each address that may lead to a node, over the next
 
 
 async def run_sender(outgoing: OutboundSettings) -> None:
-    """Ship our log to one address and reconnect for ever; ends by cancellation only."""
+    """Ship our log to one address or node, and reconnect until cancelled."""
     status = outgoing.status
     failures = 0
     while True:
         began = time.monotonic()
         try:
-            await _serve(outgoing)
+            await (_serve_node if status.is_learned else _serve_address)(outgoing)
         except* DwcpError as group:
             error = first_error(group)
             is_refused = isinstance(error, PeerRefusedError | TlsError)
@@ -42,14 +49,67 @@ async def run_sender(outgoing: OutboundSettings) -> None:
         await asyncio.sleep(REFUSED_S if status.state == "refused" else backoff_s(failures))
 
 
-async def _serve(outgoing: OutboundSettings) -> None:
-    """Be a path of a session that stands, or open one and ship."""
-    joined = await outgoing.links.join(outgoing.status.address)
-    if joined is None:
-        await _run_to_the_end(OutboundLink(outgoing), outgoing.moves.next())
-        return
+async def _serve_node(outgoing: OutboundSettings) -> None:
+    """Open a session by whichever address leads to the node, and ship."""
     status = outgoing.status
-    status.state, status.error, status.node = "path", "", joined.status.node
+    status.address, wire = await _find_node(outgoing)
+    await _ship(outgoing, wire, status.node_id)
+
+
+async def _find_node(outgoing: OutboundSettings) -> tuple[str, Wire]:
+    """Try all addresses side by side, because a node's own may be silent from here."""
+    status = outgoing.status
+    addresses = outgoing.links.addresses_of(status.node_id)
+    hits: list[tuple[str, Wire]] = []
+    errors: dict[str, str] = {}
+
+    async def search(address: str, delay_s: float) -> None:
+        await asyncio.sleep(delay_s)
+        try:
+            hits.append((address, await outgoing.finder(address).connect(status.node_id)))
+        except DwcpError as error:
+            errors[address] = f"{address}: {str(error).removeprefix(address).lstrip(': ')}"
+        else:
+            for task in searches:
+                task.cancel()
+
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            searches = [
+                tasks.create_task(search(address, rank * HEAD_START_S))
+                for rank, address in enumerate(addresses)
+            ]
+        if hits:
+            return hits.pop()
+    finally:
+        for _, wire in hits:
+            wire.close()
+    raise NodeUnreachedError("; ".join(errors[address] for address in addresses))
+
+
+async def _ship(outgoing: OutboundSettings, wire: Wire, node_id: str) -> None:
+    with contextlib.closing(wire):  # the session may be cancelled before it has begun
+        await _run_to_the_end(OutboundLink(outgoing, wire, node_id), outgoing.moves.next())
+
+
+async def _serve_address(outgoing: OutboundSettings) -> None:
+    """Be a path of a session that stands, or open one and ship."""
+    links, status = outgoing.links, outgoing.status
+    opened_before, node_id = links.opened_count, ""
+    if any(session.reached.node_id for session in links.sessions):
+        wire, node_id = await outgoing.finder(status.address).connect_any()
+        if node_id and not links.sessions_with(node_id):
+            await _ship(outgoing, wire, node_id)
+            return
+        wire.close()
+    joined = await links.join(status.address, node_id)
+    if joined is None:
+        if links.opened_count == opened_before:
+            await _run_to_the_end(OutboundLink(outgoing), outgoing.moves.next())
+        return
+    status.state, status.error = "path", ""
+    status.node, status.node_id = joined.status.node, node_id
+    links.on_change()
     try:
         await joined.ended.wait()
     except asyncio.CancelledError:

@@ -20,6 +20,7 @@ from schemas.errors import (
 from schemas.registry import Record
 from streams.links.channel import Channel, Channels
 from streams.links.io.inbound_settings import InboundSettings
+from streams.links.reach import Reached
 from streams.links.status import ReceiverStatus
 from transport.aio.connection import flush_control, pump_control
 from transport.aio.probing import PROBE_STREAM, answer_probe
@@ -94,6 +95,7 @@ class InboundLink:
         self.ended = asyncio.Event()
         self.peer = self.peer_node = ""
         self.partitions: frozenset[int] = frozenset()
+        self.reached = Reached(self.partitions, has_state=False)
         self.status = ReceiverStatus("")
         self._channels = Channels()
         self._received_noted = 0
@@ -269,6 +271,7 @@ class InboundLink:
                     self.session.hear(time.monotonic_ns() - quiet_ms * 1_000_000)
                 wall_ms = time.time_ns() // 1_000_000
                 self.session.send_heartbeat(self._channels.digest(), wall_ms, time.monotonic_ns())
+                self.session.name_nodes(self._incoming.nodes())
             case HeartbeatReceived(_, rtt_ms, ahead_ms):
                 self.status.rtt_ms, self.status.clock_ahead_ms = rtt_ms, ahead_ms
             case PeerLeft(text=text):
@@ -295,5 +298,7 @@ class InboundLink:
         status.sessions += 1
         if hello.config_differs:
             log.warning("link.config_differs", peer=self.peer)
+        self.reached = Reached(self.partitions, has_state=bool(hello.log_id))
         self.session.welcome(cursors)
+        self.session.name_nodes(self._incoming.nodes())
         flush_control(self.session, self._control)

@@ -5,7 +5,9 @@ newer session ends older ones that stand in its way, and begins when they have e
 share no partition have a session too.
 """
 
+import asyncio
 from collections import deque
+from collections.abc import Iterator
 from typing import Final
 
 from schemas.errors import (
@@ -17,15 +19,20 @@ from schemas.errors import (
 )
 from streams.links.io.inbound import InboundLink
 from streams.links.io.inbound_settings import InboundSettings
+from streams.links.reach import Unreached, unreached_in
 from streams.links.status import ReceiverStatus
+from transport.aio.accept_queue import AcceptQueue
 from transport.aio.listener import Listener
 from transport.aio.wire import Wire
 from transport.frame import FrameType
-from transport.session.handshake import Greeting, unknown_session
+from transport.session.handshake import Greeting, this_node, unknown_session
 
 # Fewer than the listener lets in: whoever has a session may add data streams to it.
 SESSIONS_MAX: Final = 192
 DATA_STREAMS_MAX: Final = 1_024  # one thread each; every session starts with four
+# Connections that asked which node this is, and are held open while a peer looks for another.
+UNDECIDED_MAX: Final = 128
+UNDECIDED_S: Final = 20.0
 
 
 class LinkListener:
@@ -42,6 +49,7 @@ class LinkListener:
         self._by_token: dict[bytes, InboundLink] = {}
         self._past_tokens: deque[bytes] = deque(maxlen=SESSIONS_MAX)
         self._takings: list[InboundLink] = []
+        self._undecided: AcceptQueue[Wire] = AcceptQueue(UNDECIDED_MAX)
         self._listener = Listener(
             _greet, self._serve, incoming.tls, incoming.settings.silence_ms / 1_000
         )
@@ -66,7 +74,22 @@ class LinkListener:
         """Stop listening and end all sessions; what is being appended is waited for."""
         await self._listener.stop()
 
+    def unreached(self, region: str) -> Iterator[Unreached]:
+        """Yield what no session from a region brings, of the partitions that we hold."""
+        sessions = [link.reached for link in self._takings if link.peer == region]
+        return unreached_in(region, self.incoming.identity().held, sessions)
+
     async def _serve(self, wire: Wire, greeting: Greeting) -> None:
+        if greeting.asks_which_node and (answer := this_node(self.incoming.identity())):
+            self._undecided.add(wire, str(wire.peer), wire.close)
+            try:
+                wire.write(answer)
+                async with asyncio.timeout(UNDECIDED_S):
+                    greeting = await _greet(wire)
+            except (LinkClosedError, TimeoutError):  # it wanted a sibling
+                return
+            finally:
+                self._undecided.discard(wire)
         if greeting.kind is FrameType.HELLO:
             if len(self._takings) >= SESSIONS_MAX:
                 raise TooManyConnectionsError(f"{SESSIONS_MAX} sessions are open")

@@ -11,6 +11,7 @@ from schemas.errors import LinkClosedError, LinkError
 from schemas.registry import Record
 from streams.links.channel import Channels
 from streams.links.io.outbound_settings import OutboundSettings
+from streams.links.reach import Reached
 from transport.aio.connection import dial, flush_control, pump_control
 from transport.aio.sending import SendStream, SendStreams
 from transport.aio.stream_pool import StreamPool, Target
@@ -38,9 +39,11 @@ from transport.session.events import (
     Event,
     HeartbeatDue,
     HeartbeatReceived,
+    NodesNamed,
     PeerLeft,
     Reported,
 )
+from transport.session.nodes import NamedNode
 from transport.session.outbound import OutboundSession
 
 log = structlog.get_logger(__name__)
@@ -51,6 +54,11 @@ UNBOUNDED: Final = 1 << 62  # the state flow: the peer's credit bounds it
 class OutboundLink:
     """One session of a sender; the `OutboundPort` of its channels.
 
+    Args:
+        outgoing: What it needs.
+        control: A connection to the node `node_id`. Without one, it takes whichever node answers.
+        node_id: See `control`.
+
     Attributes:
         session: The session.
         keeper: Its data streams; `keeper.streams` has their sockets, counters and queues.
@@ -58,10 +66,14 @@ class OutboundLink:
         ended: Set when the session is over.
     """
 
-    def __init__(self, outgoing: OutboundSettings) -> None:
+    def __init__(
+        self, outgoing: OutboundSettings, control: Wire | None = None, node_id: str = ""
+    ) -> None:
         self._outgoing = outgoing
         self.status = outgoing.status
-        self._control: Wire | None = None
+        self._control = control
+        self.reached = Reached(frozenset(), has_state=False, node_id=node_id)
+        self.nodes: tuple[NamedNode, ...] = ()
         self.session = OutboundSession(
             outgoing.identity(),
             outgoing.status.peer,
@@ -79,7 +91,7 @@ class OutboundLink:
         self.partitions: frozenset[int] = frozenset()
         self._channels = Channels()
         self._streams = SendStreams(scheduler, outgoing.streams.options, self._on_stream_end)
-        target = Target(outgoing.status.peer, outgoing.tls, self.session.attach)
+        target = Target(outgoing.status.peer, outgoing.tls, self.session.attach, outgoing.finder)
         self.keeper = StreamPool(self._streams, target, outgoing.streams, outgoing.status.address)
         self._opened_before = outgoing.links.opened_count
         self._baseline = 0  # name of the one that is under way
@@ -172,9 +184,10 @@ class OutboundLink:
         """Open the session; not when another one was opened meanwhile, perhaps with this node."""
         outgoing, status = self._outgoing, self.status
         timeout_s = outgoing.streams.connect_ms / 1_000
-        self._control = await dial(status.address, timeout_s, outgoing.tls, status.peer)
+        if self._control is None:
+            self._control = await dial(status.address, timeout_s, outgoing.tls, status.peer)
         async with outgoing.links.opening:
-            if outgoing.links.opened_count != self._opened_before:
+            if self._may_be_second():
                 self._control.close()  # without the HELLO that waits: it would end the other one
                 return False
             session = self.session
@@ -184,6 +197,12 @@ class OutboundLink:
             await self._opened.wait()
             outgoing.links.add(self)
             return True
+
+    def _may_be_second(self) -> bool:
+        links, node_id = self._outgoing.links, self.reached.node_id
+        if node_id:
+            return bool(links.sessions_with(node_id))
+        return links.opened_count != self._opened_before
 
     def flush(self) -> None:
         """See `Port`."""
@@ -195,6 +214,9 @@ class OutboundLink:
         match event:
             case Established():
                 await self._on_established(event)
+            case NodesNamed(nodes=nodes) if not self._is_stopping:
+                self.nodes = nodes
+                self._outgoing.links.gather_nodes()
             case HeartbeatDue():
                 wall_ms = time.time_ns() // 1_000_000
                 self.session.send_heartbeat(self._channels.digest(), wall_ms, time.monotonic_ns())
@@ -220,6 +242,8 @@ class OutboundLink:
         status = self.status
         assert self._control is not None, "an answer on a connection"
         self.peer_node, self.partitions = event.node, frozenset(event.cursors)
+        self.reached = Reached(self.partitions, bool(event.log_id), event.node_id)
+        self.keeper.node_id = status.node_id = event.node_id
         self._streams.is_compact = self.session.is_compact
         is_wide = WIDE_WINDOWS in self.session.capabilities
         window_bytes = MIRROR_WINDOW_BYTES_MAX if is_wide else MIRROR_UNIT_BYTES_MAX

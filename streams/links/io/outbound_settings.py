@@ -5,14 +5,18 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
+from streams.links.addresses import own_addresses
 from streams.links.channel import OutboundFactory
+from streams.links.reach import Reached
 from streams.links.shaping import Shape
 from streams.links.status import SenderStatus
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.security.residency import Residency
+from transport.aio.node_finder import NodeFinder
 from transport.aio.stream_pool import StreamPool, StreamSettings
 from transport.aio.tls import LinkTls
 from transport.session.events import Identity, LinkSettings
+from transport.session.nodes import NODES_MAX, NamedNode
 
 
 class LinkSession(Protocol):
@@ -22,11 +26,15 @@ class LinkSession(Protocol):
         keeper: Its data streams; `keeper.streams` has their sockets, counters and queues.
         status: Peer, address, and what comes of it.
         ended: Set when the session is over.
+        reached: The peer's node, and the partitions that we share with it.
+        nodes: Of the peer's region, as that node last named them.
     """
 
     keeper: StreamPool
     status: SenderStatus
     ended: asyncio.Event
+    reached: Reached
+    nodes: tuple[NamedNode, ...]
 
     @property
     def takes_probes(self) -> bool:
@@ -56,6 +64,10 @@ class PeerLinks:
         opened_count: Sessions opened so far.
         baseline: Name and record of one that the peer should get; None: it has the newest.
         taken: Name of the newest baseline that the peer has; 0: none.
+        listed: The addresses that the operator gave.
+        nodes: All that the open sessions name; without any, those that were named last.
+        finders: By address.
+        on_change: Told when sessions or nodes have changed.
     """
 
     def __init__(self, shape: Shape | None = None) -> None:
@@ -65,18 +77,56 @@ class PeerLinks:
         self.baseline: tuple[int, bytes] | None = None
         self.taken = 0
         self.sessions: list[LinkSession] = []
+        self.listed: tuple[str, ...] = ()
+        self.nodes: tuple[NamedNode, ...] = ()
+        self.finders: dict[str, NodeFinder] = {}
+        self.on_change: Callable[[], None] = lambda: None
+
+    @property
+    def balanced(self) -> list[str]:
+        """The listed addresses that have led to more than one node."""
+        finders = filter(None, map(self.finders.get, self.listed))
+        return [finder.address for finder in finders if finder.is_balanced]
+
+    def sessions_with(self, node_id: str) -> list[LinkSession]:
+        """Return the sessions with a node. All nodes of older releases have the empty id."""
+        return [session for session in self.sessions if session.reached.node_id == node_id]
+
+    def addresses_of(self, node_id: str) -> list[str]:
+        """Return where a named node may be, the most likely first."""
+        own = (
+            address
+            for node in self.nodes
+            if node.node_id == node_id
+            for address in own_addresses(node, self.nodes, self.listed)
+        )
+        return list(dict.fromkeys((*self.balanced, *own, *self.listed)))
+
+    def gather_nodes(self) -> None:
+        """Follow what the sessions name. A node that its group has dropped may not know it yet."""
+        named = {
+            (node.name, node.node_id): node for session in self.sessions for node in session.nodes
+        }
+        nodes = tuple(named[key] for key in sorted(named)[:NODES_MAX])
+        if nodes and nodes != self.nodes:
+            self.nodes = nodes
+            for address in self.finders.keys() - set(self.listed):
+                del self.finders[address]
+        self.on_change()
 
     def add(self, shipping: LinkSession) -> None:
         """Note a session that is open."""
         self.sessions.append(shipping)
         self.opened_count += 1
         self.keep_to(self.shape)
+        self.gather_nodes()
 
     def remove(self, shipping: LinkSession) -> None:
         """Forget a session."""
         if shipping in self.sessions:
             self.sessions.remove(shipping)
             self.keep_to(self.shape)
+            self.gather_nodes()
 
     def keep_to(self, shape: Shape) -> None:
         """Give each session an equal part of the rate, and its classes their shares."""
@@ -103,13 +153,13 @@ class PeerLinks:
         if self.baseline is not None and self.baseline[0] == name:
             self.baseline = None
 
-    async def join(self, path: str) -> LinkSession | None:
+    async def join(self, path: str, node_id: str) -> LinkSession | None:
         """Make an address one more path of a session; None when it leads to another node.
 
         Raises:
             LinkError: Nobody answers there.
         """
-        for shipping in list(self.sessions):
+        for shipping in self.sessions_with(node_id):
             if not shipping.ended.is_set() and await shipping.keeper.join(path):
                 return shipping
         return None
@@ -144,3 +194,8 @@ class OutboundSettings:
     steer: Callable[[LinkSession], Coroutine[Any, Any, None]] | None = None
     baseline: Callable[["OutboundSettings"], bytes] = lambda _: b""
     residency: Residency = field(default_factory=Residency)
+
+    def finder(self, address: str) -> NodeFinder:
+        """Return what finds the peer's nodes at an address, for all of its senders."""
+        finder = NodeFinder(address, self.status.peer, self.tls, self.streams.connect_ms / 1_000)
+        return self.links.finders.setdefault(address, finder)

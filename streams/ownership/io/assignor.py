@@ -21,6 +21,7 @@ from streams.ownership.assignment import (
     assign,
     assign_state,
     decode_assignment,
+    decode_members,
     decode_nodes,
     decode_owners,
     decode_steps,
@@ -47,6 +48,7 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
     Attributes:
         owners: Who owns each partition, as of the group's last generation.
         nodes: The members of that generation, by role.
+        members: All of them.
         assignment: Ours in that generation.
         steps: Our part in planned moves.
     """
@@ -58,6 +60,7 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         self._partition_count = partition_count
         self.owners: Mapping[int, Owner] = {}
         self.nodes: Mapping[str, Sequence[Owner]] = {}
+        self.members: tuple[Member, ...] = ()
         self.assignment = Assignment(frozenset())
         self.steps = Steps()
 
@@ -87,4 +90,5 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         self.owners = decode_owners(data)
         self.steps = decode_steps(data)
         self.nodes = {role: decode_nodes(data, role) for role in ROLES}
+        self.members = decode_members(data)
         self.assignment = decode_assignment(data, (tp.partition for tp in assignment.partitions()))

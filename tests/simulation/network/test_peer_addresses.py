@@ -72,8 +72,8 @@ async def test_the_link_moves_if_the_old_session_ends_while_the_new_address_atta
     connect = StreamPool.connect
     (old,) = pair.senders.links["iad"].sessions
 
-    async def answer_late(pool, path, number):
-        attached = await connect(pool, path, number)
+    async def answer_late(*arguments):
+        attached = await connect(*arguments)
         await old.ended.wait()
         return attached
 

@@ -19,10 +19,26 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "dwcp.labels" . | nindent 4 }}
   ports: [{name: http, port: {{ include "dwcp.webPort" . }}}]
-{{- if .Values.link.secret }}
+{{- if and .Values.link.secret .Values.link.regionService }}
+---
+# The one address that other regions list. They dial it until they have reached every pod.
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ .Release.Name }}-link
+  labels: {{- include "dwcp.labels" . | nindent 4 }}
+  annotations: {{ toJson .Values.link.serviceAnnotations }}
+spec:
+  type: {{ .Values.link.serviceType }}
+  # A pod needs its links before it is ready.
+  publishNotReadyAddresses: true
+  selector: {{- include "dwcp.labels" . | nindent 4 }}
+  ports: [{name: link, port: 7400, targetPort: link}]
+{{- end }}
+{{- if and .Values.link.secret (dig "podServices" true .Values.link) }}
 {{- range until (int .Values.replicas) }}
 ---
-# Other regions link with every pod, so each has its own address.
+# For regions that list every pod, as older releases must.
 apiVersion: v1
 kind: Service
 metadata:

@@ -53,6 +53,7 @@ class Region:
         settings: Sections of its nodes' file, over those of the world.
         peers: Names of the regions in that file.
         node_count: How many nodes `start` runs, and how many addresses its peers have.
+        listed: The addresses that its peers have instead.
         make_log: Given the cluster, returns a `MemoryLog` for a node.
     """
 
@@ -63,6 +64,7 @@ class Region:
         self.kafka = Kafka(cluster or MemoryCluster(lambda: time.time_ns() // 1_000_000))
         self.settings = {}
         self.peers = []
+        self.listed = []
         self.make_log = MemoryLog
         self.subnet = f"127.0.{len(world.regions) + 1}"
         self.bootstrap = f"{self.subnet}.250:9092"
@@ -161,7 +163,10 @@ class Region:
             "kafka": {"bootstrap": self.bootstrap},
             "web": {"bind": host},
             "link": link,
-            "peers": {peer: self.world[peer].link_addresses for peer in self.peers},
+            "peers": {
+                peer: self.world[peer].listed or self.world[peer].link_addresses
+                for peer in self.peers
+            },
         }
 
 

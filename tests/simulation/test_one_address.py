@@ -1,0 +1,241 @@
+"""East lists one address of west, a node's or a balancer's, and reaches all of its nodes."""
+
+import contextlib
+import time
+from dataclasses import replace
+from unittest.mock import patch
+
+import pytest
+
+from dwcp.node.modules.links import LinksModule
+from schemas.partitioning import partition_of
+from streams.federation.peers import Peer
+from streams.links.io.capacities import ProbeLimits
+from streams.links.reach import Direction, Gap
+from tests.harness.simulated.nodes.balancer import Balancer, OwnAddresses, Policy
+from tests.harness.simulated.nodes.world import LEAN, LINK_PORT, Timers, World
+from tests.harness.waiting import pause_s
+from transport.messages import SIBLINGS
+
+PARTITION_COUNT = 3
+IDS = {partition_of(id_, PARTITION_COUNT): id_ for id_ in "abcdefghijkl"}
+SETTINGS = LEAN | {
+    "state": {"partition_count": PARTITION_COUNT},
+    "link": {"listen": f"0.0.0.0:{LINK_PORT}"},
+}
+
+
+@pytest.fixture
+async def world():
+    async with World(["east", "west"], settings=SETTINGS, rare=Timers.ALL) as world:
+        world["west"].listed = world["west"].link_addresses
+        world["west"].node_count = 2
+        yield world
+
+
+def unreached(node, direction=Direction.OUT):
+    return [row for row in node.module("links").unreached() if row.direction is direction]
+
+
+def links_of(node):
+    return [sender.status for sender in node.module("links").senders.senders]
+
+
+def sessions_of(node):
+    return node.module("links").senders.links["west"].sessions
+
+
+async def assert_all_arrives(world, within_s=15):
+    east, west = world
+
+    def is_linked(node):
+        serving = [session for session in sessions_of(node) if session.keeper.serving_paths]
+        return len(serving) == len(west.nodes) and not unreached(node)
+
+    await world.until(lambda: all(map(is_linked, east.nodes)), within_s, "link to each node")
+    document = {"at_s": time.monotonic()}
+    changes = [{"entity": id_, "document": document} for id_ in IDS.values()]
+    await east.node.post("/state", {"changes": changes})
+    await pause_s(2)
+    documents = [line["document"] for line in await west.node.lines("/state")]
+    assert documents == [document] * PARTITION_COUNT
+    assert not any(unreached(node, Direction.IN) for node in west.nodes)
+
+
+async def resize(region, node_count):
+    region.node_count = node_count
+    for node in region.nodes[node_count:]:
+        await node.stop()
+    await region.start()
+
+
+@contextlib.contextmanager
+def older(*names):
+    """Let these nodes announce what release 0.5.0 does."""
+    identity, announce = LinksModule._identity, LinksModule.announce
+
+    def old_identity(module):
+        ours = identity(module)
+        lacking = {SIBLINGS} if ours.node in names else set()
+        return replace(ours, capabilities=ours.capabilities - lacking)
+
+    def old_announce(module, member):
+        return member if member.node in names else announce(module, member)
+
+    with patch.multiple(LinksModule, _identity=old_identity, announce=old_announce):
+        yield
+
+
+async def test_siblings_come_and_go_and_outlive_the_listed_node(world):
+    east, west = world
+    await world.start()
+    await assert_all_arrives(world)
+
+    west.node.unplug()
+    west.node.kill()
+    west.launch(2)
+    await west.settled()
+    await assert_all_arrives(world)
+
+    await east.stop()
+    await east.start()
+    await assert_all_arrives(world)
+
+    await resize(west, 1)
+    await assert_all_arrives(world)
+    assert [link.node for link in links_of(east.node) if link.is_learned] == ["west-1"]
+
+
+@pytest.mark.parametrize(
+    ("policy", "own"),
+    [
+        (Policy.ROUND_ROBIN, OwnAddresses.SILENT),
+        (Policy.LEAST_CONNECTIONS, OwnAddresses.SILENT),
+        (Policy.RANDOM, OwnAddresses.THEMSELVES),
+        (Policy.SOURCE_HASH, OwnAddresses.REACHABLE),
+    ],
+)
+async def test_a_region_scales_behind_a_balancer_and_dialling_ends(world, policy, own):
+    east, west = world
+    east.node_count, west.node_count = 2, 1
+    balancer = Balancer(west, policy, own)
+    balancer.other_connections = {1: 20}
+    await world.start()
+
+    await resize(west, 4)  # one gets no partition
+    await assert_all_arrives(world)
+    dial_count = balancer.dial_count
+    await pause_s(6)
+    assert balancer.dial_count == dial_count
+    async with world.http.get(f"{east.node.url}/metrics") as response:
+        lines = (await response.text()).splitlines()
+    series = {line for line in lines if line.startswith("dwcp_link_up{")}
+    assert len(series) == len(links_of(east.node))
+
+    await resize(west, 1)
+    await assert_all_arrives(world)
+    assert {link.node for link in links_of(east.node)} == {"west-0"}
+
+
+async def test_a_node_that_the_balancer_lacks_is_named_at_both_ends(world):
+    east, west = world
+    balancer = Balancer(west, Policy.ROUND_ROBIN)
+    balancer.slots = {0}
+    await world.start()
+    await pause_s(10)
+
+    (sent,), (received,) = unreached(east.node), unreached(west.slots[1], Direction.IN)
+    assert (sent.gap, sent.node, received.gap) == (Gap.NODE_UNREACHED, "west-1", Gap.NO_SESSION)
+    assert {*sent.partitions} == {*received.partitions} == {*west.slots[1].manager.announced}
+    assert "127.0.2.2:7400: did not answer" in sent.error
+    assert "127.0.2.200:7400: leads only to other nodes" in sent.error
+    (session,) = sessions_of(east.node)
+
+    balancer.slots = {0, 1}
+    await assert_all_arrives(world)
+    assert not session.ended.is_set()
+
+
+async def test_streams_and_probes_find_their_node_beside_a_silent_one(world):
+    east, west = world
+    west.node_count = 3
+    Balancer(west, Policy.ROUND_ROBIN)
+    await world.start()
+    await assert_all_arrives(world)
+    east.node.module("links").capacities.limits = ProbeLimits(16 << 20, 4)
+
+    west.slots[0].unplug()
+    await pause_s(25)
+    _, probe = await east.node.post("/links/probe", {"peer": "west"})
+
+    assert probe["probe_bytes"], probe
+    assert not unreached(east.node)
+    assert [bool(session.keeper.serving_paths) for session in sessions_of(east.node)] == [True] * 2
+
+
+async def test_a_session_whose_streams_cannot_reach_its_node_ends(world):
+    east, west = world
+    balancer = Balancer(west, Policy.ROUND_ROBIN)
+    await world.start()
+    await assert_all_arrives(world)
+    kept, drained = sorted(sessions_of(east.node), key=lambda session: session.status.node)
+
+    balancer.slots, balancer.own = {0}, OwnAddresses.REACHABLE
+    for number in [*drained.keeper.streams.streams]:
+        drained.keeper.streams.drop(number, "the balancer closed it")
+    await world.until(drained.ended.is_set, 10, "end of the session")
+
+    await assert_all_arrives(world)
+    assert not kept.ended.is_set()
+
+
+async def test_nodes_of_one_name_are_told_apart(world):
+    world["west"].configure(node="same")
+    Balancer(world["west"], Policy.RANDOM)
+    await world.start()
+
+    await assert_all_arrives(world)
+
+
+async def test_what_a_former_address_led_to_is_forgotten(world):
+    east, _ = world
+    await world.start()
+    await assert_all_arrives(world)
+
+    await east.node.module("links").senders.change("west", Peer(("127.0.2.99:7400",)))
+    await pause_s(6)
+
+    assert [link.state for link in links_of(east.node)] == ["down"]
+    assert not sessions_of(east.node)
+
+
+@pytest.mark.parametrize("name", ["east-0", "west-0", "nobody"])
+async def test_where_each_node_is_listed_no_other_address_is_dialled(world, name):
+    east, west = world
+    west.listed = west.link_addresses
+    world.enter_context(older(name))
+    await world.start()
+    await assert_all_arrives(world)
+
+    west.slots[1].kill()
+    await pause_s(3)
+
+    assert [link.address for link in links_of(east.node)] == west.listed
+
+
+@pytest.mark.parametrize("names", [["west-1"], ["west-0", "west-1"]])
+async def test_of_older_nodes_behind_a_balancer_one_is_reached_and_the_rest_named(world, names):
+    east, west = world
+    world.enter_context(older(*names))
+    Balancer(west, Policy.ROUND_ROBIN)
+    await world.start("west")
+    await world.start("east")
+    await pause_s(3)
+    (session,) = sessions_of(east.node)
+
+    await pause_s(3)
+
+    (row,) = unreached(east.node)
+    assert row.gap is Gap.NODE_UNANNOUNCED
+    assert {*row.partitions} == IDS.keys() - session.partitions
+    assert session.keeper.serving_paths
