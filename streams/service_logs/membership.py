@@ -85,12 +85,14 @@ class Holding(Message):
     Attributes:
         is_supported: Whether all its nodes can read a log with failover.
         has_plain_log: Whether it writes a log of this name without failover.
+        has_room: Whether it has a topic of its own for the log, or may create one.
     """
 
     is_supported: bool
     has_plain_log: bool
     membership: Membership
     copies: tuple[Copy, ...] = ()
+    has_room: bool = True
 
 
 class Survey(Message):

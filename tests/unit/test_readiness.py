@@ -172,3 +172,14 @@ def test_a_topic_that_is_left_out_is_listed_and_at_risk_unless_it_is_a_copy(othe
     else:
         (direction,) = result["directions"]
         assert (result["verdict"], direction["records_at_risk"]) == ("at risk", None)
+
+
+def test_what_an_older_release_does_not_report_is_unknown_and_spares_the_topics():
+    older = region_view("west", [row(), row(topic="dwcp.wal.raft")], (), (), "")
+    del older["services"]
+    result = readiness([read_view(older)])
+
+    assert result["verdict"] == "unknown"
+    assert result["parts"] == {"topics": "ready"} | dict.fromkeys(
+        ("logs", "state", "keys"), "unknown"
+    )

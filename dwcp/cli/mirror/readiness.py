@@ -12,16 +12,20 @@ from dwcp.cli.literal import styled, visible
 from dwcp.cli.mirror.status import duration
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client.http import NodeAccess, get_from_all, post_json
+from streams.mirror.model.copy_status import UP, row_key
 from streams.mirror.model.older_rows import read_view
 from streams.mirror.model.readiness_rows import (
     DirectionReadiness,
     FailoverReadiness,
+    Finding,
+    Part,
     RegionAcl,
     Verdict,
 )
 from streams.mirror.rights.comparison import acl_text, right_text, vanished_text
+from streams.topics import SERVICE_LOGS
 
-SHOWN: Final = 10  # topics, and groups
+SHOWN: Final = 10  # rows of each kind
 _COLOURS: Final = {"ready": "green", "at risk": "red"}
 
 
@@ -31,23 +35,37 @@ Examples:
   dwcp mirror readiness
   dwcp mirror readiness --region us-east --json
   dwcp mirror readiness --url http://10.0.0.1:6066 --url http://10.0.0.2:6066
+  dwcp mirror readiness --require topics --require state
   dwcp mirror readiness --forget-acls
 
 A node also asks the regions in its web.regions. While a link is down, only the source knows the
 lag; only the target knows whether a group can move there.
 
-Exit code 1: something is at risk or unknown, a node did not answer, or nothing is mirrored."""
+Exit code 1: a topic, group or log is at risk or unknown, a node did not answer, or nothing is
+mirrored. State and keys count only with --require."""
 )
 @click.option(
     "--forget-acls",
     is_flag=True,
     help="Instead, stop reporting grants and fences that have disappeared or cannot be checked.",
 )
+@click.option(
+    "--require",
+    "required",
+    type=click.Choice([part.value for part in Part]),
+    multiple=True,
+    help="Let only these parts decide the exit code: each must be ready. Repeatable.",
+)
 @urls_option
 @access_options
 @json_option
 def readiness(
-    urls: tuple[str, ...], access: NodeAccess, *, forget_acls: bool, as_json: bool
+    urls: tuple[str, ...],
+    access: NodeAccess,
+    *,
+    required: tuple[str, ...],
+    forget_acls: bool,
+    as_json: bool,
 ) -> None:
     """Show what would be lost if a region went now, and which consumer groups could move."""
     from streams.mirror.status import readiness as model  # noqa: PLC0415 - `dwcp --help` stays fast
@@ -63,7 +81,8 @@ def readiness(
         emit_json(result)
     else:
         _show(result)
-    if result["verdict"] != Verdict.READY:
+    verdicts = {result["parts"][Part(name)] for name in required} or {result["verdict"]}
+    if verdicts != {Verdict.READY}:
         raise SystemExit(FAILED)
 
 
@@ -81,11 +100,13 @@ def _forget_acls(urls: tuple[str, ...], access: NodeAccess, *, as_json: bool) ->
         console.print("no grant or fence has disappeared")
 
 
-def _show(result: FailoverReadiness) -> None:
+def _show_directions(result: FailoverReadiness) -> None:
     if result["directions"]:
         console.print(_table(result["directions"]))
     elif not result["silent"]:
         console.print("nothing is mirrored: begin with `dwcp mirror add`")
+    if result["directions"] and result["parts"][Part.TOPICS] == Verdict.NOT_MIRRORED:
+        console.print("none of your own topics is mirrored, so all of them would be lost")
     for row in result["directions"]:
         if row["stored_age_s"] is not None:
             console.print(
@@ -93,11 +114,18 @@ def _show(result: FailoverReadiness) -> None:
                 f"{duration(row['stored_age_s'])} ago: a failover now lacks all that was written "
                 "since, and any backlog of that time"
             )
+
+
+def _show(result: FailoverReadiness) -> None:
+    _show_directions(result)
     for kind, find in (
         ("topics", _topic_notes),
         ("groups", _group_notes),
         ("permissions", _rights_notes),
         ("ACLs", _added_acl_notes),
+        ("rows of logs", _log_notes),
+        ("rows of state", _state_notes),
+        ("rows of keys", _key_notes),
     ):
         notes = [*find(result)]
         for note in notes[:SHOWN]:
@@ -108,6 +136,8 @@ def _show(result: FailoverReadiness) -> None:
         console.print(
             "groups with members move exactly once stopped; a sudden loss causes duplicates"
         )
+    if result["logs"] or result["state"] or result["keys"]:
+        console.print("; ".join(f"{part}: {verdict}" for part, verdict in result["parts"].items()))
     for name in result["silent"]:
         console.print(f"no answer from {name}", style="bold red")
 
@@ -168,8 +198,10 @@ def _topic_notes(result: FailoverReadiness) -> Iterator[str]:
                 yield f"topic {row['topic']}, {way}: left out: {row['reason']}"
 
     yield from left_out(is_copy=False)
+    logs = {(log["from"], log["to"], SERVICE_LOGS + log["log"]) for log in result["logs"]}
     for row in result["topics"]:
-        if row["verdict"] in (Verdict.AT_RISK, Verdict.UNKNOWN):
+        is_shown_as_log = row["state"] == UP and row_key(row) in logs
+        if row["verdict"] in (Verdict.AT_RISK, Verdict.UNKNOWN) and not is_shown_as_log:
             lag = _records(row["lag_records"], row["known_lag_records"])
             text = f"topic {row['topic']}, {row['from']} to {row['to']}: {row['state']}"
             if row["stored_age_s"] is not None:
@@ -192,3 +224,29 @@ def _group_notes(result: FailoverReadiness) -> Iterator[str]:
         yield f"group {rule['name']}: {rule['reason']}"
     for idle in result["left_out_groups"]:
         yield f"group {idle['group']} of {idle['home']}: left out: {idle['reason']}"
+
+
+def _log_notes(result: FailoverReadiness) -> Iterator[str]:
+    return (_note(f"log {row['log']}", row) for row in result["logs"])
+
+
+def _state_notes(result: FailoverReadiness) -> Iterator[str]:
+    for row in result["state"]:
+        details = []
+        if row["seconds_at_risk"] is not None:
+            details.append(f"lag {row['seconds_at_risk']:.1f} s")
+        if row["withheld"]:
+            details.append(f"but residency withholds {', '.join(row['withheld'])}")
+        yield _note("state", row, *details)
+
+
+def _key_notes(result: FailoverReadiness) -> Iterator[str]:
+    for row in result["keys"]:
+        count = "" if row["keys"] is None else f" ({row['keys']:,})"
+        yield _note(f"{row['scope']} keys{count}", row)
+
+
+def _note(subject: str, row: Finding, *details: str) -> str:
+    way = " to ".join(filter(None, (row["from"], row["to"])))
+    verdict = ", ".join((row["verdict"], *details))
+    return f"{subject}, {way}: {verdict}: {row['reason']}".removesuffix(": ")

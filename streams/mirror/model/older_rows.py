@@ -58,7 +58,7 @@ def read_view(view: _Json) -> RegionView:
         ],
         "unmatched": [{"name": rule["group"]} | rule for rule in view["unmatched"]],
     }
-    return cast("RegionView", {**empty_view(region), **view, **lists})
+    return cast("RegionView", {**empty_view(region), "services": None, **view, **lists})
 
 
 def _topic(row: _Json, region: str) -> _Json:

@@ -4,6 +4,7 @@ Class names and docstrings are published in the OpenAPI description. Read anothe
 `older_rows`.
 """
 
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import NotRequired
 
@@ -20,6 +21,15 @@ class Verdict(StrEnum):
     UNKNOWN = "unknown"
     READY = "ready"
     NOT_MIRRORED = "not mirrored"
+
+
+class Part(StrEnum):
+    """What has a verdict of its own. The topics include their groups and permissions."""
+
+    TOPICS = "topics"
+    LOGS = "logs"
+    STATE = "state"
+    KEYS = "keys"
 
 
 class GroupMove(StrEnum):
@@ -156,6 +166,45 @@ class LeftOutGroup(TypedDict):
     reason: str
 
 
+Finding = TypedDict("Finding", {"from": str, "to": str | None, "verdict": Verdict, "reason": str})
+
+
+class LogReadiness(Finding):
+    """Whether `to` could promote a service log without force, if `from` were lost."""
+
+    log: str
+    refusal: str
+    """The `reason` of the error that the promotion would get; empty if none is known."""
+
+
+class StateReadiness(Finding):
+    """Whether `to` holds the entities that `from` has written."""
+
+    seconds_at_risk: float | None
+    withheld: list[str]
+    """Key-spaces that residency keeps from `to`."""
+
+
+class KeyCount(TypedDict):
+    """How many keys and locks of a scope a region holds; null if that is unknown."""
+
+    scope: str
+    keys: int | None
+
+
+class KeyReadiness(Finding, KeyCount):
+    """Whether `dwcp kv dump` could recover the keys of `from` in `to`."""
+
+
+class ServiceView(TypedDict):
+    """What one region knows of logs, state and keys."""
+
+    logs: list[LogReadiness]
+    """A row without `to` holds for all regions that have no row of their own."""
+    state: list[StateReadiness]
+    keys: list[KeyCount]
+
+
 class _Findings(TypedDict):
     left_out: list[LeftOutTopic]
     left_out_groups: list[LeftOutGroup]
@@ -179,6 +228,8 @@ class RegionView(_Findings):
     """Why groups that are not synced may have gone unnoticed, by source."""
     home_regions: list[str]
     rights: list[StandbyPermissions]
+    services: ServiceView | None
+    """Null if its release does not report them."""
 
 
 class TopicReadiness(BriefTopic):
@@ -232,14 +283,34 @@ class FailoverReadiness(_Findings):
     """What would be lost with each region. Directions, topics and groups have the worst first."""
 
     verdict: Verdict
+    """Of all mirror topics and replicated logs."""
+    parts: dict[Part, Verdict]
     seen_from: list[str]
     silent: list[str]
     directions: list[DirectionReadiness]
     topics: list[TopicReadiness]
     groups: list[GroupReadiness]
+    logs: list[LogReadiness]
+    state: list[StateReadiness]
+    keys: list[KeyReadiness]
     missing_rights: list[MissingPermission]
     omitted: NotRequired[dict[str, int]]
     """How many entries `limit` has cut from each list."""
+
+
+def worst(verdicts: Iterable[Verdict]) -> Verdict:
+    """Return the verdict of a whole."""
+    return min(verdicts, key=list(Verdict).index, default=Verdict.NOT_MIRRORED)
+
+
+def finding(source: str, target: str | None, verdict: Verdict, reason: str = "") -> Finding:
+    """Return the fields that all rows have."""
+    return {"from": source, "to": target, "verdict": verdict, "reason": reason}
+
+
+def no_services() -> ServiceView:
+    """Return the view of a node that only mirrors."""
+    return ServiceView(logs=[], state=[], keys=[])
 
 
 def empty_view(region: str) -> RegionView:
@@ -255,6 +326,7 @@ def empty_view(region: str) -> RegionView:
         "group_doubts": {},
         "home_regions": [],
         "rights": [],
+        "services": no_services(),
         "vanished_acls": [],
         "acl_doubts": {},
         "drills": [],

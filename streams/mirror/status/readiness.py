@@ -1,7 +1,8 @@
 """What would be lost if a region went now. The console and the CLI show this one model. Pure.
 
 `readiness` joins whichever regions' views could be fetched. What no view reports is unknown (None),
-never 0. A direction has the worst verdict of its topics, groups, permissions and added ACLs.
+never 0. A direction has the worst verdict of its topics, logs, groups, permissions and added ACLs.
+State and keys are judged beside them: most regions keep their keys to themselves on purpose.
 """
 
 from collections import Counter, defaultdict
@@ -15,15 +16,26 @@ from streams.mirror.model.group_rows import SyncState
 from streams.mirror.model.readiness_rows import (
     DirectionReadiness,
     FailoverReadiness,
+    Finding,
     GroupMove,
     GroupReadiness,
+    LogReadiness,
+    Part,
     RegionView,
     StandbyPermissions,
     TopicReadiness,
     Verdict,
+    worst,
 )
 from streams.mirror.model.topic_rows import LeftOutTopic
+from streams.mirror.rules.naming import is_control
 from streams.mirror.status.group_readiness import judge_groups
+from streams.mirror.status.service_readiness import (
+    judge_keys,
+    judge_logs,
+    judge_state,
+    with_log_verdicts,
+)
 from streams.mirror.status.topic_readiness import is_promoted, judge_topics
 
 _GROUP_VERDICTS: Final = {
@@ -60,11 +72,13 @@ class _Evidence:
     groups_doubt: str = ""
     permissions: StandbyPermissions | None = None
     added_acls: list[Verdict] = field(default_factory=list)
+    logs: list[Verdict] = field(default_factory=list)
 
     def verdicts(self) -> Iterator[Verdict]:
         yield from (topic.verdict for topic in self.topics)
         yield from (_GROUP_VERDICTS[move] for move in self.moves)
         yield from self.added_acls
+        yield from self.logs
         if self.missing_permissions:
             yield Verdict.AT_RISK
         if self.groups_doubt or self.permissions_doubt:
@@ -82,31 +96,31 @@ class _Evidence:
 
 
 def readiness(views: Sequence[RegionView], silent: Iterable[str] = ()) -> FailoverReadiness:
-    """Judge every direction, topic and group.
+    """Judge every direction, topic, group and log, and each region's state and keys.
 
     Args:
         views: At most one for each region.
         silent: Regions or nodes that were asked for their view and gave none.
     """
-    topics = judge_topics(views)
-    groups = judge_groups(views, topics)
+    mirror_topics = judge_topics(views)
+    logs = judge_logs(views, mirror_topics)
+    state = judge_state(views)
+    keys = judge_keys(views, mirror_topics)
+    topics = with_log_verdicts(mirror_topics, logs)
+    groups = judge_groups(views, mirror_topics)
     left_out = [row for view in views for row in view["left_out"]]
     permissions = [row for view in views for row in view["rights"]]
-    acl_verdicts = _added_acl_verdicts(views)
-    by_region = {view["region"]: view for view in views}
+    directions = _directions(views, _by_direction(topics, groups, left_out, logs))
 
-    directions = []
-    for (source, target), evidence in _by_direction(topics, groups, left_out).items():
-        reported = (row for row in permissions if (row["from"], row["to"]) == (source, target))
-        evidence.permissions = next(reported, None)
-        evidence.groups_doubt = _groups_doubt(source, target, by_region)
-        evidence.added_acls = [acl_verdicts[end] for end in (source, target) if end in acl_verdicts]
-        directions.append(_direction(source, target, evidence))
-
-    verdicts = [direction["verdict"] for direction in directions] + list(acl_verdicts.values())
+    user_topics = [row for row in topics if not is_control(row["topic"])]
+    user_left_out = [row for row in left_out if not is_control(row["topic"])]
+    user_directions = _directions(views, _by_direction(user_topics, groups, user_left_out, ()))
+    acl_verdicts = _added_acl_verdicts(views).values()
     silent = sorted(silent)
-    if silent:
-        verdicts.append(Verdict.UNKNOWN)
+    unheard = [Verdict.UNKNOWN] if silent else []
+
+    def verdict_of(rows: Iterable[DirectionReadiness | Finding], *others: Verdict) -> Verdict:
+        return worst([*(row["verdict"] for row in rows), *others, *unheard])
 
     # Several regions report these.
     group_key = itemgetter("group", "home")
@@ -114,12 +128,21 @@ def readiness(views: Sequence[RegionView], silent: Iterable[str] = ()) -> Failov
     unmatched = {group_key(rule): rule for view in views for rule in view["unmatched"]}
     vanished = {repr(sorted(acl.items())): acl for view in views for acl in view["vanished_acls"]}
     return {
-        "verdict": _worst(verdicts),
-        "seen_from": sorted(by_region),
+        "verdict": verdict_of(directions, *acl_verdicts),
+        "parts": {
+            Part.TOPICS: verdict_of(user_directions, *acl_verdicts),
+            Part.LOGS: verdict_of(logs),
+            Part.STATE: verdict_of(state),
+            Part.KEYS: verdict_of(keys),
+        },
+        "seen_from": sorted(view["region"] for view in views),
         "silent": silent,
         "directions": sorted(directions, key=_worst_first),
         "topics": topics,
         "groups": groups,
+        "logs": logs,
+        "state": state,
+        "keys": keys,
         "left_out": sorted(left_out, key=itemgetter("is_copy", "topic", "from", "to")),
         "left_out_groups": sorted(left_out_groups.values(), key=group_key),
         "unmatched": [rule for rule in unmatched.values() if rule["state"] != SyncState.UNKNOWN],
@@ -135,10 +158,27 @@ def readiness(views: Sequence[RegionView], silent: Iterable[str] = ()) -> Failov
     }
 
 
+def _directions(
+    views: Sequence[RegionView], by_direction: Mapping[tuple[str, str | None], _Evidence]
+) -> list[DirectionReadiness]:
+    permissions = [row for view in views for row in view["rights"]]
+    acl_verdicts = _added_acl_verdicts(views)
+    by_region = {view["region"]: view for view in views}
+    directions = []
+    for (source, target), evidence in by_direction.items():
+        reported = (row for row in permissions if (row["from"], row["to"]) == (source, target))
+        evidence.permissions = next(reported, None)
+        evidence.groups_doubt = _groups_doubt(source, target, by_region)
+        evidence.added_acls = [acl_verdicts[end] for end in (source, target) if end in acl_verdicts]
+        directions.append(_direction(source, target, evidence))
+    return directions
+
+
 def _by_direction(
     topics: Sequence[TopicReadiness],
     groups: Sequence[GroupReadiness],
     left_out: Sequence[LeftOutTopic],
+    logs: Sequence[LogReadiness],
 ) -> dict[tuple[str, str | None], _Evidence]:
     evidence: dict[tuple[str, str | None], _Evidence] = defaultdict(_Evidence)
     for topic in topics:
@@ -154,6 +194,9 @@ def _by_direction(
     for group in groups:
         for standby in group["standbys"]:
             evidence[group["home"], standby["region"]].moves[standby["move"]] += 1
+    for log in logs:
+        if log["verdict"] != Verdict.NOT_MIRRORED:
+            evidence[log["from"], log["to"]].logs.append(log["verdict"])
     return evidence
 
 
@@ -191,7 +234,7 @@ def _direction(source: str, target: str | None, evidence: _Evidence) -> Directio
     return {
         "from": source,
         "to": target,
-        "verdict": _worst(evidence.verdicts()),
+        "verdict": worst(evidence.verdicts()),
         # Without a mirror topic, nothing measures what the other region would lack.
         "records_at_risk": total(topic.lag_records for topic in topics) if topics else None,
         "seconds_at_risk": longest(topic.lag_s for topic in topics),
@@ -206,10 +249,6 @@ def _direction(source: str, target: str | None, evidence: _Evidence) -> Directio
         "rights_missing": evidence.missing_permissions,
         "rights_doubt": evidence.permissions_doubt,
     }
-
-
-def _worst(verdicts: Iterable[Verdict]) -> Verdict:
-    return min(verdicts, key=list(Verdict).index, default=Verdict.NOT_MIRRORED)
 
 
 def _worst_first(direction: DirectionReadiness) -> tuple[int, str, str]:

@@ -40,7 +40,7 @@ def judge_topics(views: Sequence[RegionView]) -> list[TopicReadiness]:
             topics.append({**row, "verdict": Verdict.AT_RISK, "reason": reason})
         else:
             topics.append({**row, "verdict": topic_verdict(row), "reason": topic_reason(row)})
-    return sorted(topics, key=_worst_first)
+    return sorted(topics, key=topic_rank)
 
 
 def is_promoted(row: MirrorHealth) -> bool:
@@ -87,7 +87,8 @@ def _with_source_figures(row: BriefTopic, at_source: BriefTopic) -> BriefTopic:
     return row
 
 
-def _worst_first(row: TopicReadiness) -> tuple[float | str, ...]:
+def topic_rank(row: TopicReadiness) -> tuple[float | str, ...]:
+    """Return the key that sorts the worst first."""
     return (
         list(Verdict).index(row["verdict"]),
         state_rank(row["state"]),

@@ -19,6 +19,7 @@ from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.remnants import Remnants
 from streams.service_logs.io.settings import LogSettings
 from streams.service_logs.io.stored_log import IDLE_S, StoredLog
+from streams.service_logs.promotion import LOGS_MAX, too_many_logs
 from streams.service_logs.summary import (
     LogEpoch,
     LogSummary,
@@ -30,7 +31,6 @@ from streams.service_logs.summary import (
 )
 from streams.topics import SERVICE_LOGS, service_log_spec
 
-LOGS_MAX: Final = 256  # of one origin
 FRESH_S: Final = 1.0  # how old a list of topics may be for a read
 _NAME: Final = r"[A-Za-z0-9_-]{1,100}"
 _TOPIC: Final = re.compile(rf"(?:([a-z0-9-]+)\.)?{re.escape(SERVICE_LOGS)}({_NAME})")
@@ -73,6 +73,13 @@ class LogCatalog:
     def own(self, name: str) -> StoredLog | None:
         """Return this region's topic of a name, if it has one."""
         return self.named(name).get(self.region)
+
+    def has_room(self, name: str) -> bool:
+        """Tell whether this region has a topic of a name, or may create it."""
+        if self.own(name) is not None:
+            return True
+        own_names = (other for other, origins in self._logs.items() if self.region in origins)
+        return len({name, *self._creating, *own_names}) <= LOGS_MAX
 
     def changes(self, name: str) -> Changes:
         """Return what signals any change of a log's topics, settings or confirmations."""
@@ -193,9 +200,8 @@ class LogCatalog:
 
     async def _create(self, name: str) -> StoredLog:
         topic = topic_of(name)
-        if len({name, *self._creating, *filter(self.own, self._logs)}) > LOGS_MAX:
-            remedy = f"a region has at most {LOGS_MAX} logs: delete the topic of an old one"
-            raise InvalidChangeError("log", name, remedy)
+        if not self.has_room(name):
+            raise too_many_logs(name)
         self._creating.append(name)
         try:
             await self.log.create_topics([service_log_spec(topic, self._replication_factor())])

@@ -6,7 +6,7 @@ epoch.
 """
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import Final
 
@@ -16,7 +16,7 @@ from schemas.errors import LogError, MalformedMessageError
 from streams.mirror.protocol.queries import Queries
 from streams.service_logs.history import History
 from streams.service_logs.io import appends
-from streams.service_logs.io.catalog import LogCatalog, topic_of
+from streams.service_logs.io.catalog import FRESH_S, LogCatalog, topic_of
 from streams.service_logs.io.regions import QUERY, Directory
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Copy, Holding, Membership, Survey
@@ -48,7 +48,7 @@ class Member:
             asked.update(missing)
             holdings = dict(survey.holdings)
             unreachable = dict(survey.unreachable)
-            answers = await asyncio.gather(*(self._ask(name, region, told) for region in missing))
+            answers = await asyncio.gather(*(self.ask(name, region, told) for region in missing))
             for region, answer in zip(missing, answers, strict=True):
                 if isinstance(answer, Holding):
                     holdings[region] = answer
@@ -65,6 +65,28 @@ class Member:
         await catalog.list_topics()
         await catalog.refresh(name)
         await self.fence(name)
+        return self._describe(name)
+
+    async def known_holdings(self, names: Iterable[str]) -> dict[str, Holding]:
+        """Describe logs as far as they are read, at no cost for each; raises LogError.
+
+        That can be a second old, which is good enough for a report but not for a takeover. A log
+        whose topics are still loading, or cannot be read, is left out.
+        """
+        await self._settings.catch_up()
+        await self.catalog.list_topics(FRESH_S)
+        holdings = {}
+        for name in names:
+            topics = self.catalog.named(name).values()
+            unread = [stored for stored in topics if stored.error or not stored.is_loaded]
+            for stored in unread:
+                stored.wake()
+            if not unread:
+                holdings[name] = self._describe(name)
+        return holdings
+
+    def _describe(self, name: str) -> Holding:
+        catalog = self.catalog
         own = catalog.own(name)
         is_written_here = own is not None and not own.history.index.is_empty
         return Holding(
@@ -72,6 +94,7 @@ class Member:
             has_plain_log=own is not None and is_written_here and not catalog.epoch_of(own),
             membership=self._settings.membership(name),
             copies=tuple(map(self.copy_of, catalog.copies(name))),
+            has_room=catalog.has_room(name),
         )
 
     async def fence(self, name: str) -> None:
@@ -130,7 +153,8 @@ class Member:
         if not told.epoch or was_origin or not await self.has_namesake(name):
             await self._settings.merge(name, told, sender)
 
-    async def _ask(self, name: str, region: str, told: Membership) -> Holding | LogError:
+    async def ask(self, name: str, region: str, told: Membership) -> Holding | LogError:
+        """Return the `holding` of another region, or why it gave none."""
         membership = told.model_dump(mode="json")
         query = {"log": name, "index": 0, "subscribe": False, "membership": membership}
         try:

@@ -18,13 +18,10 @@ from schemas.errors import MalformedMessageError
 from streams.service_logs import slips
 from streams.service_logs.epochs import Ancestor, Epoch
 from streams.service_logs.errors import (
-    FailoverUnsupportedError,
     ForceNeededError,
-    LogNotFoundError,
     NotOptedInError,
     NotOriginError,
     RegionUnreachableError,
-    SecondLogError,
     TakeoverLostError,
 )
 from streams.service_logs.history import History
@@ -35,6 +32,7 @@ from streams.service_logs.io.origin import Origin
 from streams.service_logs.io.regions import Tunnels
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Copy, Membership, Survey
+from streams.service_logs.promotion import copy_to_take
 from streams.service_logs.records import Begin, Open
 
 
@@ -137,25 +135,10 @@ class Takeover:
         return best.model_copy(update={"last_index": replaced.last_index})
 
     def _best(self, name: str, survey: Survey) -> Copy:
-        best = survey.best(self._region)
-        if best is None:
-            if not survey.membership.epoch and self._catalog.named(name):
-                raise NotOptedInError("a takeover")
-            raise LogNotFoundError(f"no region that answers holds a log {name!r} with failover")
-        members = survey.membership.members
-        if self._region not in members:
-            raise NotOriginError(
-                f'{self._region} is no target of {name!r}: name it in "regions" at the origin'
-            )
-        if refusal := self._catalog.residency.inherited_refusal(topic_of(name), self._region):
-            raise NotOriginError(refusal)
-        if survey.has_second_log(self._region):
-            raise SecondLogError(
-                f"{topic_of(name)} holds another log of this name: save it, and delete the topic"
-            )
-        if not survey.holdings[self._region].is_supported:
-            raise FailoverUnsupportedError(f"upgrade all nodes of {self._region} to 0.5.0 first")
-        return best
+        has_failover = survey.copies or survey.membership.epoch
+        if not has_failover and self._catalog.named(name):
+            raise NotOptedInError("a takeover")
+        return copy_to_take(name, survey, self._region)
 
     async def _carry_out(self, stored: StoredLog, plan: Promotion, *, is_forced: bool) -> Promotion:
         name = stored.name

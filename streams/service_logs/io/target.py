@@ -15,11 +15,12 @@ from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.queries import Json
 from streams.mirror.protocol.tunnel import Tunnel
 from streams.mirror.rules.rule import Rule
-from streams.service_logs.io.catalog import FRESH_S, LOGS_MAX, topic_of
+from streams.service_logs.io.catalog import FRESH_S, topic_of
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Membership
 from streams.service_logs.progress import Progress
+from streams.service_logs.promotion import LOGS_MAX
 from streams.topics import SERVICE_LOGS
 
 ARRIVING_S: Final = 0.1  # how old a list of topics may be while a copy is expected
@@ -57,6 +58,11 @@ class Target:
         """Answer a survey, or else say what a copy holds and why it is behind."""
         name = query["log"]
         topic = topic_of(name)
+        if "logs" in query:
+            holdings = await self._member.known_holdings(query["logs"][:LOGS_MAX])
+            return {
+                "holdings": {log: held.model_dump(mode="json") for log, held in holdings.items()}
+            }
         if "membership" in query:
             told = Membership.model_validate(query["membership"])
             holding = await self._member.holding(name, told, origin)

@@ -14,6 +14,7 @@ With `scope=region` a node asks no other region, and with `scope=node` no other 
 
 import asyncio
 from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -21,7 +22,13 @@ from aiohttp import web
 
 from schemas.errors import InvalidChangeError, LogError, NodeError
 from streams.mirror.model.older_rows import read_view
-from streams.mirror.model.readiness_rows import FailoverReadiness, RegionView, empty_view
+from streams.mirror.model.readiness_rows import (
+    FailoverReadiness,
+    RegionView,
+    ServiceView,
+    empty_view,
+    no_services,
+)
 from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.rules import rule_for
@@ -33,7 +40,7 @@ from streams.web.console.federation import Federation
 from streams.web.console.mirror_survey import SHARED_S, MirrorSurvey
 from streams.web.console.topic_detail import topic_detail
 from streams.web.console.topic_history import SPAN_S_MAX, Key, joined_columns, times
-from streams.web.server.forwarding import FORWARDED, KNOWN_S, Forwarder
+from streams.web.server.forwarding import KNOWN_S, Forwarder
 from streams.web.server.paging import whole_number
 from transport.aio.shared_question import SharedQuestion
 
@@ -41,17 +48,25 @@ KAFKA_S: Final = 1.5  # for offsets and settings, here or over the link
 REGIONS_S: Final = KNOWN_S + 1.0  # another region waits for its nodes; the CLI gives us 5 s
 _SPAN_S: Final = 900
 _NO_LIMIT: Final = 1_000_000
+_PASSED_ON: Final = "passed_on"  # by a sibling; the header would not tell it from another region
 
 Json = dict[str, Any]
+AskServices = Callable[[], Awaitable[ServiceView]]
 
 
 class ReadinessRoute:
     """Served by every node, also by one that does not run the mirror (`survey` is None)."""
 
     def __init__(
-        self, region: str, survey: MirrorSurvey | None, forwarder: Forwarder, others: Federation
+        self,
+        region: str,
+        survey: MirrorSurvey | None,
+        forwarder: Forwarder,
+        others: Federation,
+        services: AskServices | None,
     ) -> None:
         self._region = region
+        self._services = services
         self._survey = survey
         self._forwarder = forwarder
         self._others = others
@@ -67,7 +82,7 @@ class ReadinessRoute:
             request.query.get("scope"),
             whole_number(request, "limit", _NO_LIMIT, _NO_LIMIT),
         )
-        if self._survey is None and (scope == "node" or FORWARDED in request.headers):
+        if self._survey is None and (scope == "node" or _PASSED_ON in request.query):
             raise web.HTTPNotFound
         if self._survey is not None and scope == "node":
             return web.json_response(self._survey.own_groups())
@@ -82,12 +97,20 @@ class ReadinessRoute:
 
     async def _own_view(self) -> RegionView:
         if self._survey is not None:
-            return await _surveyed_view(self._region, self._survey)
-        path = "/mirror/readiness?scope=region"
+            view, services = await asyncio.gather(
+                _surveyed_view(self._region, self._survey), self._own_services()
+            )
+            return {**view, "services": services}
+        path = f"/mirror/readiness?scope=region&{_PASSED_ON}=true"
         views, silent = await self._forwarder.ask_mirrors(path, within_s=REGIONS_S)
         if silent and not views:
             raise NodeError(f"no node that runs the mirror answers: {', '.join(silent)}")
-        return read_view(views[0]) if views else empty_view(self._region)
+        if views:
+            return read_view(views[0])
+        return {**empty_view(self._region), "services": await self._own_services()}
+
+    async def _own_services(self) -> ServiceView:
+        return await self._services() if self._services else no_services()
 
     async def _all_views(self) -> tuple[list[RegionView], list[str]]:
         own, others = await asyncio.gather(self._own(), self._others.others("/mirror/readiness"))
@@ -97,7 +120,16 @@ class ReadinessRoute:
 
 def _limited(result: FailoverReadiness, limit: int) -> FailoverReadiness:
     result["omitted"] = {}
-    for key in ("topics", "groups", "left_out", "left_out_groups", "vanished_acls"):
+    for key in (
+        "topics",
+        "groups",
+        "left_out",
+        "left_out_groups",
+        "vanished_acls",
+        "logs",
+        "state",
+        "keys",
+    ):
         result["omitted"][key] = len(result[key][limit:])
         del result[key][limit:]
     return result

@@ -69,6 +69,7 @@ NOTES: Final = (
         "Permissions are read from ACLs. Logins and super users are not checked, and writes "
         "only where the standby has a topic of the source's name."
     ),
+    "Service logs, state and keys are not rehearsed: `dwcp mirror readiness` reports them.",
 )
 
 

@@ -1,4 +1,4 @@
-"""The overview shows missing rights, the last drill and a cutover's steps."""
+"""The overview shows missing rights, the last drill, a cutover's steps and a log at risk."""
 
 from connectors.log import TopicSpec
 from dwcp.client.http import post_json
@@ -35,5 +35,8 @@ async def test_from_a_failed_drill_to_a_finished_cutover(tmp_path):
             regions.east.appended.set()
             assert (await dwcp(*cutover))[0] == 0
             await browser.until_text("1 topic, 0 groups. Finished")
+            await post_json(source_url, "/logs/plain", {"entries": [{"term": 1, "index": 1}]})
+            await browser.until_text("Log plain")
+            await browser.until_text("a promotion would be refused: a takeover needs failover")
             assert browser.errors() == []
     assert "The drill failed" in (tmp_path / "drill.html").read_text()

@@ -9,9 +9,26 @@ const exact = ({ groups }) => groups.exact + groups.once_stopped;
 const allGroups = ({ groups }) => exact({ groups }) + groups.inexact + groups.unknown;
 const GROUP_NOTES = { inexact: "cannot", unknown: "unknown", once_stopped: "once stopped" };
 
+const isDoubtful = (verdict) => ["at risk", "unknown"].includes(verdict);
+
+/** The log that decides the verdict, unless the applications' topics do. */
+const decisiveLog = ({ verdict, parts, logs: [log] }) =>
+  isDoubtful(verdict) && parts.topics !== verdict && log?.verdict === verdict ? log : null;
+
+/** "Ready" names its subject, unless it holds for everything. */
+function readyText({ parts }) {
+  if (parts.topics !== "ready") return "None of your topics is mirrored";
+  const doubts = ["state", "keys"].filter((part) => isDoubtful(parts[part]));
+  if (!doubts.length) return "Ready to fail over";
+  return `Topics are ready to fail over; ${doubts.map((part) => `${part} ${parts[part]}`).join(", ")}`;
+}
+
 /** The page's heading. */
-export function headline({ verdict, directions: [worst], silent, vanished_acls: [vanished] = [], acl_doubts: doubts = {} }) {
-  if (verdict === "ready") return "Ready to fail over";
+export function headline(readiness) {
+  const { verdict, directions: [worst], silent, vanished_acls: [vanished] = [], acl_doubts: doubts = {} } = readiness;
+  if (verdict === "ready") return readyText(readiness);
+  const log = decisiveLog(readiness);
+  if (log) return `The log ${log.log} ${verdict === "unknown" ? "may not be" : "is not"} ready to fail over`;
   if (vanished) return `A ${vanished.purpose} has disappeared from ${vanished.region}`;
   const [unchecked] = Object.keys(doubts);
   if (unchecked && verdict === "unknown" && !worst?.topics_not_ready) return `Grants and fences in ${unchecked} are not checked`;
@@ -41,9 +58,11 @@ export function Explanation({ readiness }) {
       ? `Losing a region now would cost the last ${span(seconds)} of its mirrored topics.`
       : "Every mirror topic is caught up.";
   }
+  const log = decisiveLog(readiness);
+  if (log) return prose(`From ${log.from} to ${log.to}: ${log.reason}.`);
   if (lacking && !lacking.is_copy) return html`<a href="#/topics">${lacking.topic}</a> is left out: ${prose(lacking.reason)}.`;
   const [topic] = topics;
-  if (["at risk", "unknown"].includes(topic?.verdict))
+  if (isDoubtful(topic?.verdict))
     return html`<a href=${topicHref(topic)}>${topic.topic}</a> is ${topic.state}${
       briefly(topic.reason) && prose(`: ${briefly(topic.reason)}`)
     }.`;
@@ -131,12 +150,52 @@ export const Standbys = ({ group, withReasons = false }) =>
 const More = ({ number, noun, href }) =>
   number > 0 && html`<p class="note"><a href=${href}>${plural(number, `more ${noun}`)}</a></p>`;
 
-export function Readiness({ readiness }) {
-  const { directions, topics, groups, silent, omitted } = readiness;
-  return html`<section class="readiness">
-    <${AddedAcls} readiness=${readiness} />
-    <${Cutovers} readiness=${readiness} />
-    <h2>What do I lose if a region goes now?</h2>
+const stateDetails = ({ seconds_at_risk: seconds, withheld }) => [
+  seconds != null && `lag ${age(seconds)}`,
+  withheld.length > 0 && `residency withholds ${withheld.join(", ")}`,
+];
+
+function Services({ readiness: { logs, state, keys, omitted } }) {
+  const rows = [
+    ...logs.map((row) => [`Log ${row.log}`, row, []]),
+    ...state.map((row) => ["State", row, stateDetails(row)]),
+    ...keys.map((row) => [`${sentence(row.scope)} keys`, row, [row.keys != null && plural(row.keys, "key")]]),
+  ];
+  if (!rows.length) return null;
+  const hidden = omitted.logs + omitted.state + omitted.keys;
+  return html`<table class="list dense services">
+      <thead><tr><th>Logs, state and keys, worst first</th><th>Verdict</th></tr></thead>
+      <tbody>
+        ${rows.map(
+          ([subject, row, details]) => html`<tr key=${`${subject} ${row.from}>${row.to}`}>
+            <td>${subject} <i class="note whole">${row.from}${row.to && ` → ${row.to}`}</i></td>
+            <td class="below reasons">
+              <${State} state=${row.verdict} level=${row.verdict === "not mirrored" ? "paused" : undefined} />${" "}
+              <span class="note">${prose([...details, row.reason].filter(Boolean).join("; "))}</span>
+            </td>
+          </tr>`,
+        )}
+      </tbody>
+    </table>
+    ${hidden > 0 && html`<p class="note">${plural(hidden, "more row")}: see <code>dwcp mirror readiness</code></p>`}`;
+}
+
+export const Readiness = ({ readiness }) => html`<section class="readiness">
+  <${AddedAcls} readiness=${readiness} />
+  <${Cutovers} readiness=${readiness} />
+  <h2>What do I lose if a region goes now?</h2>
+  ${
+    readiness.parts.topics === "not mirrored" &&
+    html`<p class="verdict"><b>All your Kafka topics there:</b> none is mirrored. <a href="#/topics">Add a mirror</a></p>`
+  }
+  ${readiness.silent.length > 0 && html`<p class="warn">No answer from ${readiness.silent.join(", ")}.</p>`}
+  ${readiness.directions.length > 0 && html`<${Mirrors} readiness=${readiness} />`}
+  <${Services} readiness=${readiness} />
+</section>`;
+
+function Mirrors({ readiness }) {
+  const { directions, topics, groups, omitted } = readiness;
+  return html`
     <table class="list">
       <thead><tr>
         <th>Lost region → standby</th><th>Verdict</th><th class="number">Records at risk</th>
@@ -148,7 +207,6 @@ export function Readiness({ readiness }) {
       </tbody>
     </table>
     <p class="note">
-      ${silent.length > 0 && html`<span class="warn">No answer from ${silent.join(", ")}. </span>`}
       Only topics that a rule selects count. After a sudden loss, a running group reads its last seconds again.
     </p>
     <${Drills} readiness=${readiness} />
@@ -161,6 +219,5 @@ export function Readiness({ readiness }) {
         <${Groups} groups=${groups} />
         <${More} number=${omitted.groups} noun="group" href="#/groups" />
       </div>
-    </div>
-  </section>`;
+    </div>`;
 }

@@ -1,0 +1,60 @@
+"""Whether a region may take a log over. A promotion and failover readiness both ask here. Pure."""
+
+from typing import Final
+
+from schemas.errors import InvalidChangeError
+from streams.security.residency import Residency
+from streams.service_logs.errors import (
+    FailoverUnsupportedError,
+    LogNotFoundError,
+    NotOriginError,
+    SecondLogError,
+)
+from streams.service_logs.membership import Copy, Survey
+from streams.topics import SERVICE_LOGS
+
+LOGS_MAX: Final = 256  # of one origin
+
+
+def copy_to_take(name: str, survey: Survey, region: str) -> Copy:
+    """Return the copy that a region would continue, or raise what even `force` does not lift."""
+    topic = SERVICE_LOGS + name
+    holding = survey.holdings[region]
+    best = survey.best(region)
+    if best is None:
+        raise LogNotFoundError(f"no region that answers holds a log {name!r} with failover")
+    if region not in survey.membership.members:
+        raise no_target(name, region)
+    residency = Residency()
+    for origin, allowed in holding.membership.residency.items():
+        residency.inherit(region, f"{topic}/{origin}", allowed)
+    if refusal := residency.inherited_refusal(topic, region):
+        raise NotOriginError(refusal)
+    if survey.has_second_log(region):
+        raise SecondLogError(
+            f"{topic} holds another log of this name: save it, and delete the topic"
+        )
+    if not holding.is_supported:
+        raise FailoverUnsupportedError(f"upgrade all nodes of {region} to 0.5.0 first")
+    if not holding.has_room:
+        raise too_many_logs(name)
+    return best
+
+
+def check_after_loss(name: str, survey: Survey, lost: str, region: str) -> None:
+    """Raise what a promotion without `force` would get in a region, once another is lost."""
+    holdings = {other: holding for other, holding in survey.holdings.items() if other != lost}
+    remaining = Survey(holdings=holdings, unreachable={**survey.unreachable, lost: "if it is lost"})
+    best = copy_to_take(name, remaining, region)
+    remaining.check_lossless(best, best.lineage.epoch.origin)
+
+
+def no_target(name: str, region: str) -> NotOriginError:
+    """Return the error for a region that is no member of a log."""
+    return NotOriginError(f'{region} is no target of {name!r}: name it in "regions" at the origin')
+
+
+def too_many_logs(name: str) -> InvalidChangeError:
+    """Return the error for a region that cannot write one more log."""
+    remedy = f"a region has at most {LOGS_MAX} logs: delete the topic of an old one"
+    return InvalidChangeError("log", name, remedy)
