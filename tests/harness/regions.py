@@ -90,6 +90,7 @@ class Regions(DemoCluster):
         node_class=NodeProcess,
         **settings,
     ):
+        self._node_class = node_class
         with patch("dwcp.demo.cluster.NodeProcess", node_class):
             super().__init__(
                 ClusterSettings(names, folder, **{"delay_ms": 2.0} | settings),
@@ -102,8 +103,17 @@ class Regions(DemoCluster):
             _pin_region(region)
         pinned(self)
 
-    async def join(self, name):
-        return _pin_region(await super().join(name))
+    async def join(self, name, broker=None):
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(patch("dwcp.demo.cluster.NodeProcess", self._node_class))
+            if broker:
+                stack.enter_context(patch("dwcp.demo.cluster.KafkaBroker", return_value=broker))
+            return _pin_region(await super().join(name))
+
+    def new_node(self, name, number):
+        """Return a node that no peer lists. Add it to its region's `nodes` to start it."""
+        folder = self.regions[name].folder / f"node-{number}"
+        return _pin_node(self._node_class(f"{name}-{number}", folder))
 
     async def link(self, left, right):
         """Link two running regions that the topology has left apart."""
@@ -133,12 +143,16 @@ def pinned_link(link):
 
 def _pin_region(region):
     for node in region.nodes:
-        node.start = functools.partial(_start_node, node, node.start)
-        pinned(node)
-        if node.is_running:
-            pinned(node.process)
+        _pin_node(node)
     pinned(region.broker)
     return pinned(region)
+
+
+def _pin_node(node):
+    node.start = functools.partial(_start_node, node, node.start)
+    if node.is_running:
+        pinned(node.process)
+    return pinned(node)
 
 
 async def _start_node(node, start, config):
