@@ -13,7 +13,8 @@ offset  bytes  meaning
 The files `avro/dwcp.<Name>.avsc` are the truth. `avro/history/<Name>.<version>.avsc` keeps every
 version that was ever written to a topic; all of them can be read. Changes that only set and remove
 fields are still written by the first version, so that nodes of every age read them. Likewise, a
-snapshot has its newest version only once it needs merge rules 2: older nodes must not read it then.
+snapshot has a newer version only once it needs merge rules 2, or while its key-spaces have
+different version vectors: older nodes must not read it then.
 """
 
 import functools
@@ -73,9 +74,10 @@ def event_header(name: str) -> bytes:
     return MAGIC + fingerprint_of(schema(name))
 
 
-# Readers allow for a missing `seen`, `switches` or `plain`: resolving doubles the time to decode.
+# Readers allow for a missing `seen`, `switches`, `plain` or `parts`: resolving doubles the time.
 _READ_AS_WRITTEN: Final = frozenset({"StateChange", "StateBatch"})
 _BUCKET_WITHOUT_SWITCHES: Final = 3
+_BUCKET_WITHOUT_PARTS: Final = 4
 _REGISTER_OPERATIONS: Final = frozenset({"set", "remove"})
 
 
@@ -98,8 +100,9 @@ def _version_for(name: str, record: Record) -> tuple[bytes, Any]:
         deltas = (delta for change in changes for delta in change["deltas"])
         if all(delta["operation"] in _REGISTER_OPERATIONS for delta in deltas):
             return _kept_version(name, 1)
-    elif name == "SnapshotBucket" and not record.get("switches"):
-        return _kept_version(name, _BUCKET_WITHOUT_SWITCHES)
+    elif name == "SnapshotBucket" and not record.get("parts"):
+        number = _BUCKET_WITHOUT_PARTS if record.get("switches") else _BUCKET_WITHOUT_SWITCHES
+        return _kept_version(name, number)
     return event_header(name), schema(name)
 
 
@@ -114,7 +117,7 @@ def written() -> dict[bytes, tuple[str, Any, Any]]:
         writer = parse_schema(json.loads(path.read_text()))
         header = MAGIC + fingerprint_of(writer)
         is_current = header == event_header(name) or name in _READ_AS_WRITTEN
-        is_current |= (name, int(match[2])) == ("SnapshotBucket", _BUCKET_WITHOUT_SWITCHES)
+        is_current |= name == "SnapshotBucket" and int(match[2]) >= _BUCKET_WITHOUT_SWITCHES
         known[header] = (name, writer, None if is_current else schema(name))
     return known
 

@@ -154,6 +154,11 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
             f"{one['buckets_left']} of {one['buckets']} buckets left, {one['bytes']:,} bytes "
             "received"
         )
+    for row in found.get("giving_state", ()):  # older nodes do not say
+        console.print(
+            f"partition {row['partition']} is giving state to {row['peer']}: "
+            f"{row['buckets_left']} of {row['buckets']} buckets left, {row['bytes']:,} bytes sent"
+        )
 
 
 @federation.command()

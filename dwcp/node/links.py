@@ -54,7 +54,7 @@ def exchange_settings(config: RegionConfig) -> ExchangeSettings:
         flush_ms=config.link.flush_ms,
         residency=config.residency.rules(config.encryption.withheld),
         is_replicated=config.state.replicated,
-        gives_snapshots=config.state.replicated and not config.residency.key_spaces,
+        gives_snapshots=config.state.replicated,
         relays=config.fallback.relays,
         is_gossip_enabled=config.gossip.enabled,
     )

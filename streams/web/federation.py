@@ -47,6 +47,7 @@ def add_routes(
     async def show(_: web.Request) -> web.Response:
         rows = [_row(name, peer, senders) for name, peer in sorted(peers.known.items())]
         found = {"region": region, "peers": rows, "taking_state": exchange.transfers.to_json()}
+        found["giving_state"] = [progress.to_json() for progress in exchange.transfers.giving()]
         return web.json_response(found | {"regions": directory_json(exchange)})
 
     async def join(request: web.Request) -> web.Response:

@@ -11,7 +11,8 @@ from streams.state.gossip.directory import RegionEntry, Update
 from streams.state.gossip.receiving import replica_writer
 from streams.state.gossip.sending.forwarder import Forwarder
 from streams.state.gossip.status import origins_json
-from streams.state.repair.transfer import StateTaker
+from streams.state.repair import packing
+from streams.state.repair.taker import StateTaker
 from tests.harness.simulated.topology import (
     converged,
     federate,
@@ -97,10 +98,9 @@ async def test_a_subscriber_resumes_deep_in_the_neighbour_s_topic_after_the_orig
 
 
 @simulated
-async def test_transaction_markers_are_not_mistaken_for_missing_records():
+async def test_transaction_markers_are_not_mistaken_for_missing_records(monkeypatch):
+    monkeypatch.setattr(StateTaker, "on_unit", lambda *_: None)  # a transfer would hide the fault
     line = await federate(LINE)
-    for region in line.regions.values():
-        region.configure(residency={"key_spaces": {"unused": []}})  # so it gives no snapshots
     await line.start()
     writer = await line["a"].node.log.open_writer("service")
     for _ in range(3):
@@ -211,13 +211,14 @@ async def test_no_region_is_told_to_evict_one_that_answers_but_cannot_dial():
 async def test_both_ends_of_a_slow_state_transfer_name_it(monkeypatch):
     take = StateTaker.take
 
-    async def take_slowly(taker, unit):
-        await asyncio.sleep(0.5)
-        return await take(taker, unit)
+    async def take_slowly(taker, *unit):
+        await asyncio.sleep(0.25)
+        return await take(taker, *unit)
 
     def reasons(name):
         return [row["reason"] for row in origins_json(pair[name].node.exchange)]
 
+    monkeypatch.setattr(packing, "PARCEL_BYTES", 0)
     monkeypatch.setattr(StateTaker, "take", take_slowly)
     pair = await federate(["ab"])
     await pair.start("a")

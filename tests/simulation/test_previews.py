@@ -29,13 +29,16 @@ from streams.state.records.previews import (
     reviewed_header,
 )
 from streams.state.records.replication import read_origin, replica_records
-from streams.state.repair.transfer import StateGiver, StateTaker, StateTransfers
+from streams.state.repair.giver import StateGiver
+from streams.state.repair.rulebook import Rulebook
+from streams.state.repair.taker import StateTaker
+from streams.state.repair.transfer import StateTransfers
 from streams.state.rules.rehearsal import plain_end
 from tests.harness.events import batch
 from tests.harness.memory_region import new_cluster
 from tests.harness.reviewed_regions import DAY_MS, avro_change
 from tests.harness.stepped_sites import Site, switched_sites, sync
-from transport.session.events import BucketWanted
+from transport.messages import supported_capabilities
 
 VM = {"power": "on", "net": {"ip": 1, "mtu": 1}, "disks": []}
 IMPOSSIBLE = {"/disks/7/gb": 1}
@@ -492,18 +495,15 @@ async def test_a_state_transfer_shows_no_type_of_a_refused_change(sites):
     await ams.append(MARK)
     await ams.manager.apply(topics.STATE, 0, ams.stored(topics.STATE)[-2:])
     bucket, units = bucket_of("vm"), asyncio.Queue()
-    giver = StateGiver(ams.manager, units.put_nowait, with_previews=True)
-
-    def ask(partition, asked):
-        if asked <= bucket:
-            giver.on_wanted(BucketWanted(partition, asked))
-
-    taker = StateTaker(StateTransfers(iad.manager, lambda: None), ask)
+    at_ams = StateTransfers(ams.manager, lambda: None, lambda: Rulebook("ams"), None)
+    at_iad = StateTransfers(iad.manager, lambda: None, lambda: Rulebook("iad"), None)
+    giver = StateGiver(at_ams, "iad", supported_capabilities(), units.put_nowait, None)
+    taker = StateTaker(at_iad, "ams", giver.on_order, has_parcels=True)
     giver.offer(0, "ams", ams.partition.state.vector["ams"])
     giving = asyncio.ensure_future(giver.run())
     async with asyncio.timeout(30):
         while bucket not in iad.partition.state.buckets_ahead:
-            await taker.take(await units.get())
+            await taker.take(await units.get(), 0)
     giving.cancel()
 
     assert iad.partition.state.entities["vm"].entity_type == "wrong"

@@ -5,25 +5,61 @@ either new to the other, or was removed or replaced there and must not come back
 state of a region that applied the writes of both.
 """
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, Final, NamedTuple
 
 from schemas.errors import MalformedMessageError
 from schemas.ids import Version
 from schemas.registry import Record
 from schemas.tokens import join_positions
 from streams.state.crdt.bases import Bases
+from streams.state.crdt.coverage import Coverage, Vector
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import load_entity
 from streams.state.crdt.field_types import CausalField, Register
 from streams.state.crdt.fields import RETIRED
 from streams.state.crdt.partition import PartitionState
 
-Vector = Mapping[str, int]
+
+class Proof(NamedTuple):
+    """The writes that were removed or replaced, if the other region's entity lacks them."""
+
+    registers: Vector
+    slots: Vector
+
+
+class Excerpt(NamedTuple):
+    """How residency has limited another region's bucket.
+
+    Attributes:
+        vectors: Of the key-spaces for which the bucket's vector does not hold.
+        waived: By key-space, the origins whose missing writes will never come.
+        proof: Given our entity, theirs and its vector.
+    """
+
+    vectors: Mapping[str, Vector]
+    waived: Mapping[str, Iterable[str]]
+    proof: Callable[[Entity, Entity, Vector], Proof]
+
+
+UNLIMITED: Final = Excerpt({}, {}, lambda _ours, _theirs, vector: Proof(vector, vector))
+
+
+class Buckets(NamedTuple):
+    """Another region's buckets with the same vectors: the `SnapshotEntity` records of each."""
+
+    entities: Mapping[int, Iterable[Record]]
+    vector: Vector
+    switches: Mapping[str, int] = {}
+    excerpt: Excerpt = UNLIMITED
 
 
 def merge_bucket(
-    state: PartitionState, bucket: int, entities: Iterable[Record], vector: Vector
+    state: PartitionState,
+    bucket: int,
+    entities: Iterable[Record],
+    vector: Vector,
+    excerpt: Excerpt = UNLIMITED,
 ) -> list[Entity]:
     """Join a whole bucket into ours, which has then applied the writes of both.
 
@@ -32,6 +68,7 @@ def merge_bucket(
         bucket: Number of the bucket.
         entities: Every `SnapshotEntity` that the other region has in it.
         vector: Next offset by region of what that one has applied to it.
+        excerpt: Says where that is not so.
 
     Returns:
         What changed here.
@@ -44,13 +81,15 @@ def merge_bucket(
         load_entity(other, record | {"places": []})  # those are of the other region's topics
     if len(other.buckets[bucket]) < len(other.entities):
         raise MalformedMessageError(f"entities of other buckets in bucket {bucket}")
-    seen = state.bucket_vector(bucket)
+    held, given = state.coverage(bucket), Coverage(vector, excerpt.vectors)
     touched = []
     for name in {e.entity_id for e in state.buckets[bucket]} | other.entities.keys():
         ours, theirs = state.entity(name), other.entity(name)
         before, was_visible = ours.fingerprint, ours.is_visible
         outline = _outline(ours)
-        _join_causally(ours, seen, theirs, vector)
+        theirs_seen = given.of_entity(name)
+        proof = excerpt.proof(ours, theirs, theirs_seen)
+        _join_causally(ours, held.of_entity(name), theirs, theirs_seen, proof)
         state.account(ours, ours.fingerprint - before, was_visible=was_visible)
         if _outline(ours) != outline:
             state.announce(ours, was_visible=was_visible)
@@ -58,7 +97,7 @@ def merge_bucket(
             touched.append(ours)
     state.drop_empty(bucket)
     state.compress()
-    state.buckets_ahead[bucket] = join_positions(seen, vector)
+    state.cover(bucket, held.join(given).waiving(excerpt.waived))
     state.dirty.add(bucket)
     state.merges += 1
     return touched
@@ -70,9 +109,11 @@ def _outline(entity: Entity) -> object:
     return entity.fingerprint, entity.is_visible, entity.entity_type, versions
 
 
-def _join_causally(ours: Entity, seen: Vector, theirs: Entity, theirs_seen: Vector) -> None:
+def _join_causally(
+    ours: Entity, seen: Vector, theirs: Entity, theirs_seen: Vector, proof: Proof
+) -> None:
     if ours.version is None or theirs.version is None:
-        if not _is_new(ours.version, theirs_seen):
+        if not _is_new(ours.version, proof.registers):
             ours.set_register(None, None, 0)
         if _is_new(theirs.version, seen):
             ours.set_register(theirs.version, theirs.document, theirs.hash)
@@ -83,11 +124,11 @@ def _join_causally(ours: Entity, seen: Vector, theirs: Entity, theirs_seen: Vect
         other: Any = theirs.fields.get(key)
         if isinstance(mine or other, CausalField):
             mine, other = mine or type(other)(), other or type(mine)()
-            _join_slots(mine, seen, other, theirs_seen)
+            _join_slots(mine, seen, other, proof.slots)
             ours.own_fields()[key] = mine
             continue
         # A marker that one side has collected must outlast the emptied fields that it hides.
-        vectors = ({}, {}) if key[1] == RETIRED else (seen, theirs_seen)
+        vectors = ({}, {}) if key[1] == RETIRED else (seen, proof.registers)
         newest = _newest(mine, vectors[0], other, vectors[1])
         if newest is None:
             ours.fields.pop(key, None)

@@ -31,6 +31,7 @@ from schemas.tokens import join_positions
 from streams.state.crdt.bases import Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
 from streams.state.crdt.compression import Compressor
+from streams.state.crdt.coverage import Coverage
 from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
 from streams.state.crdt.expiry import Expiry
 from streams.state.crdt.field_types import shared
@@ -94,6 +95,7 @@ class PartitionState:
         switches: By origin, the offset after which its records follow merge rules 2.
         buckets: Its entities as snapshots divide them.
         buckets_ahead: Vector of each bucket that came from a snapshot and is ahead of `vector`.
+        uneven: Those of them in which some key-spaces are further ahead than others.
         fingerprint: Sum of the fields' hashes modulo 2^64.
         visible_count: Entities that readers see.
         dirty: Buckets that changed since they were last taken for a snapshot.
@@ -118,6 +120,7 @@ class PartitionState:
         self.switches: dict[str, int] = {}
         self.buckets: list[list[Entity]] = [[] for _ in range(BUCKET_COUNT)]
         self.buckets_ahead: dict[int, Mapping[str, int]] = {}
+        self.uneven: dict[int, Coverage] = {}
         self.fingerprint = 0
         self.visible_count = 0
         self.dirty: set[int] = set()
@@ -216,6 +219,28 @@ class PartitionState:
         """Return the version vector of one bucket."""
         return join_positions(self.vector, self.buckets_ahead.get(bucket, {}))
 
+    def entity_vector(self, entity_id: str) -> dict[str, int]:
+        """Return the version vector of one entity."""
+        return join_positions(self.vector, self._ahead(entity_id) if self.buckets_ahead else {})
+
+    def coverage(self, bucket: int) -> Coverage:
+        """Return the version vectors of a bucket's parts."""
+        even = Coverage(self.bucket_vector(bucket))
+        return even.join(self.uneven[bucket]) if bucket in self.uneven else even
+
+    def cover(self, bucket: int, coverage: Coverage) -> None:
+        """Note which writes a bucket has, from a snapshot or a peer."""
+        self.buckets_ahead[bucket] = coverage.floor
+        if coverage.key_spaces:
+            self.uneven[bucket] = coverage
+        else:
+            self.uneven.pop(bucket, None)
+
+    def origins(self) -> set[str]:
+        """Return the regions of which any bucket has writes."""
+        parts = (vector for coverage in self.uneven.values() for vector in coverage.vectors)
+        return set(self.vector).union(*self.buckets_ahead.values(), *parts)
+
     def floor(self, own: str = "") -> dict[str, int]:
         """Return the version vector that all buckets have reached; it may be ahead of `vector`.
 
@@ -237,10 +262,15 @@ class PartitionState:
         """
         has_jumped = any(offset > self.vector.get(region, 0) for region, offset in floor.items())
         self.vector = join_positions(self.vector, floor)
+        for bucket in [*self.uneven]:
+            self.cover(bucket, self.coverage(bucket))
+            if bucket not in self.uneven:
+                self.dirty.add(bucket)  # so that older releases can read the snapshot again
         self.buckets_ahead = {
             bucket: vector
             for bucket, vector in self.buckets_ahead.items()
-            if any(offset > self.vector.get(region, 0) for region, offset in vector.items())
+            if bucket in self.uneven
+            or any(offset > self.vector.get(region, 0) for region, offset in vector.items())
         }
         return has_jumped
 
@@ -431,8 +461,13 @@ class PartitionState:
 
     def _is_in_bucket(self, entity_id: str, position: Position) -> bool:
         """Tell whether the entity's bucket was taken after this record had been applied."""
-        ahead = self.buckets_ahead.get(bucket_of(entity_id), {})
-        return position.offset < ahead.get(position.region, 0)
+        return position.offset < self._ahead(entity_id).get(position.region, 0)
+
+    def _ahead(self, entity_id: str) -> Mapping[str, int]:
+        bucket = bucket_of(entity_id)
+        if bucket in self.uneven:
+            return self.uneven[bucket].of_entity(entity_id)
+        return self.buckets_ahead.get(bucket, {})
 
     def _apply(
         self,
@@ -448,7 +483,7 @@ class PartitionState:
         entity = self.entity(change["entity_id"])
         was_visible = entity.is_visible
         is_ahead = rules > 1 and self.buckets_ahead
-        vector = self.bucket_vector(entity.bucket) if is_ahead else self.vector
+        vector = self.entity_vector(entity.entity_id) if is_ahead else self.vector
         apply: Callable[[], int | None]
         if self.tracker is not None:
             apply = partial(self.tracker, entity, change, version, rules)

@@ -4,7 +4,8 @@ Each region writes only its own entry. The package's Lamport clock starts at 1 a
 lets replicas diverge on ties, so entries carry our hybrid timestamps instead.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from itertools import pairwise
 from typing import Final, NamedTuple
 
 from crdts import LWWMap, ScalarClock, StateUpdate
@@ -111,6 +112,16 @@ class Directory:
         RegionEntry.model_validate_json(text)
         self._map.update(StateUpdate(_CLOCK_ID, stamp, ("o", region, region, text)))
         return self._read_back(region)
+
+    def withheld_on(self, path: Sequence[str]) -> set[str]:
+        """Return the key-spaces that an origin allows at a path's end, but a forwarder does not."""
+
+        def kept(sender: str, receiver: str) -> list[str]:
+            entry = self.entries.get(sender)
+            return [] if entry is None else entry.residency.kept_from(receiver)
+
+        withheld = {name for hop in pairwise(path[1:]) for name in kept(*hop)}
+        return withheld.difference(kept(path[0], path[-1]))
 
     def paths_from(self, region: str, avoided: frozenset[str]) -> dict[str, tuple[str, ...]]:
         """Return a shortest path to each region that configured links lead to, first hop first."""

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 import structlog
@@ -14,6 +14,7 @@ from connectors.retries import Retries
 from streams import topics
 from streams.settings_topic import follow_settings, load_settings, save_setting
 from streams.state.gossip.directory import Directory, RegionEntry, Update
+from streams.state.repair.rulebook import Gaps
 
 log = structlog.get_logger(__name__)
 
@@ -23,14 +24,20 @@ PUBLISHED_KEY: Final = b"dwcp:directory"
 
 
 class DirectoryStore:
-    """A node's directory, shared with the region's other nodes through `dwcp.settings`."""
+    """A node's directory, shared with the region's other nodes through `dwcp.settings`.
+
+    Attributes:
+        gaps: What our region may lack of each origin. It is stored with that origin's entry, so
+            it is durable before a record with such a gap is sent here.
+    """
 
     def __init__(self, region: str, log_: Log, on_change: Callable[[], None]) -> None:
         self.directory = Directory()
+        self.gaps: dict[str, Gaps] = {}
         self._region = region
         self._log = log_
         self._on_change = on_change
-        self._stored: dict[str, Update] = {}
+        self._stored: dict[str, tuple[Update, Gaps | None]] = {}
         self._announced: RegionEntry | None = None
         self._saving = asyncio.Lock()
         self._changed = asyncio.Event()
@@ -62,10 +69,27 @@ class DirectoryStore:
         """Take an entry; one that cannot be read is logged and ignored."""
         try:
             if self.directory.merge(update):
+                rules = self.directory.entries[update.region].residency
+                kept = tuple(rules.kept_from(self._region))
+                gaps = Gaps(key_spaces=kept, clear_text=tuple(rules.clear_text))
+                self.note_gaps(update.region, gaps)
                 self._changed.set()
                 self._on_change()
         except ValueError as error:
             log.warning("directory.entry_ignored", region=update.region, error=str(error))
+
+    def note_gaps(self, origin: str, gaps: Gaps) -> None:
+        """Add to what our region may lack of an origin."""
+        joined = self.gaps.get(origin, gaps).join(gaps)
+        if origin != self._region and joined != self.gaps.get(origin):
+            self.gaps[origin] = joined
+            self._changed.set()
+
+    async def save_with(self, gaps: Mapping[str, Gaps]) -> None:
+        """As `save`, with further gaps by origin."""
+        for origin in gaps.keys() & self.directory.entries.keys():
+            self.note_gaps(origin, gaps[origin])
+        await self.save()
 
     async def save(self) -> None:
         """Return when everything merged so far is durable; retries while Kafka is away."""
@@ -74,20 +98,29 @@ class DirectoryStore:
     async def try_save(self) -> None:
         """Store everything merged so far; raises `LogError`."""
         async with self._saving:
-            while unsaved := set(self.directory.updates.values()) - set(self._stored.values()):
+            while unsaved := [*filter(self._is_unsaved, self.directory.updates.values())]:
                 await self._save(min(unsaved))
 
+    def _is_unsaved(self, update: Update) -> bool:
+        return self._stored.get(update.region) != (update, self.gaps.get(update.region))
+
     async def _save(self, update: Update) -> None:
-        value = {"stamp": update.stamp, "entry": update.entry}
+        value: dict[str, object] = {"stamp": update.stamp, "entry": update.entry}
+        if (gaps := self.gaps.get(update.region)) is not None:
+            value["gaps"] = gaps.model_dump(mode="json", exclude_defaults=True)
         if update.region == self._region:
             record = NewRecord(PUBLISHED_KEY, json.dumps(value).encode())
             await self._log.append(topics.REGION, 0, [record])
         await save_setting(self._log, PREFIX + update.region, value)
-        self._stored[update.region] = update
+        self._stored[update.region] = update, gaps
 
     def _on_setting(self, region: str, value: Any) -> None:
-        self._stored[region] = _read_update(region, value)
-        self.merge(self._stored[region])
+        update, gaps = _read_update(region, value), None
+        if region != self._region:
+            gaps = Gaps.model_validate(value.get("gaps", {"is_exhaustive": False}))
+            self.note_gaps(region, gaps)
+        self._stored[region] = update, gaps
+        self.merge(update)
         self._changed.set()  # compaction keeps the last record, so that must be the newest entry
 
 

@@ -8,6 +8,7 @@ import contextlib
 import time
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 import structlog
@@ -25,7 +26,9 @@ from streams.state.gossip.routes import Kind, Offer, OriginPartition, Route
 from streams.state.gossip.subscription import Policy
 from streams.state.gossip.tunnels import Tunnels
 from streams.state.partitions.manager import PartitionManager
-from streams.state.repair.transfer import StateGiver, StateTransfers
+from streams.state.repair.giver import StateGiver
+from streams.state.repair.rulebook import Gaps, Rulebook
+from streams.state.repair.transfer import StateTransfers
 from streams.state.snapshots.last_records import LastRecord
 from streams.topics import STATE
 
@@ -93,6 +96,7 @@ class Exchange:
         reads_switches: By peer, whether its newest session for state can read merge rules 2.
         agreed_rules: `RegionEntry.merge_rules` of our region; None until its group has said so.
         notes_reviews: Likewise, once `agreed_rules` is known.
+        has_older_nodes: See `Rulebook`.
         rules_awaited: `RegionEntry.rules_awaited` of our region; None if this node cannot tell.
         announcers: Called when the directory or `advertised` has changed.
     """
@@ -115,9 +119,10 @@ class Exchange:
         self.digest = digest
         self.on_digest = on_digest
         self.reconnect: Callable[[str], None] = lambda _reason: None
-        self.transfers = StateTransfers(partitions, lambda: self.restart("state was taken"))
         self.store = DirectoryStore(self.region, log_, self._on_directory)
         self.directory = self.store.directory
+        restart = partial(self.restart, "state was taken")
+        self.transfers = StateTransfers(partitions, restart, self.rulebook, self.store.save_with)
         self.tunnels = Tunnels(self.region, self.trusts, self.path_to)
         self.standings: dict[str, Standing] = {}
         self.routes: dict[OriginPartition, Route] = {}
@@ -127,6 +132,7 @@ class Exchange:
         self.reads_switches: dict[str, bool] = {}
         self.agreed_rules: int | None = None
         self.notes_reviews = False
+        self.has_older_nodes = False
         self.rules_awaited: tuple[str, ...] | None = None
         self.linked: list[str] = []
         self.givers: dict[StateGiver, str] = {}
@@ -137,6 +143,7 @@ class Exchange:
         self._live: set[str] = set()
         self._seen: set[str] = set()
         self._announced: dict[str, Update] = {}
+        self._hearsay: dict[str, Update] = {}  # of regions without an entry, from the untrusted
         self._woken = asyncio.Event()
 
     async def load(self) -> None:
@@ -174,8 +181,12 @@ class Exchange:
     def refresh(self) -> None:
         """Choose routes now, and tell upstreams and neighbours."""
         self.store.announce(self._own_entry())
+        evicted = self.peers.left - self.peers.members
+        for region in (self._hearsay.keys() & evicted) - self.directory.entries.keys():
+            self.store.merge(self._hearsay.pop(region))  # it will never tell us its rules itself
         self._gather_offers()
         self._update_standings()
+        self.transfers.review()
         advertised = self.advertised
         self._update_routes(time.monotonic())
         calls: list[Callable[[], None]] = [upstream.follow_routes for upstream in self.upstreams]
@@ -201,6 +212,8 @@ class Exchange:
         is_believed = update.region == neighbour or self.trusts(neighbour) or not may_hold_data
         if is_believed and update.region != self.region:
             self.store.merge(update)
+        elif update.region in self.peers.known and update.region not in self.directory.entries:
+            self._hearsay[update.region] = max(update, self._hearsay.get(update.region, update))
 
     def check_origin(self, origin: str, log_id: str) -> None:
         """Raise `PeerRefusedError` if our offsets of an origin refer to another topic id."""
@@ -249,10 +262,23 @@ class Exchange:
         entry = self.directory.entries.get(origin)
         return Policy.of(entry, self.settings.residency, self.region, peer)
 
-    @property
-    def gives_snapshots(self) -> bool:
-        """Whether peers may have all the entities that we hold."""
-        return self.settings.gives_snapshots and not self.view.store.resident
+    def rulebook(self) -> Rulebook:
+        """Return what a state transfer has to know."""
+        entries = self.directory.entries
+        rules = {name: entries[name].residency for name in entries.keys() - self.legacy}
+        # Without evidence, which keeps an evicted region active while we lack some of its log.
+        declared = standings(self.region, self.peers, self.directory, Evidence())
+        evicted = {name for name in declared if declared[name] is Standing.EVICTED}
+        private = {name for name in entries if not entries[name].is_replicated}
+        return Rulebook(
+            self.region,
+            rules | {self.region: self.settings.residency},
+            self.view.store.resident,
+            self.store.gaps,
+            evicted,
+            declared.keys() - evicted - private,
+            self.has_older_nodes,
+        )
 
     def has_session(self, region: str) -> bool:
         """Tell whether a link from a region is open."""
@@ -356,6 +382,12 @@ class Exchange:
         resident.update(self.settings.residency.clear_text, *(e.clear_text for e in entries))
         self.view.store.set_resident(frozenset({*resident, *self.settings.residency.key_spaces}))
 
+    def _withheld_by(self, origin: str, offer: Offer) -> set[str]:
+        """Return the key-spaces that we may have, and would lose for good on this route."""
+        if offer.via == origin or not self.view.store.resident:
+            return set()
+        return self.directory.withheld_on((*(offer.path or (origin, offer.via)), self.region))
+
     def _update_routes(self, now_s: float) -> None:
         previous, self.routes, self.advertised = self.routes, {}, {}
         peers, excluded = self.peers.linked, self.peers.left
@@ -367,10 +399,14 @@ class Exchange:
                 offers = [
                     o for o in self._offers.get(key, ()) if o.via == origin or o.via in trusted
                 ]
+                if self.view.store.resident and self.has_link(key):  # it waits during a transfer
+                    offers = [offer for offer in offers if not self._withheld_by(origin, offer)]
                 before = route.chosen and route.chosen.source
                 route.update(offset, offers, now_s, is_peer=origin in peers)
                 if route.chosen and route.chosen.source != before and route.chosen.via != origin:
                     log.info("gossip.route", **key._asdict(), via=route.chosen.via)
+                if route.chosen and (withheld := self._withheld_by(origin, route.chosen)):
+                    self.store.note_gaps(origin, Gaps(key_spaces=tuple(withheld)))
                 path = route.path(origin, now_s)
                 log_id = self.partitions.get(partition).log_id(origin)
                 self.advertised[key] = Advertisement(path and (*path, self.region), log_id)

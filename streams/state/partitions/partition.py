@@ -12,9 +12,8 @@ import structlog
 from connectors.log import Append, AtomicWriter, Log, LogRecord, NewRecord, RecordRange
 from schemas.errors import ConflictError, DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
-from schemas.registry import Record
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.merging import merge_bucket
+from streams.state.crdt.merging import Buckets, merge_bucket
 from streams.state.crdt.partition import PartitionState, bucket_of
 from streams.state.partitions.amender import Amender
 from streams.state.partitions.appender import ReplicaAppender
@@ -299,32 +298,36 @@ class OwnedPartition:
         """
         return await self._appender.append(origin, part)
 
-    async def merge_bucket(
-        self,
-        bucket: int,
-        entities: Iterable[Record],
-        vector: Mapping[str, int],
-        switches: Mapping[str, int] | None = None,
-        previews: Iterable[tuple[PreviewKey, bytes]] = (),
+    async def merge_buckets(
+        self, buckets: Buckets, previews: Iterable[tuple[PreviewKey, bytes]], arrived_s: float
     ) -> None:
-        """Join another region's bucket into ours; the next snapshot makes it durable.
+        """Join another region's buckets into ours; the next snapshot makes them durable.
+
+        All that had arrived by one moment of `time.monotonic` share their requests to Kafka.
 
         Raises:
             LogTroubleError: That region has applied more of our log than the log has.
             PartitionNotHeldError: The partition is no longer active.
         """
+        log_ends, vector, excerpt = self._context.log_ends, buckets.vector, buckets.excerpt
         if self._amender.is_on:  # a change that the bucket has is not applied, nor reviewed
-            high_watermark = await self._high_watermark()
-            await self.catch_up()
+            high_watermark = await log_ends.high_watermark_after(self.number, arrived_s)
+            if not self.has_reached(high_watermark):
+                await self.catch_up()
             self._applier.hidden.note_transfer(high_watermark)
-        end = await self._context.log_ends.now(self.number)
+        theirs = max(part.get(self._region, 0) for part in (vector, *excerpt.vectors.values()))
+        end = self.positions[STATE]
+        if theirs > end:
+            end = await log_ends.now(self.number)
         self._lifecycle.require_active()
-        if vector.get(self._region, 0) > end:
-            error = LogTruncatedError(STATE, self.number, vector[self._region], end)
+        if theirs > end:
+            error = LogTruncatedError(STATE, self.number, theirs, end)
             await self.stop(error)
             raise error
-        self.state.note_switches(switches or {})
-        changed = merge_bucket(self.state, bucket, entities, vector)
+        self.state.note_switches(buckets.switches)
+        changed: list[Entity] = []
+        for bucket, entities in buckets.entities.items():
+            changed += merge_bucket(self.state, bucket, entities, vector, excerpt)
         for key, event in previews:
             changed += self.previews.add(key, event)
         self._amender.note_merged(changed)
@@ -336,6 +339,10 @@ class OwnedPartition:
 
         A snapshot that is not yet worth its bytes is put off for up to `max_delay_s`.
         """
+        if self.state.uneven:
+            self.state.reach({})
+            if not self.state.uneven:  # older releases can read the next snapshot
+                max_delay_s = 0.0
         is_optional = not (self.has_unsaved_merges or self.state.buckets_ahead)
         if is_optional and not await self._applier.hidden.allows_snapshot(
             self._context.view.progress

@@ -1,6 +1,6 @@
 """Applies other regions' records together with their previews. Pure."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from itertools import takewhile
 
@@ -75,14 +75,14 @@ class Previews:
         _, undo, event = PackedPreview.decode(packed)
         return self._add(key, event, undo)
 
-    def of_bucket(self, bucket: int) -> list[tuple[str, Amendment]]:
-        """Return the unapplied amendments that a bucket's readers see, with their origins."""
-        vector = self._state.bucket_vector(bucket)
+    def of_buckets(self, buckets: Collection[int]) -> list[tuple[str, Amendment]]:
+        """Return the unapplied amendments that some buckets' readers see, with their origins."""
+        vector_of = self._state.entity_vector
         return [
             (origin, amendment)
             for origin, amendment in self._overlay.amendments()
-            if bucket_of(amendment.entity_id) == bucket
-            and amendment.change_offset < vector.get(origin, 0)
+            if bucket_of(amendment.entity_id) in buckets
+            and amendment.change_offset < vector_of(amendment.entity_id).get(origin, 0)
         ]
 
     def _add(self, key: PreviewKey, event: bytes, undo: Undo | None) -> list[Entity]:

@@ -1,336 +1,188 @@
 """State for a region that logs do not go back far enough for: it joined late, or was away too long.
 
-The region whose log begins too late says so. The other one then asks for buckets, one after the
-other, from one region at a time, and joins them to its own. Each bucket says by its vector what is
-in it. So nothing that is here comes twice, also after a restart, and when all buckets are here the
+The region whose log begins too late offers its entities. The other one takes each partition from
+one region at a time, and joins the buckets to its own. Each bucket says by its vectors what is in
+it. So nothing that is here comes twice, also after a restart, and when all buckets are here the
 logs go on from what all of them hold.
+
+An offer stands as long as its session. What one giver lacks or withholds comes from the next.
 """
 
-import asyncio
-from collections import Counter
-from collections.abc import Callable, Collection
-from collections.abc import Set as AbstractSet
-from dataclasses import dataclass, field
-from typing import Any, Final
+import contextlib
+import time
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from schemas.errors import DwcpError, EventError, MalformedMessageError, OutdatedPeerError
-from schemas.registry import Record, decode_bare, decode_event, encode_bare
-from streams.state.crdt.entity_records import vector_of
-from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
-from streams.state.crdt.store import Digest
+from schemas.errors import LinkError, MalformedMessageError
 from streams.state.partitions.manager import PartitionManager
-from streams.state.records.previews import PackedPreview
-from streams.state.rules.unapplied import Amendment
-from streams.state.snapshots.format import encode_bucket
-from streams.state.snapshots.previews import PreviewKey
-from transport.hde.blob import decode_blob, encode_blob
-from transport.hde.unit import Named
-from transport.session.control import BUCKET_UNIT_BYTES_MAX
-from transport.session.events import BucketWanted
+from streams.state.repair.parcels import Order, Selection
+from streams.state.repair.planning import StateOffer, plan
+from streams.state.repair.progress import Blocked, Progress, ProgressRow
+from streams.state.repair.rulebook import Gaps, Rulebook
 
 log = structlog.get_logger(__name__)
 
-ASKED_MAX: Final = 4  # buckets of a partition on their way
-PATIENCE: Final = 5  # heartbeats: what is on its way arrives meanwhile
-SAVED_BYTES: Final = 1 << 20  # encoded; after so many a snapshot makes them durable
+OFFERS_MAX: Final = 4_096  # for one partition
+SECOND_CHOICE_S: Final = 5.0  # lets origins go before a giver that may have lost their writes
+RETRY_S: Final = 30.0  # after a giver had less than it offered
 
 
-class StateGiver:
-    """The end of a session that has the state.
+class Source(Protocol):
+    """A session that can take state."""
+
+    def begin(self, order: Order, progress: Progress) -> None:
+        """Take these buckets, and keep the progress current."""
+
+    def end(self, partition: int) -> None:
+        """Tell the giver that all are here and durable."""
+
+
+@dataclass(slots=True)
+class _Standing:
+    source: Source
+    offer: StateOffer
+    due_s: float
+
+
+class _Running(NamedTuple):
+    standing: _Standing
+    order: Order
+    progress: Progress
+
+
+class StateTransfers:
+    """What a node takes from peers, and what it gives them.
 
     Args:
         partitions: The state.
-        submit: Queues a unit.
-        on_unreadable: Given if the peer cannot read merge rules 2, and told of each partition that
-            is withheld for that. Such a bucket would end the session, and with it the mirror's.
-        with_previews: The peer takes a bucket's unapplied amendments, ahead of its chunks.
-
-    Attributes:
-        given_count: Buckets that were sent. The peer ends the session once it has all.
+        restart: Lets all sessions begin anew: peers go on with their logs, or offer state again.
+        rulebook: Returns what is known of residency now.
+        store_rules: Makes that durable, with further gaps by origin.
     """
 
     def __init__(
         self,
         partitions: PartitionManager,
-        submit: Callable[[bytes], None],
-        on_unreadable: Callable[[int, DwcpError], None] | None = None,
-        *,
-        with_previews: bool = False,
+        restart: Callable[[], None],
+        rulebook: Callable[[], Rulebook],
+        store_rules: Callable[[Mapping[str, Gaps]], Awaitable[None]],
     ) -> None:
-        self.given_count = 0
-        self._with_previews = with_previews
-        self._on_unreadable = on_unreadable
-        self._partitions = partitions
-        self._submit = submit
-        self._wanted: asyncio.Queue[BucketWanted] = asyncio.Queue()
-        self._lacking = Counter[tuple[int, str]]()  # heartbeats in a row, by partition and origin
-
-    def offer(self, partition: int, origin: str, start: int) -> None:
-        """Say that what stands before an offset of a region's log can be had as state only."""
-        if self._withholds(partition):
-            return
-        place = {"partition": partition, "origin": origin, "start": start}
-        self._submit(encode_bare("BucketUnit", place | {"bucket": -1, "body": b""}))
-
-    def offer_rest(self, theirs: Digest, gone: AbstractSet[str], shared: Collection[int]) -> None:
-        """Offer what we hold of regions that are gone, where the peer has lacked it for a while.
-
-        A partition that its digest leaves out has a part of the state only: a transfer broke.
-        """
-        lacking = Counter[tuple[int, str]]()
-        for partition in shared:
-            digest = theirs.partitions.get(partition)
-            known = {} if digest is None else digest.vector
-            state = self._partitions.view.store.partitions.get(partition)
-            vector = state.vector if state is not None else {}
-            for origin in vector.keys() & gone:
-                ours = vector[origin]
-                if ours > known.get(origin, 0):
-                    lacking[partition, origin] = self._lacking[partition, origin] + 1
-                    if lacking[partition, origin] % PATIENCE == 0:  # we may have got more meanwhile
-                        self.offer(partition, origin, ours)
-        self._lacking = lacking
-
-    def on_wanted(self, wanted: BucketWanted) -> None:
-        """Note what the peer asks for."""
-        self._wanted.put_nowait(wanted)
-
-    async def run(self) -> None:
-        """Answer, until cancelled.
-
-        Raises:
-            PartitionNotHeldError: The partition has moved.
-        """
-        while True:
-            wanted = await self._wanted.get()
-            if self._withholds(wanted.partition):
-                continue
-            owned = self._partitions.get(wanted.partition)
-            chunks = encode_bucket(owned.state, wanted.bucket)
-            if self._with_previews:
-                amendments = owned.previews.of_bucket(wanted.bucket)
-                await owned.store_verdicts()  # which gives ours their offsets
-                for origin, amendment in amendments:
-                    self._submit(_preview_unit(wanted, origin, amendment))
-            for unit in await asyncio.to_thread(bucket_units, wanted, chunks):
-                self._submit(unit)
-            self.given_count += 1
-
-    def _withholds(self, partition: int) -> bool:
-        owned = self._partitions.active.get(partition)
-        if self._on_unreadable is None or owned is None or not owned.state.switches:
-            return False
-        self._on_unreadable(partition, OutdatedPeerError(partition))
-        return True
-
-
-def bucket_units(wanted: BucketWanted, chunks: list[bytes]) -> list[bytes]:
-    """Return a bucket's chunks as units."""
-    place = {"partition": wanted.partition, "origin": "", "start": -1, "bucket": wanted.bucket}
-    return [
-        encode_bare("BucketUnit", place | {"body": encode_blob(Named.of(chunk))})
-        for chunk in chunks
-    ]
-
-
-def _preview_unit(wanted: BucketWanted, origin: str, amendment: Amendment) -> bytes:
-    packed = PackedPreview(amendment.change_offset, amendment.undo, amendment.encode())
-    unit = {
-        "partition": wanted.partition,
-        "origin": origin,
-        "start": amendment.offset,
-        "bucket": wanted.bucket,
-        "body": encode_blob(Named.of(packed.encode())),
-    }
-    return encode_bare("BucketUnit", unit)
-
-
-def buckets_before(state: PartitionState, origin: str, start: int) -> list[int]:
-    """Return the buckets that lack something from before an offset of an origin's log."""
-    return [b for b in range(len(state.buckets)) if state.bucket_vector(b).get(origin, 0) < start]
-
-
-@dataclass(slots=True)
-class Transfer:
-    """The state of one partition on its way here.
-
-    Attributes:
-        lacking: Buckets still to be asked for.
-        asked: Buckets on their way, with the chunks that are here.
-        previews: For those buckets, each unapplied amendment as a `PackedPreview`.
-        unsaved_bytes: Encoded, of buckets that are here and perhaps not durable.
-        taken_bytes: Encoded, of all that came.
-    """
-
-    lacking: list[int]
-    asked: dict[int, list[Record]] = field(default_factory=dict)
-    previews: dict[int, list[tuple[PreviewKey, bytes]]] = field(default_factory=dict)
-    unsaved_bytes: int = 0
-    taken_bytes: int = 0
-
-
-class StateTransfers:
-    """What a node takes from peers: of each partition from one session at a time.
-
-    Args:
-        partitions: Where the state goes.
-        restart: Lets all sessions begin anew: peers go on with their logs, or offer state again.
-    """
-
-    def __init__(self, partitions: PartitionManager, restart: Callable[[], None]) -> None:
         self.partitions = partitions
+        self.rulebook = rulebook
+        self.store_rules = store_rules
         self._restart = restart
-        self._givers: dict[int, StateTaker] = {}
-        self._waiting: set[int] = set()  # partitions that others could give, too
+        self._must_restart = False
+        self._offers: dict[int, dict[tuple[Source, str], _Standing]] = {}
+        self._running: dict[int, _Running] = {}
+        self._blocked: dict[int, dict[str, Blocked]] = {}
+        self._giving: list[Iterable[Progress]] = []
         partitions.add_transfer_listener(self._on_reached)
 
-    def may_begin(self, taker: "StateTaker", partition: int) -> bool:
-        """Tell whether a session is the one to take a partition."""
-        if partition in self._givers:
-            self._waiting.add(partition)
-            return False
-        self._givers[partition] = taker
-        return True
+    def taking(self) -> list[Progress]:
+        """Return the partitions on their way here."""
+        return [self._running[partition].progress for partition in sorted(self._running)]
 
-    def leave(self, taker: "StateTaker") -> None:
-        """Let others give what a session did not give to its end."""
-        left = {partition for partition, giver in self._givers.items() if giver is taker}
-        for partition in left:
-            del self._givers[partition]
-        if left & self._waiting:
-            self._waiting -= left
-            self._restart()
+    def giving(self) -> list[Progress]:
+        """Return the partitions on their way to peers."""
+        rows = (progress for session in self._giving for progress in session)
+        return sorted(rows, key=lambda progress: (progress.peer, progress.partition))
 
-    def to_json(self) -> list[dict[str, Any]]:
-        """Return how far each one is."""
-        return [giver.to_json(partition) for partition, giver in sorted(self._givers.items())]
+    def blocked(self, origin: str, partition: int) -> Blocked | None:
+        """Return why no offer can replace an origin's expired records, if that is so."""
+        return self._blocked.get(partition, {}).get(origin)
 
-    def _on_reached(self, partition: int) -> None:
-        """All buckets of a partition are here and durable."""
-        giver = self._givers.pop(partition, None)
-        if giver is not None:
-            log.info("state.taken", **giver.to_json(partition))
-        if not self._givers:
-            self._waiting.clear()
-            self._restart()
+    def to_json(self) -> list[ProgressRow]:
+        """Return `taking` for status."""
+        return [progress.to_json() for progress in self.taking()]
 
-
-class StateTaker:
-    """The end of a session that takes state.
-
-    Args:
-        transfers: Those of the node.
-        ask: Asks the peer for a bucket of a partition.
-
-    Attributes:
-        peer: Its region.
-    """
-
-    def __init__(self, transfers: StateTransfers, ask: Callable[[int, int], None]) -> None:
-        self.peer = ""
-        self._all = transfers
-        self._ask = ask
-        self._transfers: dict[int, Transfer] = {}
-        self._units: asyncio.Queue[bytes] = asyncio.Queue()
-
-    def on_unit(self, unit: bytes) -> None:
-        """Note what the peer sent, for `run`."""
-        self._units.put_nowait(unit)
-
-    async def run(self) -> None:
-        """Take what comes, until cancelled.
-
-        Raises:
-            DwcpError: Of the peer, or of our Kafka.
-        """
-        while True:
-            partition = await self.take(await self._units.get())
-            if partition is not None and (owned := self._all.partitions.active.get(partition)):
-                await owned.snapshot()
-
-    async def take(self, unit: bytes) -> int | None:
-        """Take a unit.
-
-        Returns:
-            The partition when a snapshot of it is due.
-
-        Raises:
-            MalformedMessageError: It is none, or was not asked for.
-            DwcpError: Of our Kafka.
-        """
+    @contextlib.contextmanager
+    def showing(self, given: Iterable[Progress]) -> Iterator[None]:
+        """Include a live view of one session's transfers in `giving`."""
+        self._giving.append(given)
         try:
-            found = decode_bare("BucketUnit", unit)
-            if found["bucket"] < 0:
-                return self._on_offer(found["partition"], found["origin"], found["start"])
-            event = decode_blob(found["body"], BUCKET_UNIT_BYTES_MAX).content
-            transfer = self._transfers[found["partition"]]
-            chunks = transfer.asked[found["bucket"]]
-            if found["origin"]:
-                change_offset = PackedPreview.decode(event).change_offset
-                key = PreviewKey(found["origin"], change_offset, found["start"])
-                transfer.previews.setdefault(found["bucket"], []).append((key, event))
-                return None
-            chunk = decode_event(event)[1]
-        except (EventError, KeyError) as error:
-            raise MalformedMessageError(f"a bucket of {self.peer}: {error!r}") from error
-        chunks.append(chunk)
-        transfer.taken_bytes += len(unit)
-        transfer.unsaved_bytes += len(unit)
-        if len(chunks) < chunk["chunk_count"]:
-            return None
-        return await self._join(transfer, found["partition"], found["bucket"])
+            yield
+        finally:
+            self._giving.remove(given)
 
-    def close(self) -> None:
-        """The session has ended."""
-        self._all.leave(self)
+    def on_offer(self, source: Source, partition: int, offer: StateOffer) -> None:
+        """Take up an offer, now or later."""
+        offers = self._offers.setdefault(partition, {})
+        if len(offers) >= OFFERS_MAX:
+            raise MalformedMessageError(f"over {OFFERS_MAX} offers for partition {partition}")
+        is_second_choice = offer.share(self.rulebook(), Selection()).may_hide_writes
+        due_s = time.monotonic() + (SECOND_CHOICE_S if is_second_choice else 0)
+        offers.setdefault((source, offer.origin), _Standing(source, offer, due_s)).offer = offer
+        self._review(partition)
 
-    def to_json(self, partition: int) -> dict[str, Any]:
-        """Return how far a partition is."""
-        transfer = self._transfers[partition]
-        return {
-            "partition": partition,
-            "peer": self.peer,
-            "buckets": BUCKET_COUNT,
-            "buckets_left": len(transfer.lacking) + len(transfer.asked),
-            "bytes": transfer.taken_bytes,
-        }
+    def leave(self, source: Source) -> None:
+        """Let others give what a session did not give to its end."""
+        for partition, offers in self._offers.items():
+            self._offers[partition] = {key: offers[key] for key in offers if key[0] is not source}
+        for partition, running in [*self._running.items()]:
+            if running.standing.source is source:
+                del self._running[partition]
 
-    def _on_offer(self, partition: int, origin: str, start: int) -> int | None:
-        """Ask for all buckets that lack something from before an offset of a region's log."""
-        lacking = buckets_before(self._all.partitions.get(partition).state, origin, start)
-        if not lacking:
-            return partition  # all of it is here, if not durable
-        if self._all.partitions.view.store.resident:
-            text = (
-                "residency.key_spaces is set, or encryption.clear_text is withhold: a peer may "
-                "not hold all of this region's state"
-            )
-            log.error("state.refused", partition=partition, peer=self.peer, text=text)
-        elif self._all.may_begin(self, partition):
-            log.info("state.wanted", partition=partition, peer=self.peer, buckets=len(lacking))
-            self._transfers[partition] = Transfer(lacking)
-            self._ask_more(partition)
-        return None
+    def review(self) -> None:
+        """End and begin transfers. Call it regularly, because rules and members change."""
+        for partition in sorted(self._offers):
+            self._review(partition)
+        if self._must_restart and not self._running:
+            self._must_restart = False
+            self._offers.clear()
+            self._blocked.clear()
+            self._restart()
 
-    async def _join(self, transfer: Transfer, partition: int, bucket: int) -> int | None:
-        chunks = transfer.asked.pop(bucket)
-        entities = [entity for chunk in chunks for entity in chunk["entities"]]
-        vector = vector_of(chunks[0]["vector"])
-        switches = vector_of(chunks[0].get("switches", ()))
-        previews = transfer.previews.pop(bucket, [])  # they count together with this bucket
-        owned = self._all.partitions.get(partition)
-        await owned.merge_bucket(bucket, entities, vector, switches, previews)
-        self._ask_more(partition)
-        if transfer.asked and transfer.unsaved_bytes < SAVED_BYTES:
-            return None
-        transfer.unsaved_bytes = 0
-        return partition
+    def _review(self, partition: int) -> None:
+        earlier = self._blocked.pop(partition, {})
+        if (owned := self.partitions.active.get(partition)) is None:
+            return
+        if ended := self._running.get(partition):
+            if ended.progress.buckets_left or owned.has_unsaved_merges:
+                return
+            del self._running[partition]
+            log.info("state.taken", **ended.progress.to_json())
+            with contextlib.suppress(LinkError):  # that session is ending by itself
+                ended.standing.source.end(partition)
+        blocked = self._choose(partition, ended)
+        for origin, reason in blocked.items():
+            if earlier.get(origin) != reason:
+                text = f"{reason.text}: {reason.remedy}"
+                log.warning("state.refused", partition=partition, peer=reason.peer, text=text)
+        self._blocked[partition] = blocked
 
-    def _ask_more(self, partition: int) -> None:
-        transfer = self._transfers[partition]
-        while transfer.lacking and len(transfer.asked) < ASKED_MAX:
-            bucket = transfer.lacking.pop(0)
-            transfer.asked[bucket] = []
-            self._ask(partition, bucket)
+    def _choose(self, partition: int, ended: _Running | None) -> dict[str, Blocked]:
+        """Begin with the first offer that brings something; else return what blocks each origin."""
+        state, now_s = self.partitions.get(partition).state, time.monotonic()
+        standings = sorted(self._offers[partition].values(), key=lambda standing: standing.due_s)
+        offers = [standing.offer for standing in standings]
+        blocked = {}
+        for standing in standings:
+            offer = standing.offer
+            if state.vector.get(offer.origin, 0) >= offer.start:
+                self._must_restart |= offer.origin == offer.peer  # it has stopped sending its log
+                continue
+            match plan(self.rulebook(), state, offer, offers):
+                case Blocked() as reason:
+                    blocked[offer.origin] = reason
+                case Order() as order if ended and ended[:2] == (standing, order):
+                    standing.due_s = now_s + RETRY_S
+                case Order() as order if standing.due_s <= now_s:
+                    self._begin(standing, order)
+                    return {}
+        return blocked
+
+    def _begin(self, standing: _Standing, order: Order) -> None:
+        partition, peer = order.partition, standing.offer.peer
+        log.info("state.wanted", partition=partition, peer=peer, buckets=len(order.buckets))
+        progress = Progress(partition, peer, len(order.buckets))
+        self._running[partition] = _Running(standing, order, progress)
+        with contextlib.suppress(LinkError):  # that session is ending by itself
+            standing.source.begin(order, progress)
+
+    def _on_reached(self, _partition: int) -> None:
+        """A snapshot has moved a partition's offsets."""
+        self._must_restart = True
+        self.review()

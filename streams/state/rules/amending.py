@@ -199,7 +199,7 @@ class Amending:
         others = seen.keys() - {self._region}
         if not (seen if self.converted_ms is None else others):
             return Sight.BLIND
-        applied = self._state.bucket_vector(entity.bucket)
+        applied = self._state.entity_vector(entity.entity_id)
         is_ahead = any(seen[region] > applied.get(region, 0) for region in others)
         return Sight.AHEAD if is_ahead else Sight.APPLIED
 

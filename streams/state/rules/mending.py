@@ -110,7 +110,7 @@ class Mending:
     def _view(self, entity: Entity, scope: Scope) -> Entity:
         part = self._amending.overlay.view(entity, scope)
         if steps := self._steps.get(entity.entity_id):
-            return steps.applied_to(part, scope, self._state.bucket_vector(entity.bucket))
+            return steps.applied_to(part, scope, self._state.entity_vector(entity.entity_id))
         return part
 
     def _typed_values(self, entity: Entity, scope: Scope) -> dict[str, Any]:
@@ -155,7 +155,7 @@ class Mending:
 
     def _may_exclude(self, entity: Entity, by_type: ByType, undo: Undo | None) -> bool:
         """Tell whether we have edited a set meanwhile, and lack no write that the origin had."""
-        members, vector = by_type.get(Members.name), self._state.bucket_vector(entity.bucket)
+        members, vector = by_type.get(Members.name), self._state.entity_vector(entity.entity_id)
         if undo is None or members is None or ("", self._region) not in members.slots:
             return False
         return all(vector.get(region, 0) >= offset for region, offset in undo.seen.items())

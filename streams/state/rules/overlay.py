@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from streams.state.crdt.entity import Entity
-from streams.state.crdt.partition import PartitionState, bucket_of
+from streams.state.crdt.partition import PartitionState
 from streams.state.rules.scopes import WHOLE, Scope, part_of
 from streams.state.rules.unapplied import Amendment, UnappliedSteps
 
@@ -54,7 +54,7 @@ class Overlay:
     def view(self, entity: Entity, scope: Scope = WHOLE) -> Entity:
         """Return a part of an entity as it will be; see `part_of`."""
         origins = self.steps_of(entity.entity_id).values()
-        vector = self._state.bucket_vector(entity.bucket) if origins else {}
+        vector = self._state.entity_vector(entity.entity_id) if origins else {}
         return amended_part(entity, scope, origins, vector)
 
     def steps_of(self, entity_id: str) -> dict[str, UnappliedSteps]:
@@ -76,7 +76,7 @@ class Overlay:
         """Return what `view` covers, apart from the amendments of our own region."""
         previews = self.steps_of(entity.entity_id)
         previews.pop(region, None)
-        return seen_in(scope, previews, self._state.bucket_vector(entity.bucket))
+        return seen_in(scope, previews, self._state.entity_vector(entity.entity_id))
 
     def add(self, origin: str, amendment: Amendment) -> None:
         """Take the next amendment of a change that is applied."""
@@ -90,7 +90,7 @@ class Overlay:
 
     def add_preview(self, origin: str, amendment: Amendment) -> list[Entity]:
         """Take another region's amendment, and return its entity if that reads differently now."""
-        vector = self._state.bucket_vector(bucket_of(amendment.entity_id))
+        vector = self._state.entity_vector(amendment.entity_id)
         applied_end = vector.get(origin, 0)
         if amendment.offset < applied_end:
             return []

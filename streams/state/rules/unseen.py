@@ -185,7 +185,7 @@ class Unseen:
     ) -> int | None:
         """See `Tracker`."""
         write = _Write(change, version, merge_rules, self._state.heard_ms[version.region])
-        vector = self._state.bucket_vector(entity.bucket)
+        vector = self._state.entity_vector(entity.entity_id)
         if version.region != self._region:
             self._keep(entity, write, vector)
         if copy := self._copies.get(entity.entity_id):

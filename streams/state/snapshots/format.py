@@ -33,6 +33,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import Headers
 from schemas.registry import Record, decode_event, encode_event
+from streams.state.crdt.coverage import Coverage
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record, load_entity, positions, vector_of
 from streams.state.crdt.field_types import CausalField
@@ -129,10 +130,12 @@ def encode_bucket(state: PartitionState, bucket: int, *, is_stored: bool = False
         bucket: Its number.
         is_stored: It is for our own topic, not for a peer, which computes all hashes itself.
     """
-    chunks = _in_chunks(entity.unpacked() for entity in state.buckets[bucket])
+    chunks = in_chunks(entity.unpacked() for entity in state.buckets[bucket])
     vector = state.bucket_vector(bucket)
     switches = positions(state.switches)
     common = {"vector": positions(vector), "chunk_count": len(chunks), "switches": switches}
+    if (coverage := state.coverage(bucket)).key_spaces:
+        common["parts"] = _part_records(coverage)
     values = []
     for number, entities in enumerate(chunks):
         plain, others = pack_plain(entities) if is_stored and switches else ([], entities)
@@ -141,7 +144,19 @@ def encode_bucket(state: PartitionState, bucket: int, *, is_stored: bool = False
     return values
 
 
-def _in_chunks(entities: Iterable[Entity]) -> list[list[Entity]]:
+def _part_records(coverage: Coverage) -> list[Record]:
+    parts = zip([None, *coverage.key_spaces], coverage.vectors, strict=True)
+    return [{"key_space": name, "vector": positions(vector)} for name, vector in parts]
+
+
+def _coverage_of(chunk: Record) -> Coverage:
+    parts = {part["key_space"]: vector_of(part["vector"]) for part in chunk.get("parts", ())}
+    rest = parts.pop(None) if parts else vector_of(chunk["vector"])
+    return Coverage(rest, parts)
+
+
+def in_chunks(entities: Iterable[Entity]) -> list[list[Entity]]:
+    """Divide entities into lists of about `CHUNK_BYTES`; there is at least one."""
     chunks: list[list[Entity]] = [[]]
     size_bytes = 0
     for entity in entities:
@@ -149,14 +164,20 @@ def _in_chunks(entities: Iterable[Entity]) -> list[list[Entity]]:
             chunks.append([])
             size_bytes = 0
         chunks[-1].append(entity)
-        size_bytes += len(entity.document or "") + 64
-        if entity.fields:
-            for field in entity.fields.values():
-                size_bytes += 64 * (1 + len(field.slots)) if isinstance(field, CausalField) else 64
-        if entity.bases:
-            texts = (base.document for base in entity.bases.values())
-            size_bytes += sum(64 + (0 if text == entity.document else len(text)) for text in texts)
+        size_bytes += entity_bytes(entity)
     return chunks
+
+
+def entity_bytes(entity: Entity) -> int:
+    """Return about how large an entity's record is."""
+    size_bytes = len(entity.document or "") + 64
+    if entity.fields:
+        for field in entity.fields.values():
+            size_bytes += 64 * (1 + len(field.slots)) if isinstance(field, CausalField) else 64
+    if entity.bases:
+        texts = (base.document for base in entity.bases.values())
+        size_bytes += sum(64 + (0 if text == entity.document else len(text)) for text in texts)
+    return size_bytes
 
 
 def load_chunk(state: PartitionState, chunk: Record) -> int:
@@ -286,10 +307,11 @@ class SnapshotReader:
             # What is left of a replaced log says whether it has switched.
             if region not in replaced or offset < self._state.vector.get(region, 0):
                 self._state.switches[region] = offset
-        vector = vector_of(chunks[0]["vector"]) if chunks else {}
-        if replaced and vector.keys() & set(replaced):
+        stored = _coverage_of(chunks[0]) if chunks else Coverage({})
+        coverage = stored.without(replaced)
+        if coverage != stored:
             self._state.dirty.add(bucket)  # the next snapshot says what is true of the new logs
-        self._state.buckets_ahead[bucket] = {r: o for r, o in vector.items() if r not in replaced}
+        self._state.cover(bucket, coverage)
         return entity_count
 
 
@@ -300,9 +322,12 @@ def _newest_whole(chunks: list[Record]) -> list[Record]:
     """
     groups: dict[tuple[tuple[tuple[str, int], ...], int], dict[int, Record]] = {}
     old = []
+    names = sorted({name for chunk in chunks for name in _coverage_of(chunk).key_spaces})
     for chunk in chunks:
         if chunk["chunk_count"]:
-            vector = tuple(vector_of(chunk["vector"]).items())
+            coverage = _coverage_of(chunk)
+            parts = (coverage.rest, *map(coverage.of, names))
+            vector = tuple(position for part in parts for position in part.items())
             # Collecting deleted entities shrinks a bucket and leaves its vector as it is.
             groups.setdefault((vector, chunk["chunk_count"]), {})[chunk["chunk"]] = chunk
         else:

@@ -46,7 +46,7 @@ class KnownRegion(TypedDict):
 
 
 class StateTransfer(TypedDict):
-    """A partition whose state is being taken from a peer."""
+    """A partition whose state is being taken from a peer, or given to one."""
 
     partition: int
     peer: str
@@ -62,6 +62,7 @@ class Federation(MayBeOff):
     peers: list[Peer]
     regions: list[KnownRegion]
     taking_state: list[StateTransfer]
+    giving_state: list[StateTransfer]
 
 
 class Counters(TypedDict):

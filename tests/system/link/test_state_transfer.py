@@ -10,7 +10,8 @@ from streams import topics
 from streams.federation.peers import EVICTED, Peer
 from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.partitions.partition import OwnedPartition
-from streams.state.repair import transfer
+from streams.state.repair import packing, taker
+from streams.state.repair.planning import buckets_before
 from tests.harness.events import delete, put
 from tests.harness.links import PARTITION_COUNT, WAIT_S, Region, has_all, shipping
 from tests.harness.waiting import until
@@ -75,28 +76,27 @@ async def test_a_long_absence_loses_nothing_and_brings_nothing_back() -> None:
 async def test_a_transfer_that_was_cut_goes_on_with_what_is_missing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(transfer, "SAVED_BYTES", 1)
+    monkeypatch.setattr(taker, "SAVED_BYTES", 1)
+    monkeypatch.setattr(packing, "PARCEL_BYTES", 0)
     ams, iad = await filled(), Region("iad")
     ams.expire_log()
-    merge_bucket, taken = OwnedPartition.merge_bucket, 0
+    merge_buckets, taken = OwnedPartition.merge_buckets, 0
 
     async def take_some(*bucket: Any) -> None:
         nonlocal taken
         if taken == 100:
             await asyncio.Event().wait()  # until the link is cut
         taken += 1
-        await merge_bucket(*bucket)
+        await merge_buckets(*bucket)
 
     def left(region: Region) -> int:
         states = region.manager.view.store.partitions
-        return sum(
-            len(transfer.buckets_before(states[p], "ams", 1)) for p in range(PARTITION_COUNT)
-        )
+        return sum(len(buckets_before(states[p], "ams", 1)) for p in range(PARTITION_COUNT))
 
-    monkeypatch.setattr(OwnedPartition, "merge_bucket", take_some)
+    monkeypatch.setattr(OwnedPartition, "merge_buckets", take_some)
     async with iad.listening(), shipping(ams, "iad", iad.address, gives_snapshots=True):
         await until(lambda: taken == 100, WAIT_S, "some buckets")
-    monkeypatch.setattr(OwnedPartition, "merge_bucket", merge_bucket)
+    monkeypatch.setattr(OwnedPartition, "merge_buckets", merge_buckets)
     again = await iad.restarted()
     left_before = left(again)
     async with again.listening(), shipping(ams, "iad", again.address, gives_snapshots=True):
@@ -128,7 +128,10 @@ async def test_what_one_region_has_of_a_region_that_is_gone_reaches_the_others()
     assert iad.shown("last") == {"by": "sin"}
 
 
-async def test_when_the_region_that_gives_goes_away_another_one_gives_the_rest() -> None:
+async def test_when_the_region_that_gives_goes_away_another_one_gives_the_rest(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(packing, "PARCEL_BYTES", 0)
     ams, sin, iad = await filled(), Region("sin"), Region("iad")
     async with sin.listening(), shipping(ams, "sin", sin.address):
         await until(has_all(sin, ams), WAIT_S, "the log of ams to be there")
@@ -138,9 +141,7 @@ async def test_when_the_region_that_gives_goes_away_another_one_gives_the_rest()
 
     def left() -> int:
         states = iad.manager.view.store.partitions
-        return sum(
-            len(transfer.buckets_before(states[p], "ams", 1)) for p in range(PARTITION_COUNT)
-        )
+        return sum(len(buckets_before(states[p], "ams", 1)) for p in range(PARTITION_COUNT))
 
     async with (
         iad.listening() as listener,

@@ -349,6 +349,18 @@ GOLDEN_RECORDS: dict[str, Record] = {
             }
         ],
     },
+    "SnapshotBucket.5": {
+        "entities": [],
+        "vector": [],
+        "chunk": 0,
+        "chunk_count": 1,
+        "switches": [],
+        "plain": [],
+        "parts": [
+            {"key_space": None, "vector": [{"region": "ams", "offset": 9}]},
+            {"key_space": "patients", "vector": []},
+        ],
+    },
     "RecordSkipped.1": {"offset": 1 << 40},
     "ServiceLogRecord.1": {
         "epoch": 2,

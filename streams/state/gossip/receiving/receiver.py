@@ -13,7 +13,8 @@ from streams.state.gossip.receiving.replica_writer import ReplicaWriter
 from streams.state.gossip.receiving.subscriber import Subscriber
 from streams.state.gossip.routes import Kind
 from streams.state.gossip.tunnels import TunnelTable
-from streams.state.repair.transfer import StateTaker
+from streams.state.repair.parcels import PARCELS, Order, encode_message
+from streams.state.repair.taker import StateTaker
 from transport.frame import FrameType
 from transport.messages import LAST_RECORDS, RULES_SWITCH
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
@@ -36,8 +37,9 @@ class StateReceiver(Channel):
         self._writer = ReplicaWriter(port.session, exchange.partitions, port.flush)
         self._writer.on_range = self._subscriber.on_range
         self._writer.on_rewound = self._subscriber.on_rewound
-        self._taker = StateTaker(exchange.transfers, self._ask_bucket)
-        self._taker.peer = port.peer
+        has_parcels = PARCELS in port.session.capabilities
+        ask = self._ask_parcel if has_parcels else self._ask_bucket
+        self._taker = StateTaker(exchange.transfers, port.peer, ask, has_parcels=has_parcels)
         self._relay = RelayTarget(exchange.partitions, self._subscriber, port)
 
     async def admit(self, log_id: str) -> None:
@@ -132,6 +134,9 @@ class StateReceiver(Channel):
         if own and self._port.partitions:
             self._port.send(FrameType.GOSSIP, {"entries": [own._asdict()]})
 
-    def _ask_bucket(self, partition: int, bucket: int) -> None:
-        self._port.session.want_bucket(partition, bucket)
+    def _ask_parcel(self, order: Order) -> None:
+        self._port.send(FrameType.GOSSIP, {"orders": [encode_message(order)]})
+
+    def _ask_bucket(self, order: Order) -> None:
+        self._port.session.want_bucket(order.partition, order.buckets[0])
         self._port.flush()

@@ -17,6 +17,7 @@ from schemas.errors import (
     MalformedMessageError,
     OutdatedPeerError,
     PartitionNotHeldError,
+    PeerRefusedError,
 )
 from schemas.log_trouble import LogForkedError, LogTruncatedError, RetentionOverrunError
 from schemas.registry import Record
@@ -38,7 +39,8 @@ from streams.state.gossip.tunnels import Tunnel, TunnelTable
 from streams.state.records.conversion import without_originals
 from streams.state.records.previews import Reviewed
 from streams.state.records.replication import encode_batch
-from streams.state.repair.transfer import StateGiver
+from streams.state.repair.giver import StateGiver
+from streams.state.repair.parcels import Order, decode_message
 from streams.state.snapshots.last_records import LastRecord
 from transport.amst.traffic import Traffic
 from transport.frame import FrameType
@@ -85,11 +87,12 @@ class StateSender(Channel):
         self._reads_switches = RULES_SWITCH in port.session.capabilities
         if port.partitions:
             exchange.reads_switches[port.peer] = self._reads_switches
-        on_unreadable = None if self._reads_switches else self._note_trouble
         self._takes_previews = PREVIEWS in port.session.capabilities
         self._giver = StateGiver(
-            exchange.partitions, submit, on_unreadable, with_previews=self._takes_previews
+            exchange.transfers, port.peer, port.session.capabilities, submit, self._note_trouble
         )
+        self._gives_state = self._settings.gives_snapshots
+        self._overruns: dict[int, RetentionOverrunError] = {}  # where state replaces our log
         self._reviewed = {n: owned.reviewed for n, owned in exchange.partitions.active.items()}
         self._next_offsets: dict[int, int] = {}
         self._end_offsets: dict[int, int] = {}
@@ -101,8 +104,12 @@ class StateSender(Channel):
     async def admit(self, log_id: str) -> None:
         """Refuse a peer whose log was replaced: our entities would undo its new writes."""
         self._peer_log_id = log_id
-        if self._exchange.gives_snapshots:
+        try:
             self._exchange.check_origin(self._port.peer, log_id)
+        except PeerRefusedError:
+            if self._gives_state and not self._exchange.view.store.resident:
+                raise
+            self._gives_state = False  # under residency rules it has always got logs and topics
 
     async def run(self) -> None:
         """See `Channel`."""
@@ -140,6 +147,8 @@ class StateSender(Channel):
             self._forwarder.unsubscribe(alias)
         for wanted in record["subscribe"]:
             self._subscribe(wanted)
+        for order in record["orders"] if self._gives_state else ():
+            self._giver.on_order(decode_message(Order, order))
         for message in record["tunnels"]:
             if tunnel := self._tunnels.on_record(message):
                 self._opened_tunnels.put_nowait(tunnel)
@@ -163,10 +172,9 @@ class StateSender(Channel):
                 self._interrupted.set()
             case HeartbeatReceived(digest=digest) if digest is not None:
                 self._exchange.on_digest(self._port.peer, digest)
-                if self._exchange.gives_snapshots:
-                    gone = self._exchange.peers.left
-                    self._giver.offer_rest(Digest.from_record(digest), gone, self._port.partitions)
-            case BucketWanted() if self._exchange.gives_snapshots:
+                if self._gives_state:
+                    self._offer_again(Digest.from_record(digest))
+            case BucketWanted() if self._gives_state:
                 self._giver.on_wanted(event)
 
     def digest(self) -> Record:
@@ -207,11 +215,28 @@ class StateSender(Channel):
             "is_forked": obstacle is Obstacle.FORKED,
         }
         self._port.send(FrameType.GOSSIP, {"refusals": [refusal]})
-        if obstacle is Obstacle.MISSING and self._exchange.gives_snapshots:
+        if obstacle is Obstacle.MISSING and self._gives_state:
             _, vector = self._exchange.partitions.get(subscription.partition).applied()
             self._giver.offer(
                 subscription.partition, subscription.origin, vector.get(subscription.origin, 0)
             )
+
+    def _offer_again(self, theirs: Digest) -> None:
+        gone = self._exchange.peers.left
+        if self._exchange.view.store.resident:  # we may be unable to forward their last records
+            gone = gone.union(self._exchange.rulebook().evicted)
+        self._giver.offer_rest(theirs, gone, self._port.partitions)
+        self._giver.renew_offers()
+        for partition in self._overruns:
+            self._report_overrun(partition)
+
+    def _report_overrun(self, partition: int) -> None:
+        """Expired records are trouble only while the peer cannot have the state instead."""
+        error = self._overruns[partition]
+        if blocked := self._giver.refusal(partition):
+            self._note_trouble(partition, error, f"; {blocked.text}: {blocked.remedy}")
+        elif self._reads_switches:  # else the giver may have trouble of its own
+            self._status.troubles.pop(partition, None)
 
     async def _check_and_give(self) -> None:
         """Hold back our log and entities until the check; forwarding and tunnels do not wait."""
@@ -317,13 +342,15 @@ class StateSender(Channel):
             place = (topics.STATE, partition, wanted)
             if wanted > end:
                 self._note_trouble(partition, LogTruncatedError(*place, end))
-            elif not self._exchange.gives_snapshots:
+            elif not self._gives_state:
                 self._note_trouble(partition, RetentionOverrunError(*place, start))
             else:
                 self._giver.offer(partition, self._port.session.identity.region, start)
+                self._overruns[partition] = RetentionOverrunError(*place, start)
+                self._report_overrun(partition)
 
-    def _note_trouble(self, partition: int, error: DwcpError) -> None:
-        text = f"{error.reason}: {error}"
+    def _note_trouble(self, partition: int, error: DwcpError, advice: str = "") -> None:
+        text = f"{error.reason}: {error}{advice}"
         if text not in self._status.troubles.values():
             log.error("link.trouble", peer=self._port.peer, reason=error.reason, text=str(error))
         self._status.troubles[partition] = text

@@ -1,0 +1,166 @@
+"""The end of a state transfer that has the state; see `transfer`."""
+
+import asyncio
+from collections import Counter
+from collections.abc import Callable, Collection
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from schemas.errors import DwcpError, LinkClosedError, MalformedMessageError, OutdatedPeerError
+from streams.state.crdt.partition import BUCKET_COUNT
+from streams.state.crdt.store import Digest
+from streams.state.records.previews import PackedPreview
+from streams.state.repair.packing import pack
+from streams.state.repair.parcels import LABEL, OFFER, PARCELS, Order, encode_message, encode_unit
+from streams.state.repair.planning import refusal
+from streams.state.repair.progress import Blocked, Cause, Progress
+from streams.state.repair.rulebook import Terms
+from streams.state.repair.share import Share
+from streams.state.repair.transfer import StateTransfers
+from transport.messages import PREVIEWS, RULES_SWITCH
+from transport.session.events import BucketWanted
+
+PATIENCE: Final = 5  # heartbeats: what is on its way arrives meanwhile
+
+
+class StateGiver:
+    """Offers and gives state within one session.
+
+    Args:
+        transfers: Those of the node.
+        peer: The taker's region.
+        capabilities: Of the session.
+        submit: Queues a unit.
+        on_unreadable: Told of each partition that is withheld because the peer cannot read merge
+            rules 2. Such a bucket would end the session, and with it the mirror's.
+    """
+
+    def __init__(
+        self,
+        transfers: StateTransfers,
+        peer: str,
+        capabilities: AbstractSet[str],
+        submit: Callable[[bytes], None],
+        on_unreadable: Callable[[int, DwcpError], None],
+    ) -> None:
+        self._all = transfers
+        self._partitions = transfers.partitions
+        self._peer = peer
+        self._capabilities = capabilities
+        self._has_parcels = PARCELS in capabilities
+        self._submit = submit
+        self._on_unreadable = on_unreadable
+        self._orders: asyncio.Queue[Order] = asyncio.Queue()
+        self._progress: dict[int, Progress] = {}
+        self._starts: dict[tuple[int, str], int] = {}  # these three: by partition and origin
+        self._sent_terms: dict[tuple[int, str], Terms] = {}
+        self._lacking = Counter[tuple[int, str]]()  # heartbeats in a row
+
+    def refusal(self, partition: int) -> Blocked | None:
+        """Return why the peer gets no state of a partition now, if that is so."""
+        owned = self._partitions.active.get(partition)
+        if not self._has_parcels and owned is not None and owned.state.uneven:
+            return Blocked(Cause.OLDER_PEER, self._peer)
+        terms = self._terms(partition) if self._has_parcels else None
+        return refusal(self._all.rulebook(), self._peer, terms)
+
+    def offer(self, partition: int, origin: str, start: int) -> None:
+        """Say that what stands before an offset of a region's log can be had as state only."""
+        self._starts[partition, origin] = start
+        if self._withholds(partition) or (not self._has_parcels and self.refusal(partition)):
+            return
+        terms = self._sent_terms[partition, origin] = self._terms(partition)
+        content = encode_message(terms) if self._has_parcels else b""
+        self._submit(encode_unit(partition, OFFER, content, origin, start))
+
+    def renew_offers(self) -> None:
+        """Repeat the offers whose terms have changed, or that could not be made."""
+        for (partition, origin), start in self._starts.items():
+            if self._sent_terms.get((partition, origin)) != self._terms(partition):
+                self.offer(partition, origin, start)
+
+    def offer_rest(self, theirs: Digest, gone: AbstractSet[str], shared: Collection[int]) -> None:
+        """Offer what we hold of regions that are gone, where the peer has lacked it for a while.
+
+        A partition that its digest leaves out has a part of the state only. Its owner may be
+        waiting to hear that we have nothing more.
+        """
+        lacking = Counter[tuple[int, str]]()
+        states = self._partitions.view.store.partitions
+        for partition in states.keys() & shared:
+            digest = theirs.partitions.get(partition)
+            for origin in sorted(gone):
+                ours = states[partition].vector.get(origin, 0)
+                known = 0 if digest is None else digest.vector.get(origin, 0)
+                if ours > known or (digest is None and self._has_parcels):
+                    lacking[partition, origin] = self._lacking[partition, origin] + 1
+                    if lacking[partition, origin] % PATIENCE == 0:  # we may have got more meanwhile
+                        self.offer(partition, origin, ours)
+        self._lacking = lacking
+
+    def on_order(self, order: Order) -> None:
+        """Note what the peer asks for."""
+        if self._orders.qsize() >= BUCKET_COUNT * self._partitions.view.store.partition_count:
+            raise MalformedMessageError(f"{self._peer} asks for more buckets than there are")
+        self._orders.put_nowait(order)
+
+    def on_wanted(self, wanted: BucketWanted) -> None:
+        """Note what an older release asks for."""
+        if not 0 <= wanted.bucket < BUCKET_COUNT:
+            raise MalformedMessageError(f"bucket {wanted.bucket}: there are {BUCKET_COUNT}")
+        self.on_order(Order(partition=wanted.partition, buckets=(wanted.bucket,)))
+
+    async def run(self) -> None:
+        """Answer, until cancelled.
+
+        Raises:
+            PartitionNotHeldError: The partition has moved.
+            LinkClosedError: Rules have changed, so that the peer has to turn to another region.
+        """
+        with self._all.showing(self._progress.values()):
+            while True:
+                order = await self._orders.get()
+                if not order.buckets:
+                    self._progress.pop(order.partition, None)
+                elif not self._withholds(order.partition):
+                    await self._give(order)
+
+    async def _give(self, order: Order) -> None:
+        partition, first = order.partition, order.buckets[0]
+        owned = self._partitions.get(partition)
+        if blocked := self.refusal(partition):
+            raise LinkClosedError(blocked.text)
+        book = self._all.rulebook()
+        terms = self._terms(partition) if self._has_parcels else Terms()
+        share = Share(book, terms, book.region, self._peer, order.selection)
+        label, chunks = pack(owned.state, order.buckets, terms, share)
+        units = [encode_unit(partition, LABEL, encode_message(label))] if self._has_parcels else []
+        if PREVIEWS in self._capabilities:
+            amendments = owned.previews.of_buckets(label.buckets)
+            await owned.store_verdicts()  # which gives ours their offsets
+            for origin, amendment in amendments:
+                if share.gives_amendment(origin, event := amendment.encode()):
+                    packed = PackedPreview(amendment.change_offset, amendment.undo, event).encode()
+                    units.append(encode_unit(partition, first, packed, origin, amendment.offset))
+        units += await asyncio.to_thread(_chunk_units, partition, first, chunks)
+        for unit in units:
+            self._submit(unit)
+        progress = self._progress.setdefault(partition, Progress(partition, self._peer))
+        progress.encoded_bytes += sum(map(len, units))
+        # An older release asks in order, and ends the session once it has all.
+        progress.buckets_left = len(order.buckets) if self._has_parcels else BUCKET_COUNT - first
+
+    def _terms(self, partition: int) -> Terms:
+        owned = self._partitions.active.get(partition)
+        return self._all.rulebook().terms(() if owned is None else owned.state.origins())
+
+    def _withholds(self, partition: int) -> bool:
+        owned = self._partitions.active.get(partition)
+        if RULES_SWITCH in self._capabilities or owned is None or not owned.state.switches:
+            return False
+        self._on_unreadable(partition, OutdatedPeerError(partition))
+        return True
+
+
+def _chunk_units(partition: int, bucket: int, chunks: list[bytes]) -> list[bytes]:
+    return [encode_unit(partition, bucket, chunk) for chunk in chunks]

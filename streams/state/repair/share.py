@@ -1,0 +1,142 @@
+"""What one region gives another of its entities, and what the other may conclude from that. Pure.
+
+Rules belong to the region that wrote a change. So everything is decided for a key-space and an
+origin together, and both ends compute it alike from the giver's `Terms`.
+"""
+
+from collections.abc import Collection, Mapping
+from functools import partial
+from typing import NamedTuple
+
+from connectors.ciphertext.clear_text import is_clear_change
+from schemas.partitioning import key_space_of
+from schemas.registry import Record
+from schemas.state_records import changes_of
+from streams.state.crdt.coverage import Coverage, Vector, only
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.entity_records import entity_record
+from streams.state.crdt.merging import Excerpt, Proof
+from streams.state.repair.filtering import clear_writes, filtered
+from streams.state.repair.parcels import Selection
+from streams.state.repair.rulebook import Rulebook, Terms
+
+
+class Origins(NamedTuple):
+    """The origins of one key-space, by what becomes of their writes.
+
+    Attributes:
+        forbidden: The taker must not have them.
+        lacking: It may, but the giver has gaps in them, or its own rules withhold them.
+        given: They are sent: all others, and what there is of those that the taker settles for.
+        encrypted: Only their encrypted writes may leave them.
+    """
+
+    forbidden: frozenset[str]
+    lacking: frozenset[str]
+    given: frozenset[str]
+    encrypted: frozenset[str]
+
+
+class Share:
+    """Valid only if `Rulebook.unknown` finds nothing in the terms.
+
+    Attributes:
+        key_spaces: Those that rules concern, or did. All others are given whole.
+    """
+
+    def __init__(
+        self, book: Rulebook, terms: Terms, giver: str, taker: str, selection: Selection
+    ) -> None:
+        self._book = book
+        self._terms = terms
+        self._giver = giver
+        self._taker = taker
+        self._selection = selection
+        self._once_encrypted = {name for gaps in terms.gaps.values() for name in gaps.clear_text}
+        once_kept = (name for gaps in terms.gaps.values() for name in gaps.key_spaces)
+        self._once_thinned = {name for gaps in terms.gaps.values() for name in gaps.thinned}
+        names = sorted({*terms.restricted, *once_kept, *self._once_encrypted, *self._once_thinned})
+        self.key_spaces = {name: self._origins(name) for name in names if selection.has(name)}
+
+    @property
+    def may_hide_writes(self) -> bool:
+        """Whether a forbidden write may have replaced, at the giver, an allowed one."""
+        return any(
+            self._book.allows(origin, name, self._giver)
+            for name, origins in self.key_spaces.items()
+            if origins.given - {self._giver, self._taker}
+            for origin in origins.forbidden
+        )
+
+    def lacks(self, key_space: str, origin: str) -> bool:
+        """Tell whether the taker still needs another giver for an origin's writes."""
+        is_lacking = key_space in self.key_spaces and origin in self.key_spaces[key_space].lacking
+        return is_lacking and origin not in self._selection.settled.get(key_space, ())
+
+    def includes(self, entity_id: str) -> bool:
+        """Tell whether anything of an entity's key-space is given."""
+        name = key_space_of(entity_id)
+        origins = self.key_spaces.get(name)
+        return self._selection.has(name) if origins is None else bool(origins.given)
+
+    def filter(self, record: Record) -> Record | None:
+        """Return what is given of an included entity: the same object if that is all of it."""
+        origins = self.key_spaces.get(key_space_of(record["entity_id"]))
+        if origins is None:
+            return record
+        is_private = bool(origins.forbidden or origins.encrypted)
+        return filtered(record, origins.given, origins.encrypted, is_private=is_private)
+
+    def gives_amendment(self, origin: str, event: bytes) -> bool:
+        """Tell whether an unapplied amendment goes with its entity."""
+        (change,) = changes_of(event, origin)[1]
+        origins = self.key_spaces.get(key_space_of(change["entity_id"]))
+        if origins is None:
+            return self.includes(change["entity_id"])
+        is_clear = origin in origins.encrypted and is_clear_change(change)
+        return origin in origins.given and not is_clear
+
+    def coverage(self, held: Coverage) -> Coverage:
+        """Return which writes the taker gets of a bucket, from those that the giver has applied."""
+        selected = self._selection.key_spaces
+        vectors: dict[str, Vector] = {name: held.of(name) for name in selected or held.key_spaces}
+        for name, origins in self.key_spaces.items():
+            vectors[name] = only(held.of(name), origins.given)
+        return Coverage({} if selected else held.rest, vectors)
+
+    def excerpt(self, vectors: Mapping[str, Vector], thinned: Collection[str]) -> Excerpt:
+        """Return how to join what was given; `filter` has changed entities of `thinned`."""
+        settled = self._selection.settled
+        waived = {
+            name: origins.forbidden.union(settled.get(name, ())) - {self._taker}
+            for name, origins in self.key_spaces.items()
+        }
+        if not all(gaps.is_exhaustive for gaps in self._terms.gaps.values()):
+            thinned = self.key_spaces
+        return Excerpt(vectors, waived, partial(self._proof, {*thinned, *self._once_thinned}))
+
+    def _proof(
+        self, thinned: Collection[str], ours: Entity, theirs: Entity, vector: Vector
+    ) -> Proof:
+        name = key_space_of(ours.entity_id)
+        if (origins := self.key_spaces.get(name)) is None:
+            return Proof(vector, vector)
+        was_withheld = origins.encrypted or name in self._once_encrypted
+        if was_withheld and clear_writes(entity_record(ours, {})):
+            return Proof({}, {})
+        whole = only(vector, origins.given - origins.lacking)
+        if name in thinned:  # a write that we do not get may have replaced ours there
+            return Proof({}, {} if theirs.is_empty else whole)
+        return Proof(whole, whole)
+
+    def _origins(self, name: str) -> Origins:
+        book, gaps, origins = self._book, self._terms.gaps, frozenset(self._terms.rules)
+        allowed = frozenset(origin for origin in origins if book.allows(origin, name, self._taker))
+        known = origins.intersection(book.rules)
+        encrypted = frozenset(origin for origin in known if name in book.rules[origin].clear_text)
+        if not book.allows(self._giver, name, self._taker):
+            return Origins(origins - allowed, allowed, frozenset(), encrypted)
+        kept = {origin for origin in origins if not book.allows(origin, name, self._giver)}
+        lacking = allowed & kept.union(origin for origin in gaps if name in gaps[origin].key_spaces)
+        given = allowed - lacking.difference(self._selection.settled.get(name, ()))
+        return Origins(origins - allowed, lacking, given, encrypted)

@@ -1,0 +1,411 @@
+"""A region that comes after the logs have expired gets all that it may hold, and nothing else."""
+
+import asyncio
+import contextlib
+from collections import defaultdict
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.memory import MemoryLog
+from schemas.absence import Absence
+from schemas.partitioning import partition_of
+from streams import topics
+from streams.ownership.assignment import UNEVEN_BUCKETS
+from streams.state.repair import packing, taker
+from streams.state.repair.parcels import PARCELS
+from streams.state.repair.progress import Cause
+from tests.harness.events import event
+from tests.harness.residency_model import ResidencyModel
+from tests.harness.reviewed_regions import avro_change
+from tests.harness.simulated.topology import Federation, enter, simulated
+from tests.harness.virtual_time import OWNER
+from tests.harness.web_node import encrypted
+
+MESH = ["ab", "an", "bn"]
+ONLY_TO_NEW = {name: {"patients": ["n"], "cards": []} for name in "abn"}
+
+
+@pytest.fixture
+def wire(monkeypatch):
+    """All that transfers bring each region, decompressed."""
+    received, decode = defaultdict(bytes), taker.decode_blob
+
+    def record(*arguments):
+        blob = decode(*arguments)
+        received[OWNER.get().region.name] += blob.content
+        return blob
+
+    monkeypatch.setattr(taker, "decode_blob", record)
+    return received
+
+
+class Aged(Federation):
+    """Its region `n` is the new one."""
+
+    def __init__(self, edges, rules, merge_rules=1, partition_count=1):
+        super().__init__(edges, partition_count)
+        self.model = ResidencyModel(dict(rules))
+        for region in self:
+            region.configure(state={"merge_rules": merge_rules})
+            region.configure(residency={"key_spaces": rules.get(region.name, {})})
+
+    @property
+    def running(self):
+        return [region for region in self if region.nodes]
+
+    async def age(self):
+        await asyncio.gather(*(region.start() for region in self if region.name != "n"))
+        await self.write_round()
+        await self.write_round()
+        await self.expire_logs()
+
+    async def produce(self, name, change):
+        record = NewRecord(change["entity"].encode(), event(avro_change(name, change)))
+        partition = partition_of(change["entity"], self.partition_count)
+        await MemoryLog(self[name].cluster).append(topics.STATE, partition, [record])
+
+    async def write_round(self, names=None):
+        for name in names or [region.name for region in self.running]:
+            for change in self.model.next_changes(name):
+                await self.produce(name, change)
+
+    async def expire_logs(self, expiring=topics.APPLIED):
+        await self.sleep(3)
+        ends = {(r, topic): r.cluster.offsets(topic) for r in self.running for topic in expiring}
+        await self.sleep(2)
+        for (region, topic), spans in ends.items():
+            await region.node.snapshot()
+            for partition, (_, end) in enumerate(spans):
+                region.cluster.truncate(topic, partition, end)
+
+    async def restart(self, name):
+        self.kill(name)
+        await self[name].start()
+
+    def documents(self, name):
+        entities = (e for node in self[name].nodes for e in node.manager.view.store.entities())
+        return {entity.entity_id: entity.materialise() for entity in entities if entity.is_visible}
+
+    async def blocked(self, origin):
+        transfers = self["n"].node.exchange.transfers
+        await self.until(lambda: transfers.blocked(origin, 0), 20, "blocked transfer")
+        return transfers.blocked(origin, 0)
+
+    async def agree(self, wire, names="n"):
+        """The regions match the model, follow the logs again, and are left with no transfer."""
+
+        def match():
+            return all(self.documents(name) == self.model.documents(name) for name in names)
+
+        for is_last in (False, True):
+            with contextlib.suppress(AssertionError):  # the next assertion says more
+                await self.until(match, 40, "agreement")
+            for name in names:
+                assert self.documents(name) == self.model.documents(name)
+            await (self.sleep(3) if is_last else self.write_round())
+        for name in names:
+            region = self[name]
+            await region.node.snapshot()
+            records = [r for topic in region.cluster.topics() for r in region.records(topic)]
+            logged = [entry for _, node, entry in self.events if node and node.region is region]
+            assert not self.model.leaks(name, wire[name] + repr((records, logged)).encode())
+            assert not any(p.state.buckets_ahead for p in region.node.manager.active.values())
+        for node in (node for region in self.running for node in region.nodes):
+            assert node.exchange.transfers.taking() == node.exchange.transfers.giving() == []
+            assert not node.digests.contradictions
+        assert any(wire.values())
+
+
+async def aged(*arguments, **options):
+    world = await enter(Aged(*arguments, **options))
+    await world.age()
+    return world
+
+
+@pytest.mark.parametrize(
+    ("rules", "merge_rules"),
+    [
+        (ONLY_TO_NEW, 1),
+        (ONLY_TO_NEW, 2),
+        ({"a": {"patients": ["b"]}, "b": {"cards": ["a"]}}, 2),
+        ({"n": {"patients": []}}, 1),
+    ],
+)
+@simulated
+async def test_a_region_of_two_nodes_is_added_under_writes(wire, rules, merge_rules):
+    world = await aged(MESH, rules, merge_rules, partition_count=2)
+    world["n"].share([0], [1])
+    await world.start("n")
+    for _ in range(6):
+        await world.write_round("ab")
+        await world.sleep(0.3)
+
+    await world.agree(wire, "abn")
+
+
+@simulated
+async def test_what_the_first_giver_lacks_is_awaited_across_a_restart(wire):
+    world = await aged(MESH, ONLY_TO_NEW, 2)
+    world.cut("a", "n")
+    await world["n"].start()
+    assert (await world.blocked("a")).key_spaces == ("patients",)
+    await world.restart("n")
+    assert (await world.blocked("a")).remedy == "link with a"
+    assert "b lacks or withholds changes to patients" in world["n"].origin("a")["reason"]
+
+    world.heal()
+    await world.agree(wire)
+
+
+@simulated
+async def test_a_log_that_has_not_expired_fills_the_rest_and_counts_nothing_twice(wire):
+    world = await enter(Aged(MESH, ONLY_TO_NEW))
+    await world.start("a", "b")
+    await world.write_round()
+    await world.sleep(3)
+    world.kill("a")
+    await world.expire_logs()
+    await world["n"].start()
+    await world.blocked("a")
+    await world.restart("n")
+
+    await world["a"].start()
+    await world.agree(wire)
+
+
+@pytest.mark.parametrize("victim", "an")
+@simulated
+async def test_a_machine_falls_silent_midway(wire, monkeypatch, victim):
+    monkeypatch.setattr(packing, "PARCEL_BYTES", 1)
+    monkeypatch.setattr(taker, "SAVED_BYTES", 2_000)
+    world = await aged(MESH, ONLY_TO_NEW)
+    await world.start("n")
+    giving = world["a"].node.exchange.transfers.giving
+    await world.until(lambda: giving() and giving()[0].buckets_left < 50, 20, "progress")
+    assert (await world["n"].node.read("/status"))["taking_state"][0]["peer"] == "a"
+    assert (await world["a"].node.read("/federation"))["giving_state"][0]["peer"] == "n"
+    world[victim].node.unplug()
+    world.kill(victim)
+    await world.write_round("b")
+    await world.sleep(5)
+
+    await world[victim].start()
+    await world.agree(wire)
+
+
+@simulated
+async def test_a_returning_region_keeps_what_never_left_it(wire):
+    world = await aged(MESH, ONLY_TO_NEW)
+    world.kill("a")
+    await world.write_round()
+    await world.expire_logs()
+
+    await world["a"].start()
+    await world.agree(wire, "a")
+
+
+@simulated
+async def test_a_replacement_waits_for_the_last_holder_but_not_for_what_is_lost(wire):
+    rules = {name: {"patients": ["a", "n"], "cards": ["n"]} for name in "abx"}
+    world = await aged([*MESH, "ax", "bx"], rules)
+    world.kill("x")
+    for name in "ab":
+        await world[name].change_peer("evict", "x")
+    world.model.history = [w for w in world.model.history if w[:2] != ("cards", "x")]
+    world.cut("a", "n")
+    await world["n"].start()
+    assert (await world.blocked("x")).remedy == "link with a"
+
+    world.heal()
+    await world.sleep(20)
+    await world.agree(wire)
+
+
+@simulated
+async def test_two_regions_do_not_wait_for_each_other_s_copy_of_what_is_lost(wire):
+    world = await enter(Aged([*MESH, "ax", "bx"], {"x": {"patients": ["a", "n"]}}))
+    world.cut("a", "x")
+    await world.age()
+    world.kill("x")
+    for name in "ab":
+        await world[name].change_peer("evict", "x")
+    world.model.history = [w for w in world.model.history if w[:2] != ("patients", "x")]
+
+    await world["n"].start()
+    await world.sleep(25)
+    await world.agree(wire, "an")
+
+
+@simulated
+async def test_a_giver_remembers_what_an_earlier_rule_kept_from_it(wire):
+    world = await aged(MESH, {"a": {"patients": []}})
+    world.model.rules["a"] = {"patients": ["b", "n"]}
+    world["a"].configure(residency={"key_spaces": world.model.rules["a"]})
+    await world.restart("a")
+    await world.write_round()
+    await world.expire_logs()
+    await world.restart("b")
+    world.cut("a", "n")
+    await world["n"].start()
+    assert (await world.blocked("a")).cause is Cause.LACKING
+
+    world.heal()
+    await world.agree(wire)
+
+
+@simulated
+async def test_a_slow_transfer_is_not_overtaken_by_a_forwarder_that_withholds(wire, monkeypatch):
+    async def take_slowly(*arguments, take=taker.StateTaker.take):
+        await asyncio.sleep(4)
+        return await take(*arguments)
+
+    monkeypatch.setattr(taker.StateTaker, "take", take_slowly)
+    world = await enter(Aged(MESH, {"a": {"patients": []}}))
+    await world.start("a", "b")
+    await world.write_round()
+    await world.expire_logs([topics.STATE])
+
+    await world["n"].start()
+    await world.agree(wire)
+
+
+@simulated
+async def test_a_write_that_one_giver_lost_to_a_forbidden_one_comes_from_its_origin():
+    world = await overwritten(["ab", "bc", "bn", "cn"])
+
+    assert world.documents("n")["patients/ann"] == {"by": "c"}
+
+
+@simulated
+async def test_a_write_that_never_reached_the_new_region_is_not_erased_by_its_state():
+    world = await overwritten(["ab", "bc", "bn"])
+    assert "patients/ann" not in world.documents("n")
+    world.kill("b")
+    await world.produce("n", {"entity": "vm/new", "document": {}})
+    await world.expire_logs()
+    for name, peer in ("cn", "nc"):
+        await world[name].change_peer("join", peer, addresses=world[peer].link_addresses)
+    await world.until(lambda: "vm/new" in world.documents("c"), 20, "transfer")
+
+    assert world.documents("c")["patients/ann"] == {"by": "c"}
+
+
+async def overwritten(edges):
+    world = await enter(Aged(edges, {"a": {"patients": ["b"]}}))
+    await world.start(*"abc")
+    for name in "ca":
+        await world.produce(name, {"entity": "patients/ann", "document": {"by": name}})
+        await world.sleep(1)
+    await world.expire_logs()
+    await world["n"].start()
+    await world.sleep(12)
+    return world
+
+
+@simulated
+async def test_a_rule_that_is_tightened_midway_holds_for_the_rest(wire, monkeypatch):
+    monkeypatch.setattr(packing, "PARCEL_BYTES", 0)
+    world = await aged(["ab", "bn"], {})
+    await world.start("n")
+    await world.until(world["b"].node.exchange.transfers.giving, 20, "transfer")
+    world["a"].configure(residency={"key_spaces": {"wards": ["b"]}})
+    await world.restart("a")
+    await world.write("a", 100, "wards")
+    await world.until(lambda: world.written <= world["b"].entities(), 5, "replication")
+    assert world["n"].node.exchange.transfers.taking()
+
+    await world.agree(wire)
+    assert b"wards/" not in wire["n"]
+
+
+@simulated
+async def test_nothing_is_taken_until_every_origin_s_rules_are_known(wire):
+    world = await aged(MESH, {"a": {"patients": ["b", "n"]}})
+    world.kill("a")
+    world["n"].configure(gossip={"enabled": False})
+    await world["n"].start()
+    assert (await world.blocked("b"))[:3] == (Cause.UNKNOWN_RULES, "b", ("a",))
+    assert not world.documents("n")
+
+    await world["n"].change_peer("evict", "a")
+    await world.agree(wire)
+
+
+@pytest.mark.parametrize("capability", [PARCELS, UNEVEN_BUCKETS])
+@simulated
+async def test_an_older_node_gets_no_state_under_rules_until_it_is_upgraded(wire, capability):
+    world = await aged(["an"], {"a": {"patients": []}})
+    world["n"].launch().lacking = {capability}
+    await world.sleep(8)
+    assert not world.documents("n")
+    if capability == PARCELS:
+        trouble = world["a"].node.senders[0].status.troubles[0]
+        assert trouble.startswith("RetentionOverrun")
+        assert trouble.endswith("upgrade the nodes of n")
+    else:
+        assert (await world.blocked("a")).remedy == "upgrade the nodes of n"
+
+    await world.restart("n")
+    await world.agree(wire)
+
+
+@simulated
+async def test_an_older_peer_gets_state_without_rules(wire):
+    world = await aged(["an"], {}, 2)
+    world["n"].launch().lacking = {PARCELS}
+    await world["n"].settled()
+    await world.agree(wire)
+
+
+@simulated
+async def test_encrypted_entities_arrive_readable_and_clear_text_does_not(wire, tmp_path):
+    world = await enter(Aged(["an"], {}, 2))
+    for region in world:
+        region.configure(**encrypted(tmp_path, "patients"))
+        region.configure(encryption={"clear_text": "withhold"})
+    await world["a"].start()
+    async with world["a"].client() as dwcp:
+        await dwcp.put("patients/1", {"name": "secret"}, ttl_s=600, idempotency_key="secret")
+        await dwcp.patch("patients/1", {"/ward/bed": "secret"})
+    await world.produce("a", {"entity": "patients/secret", "document": {"name": "Bob"}})
+    await world.expire_logs()
+    await world["n"].start()
+    await world.sleep(6)
+
+    async with world["n"].client() as dwcp:
+        entity = await dwcp.get("patients/1")
+    assert entity.document == {"name": "secret", "ward": {"bed": "secret"}}
+    assert b"patients/1" in wire["n"]
+    assert b"secret" not in wire["n"]
+
+
+@simulated
+async def test_an_overdue_entity_is_unheard_for_a_grace_after_a_transfer():
+    world = await aged(["an"], ONLY_TO_NEW, 2)
+    await world.produce("a", {"entity": "patients/ann", "document": {}, "ttl_s": 2})
+    await world.expire_logs()
+    await world["n"].start()
+    await world.sleep(8)
+    store, expiry = world["n"].node.manager.view.store, world["n"].node.manager.get(0).state.expiry
+
+    assert store.absence(store.get("patients/ann")) is Absence.UNHEARD
+    assert "a" in expiry.unheard_regions(store.get("patients/ann"))
+    await world.sleep(20)
+    assert store.absence(store.get("patients/ann")) is Absence.EXPIRED
+
+
+@simulated
+async def test_a_small_partition_takes_one_parcel_and_few_requests(wire):
+    async def count(call):
+        if not call.is_done and node.exchange.transfers.taking():
+            requests.append(call.name)
+
+    world, requests = await aged(["an"], {}, 2, partition_count=4), []
+    node = world["n"].launch()
+    node.on_call = count
+    await world["n"].settled()
+    await world.agree(wire)
+
+    assert wire["n"].count(b'{"buckets":') == 4
+    assert 0 < len(requests) < 4 * 20
