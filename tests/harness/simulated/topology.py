@@ -201,7 +201,8 @@ def _earlier_releases():
 
     def reduced_identity(module, identify=LinksModule._identity):
         identity = identify(module)
-        node = OWNER.get()
+        if (node := OWNER.get()) is None:  # a test reads the status
+            return identity
         lacking = identity.capabilities if node.is_legacy else node.lacking
         return replace(identity, capabilities=identity.capabilities - lacking)
 
