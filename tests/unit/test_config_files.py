@@ -146,6 +146,15 @@ def test_the_check_and_the_fixture_warn_of_absent_merge_rules(state):
     assert ['{"merge_rules": 2}' in str(one.message) for one in caught] == expected
 
 
+@pytest.mark.parametrize("chosen", ["", ", members_only: true", ", members_only: false"])
+def test_a_linked_node_is_warned_until_it_chooses_whom_to_admit(chosen):
+    path = saved(f"peers: {{us: 'us:1'}}\nlink: {{plain: true{chosen}}}")
+
+    texts = dwcp("config", "check", path)["warnings"]
+
+    assert ("add `link: {members_only: true}`" in str(texts)) == (not chosen)
+
+
 def test_certificates_and_keys_are_opened():
     dwcp("certs", "init")
     for region in ("eu", "us"):

@@ -59,3 +59,12 @@ def test_only_a_foreground_job_without_redirections_is_at_a_terminal(monkeypatch
     monkeypatch.setattr(os, "tcgetpgrp", Mock(side_effect=[foreground]))
 
     assert commands._is_at_terminal() == (script is None)
+
+
+@pytest.mark.parametrize(("command", "field"), [("evict", "if_silent"), ("join", "from_file")])
+def test_a_field_that_releases_refuse_is_sent_only_when_asked_for(post, command, field):
+    words = [command, *WORDS[1:]]
+    CliRunner().invoke(commands.federation, words)
+    CliRunner().invoke(commands.federation, [*words, f"--{field.replace('_', '-')}"])
+
+    assert [call.args[2].get(field) for call in post.call_args_list] == [None, True]

@@ -39,3 +39,34 @@ def test_an_evicted_region_never_joins_again_and_nobody_waits_for_it() -> None:
 def test_what_cannot_join_is_refused(name: str, addresses: list[str], text: str) -> None:
     with pytest.raises(InvalidChangeError, match=text):
         peers().joined(name, addresses)
+
+
+def test_leaving_and_joining_admits_no_region_that_the_file_has_lost_since() -> None:
+    before = peers()
+    before.has_old_siblings = True
+    after = Peers("ams", {"sin": ["sin:1"]}, members_only=True)
+
+    after.learn("iad", before.setting("iad", before.joined("iad", [])))
+
+    assert after.listed == {"sin"}
+
+
+def test_a_node_without_links_dials_no_stored_address_but_keeps_it() -> None:
+    known = Peers("ams", {"iad": ["iad:1"]}, has_links=False)
+
+    known.learn("gru", Peer(("gru:1",)).to_json())
+
+    assert known.linked == {"iad": Peer(), "gru": Peer()}
+    assert known.joined("gru", []) == Peer(("gru:1",))
+
+
+@pytest.mark.parametrize(
+    ("name", "addresses", "text"),
+    [("gru", [], "does not list"), ("iad", ["a:1"], "give none"), ("sin", [], "evicted")],
+)
+def test_what_cannot_return_to_the_file_is_refused(name, addresses, text) -> None:
+    known = peers()
+    known.learn("sin", Peer(state=EVICTED).to_json())
+
+    with pytest.raises(InvalidChangeError, match=text):
+        known.joined_from_file(name, addresses)
