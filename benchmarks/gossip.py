@@ -2,6 +2,7 @@
 
     python -m benchmarks.gossip [--regions 3,5,10] [--topologies mesh,ring] [--rate 200] [--json]
     python -m benchmarks.gossip --real
+    python -m benchmarks.gossip --idle [--regions 2,5,10] [--seconds 30] [--json]
 
 By default the product's nodes run in virtual time, with Kafka in memory and 33 ms one way. Bytes
 are exact (frames, before TLS and TCP); times leave out Kafka and CPU. The load is the demo's
@@ -9,27 +10,33 @@ documents. The mesh is the rival: it needs no forwarding.
 
 `--real` starts a ring of four with real Kafka, cuts one link for good, then kills and restarts a
 node, and reports how long convergence takes after each.
+
+`--idle` starts a mesh of real regions, with TLS, gossip and 12 partitions, and writes nothing. It
+reports the mean of their nodes: CPU, memory, bytes sent on links, and bytes appended to Kafka.
 """
 
 import argparse
 import asyncio
 import contextlib
 import json
+import operator
 import sys
 import tempfile
 import time
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from unittest.mock import patch
 
+import psutil
 from rich.console import Console
 from rich.progress import track
 from rich.table import Table
 
 from connectors.log import NewRecord, RecordRange
 from dwcp.client.http import get_json, post_json
+from dwcp.config.region import StateConfig
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
 from dwcp.demo.generator import generate
 from dwcp.demo.steady import steady_load
@@ -41,6 +48,7 @@ from streams import topics
 from streams.state.records.replication import decode_batch
 from tests.harness import virtual_time
 from tests.harness.events import event, put
+from tests.harness.regions import Regions, new_broker
 from tests.harness.simulated.topology import Federation
 from transport.frame import Frame, FrameType
 from transport.session.control import ControlConnection
@@ -48,6 +56,11 @@ from transport.session.control import ControlConnection
 PARTITIONS = 4
 WARM_UP_S = 6
 STALENESS_BOUND_S = 5.0
+LOAD_DEFAULTS = {"regions": "3,5,10", "seconds": 5}
+IDLE_DEFAULTS = {"regions": "2,5,10", "seconds": 30}
+IDLE_PARTITIONS = 12  # as in the Helm sample
+IDLE_WARM_UP_S = 10
+START_S = 180  # all regions start at once
 
 console = Console(stderr=True)
 
@@ -57,17 +70,23 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
-    parser.add_argument("--regions", default="3,5,10", help="region counts")
+    parser.add_argument("--regions", help="region counts; 3,5,10, or 2,5,10 with --idle")
     parser.add_argument("--topologies", default=",".join(TOPOLOGIES))
     parser.add_argument(
         "--rate", type=int, default=200, help="changes a second, all regions together"
     )
-    parser.add_argument("--seconds", type=int, default=5, help="of load")
+    parser.add_argument("--seconds", type=int, help="5 of load, or 30 with --idle")
     parser.add_argument("--no-cut", action="store_true", help="skip the run with a link cut")
     parser.add_argument("--real", action="store_true")
+    parser.add_argument("--idle", action="store_true")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    if options.real:
+    parser.set_defaults(**(IDLE_DEFAULTS if options.idle else LOAD_DEFAULTS))
+    options = parser.parse_args()
+    if options.idle:
+        counts = map(int, options.regions.split(","))
+        rows = [asyncio.run(measure_idle(count, options.seconds)) for count in counts]
+    elif options.real:
         rows = [asyncio.run(measure_real_ring())]
     else:
         cases = [
@@ -230,6 +249,73 @@ async def count_up(cluster: DemoCluster, expected: int) -> float:
             while (await get_json(url, path))["document"] != {"n": expected}:  # noqa: ASYNC110 - another process
                 await asyncio.sleep(0.05)
     return round(time.monotonic() - began_s, 2)
+
+
+class Spent(NamedTuple):
+    """What all regions together have used so far."""
+
+    wall_s: float
+    cpu_s: float
+    link_bytes: int
+    kafka_bytes: int
+
+
+async def measure_idle(count: int, seconds: int) -> dict[str, Any]:
+    """Return what one node costs in a mesh of real regions that nobody writes to."""
+    names = [f"region-{number}" for number in range(count)]
+    state = {"merge_rules": 2, "snapshot_interval_s": StateConfig().snapshot_interval_s}
+    with tempfile.TemporaryDirectory(prefix="dwcp-gossip-") as folder:
+        cluster = Regions(
+            Path(folder),
+            names,
+            make_broker=lambda region: new_broker(region.folder / "kafka", start_timeout_s=START_S),
+            delay_ms=25.0,
+            partition_count=IDLE_PARTITIONS,
+            gossip=True,
+            node_config={"state": state},
+        )
+        try:
+            console.log(f"starting {count} regions")
+            await cluster.start()
+            await cluster.wait_for_routes(START_S)
+            await cluster.wait_for_rules(START_S)
+            await asyncio.sleep(IDLE_WARM_UP_S)
+            row = await watch_idle(cluster, seconds)
+        finally:
+            await cluster.stop()
+    console.log(row)  # the machine may not carry the next size
+    return row
+
+
+async def watch_idle(cluster: DemoCluster, seconds: int) -> dict[str, Any]:
+    """Return the means, and whether the machine and the nodes were well enough to trust them."""
+    regions = cluster.regions.values()
+    nodes = [psutil.Process(region.node.pid) for region in regions]
+    links = [link for pair in cluster.links.values() for link in pair]
+
+    def spent() -> Spent:
+        return Spent(
+            time.monotonic(),
+            sum(times.user + times.system for times in map(psutil.Process.cpu_times, nodes)),
+            sum(link.forward_bytes + link.backward_bytes for link in links),
+            sum(region.stored_bytes("dwcp.*") for region in regions),
+        )
+
+    before = spent()
+    busy_percent = await asyncio.to_thread(psutil.cpu_percent, seconds)
+    used = Spent(*map(operator.sub, spent(), before))
+    node_seconds = used.wall_s * len(nodes)
+    resident_bytes = sum(node.memory_info().rss for node in nodes)
+    statuses = [await get_json(region.url, "/status") for region in regions]
+    return {
+        "regions": len(nodes),
+        "cores": round(used.cpu_s / node_seconds, 3),
+        "memory_mib": round(resident_bytes / len(nodes) / (1 << 20)),
+        "link_bytes_per_s": round(used.link_bytes / node_seconds),
+        "kafka_bytes_per_s": round(used.kafka_bytes / node_seconds),
+        "healthy_nodes": sum(status["health"] == "ok" for status in statuses),
+        "machine_busy_pct": busy_percent,
+    }
 
 
 if __name__ == "__main__":
