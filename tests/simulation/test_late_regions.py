@@ -16,7 +16,7 @@ from streams.state.repair import packing, taker
 from streams.state.repair.parcels import PARCELS
 from streams.state.repair.progress import Cause
 from tests.harness.events import event
-from tests.harness.residency_model import ResidencyModel
+from tests.harness.residency_model import ResidencyModel, Written
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.simulated.topology import Federation, enter, simulated
 from tests.harness.virtual_time import OWNER
@@ -222,6 +222,7 @@ async def test_a_replacement_waits_for_the_last_holder_but_not_for_what_is_lost(
     await world.agree(wire)
 
 
+@pytest.mark.long
 @simulated
 async def test_two_regions_do_not_wait_for_each_other_s_copy_of_what_is_lost(wire):
     world = await enter(Aged([*MESH, "ax", "bx"], {"x": {"patients": ["a", "n"]}}))
@@ -270,6 +271,7 @@ async def test_a_slow_transfer_is_not_overtaken_by_a_forwarder_that_withholds(wi
     await world.agree(wire)
 
 
+@pytest.mark.long
 @simulated
 async def test_a_write_that_one_giver_lost_to_a_forbidden_one_comes_from_its_origin():
     world = await overwritten(["ab", "bc", "bn", "cn"])
@@ -277,6 +279,7 @@ async def test_a_write_that_one_giver_lost_to_a_forbidden_one_comes_from_its_ori
     assert world.documents("n")["patients/ann"] == {"by": "c"}
 
 
+@pytest.mark.long
 @simulated
 async def test_a_write_that_never_reached_the_new_region_is_not_erased_by_its_state():
     world = await overwritten(["ab", "bc", "bn"])
@@ -303,6 +306,7 @@ async def overwritten(edges):
     return world
 
 
+@pytest.mark.long
 @simulated
 async def test_a_rule_that_is_tightened_midway_holds_for_the_rest(wire, monkeypatch):
     monkeypatch.setattr(packing, "PARCEL_BYTES", 0)
@@ -393,6 +397,21 @@ async def test_an_overdue_entity_is_unheard_for_a_grace_after_a_transfer():
     assert "a" in expiry.unheard_regions(store.get("patients/ann"))
     await world.sleep(20)
     assert store.absence(store.get("patients/ann")) is Absence.EXPIRED
+
+
+@pytest.mark.long
+@simulated
+async def test_a_large_partition_comes_in_several_parcels_of_several_chunks(wire):
+    world = await aged(["an"], ONLY_TO_NEW)
+    for number in range(60):
+        change = {"entity": f"patients/{number}", "document": {"scan": "x" * 30_000}}
+        world.model.history.append(Written("patients", "a", change))
+        await world.produce("a", change)
+    await world.expire_logs()
+    await world["n"].start()
+    await world.agree(wire)
+
+    assert 3 <= wire["n"].count(b'{"buckets":') <= 4
 
 
 @simulated

@@ -36,6 +36,8 @@ class Sites(World):
         self.rules = {name: Residency({}, rules.get(name), clear_text) for name in self.regions}
         self.gaps = {name: {} for name in self.regions}
         self.received = dict.fromkeys(self.regions, b"")
+        for region in self:
+            region.settle()
 
     def book(self, name):
         names = {n for rules in self.rules.values() for n in (*rules.key_spaces, *rules.clear_text)}
@@ -105,7 +107,6 @@ def test_logs_and_broken_transfers_in_any_order_give_what_the_model_says(seed, m
     for region in sites:
         assert sites.documents(region.name) == model.documents(region.name)
         assert not model.leaks(region.name, sites.received[region.name])
-        region.settle()
         region.state.reach({})
         assert not region.state.buckets_ahead
 

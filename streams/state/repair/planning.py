@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from typing import NamedTuple
 
-from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
+from streams.state.crdt.partition import PartitionState
 from streams.state.repair.parcels import Order, Selection
 from streams.state.repair.progress import Blocked, Cause
 from streams.state.repair.rulebook import Rulebook, Terms
@@ -69,7 +69,7 @@ def plan(
 
 def buckets_before(state: PartitionState, origin: str, start: int) -> list[int]:
     """Return the buckets that lack something from before an offset of an origin's log."""
-    return [b for b in range(BUCKET_COUNT) if state.bucket_vector(b).get(origin, 0) < start]
+    return [b for b in range(len(state.buckets)) if state.bucket_vector(b).get(origin, 0) < start]
 
 
 def _settled(
@@ -85,7 +85,7 @@ def _settled(
         if origin not in book.evicted:
             return False
         holders = set(book.holders(name, origin))
-        end = min(state.coverage(b).of(name).get(origin, 0) for b in range(BUCKET_COUNT))
+        end = min(state.coverage(b).of(name).get(origin, 0) for b in range(len(state.buckets)))
         no_better = {
             other.peer
             for other, share in shares

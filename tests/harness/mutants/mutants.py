@@ -270,7 +270,7 @@ MUTANTS: Final = (
     Mutant(
         "a bucket applies again what it holds",
         f"{_PARTITION}._is_in_bucket",
-        "position.offset < ahead.get(position.region, 0)",
+        "position.offset < self._ahead(entity_id).get(position.region, 0)",
         "position.offset < 0",
     ),
     Mutant(
