@@ -222,7 +222,6 @@ async def test_a_replacement_waits_for_the_last_holder_but_not_for_what_is_lost(
     await world.agree(wire)
 
 
-@pytest.mark.long
 @simulated
 async def test_two_regions_do_not_wait_for_each_other_s_copy_of_what_is_lost(wire):
     world = await enter(Aged([*MESH, "ax", "bx"], {"x": {"patients": ["a", "n"]}}))
@@ -271,7 +270,6 @@ async def test_a_slow_transfer_is_not_overtaken_by_a_forwarder_that_withholds(wi
     await world.agree(wire)
 
 
-@pytest.mark.long
 @simulated
 async def test_a_write_that_one_giver_lost_to_a_forbidden_one_comes_from_its_origin():
     world = await overwritten(["ab", "bc", "bn", "cn"])
@@ -279,7 +277,6 @@ async def test_a_write_that_one_giver_lost_to_a_forbidden_one_comes_from_its_ori
     assert world.documents("n")["patients/ann"] == {"by": "c"}
 
 
-@pytest.mark.long
 @simulated
 async def test_a_write_that_never_reached_the_new_region_is_not_erased_by_its_state():
     world = await overwritten(["ab", "bc", "bn"])
@@ -306,7 +303,6 @@ async def overwritten(edges):
     return world
 
 
-@pytest.mark.long
 @simulated
 async def test_a_rule_that_is_tightened_midway_holds_for_the_rest(wire, monkeypatch):
     monkeypatch.setattr(packing, "PARCEL_BYTES", 0)
@@ -399,7 +395,6 @@ async def test_an_overdue_entity_is_unheard_for_a_grace_after_a_transfer():
     assert store.absence(store.get("patients/ann")) is Absence.EXPIRED
 
 
-@pytest.mark.long
 @simulated
 async def test_a_large_partition_comes_in_several_parcels_of_several_chunks(wire):
     world = await aged(["an"], ONLY_TO_NEW)
