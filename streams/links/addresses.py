@@ -20,8 +20,8 @@ def announced_address(listen: str, web_url: str) -> str:
     """Return a node's link address. On all interfaces, it takes the host that its siblings use.
 
     Example:
-        >>> announced_address("0.0.0.0:7400", "https://eu-2.example.com:6066")
-        'eu-2.example.com:7400'
+        >>> announced_address("0.0.0.0:7400", "https://eu.example.com:6066")
+        'eu.example.com:7400'
     """
     host, _, port = listen.rpartition(":")
     ip, web_host = _ip(host), _host_of(web_url)

@@ -9,9 +9,9 @@ from transport.session.nodes import NODES_MAX, NamedNode, node_records, read_nod
 @pytest.mark.parametrize(
     ("listen", "web_url", "announced"),
     [
-        ("10.0.0.2:7400", "http://web.example:6066", "10.0.0.2:7400"),
-        ("0.0.0.0:7401", "https://web.example", "web.example:7401"),
-        ("[::]:7400", "http://[fd00::2]:6066", "[fd00::2]:7400"),
+        ("10.0.0.2:7400", "http://eu.example.com:6066", "10.0.0.2:7400"),
+        ("0.0.0.0:7401", "https://eu.example.com", "eu.example.com:7401"),
+        ("[::]:7400", "http://[::2]:6066", "[::2]:7400"),
         ("0.0.0.0:7400", "http://:::6066", "0.0.0.0:7400"),
     ],
 )
