@@ -4,7 +4,6 @@ import hashlib
 import ipaddress
 import json
 import re
-import socket
 from collections.abc import Collection, Iterable
 from typing import Final
 from urllib.parse import urlsplit
@@ -13,6 +12,7 @@ from streams.ownership.assignment import LINK, Member
 from transport.session.nodes import NamedNode
 
 _ADDRESS: Final = re.compile(r"([\w.-]+|\[[0-9a-fA-F:.]+\]):([1-9]\d{0,4})", re.ASCII)
+_NUMBER: Final = re.compile(r"\d+|0x[0-9a-f]+", re.IGNORECASE)
 _PORT_MAX: Final = 65_535
 
 
@@ -75,15 +75,17 @@ def _is_loopback(host: str) -> bool:
 
 def _is_routable(host: str) -> bool:
     ip = _ip(host)
-    return ip is None or not (ip.is_unspecified or ip.is_link_local or ip.is_multicast)
+    if ip is None:  # a resolver also reads `127.1` as an IP address
+        return not all(map(_NUMBER.fullmatch, host.split(".")))
+    return not (ip.is_unspecified or ip.is_link_local or ip.is_multicast)
 
 
 def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
-    """Read a host as the resolver does, which also takes `127.1`; None for a name."""
+    """Return a host's IP address; None for a name."""
     try:
         if host.startswith("["):
             ip = ipaddress.IPv6Address(host.strip("[]"))
             return ip.ipv4_mapped or ip
-        return ipaddress.IPv4Address(socket.inet_aton(host))
-    except (OSError, ValueError):
+        return ipaddress.IPv4Address(host)
+    except ValueError:
         return None
