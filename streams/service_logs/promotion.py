@@ -1,5 +1,6 @@
 """Whether a region may take a log over. A promotion and failover readiness both ask here. Pure."""
 
+from collections.abc import Collection
 from typing import Final
 
 from schemas.errors import InvalidChangeError
@@ -41,10 +42,11 @@ def copy_to_take(name: str, survey: Survey, region: str) -> Copy:
     return best
 
 
-def check_after_loss(name: str, survey: Survey, lost: str, region: str) -> None:
-    """Raise what a promotion without `force` would get in a region, once another is lost."""
-    holdings = {other: holding for other, holding in survey.holdings.items() if other != lost}
-    remaining = Survey(holdings=holdings, unreachable={**survey.unreachable, lost: "if it is lost"})
+def check_after_loss(name: str, survey: Survey, lost: Collection[str], region: str) -> None:
+    """Raise what a promotion without `force` would get in a region that has lost some others."""
+    holdings = {other: holding for other, holding in survey.holdings.items() if other not in lost}
+    cut_off = dict.fromkeys(lost, "no link would lead to it without the origin")
+    remaining = Survey(holdings=holdings, unreachable={**survey.unreachable, **cut_off})
     best = copy_to_take(name, remaining, region)
     remaining.check_lossless(best, best.lineage.epoch.origin)
 

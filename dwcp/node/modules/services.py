@@ -59,7 +59,7 @@ class ServicesModule(Module):
         remains.add_routes(server.web, search.search, self._others)
         if self._mirror is not None:
             accepts = node.config.consensus.accept_logs
-            directory = Directory(self._others, exchange.evicted)
+            directory = Directory(self._others, exchange.evicted, self._behind)
             self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)
             follow_assignment(server.app, self._logs.assign)
@@ -75,6 +75,10 @@ class ServicesModule(Module):
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
         return self._health.problems()
+
+    def _behind(self, region: str, via: str) -> set[str]:
+        paths_from = self._exchange.directory.paths_from
+        return paths_from(region, frozenset()).keys() - paths_from(region, frozenset([via])).keys()
 
     def _others(self) -> list[str]:
         exchange = self._exchange

@@ -72,13 +72,13 @@ def judge_state(views: Sequence[RegionView]) -> list[StateReadiness]:
     rows: dict[tuple[str, str | None], StateReadiness] = {}
     for view in views:
         region = view["region"]
-        if view["services"] is None:
-            unknown = finding(region, None, Verdict.UNKNOWN, _OLDER)
-            rows[region, None] = {**unknown, "seconds_at_risk": None, "withheld": []}
-            continue
-        for row in view["services"]["state"]:
+        for row in view["services"]["state"] if view["services"] else ():
             if row["to"] == region or (row["from"], row["to"]) not in rows:
                 rows[row["from"], row["to"]] = row
+    older = {view["region"] for view in views if view["services"] is None}
+    for region in older - {source for source, _ in rows}:
+        unknown = finding(region, None, Verdict.UNKNOWN, _OLDER)
+        rows[region, None] = {**unknown, "seconds_at_risk": None, "withheld": []}
     return sorted(rows.values(), key=_rank)
 
 

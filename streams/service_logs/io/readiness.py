@@ -8,6 +8,7 @@ import asyncio
 import contextlib
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from functools import cache
 from typing import Final
 
 from pydantic import ValidationError
@@ -38,6 +39,7 @@ class PromotionCheck:
         self._member = member
         self._catalog = member.catalog
         self._region = member.catalog.region
+        self._behind = cache(member.directory.behind)
         self._holdings: defaultdict[str, dict[str, Holding]] = defaultdict(dict)  # by log
 
     async def run(self, within_s: float) -> list[LogReadiness]:
@@ -125,8 +127,9 @@ class PromotionCheck:
     def _judge_target(self, name: str, survey: Survey, origin: str, target: str) -> LogReadiness:
         if target in survey.unreachable:
             return _unreported(name, origin, target, target)
+        lost = {origin, *self._behind(target, origin)} & survey.holdings.keys()
         try:
-            check_after_loss(name, survey, origin, target)
+            check_after_loss(name, survey, lost, target)
         except DwcpError as error:
             # The target may reach a region that is silent here.
             silent = survey.unreachable.keys() - {origin}

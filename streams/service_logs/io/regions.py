@@ -12,10 +12,15 @@ TRANSFER: Final = "service-log-transfer"
 
 
 class Directory(NamedTuple):
-    """Lists the other regions. A distant one may be in neither list while it is cut off."""
+    """Lists the other regions. A distant one may be in neither list while it is cut off.
+
+    Attributes:
+        behind: Given two regions, those that the first reaches only through the second.
+    """
 
     others: Callable[[], Collection[str]] = list
     evicted: Callable[[], Collection[str]] = list
+    behind: Callable[[str, str], Collection[str]] = lambda _region, _via: ()
 
 
 class Tunnels(Protocol):

@@ -163,13 +163,13 @@ function Services({ readiness: { logs, state, keys, omitted } }) {
   ];
   if (!rows.length) return null;
   const hidden = omitted.logs + omitted.state + omitted.keys;
-  return html`<table class="list dense services">
-      <thead><tr><th>Logs, state and keys, worst first</th><th>Verdict</th></tr></thead>
+  return html`<table class="list dense">
+      <thead><tr><th>Logs, state and keys</th><th>Verdict</th></tr></thead>
       <tbody>
         ${rows.map(
           ([subject, row, details]) => html`<tr key=${`${subject} ${row.from}>${row.to}`}>
             <td>${subject} <i class="note whole">${row.from}${row.to && ` → ${row.to}`}</i></td>
-            <td class="below reasons">
+            <td class="below">
               <${State} state=${row.verdict} level=${row.verdict === "not mirrored" ? "paused" : undefined} />${" "}
               <span class="note">${prose([...details, row.reason].filter(Boolean).join("; "))}</span>
             </td>
@@ -209,7 +209,7 @@ function Mirrors({ readiness }) {
     <p class="note">
       Only topics that a rule selects count. After a sudden loss, a running group reads its last seconds again.
     </p>
-    <${Drills} readiness=${readiness} />
+    ${readiness.parts.topics !== "not mirrored" && html`<${Drills} readiness=${readiness} />`}
     <div class="columns">
       <div>
         ${topics.length > 0 && html`<${Topics} topics=${topics} />`}

@@ -122,3 +122,17 @@ async def test_many_logs_take_one_query_unless_the_target_is_older():
         for handlers[QUERY] in (counting, as_older):
             assert [log["verdict"] for log in (await readiness(a))["logs"]] == ["ready"] * 20
         assert surveys == ["logs"]
+
+
+async def test_targets_that_reach_each_other_only_through_the_origin_would_need_force():
+    world = LogWorld(has_gossip=True)
+    a, b, c = world
+    b.peers, c.peers = ["a"], ["a"]
+    world.blocked |= {("b", "c"), ("c", "b")}
+    async with world:
+        await opt_in(a)
+
+        for region in (a, b):
+            assert {log["refusal"] for log in (await readiness(region))["logs"]} == {"ForceNeeded"}
+        a.kill()
+        assert (await b.promote()).reason == "ForceNeeded"
