@@ -1,6 +1,5 @@
 """What a node that is well reports, for tests that change one part of it."""
 
-
 from streams.links.status import SenderStatus
 from streams.monitoring.health import module_health
 

@@ -12,6 +12,7 @@ from dwcp.node.health.links import link_problems
 from dwcp.node.health.reach import ReachHealth
 from dwcp.node.health.readiness import not_ready
 from dwcp.node.region_node import RegionNode
+from streams.consensus.agent import GroupAgent
 from streams.links.reach import Direction, Gap, Unreached
 from streams.links.status import ReceiverStatus, SenderStatus
 from streams.monitoring.ages import AgeLimit, Backlogs, Positions
@@ -75,6 +76,11 @@ async def test_modules_name_their_causes_unless_they_are_off():
         ("mirror", "heartbeats is not written: denied"),
         ("placement", "jobs: no answer"),
     }
+
+
+async def test_a_group_that_does_not_answer_has_failed():
+    agent = GroupAgent("regional-0", Mock(), "eu-1", "")
+    assert health(agent.problems()) == {"consensus": ("failed", "regional-0: it is starting")}
 
 
 def test_a_node_that_loads_its_first_partitions_has_not_failed():

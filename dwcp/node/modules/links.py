@@ -230,7 +230,7 @@ class LinksModule(Module):
 
     def unreached(self) -> list[Unreached]:
         """Return the partitions and nodes that have no session now, in both directions."""
-        rows = list(self.senders.unreached(self._identity().held))
+        rows = list(self.senders.unreached(frozenset(self._state.partitions.announced)))
         for peer in sorted(self.senders.links):
             rows += self._listener.unreached(peer)
         return rows

@@ -23,6 +23,7 @@ from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import MIRROR, UNVERIFIED, VERIFIED, Member
 from streams.ownership.io.rejoin import request_rejoin
 from streams.security.audit import avoid_transactions
+from streams.web.console import Sources
 from streams.web.mirror.routes import add_routes
 from streams.worker.app import follow_assignment
 
@@ -45,6 +46,7 @@ class MirrorModule(Module):
             avoid_transactions(node.log)
         self._node = node
         self._health = TopicHealth()
+        self._console: Sources | None = None
         self._roles = {MIRROR, str(self.mirror.label)}  # the label says what our file selects
         self._source_logs: dict[str, KafkaLog] = {}
         self._sources: list[DirectSource] = []
@@ -93,6 +95,7 @@ class MirrorModule(Module):
             server.web, self.mirror, self._node.config.region, server.forwarder, self._kafka_limits
         )
         server.console.mirror = self.mirror
+        self._console = server.console
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""
@@ -112,7 +115,8 @@ class MirrorModule(Module):
 
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
-        return self._problems(self.mirror.to_json())
+        console = self._console
+        return self._problems(console.mirror_rows() if console else self.mirror.to_json())
 
     def report(self) -> tuple[Json, Iterator[Problem]]:
         """See `Module`."""

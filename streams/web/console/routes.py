@@ -24,6 +24,7 @@ from aiohttp import web
 from connectors.retries import Retries
 from schemas.errors import InvalidChangeError
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.topic_rows import TopicRow
 from streams.monitoring.health import Verdict
 from streams.web.console.agents import add_agents, monitor_json
 from streams.web.console.demo import add_demo
@@ -68,7 +69,8 @@ class Sources:
     Attributes:
         app: The Faust application.
         status: Returns the node's status, without the mirror's rows.
-        verdict: Returns the node's health and problems, which costs as much as those rows.
+        verdict: Returns the node's health and problems.
+        mirror_rows: Set by the console: returns its sample, so that `verdict` builds no rows again.
         digests: What peers say they hold; changed in place.
         steerings: Of the links; may grow.
         watchers: Whoever is in it is told of entities that changed.
@@ -80,6 +82,7 @@ class Sources:
     status: Callable[[], Json]
     verdict: Callable[[], Verdict]
     mirror: Mirror | None = None
+    mirror_rows: Callable[[], list[TopicRow]] = list
     digests: Mapping[str, "Digest"] = field(default_factory=dict)
     steerings: Sequence[Steering] = ()
     watchers: set[Callable[[list["Entity"]], None]] = field(default_factory=set)
@@ -125,6 +128,7 @@ class Console:
         if sources.mirror is not None:
             on_sample = self._recorder.observe_mirrors
             self._survey = MirrorSurvey(sources.mirror, self._forwarder, on_sample)
+            sources.mirror_rows = self._survey.sample
         self._delays_ms: dict[str, list[float]] = {}
         self._judged_s: float | None = None
         self._started_s = time.monotonic()

@@ -3,12 +3,14 @@
 import asyncio
 import re
 import subprocess
+from dataclasses import replace
 from pathlib import Path
 
 from dwcp.demo.steady import steady_load
+from streams.monitoring.problems import Problem, ProblemKind, Severity
 from tests.harness.browser import Browser, chromium
 from tests.harness.regions import Regions, running
-from tests.harness.simulated.nodes.world import OFF
+from tests.harness.simulated.nodes.world import OFF, Timers
 from tests.harness.web_node import ON, one_node, put
 
 PAGES = {
@@ -51,6 +53,22 @@ async def cut_and_heal(browser: Browser) -> None:
     await browser.until_text("is back")
     await browser.open("overview")
     await browser.until_text("All 2 links are up")
+
+
+async def test_the_overview_and_a_module_s_page_show_the_node_s_problems():
+    risk = Problem("consensus", ProblemKind.GROUP_FILLING, Severity.WARNING, "<i>full", "delete")
+    async with one_node("east", consensus=ON, rare=Timers.FAUST) as node:
+        with chromium(node.url) as browser:
+            node.module("consensus").problems = lambda: [risk]
+            await browser.open("overview")
+            await browser.until_text("<i>full")
+            await browser.until_text("east is healthy")
+            risk = replace(risk, severity=Severity.DEGRADED)
+            await browser.until_text("east needs attention")
+            await browser.click("Locks")
+            await browser.until_text("Nobody holds a lock")
+            assert "Remedy: delete" in await browser.text()
+            assert browser.errors() == []
 
 
 async def test_pages_of_modules_that_are_off_are_not_offered() -> None:

@@ -70,5 +70,6 @@ async def test_a_cut_link_is_replaced_and_nothing_is_lost_or_repeated(tmp_path, 
         stop.set()
         await writing
         await eventually(is_copied, "all records, once and in order")
+        await shown(west.url, "/status", lambda s: s["fallbacks"]["east"]["is_verified"])
         await eventually(is_same_state, "equal state")
         assert (await fallback_is("ready"))["records"] > 0

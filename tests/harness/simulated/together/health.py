@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 from collections import Counter, deque
+from unittest.mock import patch
 
 from streams.topics import STATE
 from tests.harness.oracles.service_log import require
@@ -14,6 +15,8 @@ UNNOTICED_S_MAX = 40
 
 class Health(Load):
     async def prepare(self):
+        # A record that came after a takeover is shown for minutes, which cost too much to wait.
+        self.run.enter_context(patch("streams.service_logs.io.status.REFUSAL_SHOWN_S", 5))
         self.run.follow(self._watch())
 
     async def judge(self):
