@@ -204,9 +204,9 @@ paths:
       responses: {"200": {json: [MirrorRules]}}
   /mirror/readiness:
     get:
-      summary: Records, seconds and consumer groups at risk if a region is lost, the worst first; unknown is null
+      summary: Records, consumer groups, logs, state and keys at risk if a region is lost, the worst first; unknown is null
       parameters:
-        - {name: limit, in: query, description: The most topics and groups to list; totals count all, schema: {type: integer}}
+        - {name: limit, in: query, description: The most rows of each kind to list; totals count all, schema: {type: integer}}
         - {name: scope, in: query, description: "Return the unjudged input instead: of all regions that answer, of this region, or this node's groups", schema: {type: string, enum: [views, region, node]}}
       responses: {"200": {json: [FailoverReadiness, RegionViews, RegionView, NodeGroups]}, "400": {$ref: "#/components/responses/Error"}}
   /mirror/topic:
