@@ -47,6 +47,7 @@ class ProblemKind(StrEnum):
     PEER_BEHIND = auto()
     PARTITION_STOPPED = auto()
     STATE_DIFFERED = auto()
+    STATE_INCOMPLETE = auto()
     OPEN_TRANSACTION = auto()
     CLOCK_SKEW = auto()
     MERGE_RULES = auto()

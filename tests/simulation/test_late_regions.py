@@ -60,8 +60,8 @@ class Aged(Federation):
         await self.write_round()
         await self.expire_logs()
 
-    async def produce(self, name, change):
-        record = NewRecord(change["entity"].encode(), event(avro_change(name, change)))
+    async def produce(self, name, change, **fields):
+        record = NewRecord(change["entity"].encode(), event(avro_change(name, change) | fields))
         partition = partition_of(change["entity"], self.partition_count)
         await MemoryLog(self[name].cluster).append(topics.STATE, partition, [record])
 
@@ -278,9 +278,21 @@ async def test_a_write_that_one_giver_lost_to_a_forbidden_one_comes_from_its_ori
 
 
 @simulated
+async def test_a_silent_origin_is_awaited_if_the_giver_may_have_lost_its_write():
+    world = await overwritten(["ab", "bc", "bn", "cn"], cut="cn")
+    assert (await world.blocked("b")).regions == ("c",)
+
+    world.heal()
+    await world.sleep(25)
+    assert world.documents("n")["patients/ann"] == {"by": "c"}
+    assert world["n"].node.status()["problems"] == []
+
+
+@simulated
 async def test_a_write_that_never_reached_the_new_region_is_not_erased_by_its_state():
     world = await overwritten(["ab", "bc", "bn"])
     assert "patients/ann" not in world.documents("n")
+    assert "changes of c to patients" in str(world["n"].node.status()["problems"])
     world.kill("b")
     await world.produce("n", {"entity": "vm/new", "document": {}})
     await world.expire_logs()
@@ -291,13 +303,33 @@ async def test_a_write_that_never_reached_the_new_region_is_not_erased_by_its_st
     assert world.documents("c")["patients/ann"] == {"by": "c"}
 
 
-async def overwritten(edges):
+@simulated
+async def test_a_key_space_waits_while_a_discard_is_ahead_of_its_insert_at_the_giver():
+    world = await enter(Aged(["ab", "bx", "bn"], {"x": {"patients": ["a", "b"]}}))
+    await world.start(*"abx")
+    await world.sleep(3)
+    world.cut("a", "b")
+    await world.produce("a", {"entity": "patients/ann", "insert": {"/tags": ["kept", "gone"]}})
+    seen = [{"region": "a", "offset": world["a"].cluster.offsets(topics.STATE)[0][1]}]
+    await world.produce("b", {"entity": "patients/ann", "discard": {"/tags": ["gone"]}}, seen=seen)
+    await world.expire_logs()
+    await world["n"].start()
+    assert (await world.blocked("b")).cause is Cause.POSTPONED
+
+    world.heal()
+    await world.until(lambda: world.documents("n"), 50, "transfer")
+    assert world.documents("n") == {"patients/ann": {"tags": ["kept"]}}
+
+
+async def overwritten(edges, cut=None):
     world = await enter(Aged(edges, {"a": {"patients": ["b"]}}))
     await world.start(*"abc")
     for name in "ca":
         await world.produce(name, {"entity": "patients/ann", "document": {"by": name}})
         await world.sleep(1)
     await world.expire_logs()
+    if cut:
+        world.cut(*cut)
     await world["n"].start()
     await world.sleep(12)
     return world

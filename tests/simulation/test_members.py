@@ -2,6 +2,9 @@
 
 import json
 
+import pytest
+
+from schemas.errors import LinkClosedError
 from streams import topics
 from streams.ownership.assignment import LOG_FAILOVER
 from tests.harness.simulated.topology import converged, federate, simulated
@@ -169,3 +172,54 @@ async def test_the_file_counts_unless_a_command_gave_an_address():
     await world.write_everywhere()
     await world.converge()
     assert warnings(a, "address_overridden") == ""
+
+
+@simulated
+async def test_a_mesh_is_healthy_at_each_step_of_a_removal_and_says_what_is_left():
+    world = await federate(["ab", "ac", "bc"], partition_count=1)
+    world.settings["link"] = MEMBERS_ONLY
+    a, b, _ = world
+    await world.start()
+    await world.write_everywhere()
+    await world.converge()
+
+    a.peers.remove("c")
+    await restart(a)
+    await world.write_everywhere()
+    await world.converge()
+    await world.sleep(12)
+    assert a.node.status()["health"] == b.node.status()["health"] == "ok"
+    assert "remove it in b as well" in warnings(a, "region_unlisted")
+
+    b.peers.remove("c")
+    await restart(b)
+    late = await world.write("c", 4)
+    await world.sleep(45)
+    assert not late & (a.entities() | b.entities())
+    assert a.node.status()["problems"] == b.node.status()["problems"] == []
+
+
+@pytest.mark.parametrize("command", ["leave", "evict"])
+@simulated
+async def test_no_tunnel_through_a_neighbour_outlasts_a_removal(command):
+    async def echo(tunnel):
+        while True:
+            tunnel.send(await tunnel.receive())
+
+    async def ping(tunnel):
+        tunnel.send(b"ping")
+        return await tunnel.receive()
+
+    world = await converged(["ab", "bc"])
+    a, b, c = (region.node.exchange.tunnels for region in world)
+    a.services["echo"] = c.services["echo"] = echo
+    earlier, unconcerned = [c.open("a", "echo"), a.open("c", "echo")], b.open("a", "echo")
+    assert [await ping(tunnel) for tunnel in earlier] == [b"ping"] * 2
+
+    await world["a"].change_peer(command, "c")
+    await world.sleep(1)
+
+    for tunnel in (*earlier, c.open("a", "echo")):
+        with pytest.raises(LinkClosedError, match="a has left or evicted c"):
+            await ping(tunnel)
+    assert await ping(unconcerned) == b"ping"

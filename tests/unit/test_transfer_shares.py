@@ -29,10 +29,10 @@ both_rules = pytest.mark.parametrize("merge_rules", [1, 2])
 
 
 class Sites(World):
-    """Regions a to d. `received` has all that transfers have brought each."""
+    """`received` has all that transfers have brought each region."""
 
-    def __init__(self, rules, merge_rules=2, clear_text=()):
-        super().__init__(*"abcd", merge_rules=merge_rules)
+    def __init__(self, rules, merge_rules=2, clear_text=(), names="abcd"):
+        super().__init__(*names, merge_rules=merge_rules)
         self.rules = {name: Residency({}, rules.get(name), clear_text) for name in self.regions}
         self.gaps = {name: {} for name in self.regions}
         self.received = dict.fromkeys(self.regions, b"")
@@ -70,7 +70,7 @@ class Sites(World):
             self.received[taker] += encode_message(label) + event
             chunk, left = decode_event(event)[1], left[len(label.buckets) :]
             share = offer.share(self.book(taker), order.selection)
-            excerpt = share.excerpt(label.vectors, label.thinned)
+            excerpt = share.excerpt(label)
             ours.note_switches(theirs.switches)
             for bucket in label.buckets:
                 entities = [e for e in chunk["entities"] if bucket_of(e["entity_id"]) == bucket]
@@ -135,6 +135,30 @@ def test_a_forbidden_write_does_not_erase_the_taker_s_own(document, merge_rules)
 
     assert sites.documents("c") == {ANN: {"by": "c"}}
     assert ANN.encode() not in sites.received["c"]
+
+
+@both_rules
+@pytest.mark.parametrize(
+    "rules",
+    [{"e": {"patients": ["b"]}}, {"a": {"patients": ["c", "d"]}}],
+    ids=["the insert is late", "the insert is kept from the giver"],
+)
+def test_a_discard_holds_although_the_giver_lacks_its_insert(rules, merge_rules):
+    sites = Sites(rules, merge_rules, names="abcde")
+    sites.write("e", {"entity": "vm/1", "document": {}})
+    sites.write("a", {"insert": {"/tags": ["kept", "gone"]}})
+    sites.ship("a", "c")
+    seen = [{"region": "a", "offset": len(sites.regions["a"].log)}]
+    sites.write("c", {"discard": {"/tags": ["gone"]}}, seen=seen)
+    for origin in (*rules, "c"):
+        sites.ship(origin, "b")
+    sites.transfer("b", "d", "c")
+    sites.ship("a", "d")
+    sites.ship("a", "b")
+    for giver in "bc":
+        sites.transfer(giver, "d", "c")
+
+    assert sites.documents("d")[ANN] == sites.documents("c")[ANN] == {"tags": ["kept"]}
 
 
 def test_a_forbidden_write_leaves_neither_its_type_nor_its_renewal():

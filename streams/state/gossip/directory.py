@@ -115,13 +115,20 @@ class Directory:
 
     def withheld_on(self, path: Sequence[str]) -> set[str]:
         """Return the key-spaces that an origin allows at a path's end, but a forwarder does not."""
+        withheld = {name for hop in pairwise(path[1:]) for name in self._kept(*hop)}
+        return withheld.difference(self._kept(path[0], path[-1]))
 
-        def kept(sender: str, receiver: str) -> list[str]:
-            entry = self.entries.get(sender)
-            return [] if entry is None else entry.residency.kept_from(receiver)
-
-        withheld = {name for hop in pairwise(path[1:]) for name in kept(*hop)}
-        return withheld.difference(kept(path[0], path[-1]))
+    def has_path(self, key_space: str, origin: str, target: str) -> bool:
+        """Tell whether configured links, up or down, may carry an origin's changes to a region."""
+        reached = [origin]
+        for sender in reached:
+            for receiver in self.entries[sender].neighbours if sender in self.entries else ():
+                entry = self.entries.get(receiver)
+                if receiver in reached or (entry is not None and sender not in entry.neighbours):
+                    continue
+                if key_space not in (*self._kept(origin, receiver), *self._kept(sender, receiver)):
+                    reached.append(receiver)
+        return target in reached
 
     def paths_from(self, region: str, avoided: frozenset[str]) -> dict[str, tuple[str, ...]]:
         """Return a shortest path to each region that configured links lead to, first hop first."""
@@ -135,6 +142,10 @@ class Directory:
                     queue.append(neighbour)
         del paths[region]
         return paths
+
+    def _kept(self, sender: str, receiver: str) -> list[str]:
+        entry = self.entries.get(sender)
+        return [] if entry is None else entry.residency.kept_from(receiver)
 
     def _read_back(self, region: str) -> bool:
         register = self._map.registers[region]

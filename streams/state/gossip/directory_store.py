@@ -71,7 +71,7 @@ class DirectoryStore:
             if self.directory.merge(update):
                 rules = self.directory.entries[update.region].residency
                 kept = tuple(rules.kept_from(self._region))
-                gaps = Gaps(key_spaces=kept, clear_text=tuple(rules.clear_text))
+                gaps = Gaps(key_spaces=kept, missed=kept, clear_text=tuple(rules.clear_text))
                 self.note_gaps(update.region, gaps)
                 self._changed.set()
                 self._on_change()

@@ -122,7 +122,9 @@ class Exchange:
         self.store = DirectoryStore(self.region, log_, self._on_directory)
         self.directory = self.store.directory
         restart = partial(self.restart, "state was taken")
-        self.transfers = StateTransfers(partitions, restart, self.rulebook, self.store.save_with)
+        self.transfers = StateTransfers(
+            partitions, restart, self.rulebook, self.store.save_with, self._is_current
+        )
         self.tunnels = Tunnels(self.region, self.trusts, self.path_to)
         self.standings: dict[str, Standing] = {}
         self.routes: dict[OriginPartition, Route] = {}
@@ -181,6 +183,7 @@ class Exchange:
     def refresh(self) -> None:
         """Choose routes now, and tell upstreams and neighbours."""
         self.store.announce(self._own_entry())
+        self.tunnels.exclude(self.peers.left)
         evicted = self.peers.left - self.peers.members
         for region in (self._hearsay.keys() & evicted) - self.directory.entries.keys():
             self.store.merge(self._hearsay.pop(region))  # it will never tell us its rules itself
@@ -260,7 +263,12 @@ class Exchange:
     def policy(self, origin: str, peer: str) -> Policy:
         """Return what a peer may get of an origin's records."""
         entry = self.directory.entries.get(origin)
-        return Policy.of(entry, self.settings.residency, self.region, peer)
+        own = self.settings.residency
+        stricter = set(own.kept_from(peer)).difference(
+            entry.residency.kept_from(peer) if entry else ()
+        )
+        bypassed = [name for name in stricter if self.directory.has_path(name, origin, peer)]
+        return Policy.of(entry, own, self.region, peer, bypassed)
 
     def rulebook(self) -> Rulebook:
         """Return what a state transfer has to know."""
@@ -278,6 +286,7 @@ class Exchange:
             evicted,
             declared.keys() - evicted - private,
             self.has_older_nodes,
+            self.peers.linked.keys(),
         )
 
     def has_session(self, region: str) -> bool:
@@ -326,6 +335,12 @@ class Exchange:
         """Return which neighbour forwards the log of which origin."""
         paths = ((key.origin, advertised.path) for key, advertised in self.advertised.items())
         return {origin: path[-2] for origin, path in paths if path and path[-2] != origin}
+
+    def _is_current(self, peer: str, partition: int) -> bool:
+        """Tell whether we have applied as much of a peer's log as its link last reported."""
+        applied = self.partitions.get(partition).state.vector.get(peer, 0)
+        offers = self._offers.get(OriginPartition(peer, partition), ())
+        return any(offer.kind is Kind.LINK and 0 < offer.offset <= applied for offer in offers)
 
     def _own_entry(self) -> RegionEntry:
         peers, rules = self.peers, self.agreed_rules

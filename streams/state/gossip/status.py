@@ -11,6 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.state.gossip.exchange import Exchange
+from streams.state.gossip.gaps import gap_problems
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.routes import DOWN_S, Kind, OriginPartition, Route
 from streams.state.partitions.open_transactions import HELD_BACK_S
@@ -136,7 +137,9 @@ def _describe(partitions: Sequence[Progress]) -> str:
 
 
 def transfer_warnings(exchange: Exchange, routes: Iterable[OriginRoute]) -> Iterator[Problem]:
-    """Show the progress of the transfers that are not the reason of one of `routes`."""
+    """Show what no transfer will bring, and those that are not the reason of one of `routes`."""
+    restricted = exchange.view.store.resident
+    yield from gap_problems(exchange.region, exchange.directory, exchange.store.gaps, restricted)
     transfers, shown = exchange.transfers, {route.reason for route in routes}
     for peer in sorted({progress.peer for progress in (*transfers.taking(), *transfers.giving())}):
         if (reason := _transfer(exchange, peer)) and reason not in shown:

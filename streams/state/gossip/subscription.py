@@ -1,7 +1,7 @@
 """Picks from our replica topic what a neighbour gets next of one origin's log. Pure."""
 
 import enum
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple, Self
 
@@ -23,6 +23,7 @@ class Obstacle(enum.Enum):
     MISSING = "does not have these records in its log"
     FORKED = "has another history of this log"
     WITHHELD = "may not hold some of these changes (residency.key_spaces)"
+    RESTRICTED = "may not pass on some of these changes (its residency.key_spaces)"
     OUTDATED = "holds back changes under merge rules 2 until this region is upgraded"
 
 
@@ -33,20 +34,41 @@ class Policy(NamedTuple):
         residency: Keeps back what the origin's rules, or ours, keep from the neighbour.
         passes_withheld: What was withheld from us is also kept from the neighbour. Otherwise such
             a record must come another way, or the neighbour would lose changes unnoticed.
+        stops_at: Those of our own rules that another path avoids. The neighbour waits for that.
     """
 
     residency: Residency
     passes_withheld: bool
+    stops_at: Residency | None = None
 
     @classmethod
-    def of(cls, origin: RegionEntry | None, own: Residency, region: str, peer: str) -> Self:
-        """Return the policy from `region` to `peer`; `origin` is None if its rules are unknown."""
+    def of(
+        cls,
+        origin: RegionEntry | None,
+        own: Residency,
+        region: str,
+        peer: str,
+        bypassed: Collection[str] = (),
+    ) -> Self:
+        """Return the policy from `region` to `peer`; `origin` is None if its rules are unknown.
+
+        `bypassed` are the key-spaces that we keep from the peer, and that it can get another way.
+        """
         if origin is None:
             return cls(own, passes_withheld=False)
         kept = {*origin.residency.kept_from(peer), *own.kept_from(peer)}
-        passes_withheld = kept.issuperset(origin.residency.kept_from(region))
+        passes_withheld = kept.difference(bypassed).issuperset(origin.residency.kept_from(region))
         rules = Residency(key_spaces=dict.fromkeys(kept, ()), clear_text=origin.clear_text)
-        return cls(rules, passes_withheld)
+        stops_at = Residency(key_spaces=dict.fromkeys(bypassed, ())) if bypassed else None
+        return cls(rules, passes_withheld, stops_at)
+
+    def obstacle(self, record: LogRecord) -> Obstacle | None:
+        """Return why a record must reach the neighbour another way, if that is so."""
+        if not self.passes_withheld and has_withheld(record):
+            return Obstacle.WITHHELD
+        if self.stops_at is not None and not self.stops_at.is_free(record):
+            return Obstacle.RESTRICTED
+        return None
 
 
 @dataclass(slots=True, eq=False)
@@ -101,8 +123,8 @@ class Subscription:
                 self.obstacle = Obstacle.MISSING
             elif not self.reads_switches and copy.record.value == SWITCH:
                 self.obstacle = Obstacle.OUTDATED
-            elif not policy.passes_withheld and _has_withheld(copy.record):
-                self.obstacle = Obstacle.WITHHELD
+            elif obstacle := policy.obstacle(copy.record):
+                self.obstacle = obstacle
             if self.obstacle is not None:
                 end = copy.position
                 break
@@ -137,7 +159,8 @@ def by_origin(records: Iterable[LogRecord]) -> dict[str, list[Copied]]:
     return copies
 
 
-def _has_withheld(record: LogRecord) -> bool:
+def has_withheld(record: LogRecord) -> bool:
+    """Tell whether a record has a gap in place of a change."""
     if record.value is None or WITHHELD.encode() not in record.value:
         return False
     try:

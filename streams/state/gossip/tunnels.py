@@ -8,7 +8,7 @@ import asyncio
 import contextlib
 import itertools
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Any, Final
 
 from schemas.errors import DwcpError, LinkClosedError, LinkError, MalformedMessageError
@@ -140,6 +140,20 @@ class Tunnels:
         self._region = region
         self._trusts = trusts
         self._path_to = path_to
+        self._excluded: Collection[str] = ()
+        self._served: list[Tunnel] = []
+
+    def exclude(self, regions: Collection[str]) -> None:
+        """Close and refuse our tunnels with these regions, which neighbours may still admit."""
+        if regions == self._excluded:
+            return
+        self._excluded = regions
+        opened = [tunnel for table in self.tables for tunnel in table.open_tunnels.values()]
+        for tunnel in (*opened, *self._served):
+            try:
+                self._check_ends(tunnel.path)
+            except LinkClosedError as error:
+                tunnel.close(str(error))
 
     def open(self, region: str, service: str, partition: int | None = None) -> Tunnel:
         """Open a tunnel to a region; raises `LinkClosedError` if there is no way."""
@@ -165,17 +179,20 @@ class Tunnels:
 
     async def serve(self, tunnel: Tunnel, peer: str) -> None:
         """Answer a tunnel that a neighbour opened, or pass it on. Errors go to its caller."""
+        self._served.append(tunnel)
         try:
             await self._serve(tunnel, peer)
         except* DwcpError as group:
             tunnel.close(str(group.exceptions[0]))
         finally:
+            self._served.remove(tunnel)
             tunnel.close()
 
     async def _serve(self, tunnel: Tunnel, peer: str) -> None:
         path = tunnel.path
         if (peer, self._region) not in itertools.pairwise(path) or len(set(path)) < len(path):
             raise MalformedMessageError(f"{self._region} is not the next hop of {path}")
+        self._check_ends(path)
         if peer != path[0]:
             self._check_trust(peer)
         if path[-1] == self._region:
@@ -197,6 +214,12 @@ class Tunnels:
                 return table.open({"service": service, "path": [*path], "partition": partition})
         hint = f", or {neighbour} needs an upgrade" if neighbour in self.legacy else ""
         raise LinkClosedError(f"{self._region} has no link from {neighbour}{hint}")
+
+    def _check_ends(self, path: Sequence[str]) -> None:
+        ends = (path[0], path[-1])
+        for region in ends:
+            if region in self._excluded and self._region in ends:
+                raise LinkClosedError(f"{self._region} has left or evicted {region}")
 
     def _check_trust(self, neighbour: str) -> None:
         if not self._trusts(neighbour):

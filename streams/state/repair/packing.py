@@ -35,6 +35,9 @@ def pack(state: PartitionState, wanted: Sequence[int], terms: Terms, share: Shar
         entities += included
         size_bytes += sum(map(entity_bytes, included))
         bucket_count += 1
+    postponed = {key_space_of(e.entity_id) for e in entities if share.must_wait(e, held)}
+    if postponed:
+        entities = [e for e in entities if key_space_of(e.entity_id) not in postponed]
     coverage, floor = share.coverage(held), held.floor
     thinned: set[str] = set()
 
@@ -55,8 +58,12 @@ def pack(state: PartitionState, wanted: Sequence[int], terms: Terms, share: Shar
     label = Label(
         buckets=tuple(wanted[:bucket_count]),
         terms=terms,
-        vectors={name: dict(vector) for name, vector in coverage.key_spaces.items()},
+        vectors={
+            name: {} if name in postponed else dict(vector)
+            for name, vector in coverage.key_spaces.items()
+        },
         thinned=tuple(sorted(thinned)),
+        postponed=tuple(sorted(postponed)),
     )
     events = [
         encode_event("SnapshotBucket", {"chunk": number, "entities": records, **common})

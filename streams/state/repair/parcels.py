@@ -65,12 +65,14 @@ class Label(BaseModel):
     Attributes:
         vectors: Of the key-spaces for which the chunks' vector does not hold.
         thinned: The key-spaces that are given, but without some writes that the giver has.
+        postponed: Those that are left out for now; see `Share.must_wait`.
     """
 
     buckets: tuple[Bucket, ...] = Field(min_length=1)
     terms: Terms = Terms()
     vectors: dict[str, dict[str, Offset]] = {}
     thinned: tuple[str, ...] = ()
+    postponed: tuple[str, ...] = ()
 
 
 def encode_message(message: BaseModel) -> bytes:

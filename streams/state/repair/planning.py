@@ -1,6 +1,6 @@
 """Decides what a region takes of the state that its peers offer. Pure."""
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from streams.state.crdt.partition import PartitionState
@@ -65,6 +65,24 @@ def plan(
     holders = {region for name in names for region in book.holders(name, origin)} - {offer.peer}
     regions = tuple(sorted(holders)) if origin in book.evicted else (origin,)
     return Blocked(Cause.LACKING, offer.peer, regions, names)
+
+
+def awaited_peers(
+    book: Rulebook,
+    offer: StateOffer,
+    offers: Collection[StateOffer],
+    is_current: Callable[[str], bool],
+) -> tuple[str, ...]:
+    """Return the peers whose writes have to come first, because the giver may have lost some."""
+
+    def better_than(other: StateOffer) -> set[str]:
+        share = other.share(book, Selection())
+        origins = {origin for name in share.key_spaces for origin in share.better_origins(name)}
+        return {origin for origin in origins & book.peers if not is_current(origin)}
+
+    awaited = better_than(offer)
+    waiting = {other.peer for other in offers if other.peer in awaited and better_than(other)}
+    return tuple(sorted(awaited - waiting))  # givers must not wait for each other
 
 
 def buckets_before(state: PartitionState, origin: str, start: int) -> list[int]:

@@ -43,6 +43,8 @@ class Cause(enum.Enum):
     OLDER_PEER = enum.auto()
     UNKNOWN_RULES = enum.auto()
     LACKING = enum.auto()
+    OVERWRITTEN = enum.auto()
+    POSTPONED = enum.auto()
 
 
 class Blocked(NamedTuple):
@@ -67,6 +69,10 @@ class Blocked(NamedTuple):
         if self.cause is Cause.UNKNOWN_RULES:
             regions = ", ".join(self.regions)
             return f"{start} and this region do not both know the residency rules of {regions}"
+        if self.cause is Cause.OVERWRITTEN:
+            return f"{start} may have lost writes of {', '.join(self.regions)} to restricted ones"
+        if self.cause is Cause.POSTPONED:
+            return f"{start} is itself waiting for some changes"
         return f"{start} lacks or withholds changes to {', '.join(self.key_spaces)}"
 
     @property
@@ -76,4 +82,8 @@ class Blocked(NamedTuple):
             return f"upgrade the nodes of {self.peer}"
         if self.cause is Cause.UNKNOWN_RULES:
             return f"link with {', '.join(self.regions)}, or set `gossip: {{enabled: true}}`"
+        if self.cause is Cause.OVERWRITTEN:
+            return f"if that lasts, see `dwcp status` in {' and '.join(self.regions)}"
+        if self.cause is Cause.POSTPONED:
+            return f"if that lasts, see `dwcp status` in {self.peer}"
         return f"link with {' and '.join(self.regions)}"

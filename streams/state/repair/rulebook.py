@@ -21,6 +21,7 @@ class Gaps(BaseModel):
         key_spaces: Those that were kept from the region at some time.
         clear_text: Those of which only unencrypted changes were.
         thinned: Those that a state transfer has brought with a `Label.thinned`.
+        missed: Those that health warns of while the origin allows them here.
         is_exhaustive: False if the region ran a release that did not note them.
     """
 
@@ -29,6 +30,7 @@ class Gaps(BaseModel):
     key_spaces: tuple[str, ...] = ()
     clear_text: tuple[str, ...] = ()
     thinned: tuple[str, ...] = ()
+    missed: tuple[str, ...] = ()
     is_exhaustive: bool = True
 
     def join(self, other: "Gaps") -> "Gaps":
@@ -37,6 +39,7 @@ class Gaps(BaseModel):
             key_spaces=tuple(sorted({*self.key_spaces, *other.key_spaces})),
             clear_text=tuple(sorted({*self.clear_text, *other.clear_text})),
             thinned=tuple(sorted({*self.thinned, *other.thinned})),
+            missed=tuple(sorted({*self.missed, *other.missed})),
             is_exhaustive=self.is_exhaustive and other.is_exhaustive,
         )
 
@@ -67,6 +70,7 @@ class Rulebook(NamedTuple):
         evicted: The regions that are gone for good.
         sharing: The other regions that may yet give state.
         has_older_nodes: A node of our region could not load a bucket whose parts differ.
+        peers: The regions that we are configured to link with.
     """
 
     region: str
@@ -76,6 +80,7 @@ class Rulebook(NamedTuple):
     evicted: AbstractSet[str] = frozenset()
     sharing: AbstractSet[str] = frozenset()
     has_older_nodes: bool = False
+    peers: AbstractSet[str] = frozenset()
 
     def terms(self, origins: Iterable[str]) -> Terms:
         """Return our terms for a partition that has these origins' writes."""

@@ -4,7 +4,7 @@ Rules belong to the region that wrote a change. So everything is decided for a k
 origin together, and both ends compute it alike from the giver's `Terms`.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection
 from functools import partial
 from typing import NamedTuple
 
@@ -15,9 +15,10 @@ from schemas.state_records import changes_of
 from streams.state.crdt.coverage import Coverage, Vector, only
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record
+from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.merging import Excerpt, Proof
 from streams.state.repair.filtering import clear_writes, filtered
-from streams.state.repair.parcels import Selection
+from streams.state.repair.parcels import Label, Selection
 from streams.state.repair.rulebook import Rulebook, Terms
 
 
@@ -26,7 +27,8 @@ class Origins(NamedTuple):
 
     Attributes:
         forbidden: The taker must not have them.
-        lacking: It may, but the giver has gaps in them, or its own rules withhold them.
+        lacking: It may, but the giver has gaps in them, or its own rules withhold them. Or
+            they may have removed such writes, which leaves no trace at the giver.
         given: They are sent: all others, and what there is of those that the taker settles for.
         encrypted: Only their encrypted writes may leave them.
     """
@@ -35,6 +37,11 @@ class Origins(NamedTuple):
     lacking: frozenset[str]
     given: frozenset[str]
     encrypted: frozenset[str]
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the giver may hold writes that the taker must not have."""
+        return bool(self.forbidden or self.encrypted)
 
 
 class Share:
@@ -68,6 +75,34 @@ class Share:
             for origin in origins.forbidden
         )
 
+    def better_origins(self, key_space: str) -> set[str]:
+        """Return the origins that keep a write which a forbidden one may replace at the giver."""
+        book, origins = self._book, self.key_spaces[key_space]
+        return {
+            origin
+            for origin in origins.given.intersection(book.sharing)
+            for forbidden in origins.forbidden
+            if book.allows(forbidden, key_space, self._giver)
+            if not book.allows(forbidden, key_space, origin)
+        }
+
+    def must_wait(self, entity: Entity, held: Coverage) -> bool:
+        """Tell whether `filter` would drop a discard whose insert is still to reach the taker."""
+        if not (self.key_spaces and entity.fields):
+            return False
+        name = key_space_of(entity.entity_id)
+        origins = self.key_spaces.get(name)
+        if origins is None or not origins.is_private or origins.given <= origins.encrypted:
+            return False
+        awaited = {
+            origin
+            for field in entity.fields.values()
+            if isinstance(field, CausalField)
+            for (member, origin), offset in field.pending_removals.items()
+            if member and offset > held.of(name).get(origin, 0)
+        }
+        return any(self._book.allows(o, name, self._taker) for o in awaited & self._book.sharing)
+
     def lacks(self, key_space: str, origin: str) -> bool:
         """Tell whether the taker still needs another giver for an origin's writes."""
         is_lacking = key_space in self.key_spaces and origin in self.key_spaces[key_space].lacking
@@ -84,8 +119,7 @@ class Share:
         origins = self.key_spaces.get(key_space_of(record["entity_id"]))
         if origins is None:
             return record
-        is_private = bool(origins.forbidden or origins.encrypted)
-        return filtered(record, origins.given, origins.encrypted, is_private=is_private)
+        return filtered(record, origins.given, origins.encrypted, is_private=origins.is_private)
 
     def gives_amendment(self, origin: str, event: bytes) -> bool:
         """Tell whether an unapplied amendment goes with its entity."""
@@ -104,16 +138,18 @@ class Share:
             vectors[name] = only(held.of(name), origins.given)
         return Coverage({} if selected else held.rest, vectors)
 
-    def excerpt(self, vectors: Mapping[str, Vector], thinned: Collection[str]) -> Excerpt:
-        """Return how to join what was given; `filter` has changed entities of `thinned`."""
+    def excerpt(self, label: Label) -> Excerpt:
+        """Return how to join a parcel."""
         settled = self._selection.settled
         waived = {
             name: origins.forbidden.union(settled.get(name, ())) - {self._taker}
             for name, origins in self.key_spaces.items()
+            if name not in label.postponed
         }
+        thinned: Collection[str] = label.thinned
         if not all(gaps.is_exhaustive for gaps in self._terms.gaps.values()):
             thinned = self.key_spaces
-        return Excerpt(vectors, waived, partial(self._proof, {*thinned, *self._once_thinned}))
+        return Excerpt(label.vectors, waived, partial(self._proof, {*thinned, *self._once_thinned}))
 
     def _proof(
         self, thinned: Collection[str], ours: Entity, theirs: Entity, vector: Vector
@@ -138,5 +174,12 @@ class Share:
             return Origins(origins - allowed, allowed, frozenset(), encrypted)
         kept = {origin for origin in origins if not book.allows(origin, name, self._giver)}
         lacking = allowed & kept.union(origin for origin in gaps if name in gaps[origin].key_spaces)
-        given = allowed - lacking.difference(self._selection.settled.get(name, ()))
+        settled = self._selection.settled.get(name, ())
+        while removers := {
+            origin
+            for origin in allowed - lacking - {self._giver, self._taker}
+            if any(book.allows(other, name, origin) for other in lacking.difference(settled))
+        }:
+            lacking |= removers
+        given = allowed - lacking.difference(settled)
         return Origins(origins - allowed, lacking, given, encrypted)

@@ -193,20 +193,26 @@ class StateTaker:
             entities,
             vector_of(first["vector"]),
             vector_of(first.get("switches", ())),
-            share.excerpt(label.vectors, label.thinned),
+            share.excerpt(label),
         )
         if share.key_spaces:  # after a crash, we must not hold entities without their rules
-            await self._all.store_rules(_inherited_gaps(self._peer, label, transfer.selection))
+            gaps = _inherited_gaps(self._peer, label, transfer.selection)
+            for name in share.key_spaces.keys() & label.thinned:
+                for origin in share.better_origins(name) - book.peers:  # peers have gone first
+                    gaps[origin] = gaps[origin].join(Gaps(missed=(name,)))
+            await self._all.store_rules(gaps)
         owned = self._all.partitions.get(transfer.progress.partition)
         await owned.merge_buckets(buckets, arrival.previews, arrived_s)
 
 
-def _inherited_gaps(giver: str, label: Label, selection: Selection) -> dict[str, Gaps]:
+def _inherited_gaps(giver: str, label: Label, selection: Selection) -> defaultdict[str, Gaps]:
     """Return the giver's gaps that no other giver will fill, by origin."""
     inherited = defaultdict[str, Gaps](Gaps)
     inherited[giver] = Gaps(thinned=label.thinned)
     for gaps in label.terms.gaps.values():  # these hold for a key-space, whoever wrote to it
-        inherited[giver] = inherited[giver].join(gaps.model_copy(update={"key_spaces": ()}))
+        inherited[giver] = inherited[giver].join(
+            gaps.model_copy(update={"key_spaces": (), "missed": ()})
+        )
     for name in filter(selection.has, selection.settled):
         for origin in selection.settled[name]:
             inherited[origin] = inherited[origin].join(Gaps(key_spaces=(name,)))

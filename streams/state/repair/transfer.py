@@ -19,14 +19,14 @@ import structlog
 from schemas.errors import LinkError, MalformedMessageError
 from streams.state.partitions.manager import PartitionManager
 from streams.state.repair.parcels import Order, Selection
-from streams.state.repair.planning import StateOffer, plan
-from streams.state.repair.progress import Blocked, Progress, ProgressRow
+from streams.state.repair.planning import StateOffer, awaited_peers, plan
+from streams.state.repair.progress import Blocked, Cause, Progress, ProgressRow
 from streams.state.repair.rulebook import Gaps, Rulebook
 
 log = structlog.get_logger(__name__)
 
 OFFERS_MAX: Final = 4_096  # for one partition
-SECOND_CHOICE_S: Final = 5.0  # lets origins go before a giver that may have lost their writes
+SECOND_CHOICE_S: Final = 5.0  # lets others go before a giver that may have lost writes
 RETRY_S: Final = 30.0  # after a giver had less than it offered
 
 
@@ -45,6 +45,7 @@ class _Standing:
     source: Source
     offer: StateOffer
     due_s: float
+    has_fallen_short: bool = False
 
 
 class _Running(NamedTuple):
@@ -61,6 +62,7 @@ class StateTransfers:
         restart: Lets all sessions begin anew: peers go on with their logs, or offer state again.
         rulebook: Returns what is known of residency now.
         store_rules: Makes that durable, with further gaps by origin.
+        is_current: Tells whether we have caught up with a peer's log in a partition.
     """
 
     def __init__(
@@ -69,11 +71,13 @@ class StateTransfers:
         restart: Callable[[], None],
         rulebook: Callable[[], Rulebook],
         store_rules: Callable[[Mapping[str, Gaps]], Awaitable[None]],
+        is_current: Callable[[str, int], bool],
     ) -> None:
         self.partitions = partitions
         self.rulebook = rulebook
         self.store_rules = store_rules
         self._restart = restart
+        self._is_current = is_current
         self._must_restart = False
         self._offers: dict[int, dict[tuple[Source, str], _Standing]] = {}
         self._running: dict[int, _Running] = {}
@@ -164,14 +168,21 @@ class StateTransfers:
             if state.vector.get(offer.origin, 0) >= offer.start:
                 self._must_restart |= offer.origin == offer.peer  # it has stopped sending its log
                 continue
-            match plan(self.rulebook(), state, offer, offers):
+            book = self.rulebook()
+            awaited = awaited_peers(book, offer, offers, lambda p: self._is_current(p, partition))
+            match plan(book, state, offer, offers):
                 case Blocked() as reason:
                     blocked[offer.origin] = reason
                 case Order() as order if ended and ended[:2] == (standing, order):
                     standing.due_s = now_s + RETRY_S
+                    standing.has_fallen_short = True
+                case Order() if awaited:
+                    blocked[offer.origin] = Blocked(Cause.OVERWRITTEN, offer.peer, awaited)
                 case Order() as order if standing.due_s <= now_s:
                     self._begin(standing, order)
                     return {}
+                case Order() if standing.has_fallen_short:
+                    blocked[offer.origin] = Blocked(Cause.POSTPONED, offer.peer)
         return blocked
 
     def _begin(self, standing: _Standing, order: Order) -> None:

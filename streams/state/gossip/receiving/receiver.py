@@ -36,6 +36,7 @@ class StateReceiver(Channel):
         self._tunnels = TunnelTable(port)
         self._writer = ReplicaWriter(port.session, exchange.partitions, port.flush)
         self._writer.on_range = self._subscriber.on_range
+        self._writer.on_forwarded = self._subscriber.on_forwarded
         self._writer.on_rewound = self._subscriber.on_rewound
         has_parcels = PARCELS in port.session.capabilities
         ask = self._ask_parcel if has_parcels else self._ask_bucket

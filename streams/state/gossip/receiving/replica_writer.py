@@ -57,6 +57,7 @@ class ReplicaWriter:
         cursors: Next offset wanted of the origin's log, by partition.
         status: Where it is written what became of them.
         on_range: Given the partition number of a range, returns its origin and real partition.
+        on_forwarded: Told of a range of another origin than the peer, before its append.
         on_rewound: Told when a unit was refused.
     """
 
@@ -66,6 +67,7 @@ class ReplicaWriter:
         self.cursors: dict[int, int] = {}
         self.status = ReceiverStatus("")
         self.on_range: Callable[[int], tuple[str, int]] = lambda p: (session.peer_region, p)
+        self.on_forwarded: Callable[[str, RecordRange], None] = lambda _origin, _part: None
         self.on_rewound: Callable[[], None] = lambda: None
         self._session = session
         self._partitions = partitions
@@ -193,7 +195,10 @@ class ReplicaWriter:
         for part in ranges:
             origin, partition = self.on_range(part.partition)
             owned = self._partitions.get(partition)
-            count = await owned.append_replica(origin, part._replace(partition=partition))
+            placed = part._replace(partition=partition)
+            if origin != self._session.peer_region:
+                self.on_forwarded(origin, placed)
+            count = await owned.append_replica(origin, placed)
             self.status.records += count
             if origin == self._session.peer_region:
                 self.cursors[partition] = max(self.cursors.get(partition, 0), part.to_offset)

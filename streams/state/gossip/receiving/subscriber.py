@@ -4,14 +4,18 @@ import asyncio
 import time
 from collections.abc import Iterator
 
+from connectors.log import RecordRange
 from schemas.errors import MalformedMessageError, PeerRefusedError
 from schemas.registry import Record
 from streams.links.channel import InboundPort
 from streams.state.crdt.store import Digest
 from streams.state.gossip.directory import REGIONS_MAX, Update
 from streams.state.gossip.exchange import Advertisement, Exchange
+from streams.state.gossip.gaps import missed_on
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.routes import Kind, Offer, OriginPartition
+from streams.state.gossip.subscription import has_withheld
+from streams.state.repair.rulebook import Gaps
 from transport.frame import FrameType
 from transport.messages import GOSSIP
 
@@ -73,6 +77,20 @@ class Subscriber:
                 Kind.LINK if key.origin == peer else self.kind, peer, time.monotonic()
             )
         return key
+
+    def on_forwarded(self, origin: str, part: RecordRange) -> None:
+        """Note what the gaps of a range hide from us, before it is appended."""
+        exchange = self._exchange
+        if not exchange.view.store.resident:
+            return
+        offset = exchange.partitions.cursors(origin).get(part.partition, 0)
+        if any(record.offset >= offset and has_withheld(record) for record in part.records):
+            advertised = self._advertised.get(
+                OriginPartition(origin, part.partition), Advertisement()
+            )
+            path = advertised.path or (origin, self._port.peer)
+            if names := tuple(missed_on(exchange.directory, (*path, exchange.region))):
+                exchange.store.note_gaps(origin, Gaps(key_spaces=names, missed=names))
 
     def on_rewound(self) -> None:
         """Subscribe again: the neighbour drops all subscriptions when we refuse a unit."""
