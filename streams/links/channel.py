@@ -57,6 +57,9 @@ class OutboundPort(Port, Protocol):
     def room_bytes(self, flow: int) -> int:
         """Return how much to submit now, for a flow that would rather keep its own queue."""
 
+    def is_listed(self) -> bool:
+        """Tell whether an address that the operator gave may lead to the peer's node."""
+
 
 class Channel:
     """One feature's part of one session. Override what the feature needs.

@@ -25,7 +25,7 @@ class LinkControl:
     """What one outgoing link has learnt; it outlives the link's sessions.
 
     Attributes:
-        limit_bytes_s: The link's part of the configured rate; None for no limit.
+        limit_bytes_s: The configured rate, which all links to the peer share; None for no limit.
         least_rtt_ms: By heartbeats, because TCP sees only as far as the next proxy.
         learn: Teaches the forecast the bytes per second of a burst or probe, and returns it.
     """

@@ -1,6 +1,5 @@
 """What is known of a link, for whoever shows it."""
 
-from collections import Counter
 from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
@@ -81,6 +80,14 @@ class SenderStatus:
         self.encoding = Encoding(read_unit_header(unit).codec).name.lower()
         self.flows[topic].note(unit, cpu_ns)
 
+    def become_path(self, node: str, node_id: str) -> None:
+        """Serve another link's session. The figures of our last one would stand for ever."""
+        self.state, self.error = "path", ""
+        self.node, self.node_id = node, node_id
+        self.acked, self.troubles = {}, {}
+        self.rate_bytes_s = self.limited_share = self.repeated_share = 0.0
+        self.rtt_ms = self.clock_ahead_ms = None
+
     def to_json(self) -> dict[str, Any]:
         """Return all of it, with names as keys, and what kind of link it is."""
         return _to_json(self) | {
@@ -116,22 +123,28 @@ class FormerLinks:
     def __init__(self) -> None:
         # The last status of each address is read live: its session may still be draining.
         self._last: dict[tuple[str, str], SenderStatus] = {}
-        self._earlier: dict[tuple[str, str], Counter[str]] = {}
+        self._earlier: dict[tuple[str, str], SenderStatus] = {}
 
     def add(self, status: SenderStatus) -> None:
         """Keep the counts of a link whose peer has left or has another address now."""
         # Learned addresses share a place, because there is no end to them.
         place = status.peer, "" if status.is_learned else status.address
-        self._earlier[place] = self._counts(place) if place in self._last else Counter()
+        self._earlier[place] = self._total(place) if place in self._last else SenderStatus(*place)
         self._last[place] = status
 
     def to_json(self) -> list[dict[str, Any]]:
         """Return peer and counters for each address."""
-        return [{"peer": place[0], **self._counts(place)} for place in self._last]
+        totals = (_to_json(self._total(place)) for place in self._last)
+        return [{name: total[name] for name in ("peer", *_COUNTERS, "flows")} for total in totals]
 
-    def _counts(self, place: tuple[str, str]) -> Counter[str]:
-        last, earlier = self._last[place], self._earlier[place]
-        return Counter({name: earlier[name] + getattr(last, name) for name in _COUNTERS})
+    def _total(self, place: tuple[str, str]) -> SenderStatus:
+        total = SenderStatus(*place)
+        for status in (self._earlier[place], self._last[place]):
+            for name in _COUNTERS:
+                setattr(total, name, getattr(total, name) + getattr(status, name))
+            for topic, flow in status.flows.items():
+                total.flows.setdefault(topic, FlowAccount()).add(flow)
+        return total
 
 
 def tier(rtt_ms: float | None) -> dict[str, str]:

@@ -28,6 +28,7 @@ class ImageSender(Channel):
         self._link = self._mover.open_link(self._port.peer, self._port.peer_node, submit)
         self._link.transfer_s = self._port.status.control.transfer_s
         self._link.room_bytes = partial(self._port.room_bytes, MOVE_FLOW)
+        self._link.is_listed = self._port.is_listed
         self._link.has_lookups = MOVE_LOOKUPS in self._port.session.capabilities
         self._link.has_tunnels = MOVE_TUNNELS in self._port.session.capabilities
 

@@ -46,8 +46,8 @@ def deprecated_metrics(status: dict[str, Any]) -> Iterator[Metric]:
     }
     flows = (
         ((link["peer"], direction, topic), _old_flow(flow))
-        for key, direction in _DIRECTIONS.items()
-        for link in status[key]
+        for key, direction in (_DIRECTIONS | {"former_links": "out"}).items()
+        for link in status.get(key, ())
         for topic, flow in link["flows"].items()
     )
     for flow_labels, flow in flows:
@@ -61,5 +61,5 @@ def deprecated_metrics(status: dict[str, Any]) -> Iterator[Metric]:
         text = "Deprecated: see docs/upgrading.md"
         counter = CounterMetricFamily(f"dwcp_hde_{name}", text, labels=labels)
         for values, total in series.items():
-            counter.add_metric(values, total)
+            counter.add_metric(values, round(total, 9))  # the order of adding must not lower it
         yield counter

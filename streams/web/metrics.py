@@ -273,10 +273,11 @@ def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
 def _flows(status: dict[str, Any]) -> Iterator[Metric]:
     """Count what HDE did, by peer, direction and topic; bytes by encoding, too."""
     labels = ["peer", "direction", "topic"]
+    outgoing = [*status["links_out"], *status.get("former_links", ())]
     flows = [
         ([link["peer"], direction, topic], flow)
-        for direction, name in (("out", "links_out"), ("in", "links_in"))
-        for link in status[name]
+        for direction, links in (("out", outgoing), ("in", status["links_in"]))
+        for link in links
         for topic, flow in link["flows"].items()
     ]
     for name, text in _FLOW_COUNTERS.items():
@@ -312,4 +313,5 @@ def _summed(counts: Iterable[tuple[list[str], float]]) -> Iterator[tuple[list[st
     sums: dict[tuple[str, ...], float] = {}
     for values, count in counts:
         sums[tuple(values)] = sums.get(tuple(values), 0) + count
-    return ((list(values), count) for values, count in sums.items())
+    # Rounded, or seconds that are added in another order would look like a counter's reset.
+    return ((list(values), round(count, 9)) for values, count in sums.items())

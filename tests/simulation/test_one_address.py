@@ -9,6 +9,7 @@ import pytest
 
 from dwcp.node.modules.links import LinksModule
 from schemas.partitioning import partition_of
+from streams.federation.io.known_nodes import KnownNodes
 from streams.federation.peers import Peer
 from streams.links.io.capacities import ProbeLimits
 from streams.links.reach import Direction, Gap
@@ -60,6 +61,13 @@ async def assert_all_arrives(world, within_s=15):
     documents = [line["document"] for line in await west.node.lines("/state")]
     assert documents == [document] * PARTITION_COUNT
     assert not any(unreached(node, Direction.IN) for node in west.nodes)
+
+
+async def series_of(node, prefix):
+    async with node.region.world.http.get(f"{node.url}/metrics") as response:
+        lines = (await response.text()).splitlines()
+    pairs = (line.rsplit(" ", 1) for line in lines if line.startswith(prefix))
+    return {name: float(value) for name, value in pairs}
 
 
 async def resize(region, node_count):
@@ -127,10 +135,7 @@ async def test_a_region_scales_behind_a_balancer_and_dialling_ends(world, policy
     dial_count = balancer.dial_count
     await pause_s(6)
     assert balancer.dial_count == dial_count
-    async with world.http.get(f"{east.node.url}/metrics") as response:
-        lines = (await response.text()).splitlines()
-    series = {line for line in lines if line.startswith("dwcp_link_up{")}
-    assert len(series) == len(links_of(east.node))
+    assert len(await series_of(east.node, "dwcp_link_up{")) == len(links_of(east.node))
 
     await resize(west, 1)
     await assert_all_arrives(world)
@@ -187,6 +192,94 @@ async def test_a_session_whose_streams_cannot_reach_its_node_ends(world):
 
     await assert_all_arrives(world)
     assert not kept.ended.is_set()
+
+
+async def test_a_dropped_link_lowers_no_counter_and_a_path_keeps_no_old_figures(world):
+    east, west = world
+    balancer = Balancer(west, Policy.ROUND_ROBIN)
+    await world.start()
+    await assert_all_arrives(world)
+    before = await series_of(east.node, "dwcp_hde_")
+    listed, _ = links_of(east.node)
+    listed.limited_share = 1.0
+
+    next(node for node in west.nodes if node.config.node == listed.node).kill()
+    await world.until(lambda: listed.state == "path", 5, "path to the other node")
+    assert (listed.acked, listed.limited_share) == ({}, 0)
+
+    balancer.slots = set()
+    west.kill()
+    await pause_s(4)
+    causes = [problem["cause"] for problem in east.node.product.verdict()["problems"]]
+    assert f"west: {listed.error}" in causes
+
+    await east.node.module("links").senders.change("west", Peer(("127.0.2.99:7400",)))
+    await world.until(lambda: len(links_of(east.node)) == 1, 5, "end of the learned links")
+    after = await series_of(east.node, "dwcp_hde_")
+    assert [name for name, count in before.items() if after.get(name, -1) < count] == []
+
+
+async def test_one_node_gets_the_whole_rate_limit_and_several_share_it(world):
+    east, west = world
+    east.configure(link={"pacing_mbit_s": 0.4})
+    Balancer(west, Policy.ROUND_ROBIN)
+    await world.start()
+    await assert_all_arrives(world)
+
+    def sent_bytes():
+        return sum(session.keeper.streams.sent_bytes for session in sessions_of(east.node))
+
+    for ids in ([IDS[0]], [*IDS.values()]):
+        for id_ in ids * 8:
+            change = {"entity": id_, "document": {"noise": world.dice.randbytes(30_000).hex()}}
+            await east.node.post("/state", {"changes": [change]})
+        await pause_s(1)
+        before = sent_bytes()
+        await pause_s(2)
+        assert (sent_bytes() - before) / 2 == pytest.approx(50_000, rel=0.1)
+
+
+async def test_the_nodes_of_a_peer_that_was_rolled_back_are_forgotten(world):
+    east, west = world
+    await world.start()
+    await assert_all_arrives(world)
+
+    west.kill()
+    world.enter_context(older("west-0"))
+    await resize(west, 1)
+
+    await assert_all_arrives(world)
+    assert [link.address for link in links_of(east.node)] == west.listed
+    stored = KnownNodes(east.open_log())
+    await stored.load()
+    assert stored.get("west", tuple(west.listed)) == ()
+
+
+@pytest.mark.parametrize("is_balanced", [False, True])
+async def test_a_move_goes_to_a_learned_node_only_by_its_name(world, tmp_path, is_balanced):
+    east, west = world
+    if is_balanced:
+        Balancer(west, Policy.ROUND_ROBIN, OwnAddresses.REACHABLE)
+    for region, slot in ((east, 0), (west, 0), (west, 1)):
+        folder = tmp_path / f"{region}-{slot}"
+        folder.mkdir()
+        region.launch(slot, move={"folder": folder})
+    await world.start()
+    await assert_all_arrives(world)
+
+    async def receivers_of(name, **order):
+        (tmp_path / "east-0" / name).write_bytes(b"image")
+        await east.node.post("/moves", {"path": name, "to": "west", **order})
+        await pause_s(3)
+        return [path.parent.name for path in tmp_path.glob(f"west-*/{name}")]
+
+    assert await receivers_of("named.img", node="west-1") == ["west-1"]
+    assert await receivers_of("plain.img") == ([] if is_balanced else ["west-0"])
+    if not is_balanced:
+        await west.node.stop()
+        assert await receivers_of("late.img") == []
+        west.launch(0, move={"folder": tmp_path / "west-0"})
+        await world.until((tmp_path / "west-0/late.img").exists, 30, "image at the listed node")
 
 
 async def test_nodes_of_one_name_are_told_apart(world):

@@ -53,8 +53,10 @@ class _Connection:
             counted.set()
 
 
-async def send_probe(probe: Probe, pool: StreamPool, connections_max: int) -> ProbeResult:
-    """Run a probe beside a session's data streams.
+async def send_probe(
+    probe: Probe, pool: StreamPool, connections_max: int, sharing: Sequence[StreamPool]
+) -> ProbeResult:
+    """Run a probe by the paths of `pool`, one of the sessions that are `sharing` the link.
 
     Raises:
         LinkError: A connection failed, or not all bytes arrived in time.
@@ -68,7 +70,7 @@ async def send_probe(probe: Probe, pool: StreamPool, connections_max: int) -> Pr
             probe.rtt_s = statistics.median_low(connection.rtt_s for connection in connections)
             readers = [tasks.create_task(each.read_counts(counted)) for each in connections]
             async with asyncio.timeout(probe.sending_s_max + _DRAIN_S):
-                await _send(probe, pool, connections, counted)
+                await _send(probe, sharing, connections, counted)
             for reader in readers:
                 reader.cancel()
     except* LinkError as errors:
@@ -119,18 +121,24 @@ async def _connections(pool: StreamPool, count: int) -> AsyncIterator[list[_Conn
             connection.wire.close()
 
 
+def _reported_bytes(pools: Sequence[StreamPool]) -> int:
+    return sum(sum(pool.streams.scheduler.counters.reported.values()) for pool in pools)
+
+
 async def _send(
-    probe: Probe, pool: StreamPool, connections: Sequence[_Connection], counted: asyncio.Event
+    probe: Probe,
+    sharing: Sequence[StreamPool],
+    connections: Sequence[_Connection],
+    counted: asyncio.Event,
 ) -> None:
     began_ns = time.monotonic_ns()
-    reported = pool.streams.scheduler.counters.reported
-    reported_before = sum(reported.values())
+    reported_before = _reported_bytes(sharing)
     chunk = os.urandom(_CHUNK_BYTES)
     while not probe.is_done:
         elapsed_ns = time.monotonic_ns() - began_ns
-        probe.pacer.set_rate(pool.streams.bytes_per_s, elapsed_ns)
+        probe.pacer.set_rate(sharing[0].streams.bytes_per_s, elapsed_ns)
         arrived_bytes = sum(connection.arrived_bytes() for connection in connections)
-        other_bytes = sum(reported.values()) - reported_before
+        other_bytes = _reported_bytes(sharing) - reported_before
         size_bytes = probe.advance(elapsed_ns / 1e9, arrived_bytes, other_bytes)
         part_bytes = min(_CHUNK_BYTES, max(_PACKET_BYTES, size_bytes // _PARTS))
         for start in range(0, size_bytes, part_bytes):

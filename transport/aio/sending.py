@@ -16,9 +16,9 @@ from typing import Final
 
 from schemas.errors import LinkClosedError
 from transport.aio.options import Granted, SocketOptions, keep_trying, pace, tune
+from transport.aio.shared_pacer import SharedPacer
 from transport.aio.tcp_info import read_tcp_info
 from transport.amst.limits import CONTROL_STREAM
-from transport.amst.pacer import Pacer
 from transport.amst.piece import Buffer, Piece
 from transport.amst.reassembly import FlowReport
 from transport.amst.scheduler import SendScheduler
@@ -73,6 +73,7 @@ class SendStreams:
         scheduler: What they pull from.
         options: What their sockets ask for.
         on_end: Told on the loop when a stream has ended, whether it died or retired.
+        pacer: The rate limit, if they share it with other sessions.
 
     Attributes:
         scheduler: Counters and queues; read under no lock, changed by methods here only.
@@ -85,11 +86,12 @@ class SendStreams:
         scheduler: SendScheduler,
         options: SocketOptions,
         on_end: Callable[[SendStream], None],
+        pacer: SharedPacer | None = None,
     ) -> None:
         self.scheduler = scheduler
         self.streams: dict[int, SendStream] = {}
         self.is_compact = False
-        self._pacer = Pacer()
+        self._pacer = pacer or SharedPacer()
         self._ended_bytes = 0
         self._options = options
         self._on_end = on_end

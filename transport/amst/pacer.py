@@ -1,4 +1,4 @@
-"""Holds a session to a rate: a token bucket that serves its streams in turn. Pure.
+"""Holds sessions to a rate: a token bucket that serves their streams in turn. Pure.
 
 The kernel's pacing alone does not. It spaces out whole segments, of up to 64 KiB, and leaves the
 first ten of each connection alone, which at a low rate is minutes' worth of data.
@@ -29,9 +29,8 @@ class Pacer:
     @property
     def slice_bytes(self) -> int:
         """How much to book at once; a whole frame may be a minute's worth."""
-        if self.bytes_per_s is None:
-            return sys.maxsize
-        return max(_SLICE_BYTES_MIN, int(self.bytes_per_s * _SLICE_S))
+        rate = self.bytes_per_s  # read once: another thread may lift the limit
+        return sys.maxsize if rate is None else max(_SLICE_BYTES_MIN, int(rate * _SLICE_S))
 
     def set_rate(self, bytes_per_s: float | None, now_ns: int) -> None:
         """Change the rate, also for sends that are waiting."""

@@ -43,6 +43,18 @@ class FlowAccount:
         self.key_units += header.is_key
         self.baseline_units += header.base != 0
 
+    def add(self, other: "FlowAccount") -> None:
+        """Count the units of another flow too."""
+        self.key_units += other.key_units
+        self.baseline_units += other.baseline_units
+        self.nacks += other.nacks
+        for encoding, counts in other.encodings.items():
+            total = self.encodings.setdefault(encoding, EncodingAccount())
+            total.units += counts.units
+            total.raw_bytes += counts.raw_bytes
+            total.encoded_bytes += counts.encoded_bytes
+            total.cpu_s += counts.cpu_s
+
     def cpu_s(self, encoding: str) -> float:
         """Return the CPU that units of one encoding took."""
         return self.encodings[encoding].cpu_s if encoding in self.encodings else 0.0

@@ -22,7 +22,8 @@ def link_problems(
 ) -> Iterator[Problem]:
     """Name the peers that no address reaches, and the partitions that have no route to us."""
     reached, severity = _reached(outgoing), link_severity(outgoing)
-    errors = {link.peer: link.error or link.state for link in outgoing if link.peer not in reached}
+    listed = [link for link in outgoing if not link.is_learned]  # a learned node may be long gone
+    errors = {link.peer: link.error or link.state for link in listed if link.peer not in reached}
     for caller in incoming:  # a peer that is too old just hangs up on us, but its own HELLO tells
         if caller.state == "refused" and caller.peer in errors:
             errors[caller.peer] = caller.error

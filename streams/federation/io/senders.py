@@ -151,7 +151,7 @@ class PeerSenders:
             links, learned = self.links[name], self._learned[name]
             learned.update(listed, time.monotonic())
             senders += [*listed, *learned.senders.values()]
-            if any(session.nodes for session in links.sessions):
+            if links.sessions:
                 is_needed = len(links.nodes) > len(listed) or bool(learned.senders)
                 self._known_nodes.note(name, links.listed, links.nodes if is_needed else ())
         for sender in self.senders:

@@ -76,7 +76,12 @@ class LinkCapacities:
         """Return what is known now; None if nothing is, or the link is down."""
         now_s = time.monotonic()
         estimates = (session.status.control.capacity_at(now_s) for session in self._sessions(peer))
-        return combined(filter(None, estimates))
+        capacity = combined(filter(None, estimates))
+        limit = capacity and self._links[peer].shape.bytes_per_s
+        if capacity is None or not limit or capacity.bytes_s <= limit:
+            return capacity
+        # Sessions that were busy in turn have each measured the whole limit.
+        return capacity._replace(bytes_s=limit, safe_bytes_s=min(limit, capacity.safe_bytes_s))
 
     def known(self) -> dict[str, Capacity]:
         """Return the capacities that are known, by peer."""
@@ -158,9 +163,11 @@ class LinkCapacities:
     async def _probe(self, session: LinkSession, probe: Probe) -> CapacityAnswer:
         peer = session.status.peer
         control = session.status.control
+        others = [other.keeper for other in self._sessions(peer) if other is not session]
+        sharing = [session.keeper, *others]
         try:
             with control.probing():
-                result = await send_probe(probe, session.keeper, self.limits.connections)
+                result = await send_probe(probe, session.keeper, self.limits.connections, sharing)
         except LinkError as error:
             return self._failed(peer, f"the probe failed: {error}")
         log.info("link.probed", peer=peer, sent_bytes=probe.sent_bytes, **result._asdict())

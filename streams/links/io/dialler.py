@@ -107,8 +107,7 @@ async def _serve_address(outgoing: OutboundSettings) -> None:
         if links.opened_count == opened_before:
             await _run_to_the_end(OutboundLink(outgoing), outgoing.moves.next())
         return
-    status.state, status.error = "path", ""
-    status.node, status.node_id = joined.status.node, node_id
+    status.become_path(joined.status.node, node_id)
     links.on_change()
     try:
         await joined.ended.wait()

@@ -90,7 +90,9 @@ class OutboundLink:
         self.peer, self.peer_node = outgoing.status.peer, ""
         self.partitions: frozenset[int] = frozenset()
         self._channels = Channels()
-        self._streams = SendStreams(scheduler, outgoing.streams.options, self._on_stream_end)
+        self._streams = SendStreams(
+            scheduler, outgoing.streams.options, self._on_stream_end, outgoing.links.pacer
+        )
         target = Target(outgoing.status.peer, outgoing.tls, self.session.attach, outgoing.finder)
         self.keeper = StreamPool(self._streams, target, outgoing.streams, outgoing.status.address)
         self._opened_before = outgoing.links.opened_count
@@ -179,6 +181,12 @@ class OutboundLink:
     def room_bytes(self, flow: int) -> int:
         """See `OutboundPort`."""
         return self._streams.scheduler.room_bytes(flow)
+
+    def is_listed(self) -> bool:
+        """See `OutboundPort`."""
+        links = self._outgoing.links
+        has_listed_path = any(path in links.listed for path in self.keeper.paths)
+        return not self.status.is_learned or has_listed_path or bool(links.balanced)
 
     async def _open(self, tasks: asyncio.TaskGroup) -> bool:
         """Open the session; not when another one was opened meanwhile, perhaps with this node."""

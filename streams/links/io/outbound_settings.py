@@ -13,6 +13,7 @@ from streams.links.status import SenderStatus
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.security.residency import Residency
 from transport.aio.node_finder import NodeFinder
+from transport.aio.shared_pacer import SharedPacer
 from transport.aio.stream_pool import StreamPool, StreamSettings
 from transport.aio.tls import LinkTls
 from transport.session.events import Identity, LinkSettings
@@ -58,6 +59,7 @@ class PeerLinks:
 
     Attributes:
         shape: As it is now.
+        pacer: Holds all sessions together to its rate.
         sessions: Those that are open.
         opening: Held while a session is opened: two addresses may lead to the same node, and a
             second session with it would end the first.
@@ -72,6 +74,7 @@ class PeerLinks:
 
     def __init__(self, shape: Shape | None = None) -> None:
         self.shape = shape or Shape()
+        self.pacer = SharedPacer()
         self.opening = asyncio.Lock()
         self.opened_count = 0
         self.baseline: tuple[int, bytes] | None = None
@@ -108,7 +111,9 @@ class PeerLinks:
             (node.name, node.node_id): node for session in self.sessions for node in session.nodes
         }
         nodes = tuple(named[key] for key in sorted(named)[:NODES_MAX])
-        if nodes and nodes != self.nodes:
+        # After a rollback, nobody would ever tell us that the nodes named before are gone.
+        is_older = bool(self.sessions) and self.sessions == self.sessions_with("")
+        if (nodes or is_older) and nodes != self.nodes:
             self.nodes = nodes
             for address in self.finders.keys() - set(self.listed):
                 del self.finders[address]
@@ -125,19 +130,17 @@ class PeerLinks:
         """Forget a session."""
         if shipping in self.sessions:
             self.sessions.remove(shipping)
-            self.keep_to(self.shape)
             self.gather_nodes()
 
     def keep_to(self, shape: Shape) -> None:
-        """Give each session an equal part of the rate, and its classes their shares."""
+        """Hold the sessions together to the rate, and give their classes their shares."""
         if shape.bytes_per_s != self.shape.bytes_per_s:
             for session in self.sessions:
                 session.status.control.forget_limit()
         self.shape = shape
-        rate = shape.bytes_per_s
         for shipping in self.sessions:
             streams = shipping.keeper.streams
-            streams.set_pacing(rate and rate / len(self.sessions))
+            streams.set_pacing(shape.bytes_per_s)
             shipping.status.control.limit_bytes_s = streams.bytes_per_s
             streams.set_shares(shape.shares)
 

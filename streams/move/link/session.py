@@ -39,6 +39,7 @@ class MoveLink:
     Attributes:
         transfer_s: Forecasts how long so many more bytes take, while the link is the limit.
         room_bytes: Tells how much the session should be given now.
+        is_listed: Tells whether an address under `peers` may lead to the node.
         has_tunnels: The session has the capability `move-tunnels`.
         has_lookups: Likewise for `move-lookups`.
     """
@@ -47,6 +48,7 @@ class MoveLink:
         self.node = node
         self.transfer_s: Callable[[float], float | None] = lambda _: None
         self.room_bytes: Callable[[], int] = lambda: MOVE_UNIT_BYTES_MAX
+        self.is_listed: Callable[[], bool] = lambda: True
         self.has_tunnels = True
         self.has_lookups = True
         self.outbox = Outbox()

@@ -14,6 +14,7 @@ from streams.move.status import MoveOrder, MoveStatus
 WaitForLink = Callable[[], Awaitable[MoveLink]]
 
 _DRY_RUN_WAIT_S: Final = 2.0  # a link shows as up a moment before it takes moves
+_LISTED_AGAIN_S: Final = 1.0  # a listed address may join a session that is already open
 
 
 def is_named(link: MoveLink, node: str) -> bool:
@@ -39,8 +40,10 @@ class Sessions:
             del self._links[peer, link.node]
 
     def find(self, order: MoveOrder) -> MoveLink | None:
-        """Return the session with the order's node."""
-        found = self.named(order.to, order.node)
+        """Return the session with the order's node, or with the listed one if it names none."""
+        found = [
+            link for link in self.named(order.to, order.node) if order.node or link.is_listed()
+        ]
         if len(found) > 1:
             names = ", ".join(sorted(link.node for link in found))
             raise MoveError(f"{order.to} has several nodes, choose one: {names}")
@@ -49,8 +52,7 @@ class Sessions:
     async def wait(self, order: MoveOrder) -> MoveLink:
         """Wait for that session."""
         while (link := self.find(order)) is None:
-            self._came.clear()
-            await self._came.wait()
+            await self.wait_for_new(_LISTED_AGAIN_S)
         return link
 
     async def wait_for_new(self, timeout_s: float) -> None:
@@ -64,6 +66,8 @@ class Sessions:
         """Wait for a move's session, and show that. A dry run waits only briefly."""
         order = move.order
         absence = f"{order.node or order.to} is not connected"
+        if not order.node and not all(link.is_listed() for link in self.named(order.to, "")):
+            absence = f"the listed node of {order.to} is not connected, and no other was chosen"
         before = move.state
         move.state, move.reason = status.WAITING, absence
         try:

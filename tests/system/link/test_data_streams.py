@@ -284,7 +284,7 @@ async def test_pacing_is_shared_among_streams_and_changes_while_running(
     assert receiver.refused == {}
 
 
-async def test_the_rate_to_a_peer_is_shared_among_sessions_with_its_nodes(
+async def test_a_peers_shape_holds_for_the_sessions_with_all_its_nodes(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
     other = Region("iad")
@@ -300,7 +300,7 @@ async def test_the_rate_to_a_peer_is_shared_among_sessions_with_its_nodes(
         assert kept(first) == (6e6, 3)
         async with shipping(ams, "iad", other.address, links=links) as second:
             await until(has_streams(second, 1), WAIT_S, "the second session")
-            assert kept(first) == kept(second) == (3e6, 3)
+            assert kept(first) == kept(second) == (6e6, 3)
             links.keep_to(Shape())
             assert kept(first) == kept(second) == (None, 1)
             links.keep_to(Shape(8e6))
