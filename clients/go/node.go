@@ -11,13 +11,22 @@ type Health struct {
 	Region, Node, Version string
 	IsReady               bool `json:"is_ready"`
 	Modules               map[string]ModuleHealth
+	Problems              []Problem // an older node lists none
 }
+
+// Problem is one thing that is wrong at a node. Its Severity is warning, unknown, degraded or failed.
+type Problem struct{ Module, Kind, Severity, Cause, Remedy string }
 
 // ModuleHealth has a Health of ok, off, degraded or failed, and a Cause for the last two.
 type ModuleHealth struct{ Health, Cause string }
 
-// IsHealthy reports whether the node is ready, and every module is ok or off.
+// IsHealthy reports whether the node is ready, every module is ok or off, and all problems are warnings.
 func (h Health) IsHealthy() bool {
+	for _, problem := range h.Problems {
+		if problem.Severity != "warning" {
+			return false
+		}
+	}
 	for _, module := range h.Modules {
 		if module.Health != "ok" && module.Health != "off" {
 			return false

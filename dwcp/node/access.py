@@ -2,9 +2,10 @@
 
 import ssl
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Literal
+from typing import Any, Literal, NamedTuple
 
 import structlog
+from cryptography import x509
 
 from connectors.kafka.producer.producers import DEFAULT_COMPRESSION
 from dwcp.config.access import WebConfig
@@ -20,6 +21,13 @@ from streams.web.server.guard import Guard, GuardSettings
 from transport.aio.reloaded import Reloaded
 
 log = structlog.get_logger(__name__)
+
+
+class WebTls(NamedTuple):
+    """What the web server has loaded. `certificate` is None if only OpenSSL can parse it."""
+
+    context: ssl.SSLContext
+    certificate: x509.Certificate | None
 
 
 def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
@@ -50,11 +58,11 @@ def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
     return settings
 
 
-def web_guard(config: RegionConfig) -> Guard:
+def web_guard(config: RegionConfig, tls: Reloaded[WebTls] | None) -> Guard:
     """Return what guards the web server.
 
     Raises:
-        ConfigError: A token or a file cannot be used.
+        ConfigError: A token cannot be used.
     """
     web = config.web
     rights: tuple[Literal["read", "write"], ...] = ("read", "write")
@@ -73,17 +81,20 @@ def web_guard(config: RegionConfig) -> Guard:
                 write_token_reads=web.write_token_reads,
             ),
             WebLimits(web.connections_max, web.reads_max, web.writes_max, small_writes_max),
-            _web_contexts(web).get if web.tls.cert is not None else None,
+            None if tls is None else lambda: tls.get().context,
         )
     )
 
 
-def _web_contexts(web: WebConfig) -> Reloaded[ssl.SSLContext]:
+def web_tls(web: WebConfig) -> Reloaded[WebTls] | None:
+    """Load the files of `web.tls`, if there are any; raises ConfigError."""
+    if web.tls.cert is None:
+        return None
     paths = [path for path in (web.tls.cert, web.tls.key, web.tls.ca) if path is not None]
-    return Reloaded("web.tls", paths, lambda: _web_context(web))
+    return Reloaded("web.tls", paths, lambda: _load_web_tls(web))
 
 
-def _web_context(web: WebConfig) -> ssl.SSLContext:
+def _load_web_tls(web: WebConfig) -> WebTls:
     tls = web.tls
     assert tls.cert is not None, "the configuration was checked"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -97,7 +108,10 @@ def _web_context(web: WebConfig) -> ssl.SSLContext:
     except (OSError, ValueError) as error:
         remedy = f"give readable PEM files that belong together ({error})"
         raise ConfigError("web.tls", str(tls.cert), remedy) from error
-    return context
+    try:
+        return WebTls(context, x509.load_pem_x509_certificate(tls.cert.read_bytes()))
+    except (OSError, ValueError):
+        return WebTls(context, None)
 
 
 def neighbours_of(

@@ -115,7 +115,7 @@ class Module:
         return {}
 
     def problems(self) -> Iterable[Problem]:
-        """Return what is wrong now, without I/O. It may be asked whenever `status` may."""
+        """Yield what is wrong now, without I/O. It may be asked whenever `status` may."""
         return ()
 
     def report(self) -> tuple[Json, Iterable[Problem]]:

@@ -16,11 +16,12 @@ import dwcp
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import Supervisor, in_module, supervised
 from dwcp.config.region import RegionConfig
-from dwcp.node.access import kafka_client, neighbours_of, web_guard
+from dwcp.node.access import kafka_client, neighbours_of, web_guard, web_tls
 from dwcp.node.app_settings import app_settings, console_settings
 from dwcp.node.health.certificates import web_certificate_problems
 from dwcp.node.health.lost_settings import LostSettings
 from dwcp.node.health.readiness import not_ready
+from dwcp.node.health.reporters import Reporters
 from dwcp.node.memory import MemoryUse, memory_json, memory_problems
 from dwcp.node.mirror import announce_mirror
 from dwcp.node.module import Json, Module, Node, Server
@@ -35,7 +36,7 @@ from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
 from streams.federation.peers import Peers
 from streams.monitoring.health import Verdict, module_health, task_problems, verdict_of
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
 from streams.ownership.namesakes import describe, distinct_name
 from streams.web import faust_pages, routes
@@ -84,10 +85,12 @@ class RegionNode:
         )
         self._node = Node(config, client, self._log, peers, self._fail)
         self._modules = build_modules(self._node)
-        self._guard = web_guard(config)
+        self._web_tls = web_tls(config.web)
+        self._guard = web_guard(config, self._web_tls)
         self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)
         self._probe = SettingsProbe(self._log)
         self._lost_settings = LostSettings(self._log)
+        self._reporters = Reporters()
 
     async def run(self, stop: asyncio.Event) -> None:
         """Run until `stop` is set.
@@ -129,21 +132,23 @@ class RegionNode:
         for module in self._modules:
             keys, module_problems = module.report()
             status |= keys
-            reported += module_problems
+            reported += self._reporters.collect(module.health_name, module_problems)
         problems = self._all_problems(reported, memory)
         modules = module_health(problems, modules_on(self._config))
         return {**status, **verdict_of(problems), "modules": modules}
 
     def verdict(self) -> Verdict:
         """Return `health` and `problems` of the status."""
-        reported = [problem for module in self._modules for problem in module.problems()]
+        reported: list[Problem] = []
+        for module in self._modules:
+            reported += self._reporters.collect(module.health_name, module.problems())
         memory = memory_json(self._config.memory.budget_mib)
         return verdict_of(self._all_problems(reported, memory))
 
     def _all_problems(self, reported: Iterable[Problem], memory: MemoryUse) -> list[Problem]:
         """Add the node's own problems to those of the modules that are on."""
         enabled = modules_on(self._config)
-        problems = [*self._own_problems(), *memory_problems(memory)]
+        problems = [*self._reporters.collect(NODE, self._own_problems()), *memory_problems(memory)]
         problems += (problem for problem in reported if enabled.get(problem.module, True))
         if not self.is_ready:
             holds = any(module.holds_partitions for module in self._modules)
@@ -157,8 +162,8 @@ class RegionNode:
         yield from self._lost_settings.problems()
         for cause in describe(self._namesakes):
             yield Problem("kafka", ProblemKind.NAME_SHARED, Severity.DEGRADED, cause)
-        if (path := self._config.web.tls.cert) is not None:
-            yield from web_certificate_problems(path)
+        if self._web_tls is not None:
+            yield from web_certificate_problems(self._web_tls)
 
     async def _keep_partition_count(self) -> None:
         state, count = self._config.state, await count_in_use(self._log)

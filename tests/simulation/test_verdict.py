@@ -10,6 +10,8 @@ from click.testing import CliRunner
 from connectors.log import NewRecord, TopicSpec
 from dwcp.cli.status import status
 from streams import topics
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+from tests.harness.certs import CLUSTER, Certificates, expire
 from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s
@@ -60,6 +62,11 @@ async def shown_everywhere(node, kind):
     assert row["remedy"] in " ".join(result.stdout.split())
     assert f"dwcp_healthy {1 - result.exit_code}.0" in metrics
     assert (await node.get("/ready"))[0] == 200
+    async with node.region.client() as dwcp:
+        health = await dwcp.health()
+    assert health.is_healthy == (result.exit_code == 0)
+    assert kind in [row["kind"] for row in health.problems]
+    assert len(health) == 4  # released programs may unpack it
     return result.exit_code
 
 
@@ -212,6 +219,91 @@ async def test_lost_settings_fail_the_check_until_they_are_stored_again(loss):
         assert "Settings lost (kafka)" in [event["title"] for event in events]
         await west.node.post("/mirror", rule)
         await becomes_healthy(world)
+
+
+async def restart(region):
+    await region.stop()
+    await region.start()
+    await pause_s(3)
+
+
+@pytest.mark.parametrize("is_seen", [True, False])
+@pytest.mark.parametrize("loss", ["recreated", "cut"])
+async def test_a_restart_does_not_hide_lost_settings(loss, is_seen):
+    async with new_world() as world:
+        west = world["west"]
+        await west.start()
+        ((_, end),) = west.cluster.offsets(topics.SETTINGS)
+        async with west.client() as dwcp:
+            await dwcp.leave("east")
+        await restart(west)
+        assert not unhealthy(west)
+        if not is_seen:
+            await west.stop()
+        if loss == "cut":
+            west.cluster.cut_end(topics.SETTINGS, 0, end)
+        else:
+            west.cluster.recreate(topics.SETTINGS)
+        await pause_s(10)
+
+        for _ in range(2):
+            await restart(west)
+            assert ("peer/east" in causes(west.node)["settings_lost"]) == is_seen
+        with patch("dwcp.node.health.loss_record.SHOWN_MS", 1_000):
+            assert "settings_lost" not in causes(west.node)
+        async with west.client() as dwcp:
+            await dwcp.leave("east")
+        await restart(west)
+        assert not unhealthy(west)
+
+
+async def test_a_doubt_or_a_bug_in_a_reporter_fails_the_check_and_nothing_else():
+    doubt = Problem("state", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, "not read yet")
+    async with World(["west"], settings=LEAN) as world:
+        await world.start()
+        node, reporter = world["west"].node, "dwcp.node.health.arrival.StateArrival.problems"
+        with patch(reporter, side_effect=KeyError("secret")):
+            await pause_s(5)
+            assert await shown_everywhere(node, "task_failing") == 1
+            assert "secret" not in str(await node.read("/status"))
+        world.crashes.clear()
+        await becomes_healthy(world)
+        with patch(reporter, return_value=[doubt]):
+            await pause_s(5)  # the console keeps its last look for a moment
+            assert await shown_everywhere(node, "not_checked") == 1
+
+
+@pytest.mark.parametrize("section", ["link", "web"])
+async def test_an_expired_certificate_counts_until_its_renewal_is_in_use(section, tmp_path):
+    issuer = Certificates(tmp_path)
+    files = issuer.files("west")
+    tls = {"tls": {"ca": files.ca, "cert": files.cert, "key": files.key}}
+    async with new_world(["west"], cluster=CLUSTER, **{section: tls}) as world:
+        await world.start()
+        node = world["west"].node
+        await becomes_healthy(world)
+        certificate, key = files.cert.read_bytes(), files.key.read_bytes()
+        with pytest.MonkeyPatch.context() as monkeypatch:
+            expire(monkeypatch)
+            issuer.files("west")
+        assert unhealthy(*world)[node].keys() == {"certificate_expired"}
+
+        files.cert.write_bytes(certificate)
+        assert causes(node).keys() == {"certificate_expired", "certificate_unusable"}
+        files.key.write_bytes(key)
+        assert causes(node) == {}
+
+
+async def test_a_node_without_links_is_healthy_only_while_it_reads_its_peers_kafka():
+    async with new_world(link={"enabled": False}) as world:
+        east, west = world
+        west.configure(fallback={"kafka": {"east": {"bootstrap": east.bootstrap}}})
+        await west.start()
+        await pause_s(NOTICED_S)
+        assert "no_route" in unhealthy(west)[west.node]
+        await east.start()
+        await becomes_healthy(world)
+        assert causes(east.node).keys() == {"no_route"}
 
 
 async def test_a_fallback_is_a_warning_until_its_kafka_has_answered():

@@ -6,7 +6,9 @@ from unittest.mock import Mock
 
 import pytest
 
+from dwcp.config.access import WebConfig
 from dwcp.config.region import parse_config
+from dwcp.node.access import web_tls
 from dwcp.node.health import certificates
 from dwcp.node.health.links import link_problems
 from dwcp.node.health.reach import ReachHealth
@@ -149,12 +151,13 @@ def test_an_age_around_the_limit_does_not_flap():
 )
 def test_certificates_and_their_authority_are_judged_by_date(tmp_path, monkeypatch, days, expected):
     issuer = Certificates(tmp_path)
-    tls, path = issuer.tls("eu"), issuer.files("eu").cert
+    tls, files = issuer.tls("eu"), issuer.files("eu")
+    web = web_tls(WebConfig(tls={"cert": files.cert, "key": files.key}))
     then = datetime.now(UTC) + timedelta(days=days)
     monkeypatch.setattr(certificates, "datetime", Mock(now=lambda _: then))
 
     assert [p.severity for p in certificates.link_certificate_problems(tls)] == expected
-    assert [p.severity for p in certificates.web_certificate_problems(path)] == expected[:1]
+    assert [p.severity for p in certificates.web_certificate_problems(web)] == expected[:1]
 
 
 def test_a_renewal_that_cannot_be_used_is_a_warning(tmp_path):

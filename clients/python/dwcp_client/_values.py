@@ -95,21 +95,29 @@ class Progress(NamedTuple):
     caught_up: bool
 
 
-class Health(NamedTuple):
-    """What one node reports of itself and its links.
-
-    Attributes:
-        modules: Each has a `health` of ok, off, degraded or failed, and a `cause`.
-    """
-
+class _HealthFields(NamedTuple):
     region: str
     node: str
     is_ready: bool
     modules: Mapping[str, Mapping[str, str]]
 
+
+class Health(_HealthFields):
+    """What one node reports of itself and its links.
+
+    Attributes:
+        modules: Each has a `health` of ok, off, degraded or failed, and a `cause`.
+        problems: Each has a `module`, `kind`, `severity`, `cause` and `remedy`. An older node
+            lists none. They are not part of the tuple, which programs may unpack.
+    """
+
+    problems: Sequence[Mapping[str, str]] = ()
+
     @property
     def is_healthy(self) -> bool:
-        """Whether the node is ready, and every module is ok or off."""
+        """Whether the node is ready, every module is ok or off, and all problems are warnings."""
+        if any(problem["severity"] != "warning" for problem in self.problems):
+            return False
         states = {module["health"] for module in self.modules.values()}
         return self.is_ready and bool(states) and states <= {"ok", "off"}
 

@@ -118,7 +118,9 @@ class Client(Reads, Writes, Logs):
         """Return the health of the node that answers. To check each node, give each a client."""
         status = await self._ask("/status")
         modules = status.get("modules", {})
-        return Health(status["region"], status["node"], status["is_ready"], modules)
+        health = Health(status["region"], status["node"], status["is_ready"], modules)
+        health.problems = status.get("problems", ())
+        return health
 
     async def link_shapes(self) -> dict[str, dict[str, Any]]:
         """Return `pacing_mbit_s` and `shares` of the node that answers, by peer."""

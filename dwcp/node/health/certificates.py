@@ -2,12 +2,13 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from pathlib import Path
 from typing import Final
 
 from cryptography import x509
 
+from dwcp.node.access import WebTls
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
+from transport.aio.reloaded import Reloaded
 from transport.aio.tls import LinkTls
 
 NOTICE: Final = timedelta(days=14)
@@ -26,16 +27,17 @@ def link_certificate_problems(tls: LinkTls) -> Iterator[Problem]:
         yield Problem("links", ProblemKind.CERTIFICATE_UNUSABLE, Severity.WARNING, cause)
 
 
-def web_certificate_problems(path: Path) -> Iterator[Problem]:
-    """Check the file from which the web server takes its certificate for each connection."""
-    try:
-        certificate = x509.load_pem_x509_certificate(path.read_bytes())
-    except (OSError, ValueError) as error:
-        cause = f"web.tls.cert cannot be read: {error}"
-        yield Problem(NODE, ProblemKind.CERTIFICATE_UNUSABLE, Severity.WARNING, cause)
+def web_certificate_problems(tls: Reloaded[WebTls]) -> Iterator[Problem]:
+    """Check the certificate in use, which after half a renewal is not the one in the file."""
+    remedy = "renew it; the node needs no restart"
+    if (certificate := tls.get().certificate) is None:
+        cause = "the dates of web.tls.cert cannot be read, so its expiry would go unnoticed"
+        yield Problem(NODE, ProblemKind.CERTIFICATE_UNUSABLE, Severity.WARNING, cause, remedy)
     else:
-        remedy = "renew it; the node needs no restart"
         yield from _check(NODE, "the certificate in web.tls.cert", certificate, remedy)
+    if tls.error:
+        cause = f"the changed files of web.tls are not in use: {tls.error}"
+        yield Problem(NODE, ProblemKind.CERTIFICATE_UNUSABLE, Severity.WARNING, cause)
 
 
 def _check(module: str, name: str, certificate: x509.Certificate, remedy: str) -> Iterator[Problem]:

@@ -1,6 +1,6 @@
 """The problems of links, and of the routes that depend on them. Pure."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
 from streams.links.status import ReceiverStatus, SenderStatus
@@ -38,6 +38,21 @@ def link_problems(
         if link.rewinds > REFUSED_SHARE * max(link.units, 100):
             cause = f"{link.peer} could not decode {link.rewinds:,} of {link.units:,} units"
             yield Problem("encoding", ProblemKind.UNITS_REFUSED, Severity.DEGRADED, cause)
+
+
+def problems_without_links(
+    routes: Iterable[OriginRoute], with_fallback: Container[str]
+) -> Iterator[Problem]:
+    """Name what does not arrive while links are off. Without a fallback, that may be intended."""
+    for route in routes:
+        if route.reason is not None:
+            where = name_partitions(route.partitions)
+            cause = f"changes of {route.origin} do not arrive in {where}, and links are off"
+            severity, remedy = Severity.WARNING, "set `link.enabled: true`"
+            if route.origin in with_fallback:
+                severity = Severity.DEGRADED
+                remedy += ", or see `fallbacks` and `origins` in `dwcp status --json`"
+            yield Problem("state", ProblemKind.NO_ROUTE, severity, cause, remedy)
 
 
 def _reached(outgoing: Iterable[SenderStatus]) -> set[str]:

@@ -4,6 +4,7 @@ A running node goes on with most of what it has read, so nothing else shows the 
 next restart. The node does not write the records back: another node may have read later ones.
 """
 
+import asyncio
 import zlib
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -12,13 +13,17 @@ import structlog
 
 from connectors.follower import Follower, Update
 from connectors.log import Log
+from connectors.retries import Retries
+from dwcp.node.health.loss_record import LOSS_KEY, LossRecord
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.topics import SETTINGS
 
 log = structlog.get_logger(__name__)
 
 KEYS_SHOWN: Final = 5
+_REMOVED: Final = zlib.crc32(b"null")
 _NOTES: Final = (  # no command stores these: nodes write them when they start, or need them no more
+    LOSS_KEY,
     "beginning/",
     "directory/",
     "mirror-mark/",
@@ -57,10 +62,14 @@ class LostSettings:
         self._known: dict[str, _Version] = {}
         self._reading = self._known  # another one until a new reading has reached the end
         self._lost: dict[str, _Version] = {}
+        self._record = LossRecord(log_)
 
     async def run(self) -> None:
         """Follow the topic until cancelled."""
-        await Follower(self._log, SETTINGS).run(self._on_update)
+        await Retries("settings.not_checked", on=Exception).until_done(self._record.load)
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._record.run())
+            await Follower(self._log, SETTINGS, on=Exception).run(self._on_update)
 
     def problems(self) -> Iterator[Problem]:
         """Name the keys that are still lost."""
@@ -72,6 +81,16 @@ class LostSettings:
                 f"{SETTINGS} has lost settings, which a restart would forget ({_some(settings)})",
                 "repeat the commands that stored them while `dwcp mirror status` and "
                 "`dwcp federation list` still show them, then restart this region's nodes",
+            )
+        elif loss := self._record.current():
+            which = _some(loss.keys) if loss.keys else "members or mirror rules; no node saw which"
+            yield Problem(
+                "kafka",
+                ProblemKind.SETTINGS_LOST,
+                Severity.DEGRADED,
+                f"{SETTINGS} lost settings before this node started ({which})",
+                "repeat the commands that stored them, which the audit log lists; if you no longer "
+                "want them, this problem ends a day after the loss was noticed",
             )
         elif self._lost:
             cause = f"{SETTINGS} has lost notes of the nodes ({_some([*self._lost])})"
@@ -87,19 +106,25 @@ class LostSettings:
             self._reading[key] = _Version(record.offset, record.record_time_ms, checksum)
             if self._reading is self._known:
                 self._lost.pop(key, None)
-        if update.is_caught_up and self._reading is not self._known:
-            self._compare()
+        is_reread = update.is_caught_up and self._reading is not self._known
+        self._record.take(update, self._compare() if is_reread else ())
 
-    def _compare(self) -> None:
+    def _compare(self) -> list[str]:
+        """Return the newly lost keys, except removals of which nothing is left to remove."""
         expected, stored = self._known | self._lost, self._reading
         lost = {key: last for key, last in expected.items() if last.is_lost(stored.get(key))}
         if new_keys := lost.keys() - self._lost.keys():
             log.error("settings.lost", keys=sorted(new_keys))
         self._known, self._lost = stored, lost
+        return [key for key in new_keys if key in stored or lost[key].checksum != _REMOVED]
 
 
 def _some(keys: Sequence[str]) -> str:
     # A mirror rule has three keys, of which `mirror/` says the most.
     shown = ", ".join(sorted(keys, key=lambda key: key.split("/"))[:KEYS_SHOWN])
     more_count = len(keys) - KEYS_SHOWN
-    return shown if more_count <= 0 else f"{shown}, and {more_count:,} more in this node's log"
+    return (
+        shown
+        if more_count <= 0
+        else f"{shown}, and {more_count:,} more in the log's `settings.lost`"
+    )

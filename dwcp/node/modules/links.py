@@ -15,7 +15,7 @@ from dwcp.node.baselines import add_baselines, make_baselines
 from dwcp.node.fallbacks import Fallbacks
 from dwcp.node.health.arrival import StateArrival
 from dwcp.node.health.certificates import link_certificate_problems
-from dwcp.node.health.links import link_problems, link_severity
+from dwcp.node.health.links import link_problems, link_severity, problems_without_links
 from dwcp.node.health.reach import ReachHealth
 from dwcp.node.link_settings import (
     link_shape,
@@ -239,6 +239,8 @@ class LinksModule(Module):
         """See `Module`."""
         exchange, outgoing = self.exchange, self._outgoing()
         routes = origin_routes(exchange)
+        if not self._node.config.link.enabled:  # then the problems of `links` are not shown
+            yield from problems_without_links(routes, self._node.config.fallback.kafka)
         yield from link_problems(outgoing, self._listener.status.values(), routes)
         yield from self._fallbacks.problems(link_severity(outgoing))
         neighbours = {name: entry.neighbours for name, entry in exchange.directory.entries.items()}

@@ -116,7 +116,7 @@ class MirrorModule(Module):
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
         console = self._console
-        return self._problems(console.mirror_rows() if console else self.mirror.to_json())
+        yield from self._problems(console.mirror_rows() if console else self.mirror.to_json())
 
     def report(self) -> tuple[Json, Iterator[Problem]]:
         """See `Module`."""

@@ -46,7 +46,7 @@ def configured(**settings):
 @contextlib.asynccontextmanager
 async def serving(**settings):
     """A node's guard before one answer for all; a lock is held for `held_count` tries."""
-    access = web_guard(configured(**settings)).access
+    access = web_guard(configured(**settings), None).access
     node = SimpleNamespace(writes=[], held_count=0, refused=access.refused)
 
     async def answer(request):
