@@ -9,6 +9,7 @@ from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from schemas.log_trouble import LogTruncatedError
 from schemas.partitioning import partition_of
 from streams import topics
+from streams.state.queries.search import Search
 from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.simulated.nodes.world import LEAN, World
@@ -267,3 +268,25 @@ async def test_a_snapshot_from_a_clock_that_was_ahead_hides_no_live_entity(east,
     await pause_s(REPLACED_S)
 
     assert (await other.get(f"/state/{entity}"))[0] == 200
+
+
+@pytest.mark.parametrize(("query", "count"), [("limit=20", 20), ("limit=20000", 30)])
+async def test_a_page_goes_on_when_a_node_is_lost_midway(east, monkeypatch, query, count):
+    other, owner = other_and_owner(east)
+    ids = [f"vm-{number:02}" for number in range(30)]
+    await other.post("/state", {"changes": [{"entity": id_, "document": {}} for id_ in ids]})
+    await pause_s(0.5)
+    find = Search.find
+
+    async def find_until_lost(search, *arguments):
+        async for entity in find(search, *arguments):
+            if search._view is owner.manager.view and entity.entity_id > "vm-10":
+                await pause_s(0.1)
+                owner.unplug()
+            yield entity
+
+    monkeypatch.setattr(Search, "find", find_until_lost)
+    monkeypatch.setattr("streams.web.state.listing.CHUNK_BYTES", 1)
+    lines = await asyncio.wait_for(other.lines(f"/state?prefix=vm-&{query}"), REPLACED_S)
+
+    assert [line.get("entity") for line in lines] == ids[:count]

@@ -81,7 +81,7 @@ class Listing:
         async with contextlib.AsyncExitStack() as stack:
             if self.is_query and FORWARDED in self._request.headers:
                 stack.callback(asyncio.ensure_future(_keep_alive(response)).cancel)
-            sources = [self._own_lines(states)]
+            sources = [self._own_lines(states, self._after)]
             sources += map(self._lines_of_owners, elsewhere.values())
             rest = await self._write(self._joined(sources, stack), response)
         await response.write_eof(rest)
@@ -98,12 +98,28 @@ class Listing:
         return lines
 
     async def _lines_of_owners(self, partitions: list[int]) -> _Lines:
-        """Yield the lines of another node's partitions. They may move until the first has come."""
+        """Yield the lines of another node's partitions; ordered ones go on at its successor."""
+        after = self._after
+        while True:
+            last_line: bytes | None = None
+            try:
+                async with contextlib.aclosing(self._lines_after(partitions, after)) as lines:
+                    async for last_line in lines:
+                        yield last_line
+            except OwnerAwayError:
+                if after is None or last_line is None:
+                    raise
+                after = _id_of(last_line)
+            else:
+                return
+
+    async def _lines_after(self, partitions: list[int], after: str | None) -> _Lines:
+        """Yield the lines of some partitions. They may move until the first has come."""
         async with contextlib.AsyncExitStack() as stack:
 
             async def begin() -> tuple[bytes | None, _Lines]:
                 await stack.aclose()  # the sources of the last attempt
-                lines = self._joined(await self._sources_of(partitions), stack)
+                lines = self._joined(await self._sources_of(partitions, after), stack)
                 try:
                     return await anext(lines, None), lines
                 except OwnerAwayError as error:
@@ -118,25 +134,27 @@ class Listing:
                 async for line in lines:
                     yield line
 
-    async def _sources_of(self, partitions: list[int]) -> list[_Lines]:
+    async def _sources_of(self, partitions: list[int], after: str | None) -> list[_Lines]:
         here = [partition for partition in partitions if partition in self._view.readable]
         sources = []
         if here:
             freshness = Freshness(self._view, self._forwarder)
             await freshness.meet_in_region(self._request, here, {}, may_forward=False)
-            sources.append(self._own_lines([freshness.state(partition) for partition in here]))
-        request = self._forwarded_request()
+            sources.append(self._own_lines([*map(freshness.state, here)], after))
+        request = self._forwarded_request(after)
         for url, theirs in self._forwarder.plan(request, set(partitions) - set(here)).items():
             sources.append(self._forwarder.lines(url, request, theirs, is_filtered=self.is_query))
         return sources
 
-    def _forwarded_request(self) -> web.Request:
+    def _forwarded_request(self, after: str | None) -> web.Request:
         """Release 0.4.0 refuses a larger page, so we ask for all entities and stop reading."""
-        if self._limit is None or self._limit <= PAGE_MAX:
+        is_too_large = self._limit is not None and self._limit > PAGE_MAX
+        if after is None or (after == self._after and not is_too_large):
             return self._request
-        query = [(name, value) for name, value in self._request.query.items() if name != "limit"]
-        if not self._after:
-            query.append(("after", ""))  # keeps them in order
+        query = self._request.query.copy()
+        query["after"] = after  # even an empty one keeps them in order
+        if is_too_large:
+            del query["limit"]
         return self._request.clone(rel_url=self._request.rel_url.with_query(query))
 
     async def _write(self, lines: _Lines, response: web.StreamResponse) -> bytes:
@@ -155,8 +173,8 @@ class Listing:
             chunk += error_line(error.reason, str(error))
         return bytes(chunk)
 
-    async def _own_lines(self, states: Collection[PartitionState]) -> _Lines:
-        entities = self._search.find(states, self._filter, self._after, self._pause)
+    async def _own_lines(self, states: Collection[PartitionState], after: str | None) -> _Lines:
+        entities = self._search.find(states, self._filter, after, self._pause)
         async with contextlib.aclosing(entities):
             async for entity in entities:
                 if line := self._line(entity):
@@ -183,6 +201,12 @@ def _limit(text: str) -> int:
     return int(text)
 
 
+def _id_of(line: bytes) -> str:
+    if (quoted := _ID.match(line)) is None:
+        raise NodeError(f"another node sent a line without an entity: {line[:100]!r}")
+    return str(json.loads(quoted[1]))
+
+
 async def _keep_alive(response: web.StreamResponse) -> None:
     """Send empty lines, or the asking node would take a long scan for a dead node."""
     with contextlib.suppress(ConnectionError):
@@ -202,9 +226,7 @@ async def _merged(sources: Sequence[_Lines]) -> _Lines:
 
     async def advance(number: int) -> None:
         if line := await anext(sources[number], None):
-            if (quoted := _ID.match(line)) is None:
-                raise NodeError(f"another node sent a line without an entity: {line[:100]!r}")
-            heapq.heappush(heads, (json.loads(quoted[1]), number, line))
+            heapq.heappush(heads, (_id_of(line), number, line))
 
     # All nodes search at once. None may still be running when its generator is closed.
     for error in await asyncio.gather(*map(advance, range(len(sources))), return_exceptions=True):
