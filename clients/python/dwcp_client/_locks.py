@@ -106,8 +106,17 @@ class Locks:
             await asyncio.wait([renewing])
             if lock.lost.is_set():
                 await asyncio.wait([self._release_later(key, lock.fence)], timeout=_LEAVE_S)
-            elif not await self._try_release(key, lock.fence, ttl_s):
-                self._release_later(key, lock.fence)
+            else:
+                await self._release(key, lock.fence, ttl_s)
+
+    async def _release(self, key: str, fence: int, timeout_s: float) -> None:
+        """Release a lock, and go on in the background after a failure or a cancellation."""
+        is_settled = False
+        try:
+            is_settled = await self._try_release(key, fence, timeout_s)
+        finally:
+            if not is_settled:
+                self._release_later(key, fence)
 
     async def _try_release(self, key: str, fence: int, timeout_s: float) -> bool:
         """Release a lock unless it has passed on; return False if a later attempt may help."""
@@ -187,7 +196,7 @@ class Locks:
         with contextlib.suppress(DwcpError, TimeoutError):  # then a lease would run out
             async with asyncio.timeout(_LEAVE_S):
                 _, fence = await self._commands.send(replace(put, params=waiter.params(0)))
-                await self._commands.put(waiter.key, None, fence)
+                await self._release(waiter.key, fence, _LEAVE_S)
 
     async def _wait_for_change(self, key: str, version: int, wait_s: float) -> None:
         pause_s = _POLL_S
