@@ -73,6 +73,8 @@ func (n *nodeState) noteBytes() {
 	n.heard.Store(&now)
 }
 
+func (n *nodeState) announcesProgress() bool { return n.heard.Load() != nil && !n.isOlder.Load() }
+
 func (n *nodeState) isQuiet() bool {
 	heard := n.heard.Load()
 	return heard == nil || time.Since(*heard) >= quietTime

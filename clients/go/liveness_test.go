@@ -54,6 +54,46 @@ func TestASilentNodeIsLeftAndAvoidedAndOnlySafeWritesAreResent(t *testing.T) {
 	equal(t, strings.Count(strings.Join(requests(), ""), "/state"), 1)
 }
 
+func TestARetryTakesNoIdleConnectionToASilentNodeBehindABalancer(t *testing.T) {
+	for _, r := range []request{{}, {body: object{}, isIdempotent: true}} {
+		var dead sync.Map // the client's ports
+		var lost atomic.Int32
+		var opened, answered sync.WaitGroup
+		balancer := announcing(t, func(w http.ResponseWriter, r *http.Request) {
+			io.Copy(io.Discard, r.Body)
+			if r.URL.Path == "/open" {
+				dead.Store(r.RemoteAddr, true)
+				opened.Done()
+				opened.Wait()
+			} else if _, isDead := dead.Load(r.RemoteAddr); isDead {
+				lost.Add(1)
+				<-r.Context().Done()
+			}
+		})
+		client := &Client{URL: balancer, HTTP: &http.Client{Transport: &http.Transport{}}}
+		ctx, cancel := context.WithTimeout(t.Context(), answerTimeout)
+		defer cancel()
+		opened.Add(2)
+		answered.Add(2)
+		for range 2 {
+			go func() {
+				defer answered.Done()
+				must(client.do(ctx, request{path: "/open"})).Body.Close()
+			}()
+		}
+		answered.Wait()
+		r.path, r.timeout = "/state", tick
+
+		response, err := client.do(ctx, r)
+
+		if err != nil || lost.Load() != 1 {
+			t.Errorf("body %v: %d attempts were lost: %v", r.body, lost.Load(), err)
+			continue
+		}
+		response.Body.Close()
+	}
+}
+
 func TestASlowNodeKeepsItsRequest(t *testing.T) {
 	t.Parallel()
 	slow := announcing(t, func(w http.ResponseWriter, r *http.Request) {

@@ -52,7 +52,10 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 	isRepeatable := r.isIdempotent || r.body == nil && hasOthers
 	var timeout time.Duration
 	passesSilence := r.passesSilentNode && hasOthers && c.RetryFor >= 0
-	if isRepeatable && c.RetryFor >= 0 || passesSilence {
+	// The only URL may be a balancer, where no probe can tell a silent node from a slow one.
+	// So a read is repeated once, and then waits as long as it takes.
+	mayRedial := !isRepeatable && r.body == nil && list.nodes[0].announcesProgress()
+	if (isRepeatable || mayRedial) && c.RetryFor >= 0 || passesSilence {
 		timeout = cmp.Or(r.timeout, answerTimeout)
 	}
 	_, isUpload := r.body.(upload) // can be read only once
@@ -73,6 +76,13 @@ func (c *Client) do(ctx context.Context, r request) (*http.Response, error) {
 			index = node.next
 		}
 		if errors.Is(failed.err, errSilent) {
+			if !hasOthers { // they may lead to the same node
+				c.httpClient().CloseIdleConnections()
+			}
+			if mayRedial && timeout > 0 {
+				timeout = 0
+				continue
+			}
 			if passesSilence && timeout == r.timeout { // the first wait must leave time for the next node
 				retries = c.newBackoff()
 			}

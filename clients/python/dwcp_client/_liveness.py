@@ -82,6 +82,11 @@ class Liveness:
         """Note that a transfer to or from a node has advanced."""
         self._nodes[url].heard_s = time.monotonic()
 
+    def announces_progress(self, url: str) -> bool:
+        """Tell whether the last answer from an address announced frequent progress."""
+        node = self._nodes[url]
+        return node.heard_s > -math.inf and not node.is_older
+
     def avoid(self, url: str) -> None:
         """Prefer other nodes until this one answers again."""
         self._nodes[url].is_avoided = True

@@ -114,12 +114,16 @@ class _Attempt:
 
     Attributes:
         node: The node's index.
+        redial_s: See `Nodes._redial_s`.
+        needs_new_connection: Idle ones may lead through a balancer to a node that was silent.
         sent_s: When it got its turn.
         is_connecting: It waits for a connection, so the node has seen nothing of it.
     """
 
     node: int
     limit_s: float
+    redial_s: float | None
+    needs_new_connection: bool
     sent_s: float | None = None
     is_connecting: bool = False
 
@@ -140,7 +144,12 @@ class Backoff:
             return False
         await asyncio.sleep(pause_s)
         self._pause_s = min(2 * self._pause_s, 1.0)
-        return time.monotonic() < self._deadline_s and time.time() < self._wall_deadline_s
+        return self.has_time()
+
+    def has_time(self, extra_s: float = 0.0) -> bool:
+        """Tell whether the deadline is still ahead, or passed less than `extra_s` ago."""
+        overdue_s = max(time.monotonic() - self._deadline_s, time.time() - self._wall_deadline_s)
+        return overdue_s < extra_s
 
 
 @dataclass(repr=False)  # it would show the tokens
@@ -164,6 +173,7 @@ class Nodes:
     silence_s: float | None = None
     liveness: Liveness = field(default_factory=Liveness)
     _first: int = field(default=0, init=False)
+    _unpooled: aiohttp.ClientSession | None = field(default=None, init=False)
 
     def open(self, *, connections_max: int = 100) -> None:
         """Get ready; connections are made when they are needed. 0 is no limit."""
@@ -175,17 +185,18 @@ class Nodes:
             hooks.on_connection_create_start.append(_note_connecting)
             hooks.on_connection_create_end.append(_note_connected)
             hooks.on_connection_reuseconn.append(_note_connected)
-        self.session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=connections_max),
-            read_bufsize=LINE_BYTES_MAX,
-            trace_configs=[hooks],
+        session = partial(aiohttp.ClientSession, read_bufsize=LINE_BYTES_MAX, trace_configs=[hooks])
+        connector = partial(aiohttp.TCPConnector, limit=connections_max)
+        self.session = session(connector=connector())
+        self._unpooled = session(
+            connector=connector(force_close=True), cookie_jar=self.session.cookie_jar
         )
 
     async def close(self) -> None:
         """Close all connections."""
         await self.liveness.close()
-        if self.session is not None:
-            await self.session.close()
+        for session in filter(None, (self.session, self._unpooled)):
+            await session.close()
 
     def credentials(self, url: str, *, is_write: bool) -> Credentials:  # noqa: ARG002 - for subclasses
         """Return what to show at a node."""
@@ -256,8 +267,10 @@ class Nodes:
         body = request.body
         content = body if isinstance(body, Upload | None) else json.dumps(body).encode()
         node, backoff, may_be_applied = self._first, Backoff(self.retry_s), False
+        redial_s, needs_new_connection = self._redial_s(request), False
         while True:
-            attempt = _Attempt(node, request.wait_s + min(answer_s, self.timeout_s))
+            limit_s = request.wait_s + min(answer_s, self.timeout_s)
+            attempt = _Attempt(node, limit_s, redial_s, needs_new_connection)
             try:
                 return await self._attempt(attempt, request, content, read)
             except DwcpError as error:
@@ -271,6 +284,11 @@ class Nodes:
                     node = self._leave(attempt.node, error)
                     held_s = time.monotonic() - attempt.sent_s
                 if isinstance(error.__cause__, TimeoutError):
+                    needs_new_connection = not has_others and attempt.sent_s is not None
+                    was_silent = isinstance(error.__cause__, aiohttp.ServerTimeoutError)
+                    if was_silent and redial_s and backoff.has_time(2 * redial_s):
+                        redial_s = None
+                        continue
                     if passes_silence and answer_s == request.answer_s:
                         backoff = Backoff(self.retry_s)  # the first wait may have used it up
                     answer_s *= 2  # all nodes may just be slow
@@ -282,6 +300,22 @@ class Nodes:
                 # An urgent request should be waiting at a node at the moment when that recovers.
                 if not is_safe or not await backoff.wait(held_s if request.is_urgent else 0.0):
                     raise
+
+    def _redial_s(self, request: Request) -> float | None:
+        """Return after what silence a request is repeated once at the only address, if it is.
+
+        That may be a balancer, where no probe can tell a silent node from a slow one. So the
+        repeat gets the whole `timeout_s`, even beyond `retry_s`.
+        """
+        may_redial = (
+            len(self.urls) == 1
+            and (request.is_idempotent or request.body is None)
+            and not (request.is_urgent or request.is_stream)
+            and self.retry_s > 0
+            and request.answer_s < self.timeout_s
+            and self.liveness.announces_progress(self.urls[0])
+        )
+        return request.wait_s + request.answer_s if may_redial else None
 
     async def _attempt(
         self,
@@ -355,7 +389,8 @@ class Nodes:
             method = "PUT"
             headers["Content-Type"] = "application/octet-stream"
             headers["Content-Length"] = str(request.body.size_bytes)  # so no part passes for all
-        response = await self.session.request(
+        session = self._unpooled if attempt.needs_new_connection else None
+        response = await (session or self.session).request(
             method,
             # As it is: aiohttp would resolve the names `.` and `..`.
             URL(str(URL(url)).rstrip("/") + request.path, encoded=True),
@@ -365,8 +400,8 @@ class Nodes:
             ssl=credentials.context or True,
             timeout=aiohttp.ClientTimeout(
                 connect=self.connect_s,
-                sock_connect=_ANSWER_S if len(self.urls) > 1 else None,
-                sock_read=_SILENCE_S if request.is_stream else self.silence_s,
+                sock_connect=_ANSWER_S if len(self.urls) > 1 else attempt.redial_s,
+                sock_read=_SILENCE_S if request.is_stream else attempt.redial_s or self.silence_s,
             ),
             trace_request_ctx={"attempt": attempt},
         )

@@ -276,3 +276,61 @@ async def test_a_service_log_goes_on_without_a_silent_node(region, dwcp, slot):
             await dwcp.append_log("raft", [(1, 2, b"b")])
 
             assert await waiting == (1, 2, b"b")
+
+
+@pytest.fixture
+async def balanced(region, monkeypatch):
+    """A client with one address, whose connections go to the first node that is plugged in."""
+    loop = asyncio.get_running_loop()
+    connect, address = loop.sock_connect, f"{region.subnet}.200"
+
+    async def route(socket, place):
+        if place[0] == address:
+            place = (next(node.address for node in region.nodes if not node.is_unplugged), place[1])
+        await connect(socket, place)
+
+    monkeypatch.setattr(loop, "sock_connect", route)
+    async with Client(f"http://{address}:6066", retry_s=8) as client:
+        yield client
+
+
+async def test_a_lease_outlasts_idle_connections_to_a_silent_node(region, balanced):
+    async with balanced.keys.lock("kept") as lock:
+        await asyncio.gather(*(balanced.keys.get("locks/kept") for _ in range(8)))
+        region.node.unplug()
+        await asyncio.sleep(22)
+
+        assert not lock.lost.is_set()
+
+
+async def test_calls_leave_a_silent_node_behind_a_balancer(region, balanced):
+    await asyncio.gather(*(balanced.add("vm", {"/n": 1}) for _ in range(8)))
+    await balanced.keys.add("jobs/n", 1)
+    region.node.unplug()
+    async with asyncio.timeout(AIM_S):
+        _, _, key = await asyncio.gather(
+            balanced.add("vm", {"/n": 1}), balanced.get("vm"), balanced.keys.add("jobs/n", 1)
+        )
+
+    assert ((await balanced.get("vm")).document, key.value) == ({"n": 9}, 2)
+
+
+async def test_a_slow_node_at_the_only_address_still_gets_the_whole_timeout(balanced):
+    await balanced.put("vm", {})
+
+    async def slowly(_holding, attempt):
+        await asyncio.sleep(25)
+        return await attempt()
+
+    with mock.patch("streams.web.server.holding.Holding.until_owned", slowly):
+        await asyncio.gather(balanced.get("vm"), balanced.add("vm", {"/n": 1}))
+
+    assert (await balanced.get("vm")).document == {"n": 1}
+
+
+async def test_a_lock_is_released_although_its_holder_is_cancelled_on_leaving(region, dwcp):
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(2), dwcp.keys.lock("a") as lock:
+            region.node.unplug()
+
+    assert await take(dwcp, "a", wait_s=AIM_S) > lock.fence
