@@ -32,6 +32,7 @@ class ProblemKind(StrEnum):
     PARTITIONS_UNREACHED = auto()
     PARTITIONS_UNSENT = auto()
     NO_ROUTE = auto()
+    LOG_FORKED = auto()
     STATE_TRANSFER = auto()
     FALLBACK_IN_USE = auto()
     FALLBACK_FAILED = auto()
@@ -84,6 +85,7 @@ _USUAL_REMEDIES: Final = {
     ProblemKind.LINK_DOWN: "check that the peer runs, its address in `peers`, and the firewall",
     ProblemKind.ADDRESS_DOWN: "check the node at that address, or remove it from `peers`",
     ProblemKind.PARTITIONS_UNSENT: "see docs/state/log-trouble.md",
+    ProblemKind.LOG_FORKED: "see docs/state/log-trouble.md",
     ProblemKind.NO_ROUTE: "see docs/state/log-trouble.md",
     ProblemKind.STATE_TRANSFER: "wait for it; `dwcp federation list` shows its progress",
     ProblemKind.FALLBACK_IN_USE: "restore the link: see `dwcp status` in that region",

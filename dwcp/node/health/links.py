@@ -30,7 +30,10 @@ def link_problems(
     for peer, error in errors.items():
         yield Problem("links", ProblemKind.LINK_DOWN, severity, f"{peer}: {error}")
     for route in routes:
-        if route.reason is not None and route.origin not in errors:
+        if route.reason is None:
+            continue
+        # A link that is down explains a missing route, but its return would mend no fork.
+        if route.origin not in errors or route.reason.kind is ProblemKind.LOG_FORKED:
             where = name_partitions(route.partitions)
             cause = f"changes of {route.origin} do not arrive in {where}: {route.reason.cause}"
             yield Problem("links", route.reason.kind, severity, cause, route.reason.remedy)

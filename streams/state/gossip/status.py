@@ -74,7 +74,7 @@ def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginR
     if (standing := exchange.standings[origin]) is not Standing.ACTIVE:
         return OriginRoute(origin, standing.value)
     if fork := exchange.fork(key):
-        return OriginRoute(origin, "down", reason=Reason(fork))
+        return OriginRoute(origin, "down", reason=Reason(fork, kind=ProblemKind.LOG_FORKED))
     if blocked := exchange.transfers.blocked(*key):
         return OriginRoute(origin, "down", reason=Reason(blocked.text, blocked.remedy))
     if route and route.chosen and (path := route.path(origin, now_s)):
