@@ -151,10 +151,9 @@ class Listing:
         is_too_large = self._limit is not None and self._limit > PAGE_MAX
         if after is None or (after == self._after and not is_too_large):
             return self._request
-        query = self._request.query.copy()
-        query["after"] = after  # even an empty one keeps them in order
-        if is_too_large:
-            del query["limit"]
+        dropped = ("after", "limit") if is_too_large else ("after",)
+        query = [item for item in self._request.query.items() if item[0] not in dropped]
+        query.append(("after", after))  # even an empty one keeps them in order
         return self._request.clone(rel_url=self._request.rel_url.with_query(query))
 
     async def _write(self, lines: _Lines, response: web.StreamResponse) -> bytes:
