@@ -60,6 +60,8 @@ def join(
     It receives this region's state, including changes that have expired from the topics. A distant
     region that has left needs no address: gossip reaches it again. Addresses that you give are
     stored in Kafka, and override `peers` in every node's file.
+
+    It does not wait for a connection: `dwcp federation list` shows whether the link is up.
     """
     body: dict[str, object] = {"region": region, "addresses": list(addresses)}
     if from_file:  # earlier releases refuse the field

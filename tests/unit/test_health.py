@@ -41,6 +41,15 @@ def test_links_have_failed_once_no_peer_is_reached():
     assert links(refused("ap")) == {"links": ("failed", "ap: partition_count")}
 
 
+def test_only_a_peer_that_does_not_answer_points_at_the_firewall():
+    silent = SenderStatus("us", "us:1", state="down", error="PeerSilent")
+
+    rows = [problem.to_json() for problem in link_problems([silent, refused("ap")], [], [])]
+
+    advice = {row["kind"]: "firewall" in row["remedy"] for row in rows}
+    assert advice == {"link_down": True, "link_refused": False}
+
+
 def test_a_peer_that_is_too_old_is_named_until_it_links():
     caller = ReceiverStatus("us", state="refused", error="node us-1 of us is too old")
 

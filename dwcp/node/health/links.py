@@ -23,17 +23,19 @@ def link_problems(
     """Name the peers that no address reaches, and the partitions that have no route to us."""
     reached, severity = _reached(outgoing), link_severity(outgoing)
     listed = [link for link in outgoing if not link.is_learned]  # a learned node may be long gone
-    errors = {link.peer: link.error or link.state for link in listed if link.peer not in reached}
+    down: dict[str, SenderStatus | ReceiverStatus]
+    down = {link.peer: link for link in listed if link.peer not in reached}
     for caller in incoming:  # a peer that is too old just hangs up on us, but its own HELLO tells
-        if caller.state == "refused" and caller.peer in errors:
-            errors[caller.peer] = caller.error
-    for peer, error in errors.items():
-        yield Problem("links", ProblemKind.LINK_DOWN, severity, f"{peer}: {error}")
+        if caller.state == "refused" and caller.peer in down:
+            down[caller.peer] = caller
+    for peer, status in down.items():
+        kind = ProblemKind.LINK_REFUSED if status.state == "refused" else ProblemKind.LINK_DOWN
+        yield Problem("links", kind, severity, f"{peer}: {status.error or status.state}")
     for route in routes:
         if route.reason is None:
             continue
         # A link that is down explains a missing route, but its return would mend no fork.
-        if route.origin not in errors or route.reason.kind is ProblemKind.LOG_FORKED:
+        if route.origin not in down or route.reason.kind is ProblemKind.LOG_FORKED:
             where = name_partitions(route.partitions)
             cause = f"changes of {route.origin} do not arrive in {where}: {route.reason.cause}"
             yield Problem("links", route.reason.kind, severity, cause, route.reason.remedy)

@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import Problem, ProblemKind, Severity, name_partitions
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.gaps import gap_problems
 from streams.state.gossip.origins import Standing
@@ -132,8 +132,8 @@ def _transfer(exchange: Exchange, origin: str) -> Reason | None:
 
 def _describe(partitions: Sequence[Progress]) -> str:
     left_count = sum(progress.buckets_left for progress in partitions)
-    size_bytes = sum(progress.encoded_bytes for progress in partitions)
-    return f"{left_count:,} buckets are left, after {size_bytes:,} bytes"
+    where = name_partitions([progress.partition for progress in partitions])
+    return f"{left_count:,} buckets are left in {where}"
 
 
 def transfer_warnings(exchange: Exchange, routes: Iterable[OriginRoute]) -> Iterator[Problem]:
@@ -189,7 +189,10 @@ def _reason(exchange: Exchange, key: OriginPartition, route: Route | None, now_s
 def _without_offer(exchange: Exchange, origin: str) -> Reason:
     """Say why nobody offers an origin's changes."""
     if origin in exchange.linked:
-        remedy = f"if that lasts, see `dwcp status` in {origin}"
+        remedy = (
+            f"if that lasts, see `dwcp status` in {origin}, or set `state.replicated: false` "
+            "there if it keeps no state"
+        )
         return Reason("its link is up, but it offers none yet", remedy)
     if origin in exchange.givers.values():
         remedy = f"check its `peers` and the firewall, and see `dwcp status` in {origin}"

@@ -15,6 +15,7 @@ _LEVELS: Final[Mapping[str, Level]] = {
 }
 _HAVE_OWN_EVENTS: Final = (
     ProblemKind.LINK_DOWN,
+    ProblemKind.LINK_REFUSED,
     ProblemKind.NOT_READY,
     ProblemKind.PARTITION_STOPPED,
     ProblemKind.TOPIC_NOT_MIRRORED,
