@@ -6,11 +6,13 @@ from functools import partial
 from dwcp.config.region import RegionConfig
 from streams.links.channel import InboundFactory, OutboundFactory
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.absence import Absence, Absences
 from streams.mirror.routes import tunnel as tunnelled
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
 from streams.move.channel import ImageReceiver, ImageSender
 from streams.move.mover import Mover
 from streams.state.gossip.exchange import Exchange, ExchangeSettings
+from streams.state.gossip.origins import Standing
 from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.routes import OriginPartition
 from streams.state.gossip.sending.sender import StateSender
@@ -26,6 +28,24 @@ class LinkChannels:
 
     inbound: list[InboundFactory]
     outbound: list[OutboundFactory]
+
+
+def absences(exchange: Exchange) -> Absences:
+    """Return the regions that a command or the configuration keeps from linking with ours."""
+    peers = exchange.peers
+    absent = {}
+    for region, standing in exchange.standings.items():
+        if standing is Standing.EVICTED:
+            absent[region] = Absence.EVICTED
+        elif region in peers.left:
+            absent[region] = Absence.LEFT
+        elif region in peers.known:
+            continue
+        elif standing is Standing.LEFT:
+            absent[region] = Absence.REMOVED if peers.members_only else Absence.UNLISTED
+        elif peers.members_only:
+            absent[region] = Absence.DISTANT
+    return absent
 
 
 def link_channels(

@@ -7,6 +7,7 @@ from schemas.errors import InvalidChangeError
 from streams.security.residency import Residency
 from streams.service_logs.errors import (
     FailoverUnsupportedError,
+    ForceNeededError,
     LogNotFoundError,
     NotOriginError,
     SecondLogError,
@@ -45,10 +46,22 @@ def copy_to_take(name: str, survey: Survey, region: str) -> Copy:
 def check_after_loss(name: str, survey: Survey, lost: Collection[str], region: str) -> None:
     """Raise what a promotion without `force` would get in a region that has lost some others."""
     holdings = {other: holding for other, holding in survey.holdings.items() if other not in lost}
-    cut_off = dict.fromkeys(lost, "no link would lead to it without the origin")
-    remaining = Survey(holdings=holdings, unreachable={**survey.unreachable, **cut_off})
+    remaining = Survey(holdings=holdings, unreachable=survey.unreachable)
     best = copy_to_take(name, remaining, region)
-    remaining.check_lossless(best, best.lineage.epoch.origin)
+    origin = best.lineage.epoch.origin
+    for other in sorted(remaining.membership.members.intersection(lost) - {origin}):
+        if other == survey.membership.epoch.origin:
+            raise ForceNeededError(f"the takeover by {other} has not been copied yet: wait for it")
+        raise ForceNeededError(
+            f"{region} reaches {other} only through the origin, and could not ask it for its "
+            f"entries: link {region} and {other}, by `peers` or `dwcp federation join` in both"
+        )
+    remaining.check_lossless(best, origin)
+
+
+def without_origin(name: str, origin: str) -> str:
+    """Say what a log with failover needs once its origin is evicted."""
+    return f"its origin {origin} was evicted: take the log over with POST /logs/{name}/promote"
 
 
 def no_target(name: str, region: str) -> NotOriginError:

@@ -147,7 +147,7 @@ def _table(directions: list[DirectionReadiness]) -> Table:
     for name in ("records at risk", "seconds", "topics ready", "groups exact"):
         table.add_column(name, justify="right")
     for row in directions:
-        groups, ready = row["groups"], row["topics"] - row["topics_not_ready"]
+        groups, ready = row["groups"], row["user_topics"] - row["user_topics_not_ready"]
         at_risk = (
             _records(row["records_at_risk"], row["known_records_at_risk"]),
             "unknown" if row["seconds_at_risk"] is None else f"{row['seconds_at_risk']:.1f}",
@@ -157,7 +157,7 @@ def _table(directions: list[DirectionReadiness]) -> Table:
             row["to"] or "-",
             styled(str(row["verdict"]), _COLOURS.get(row["verdict"], "yellow")),
             *(at_risk if row["topics"] else ("-", "-")),
-            f"{ready:,} of {row['topics']:,}",
+            f"{ready:,} of {row['user_topics']:,}",
             f"{groups['exact'] + groups['once_stopped']:,} of {sum(groups.values()):,}",
         )
     return table

@@ -1,8 +1,10 @@
 """The problems of mirrored topics and consumer groups, at the source and at the target. Pure."""
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final
 
+from streams.mirror.model.absence import Absence
 from streams.mirror.model.copy_status import CATCHING_UP, DOWN, STARTING, STOPPED, WAITING
 from streams.mirror.model.group_rows import SyncCount
 from streams.mirror.model.topic_rows import TopicRow
@@ -42,13 +44,24 @@ def unchecked_topics(rows: Iterable[TopicRow]) -> Iterator[Problem]:
         yield Problem("mirror", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause)
 
 
-def unsynced_groups(counts: Iterable[SyncCount]) -> Iterator[Problem]:
-    """Count the consumer groups whose offsets here may be out of date."""
+def unsynced_groups(
+    counts: Iterable[SyncCount], remedies: Mapping[str, str] = MappingProxyType({})
+) -> Iterator[Problem]:
+    """Count the consumer groups whose offsets here may be out of date; remedies are by home."""
     for count in counts:
         if count["state"] in ("failed", "unknown"):
             groups = f"groups of {count['home']} whose offset sync is in the state {count['state']}"
             cause = f"{groups}: {count['groups']:,}"
-            yield Problem("mirror", ProblemKind.GROUPS_NOT_SYNCED, Severity.UNKNOWN, cause)
+            remedy = remedies.get(count["home"], "")
+            yield Problem("mirror", ProblemKind.GROUPS_NOT_SYNCED, Severity.UNKNOWN, cause, remedy)
+
+
+def absent_home_remedy(home: str, absence: Absence, region: str) -> str:
+    """Say what a region can do about the groups of one that was taken out."""
+    return (
+        f"{absence.describe(home)}; to move them here: `dwcp mirror failover --all --from {home} "
+        f"--to {region} --force`; to give one up: `dwcp mirror remove-group GROUP`"
+    )
 
 
 def _risks(name: str, row: TopicRow) -> Iterator[Problem]:

@@ -7,6 +7,7 @@ from connectors.retries import Retries
 from streams.monitoring.ages import MEASURE_S, AgeLimit, Backlogs, Positions
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.service_logs.summary import LogStatus
+from streams.topics import SERVICE_LOGS
 
 
 class LogHealth:
@@ -32,6 +33,12 @@ class LogHealth:
             for trouble in row["troubles"]:
                 cause = f"{row['log']}: {trouble}"
                 yield Problem("service_logs", ProblemKind.LOG_TROUBLE, Severity.DEGRADED, cause)
+            if _has_lost_targets(row):
+                cause = f"{row['log']}: all its targets were evicted, so it has no copy"
+                remedy = f'name another by POST /logs/{row["log"]} {{"regions": [...]}}'
+                yield Problem(
+                    "service_logs", ProblemKind.LOG_TROUBLE, Severity.WARNING, cause, remedy
+                )
         for (name, target), age_s in self._too_old(rows).items():
             cause = f"{name}: {target} is at least {age_s:,.0f} s behind"
             remedy = f"see `dwcp mirror status` in {target}, and check the link's capacity"
@@ -48,6 +55,12 @@ class LogHealth:
             if lag["lag_entries"] is not None
         }
         return self._limit.too_old(self._unconfirmed.ages_s(positions, now_s), now_s)
+
+
+def _has_lost_targets(row: LogStatus) -> bool:
+    """A log that never had targets, or that is superseded, has a trouble which says so."""
+    is_ours = row["topic"] == SERVICE_LOGS + row["log"] and not row["superseded_by"]
+    return is_ours and bool(row["last_index"]) and not row["regions"] and not row["troubles"]
 
 
 def unchecked_logs(rows: Iterable[LogStatus]) -> Iterator[Problem]:

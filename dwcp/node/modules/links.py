@@ -24,7 +24,7 @@ from dwcp.node.link_settings import (
     stream_limits,
     stream_settings,
 )
-from dwcp.node.links import exchange_settings, link_channels, obstacle
+from dwcp.node.links import absences, exchange_settings, link_channels, obstacle
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from schemas.errors import ConfigError
@@ -123,6 +123,7 @@ class LinksModule(Module):
             state.encryption.evicted = exchange.evicted
         if mirror is not None:
             mirror.federation = exchange.residencies
+            mirror.status.absences = partial(absences, exchange)
         self._switch = RulesSwitch(exchange, config.state.chosen_rules)
         self._remote = RemoteState(exchange, self._verifier)
         self._channels = link_channels(exchange, self._verifier, mover, mirror)
@@ -181,6 +182,7 @@ class LinksModule(Module):
             server.web, self.senders, self.exchange, can_link=node.config.is_linked
         )
         verify.add_routes(server.web, view, self._verifier, forwarder, self._remote)
+        server.console.evicted = self.exchange.evicted
         server.console.digests = self._gossip.peers
         server.console.steerings = self._steerings
 

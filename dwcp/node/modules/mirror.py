@@ -9,7 +9,7 @@ from typing import Final
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import running, supervised
 from dwcp.config.region import KafkaConfig
-from dwcp.node.health.mirror import TopicHealth, unsynced_groups
+from dwcp.node.health.mirror import TopicHealth, absent_home_remedy, unsynced_groups
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.source_check import RETRY_S, SourceCheck
@@ -142,7 +142,13 @@ class MirrorModule(Module):
         for name in self.unverified_sources():
             cause = f"the settings for {name} have not worked yet: {self._checks[name].trouble}"
             yield Problem("mirror", ProblemKind.SOURCE_UNVERIFIED, Severity.DEGRADED, cause)
-        yield from unsynced_groups(self.mirror.group_sync.state_counts())
+        config = self._node.config
+        remedies = {
+            home: absent_home_remedy(home, absence, config.region)
+            for home, absence in self.mirror.status.absences().items()
+            if home not in config.mirror.sources
+        }
+        yield from unsynced_groups(self.mirror.group_sync.state_counts(), remedies)
 
     def _selected(self, source: str, topics: list[str]) -> list[str]:
         return [t for t in match_rules(self.mirror.rules.of(source), topics) if not is_internal(t)]

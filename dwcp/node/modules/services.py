@@ -59,7 +59,9 @@ class ServicesModule(Module):
         remains.add_routes(server.web, search.search, self._others)
         if self._mirror is not None:
             accepts = node.config.consensus.accept_logs
-            directory = Directory(self._others, exchange.evicted, self._behind)
+            directory = Directory(
+                self._others, exchange.evicted, self._behind, mirror.status.absences
+            )
             self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)
             follow_assignment(server.app, self._logs.assign)

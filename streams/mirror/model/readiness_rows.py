@@ -153,7 +153,7 @@ class BriefGroup(SyncStatus):
     members_in: list[str]
     is_stray: bool
     origins: list[str]
-    """The regions whose topics it reads."""
+    """The regions whose topics it reads, unless they were removed from the federation."""
     has_topics: bool
     """Whether any of them is mirrored to this region."""
 
@@ -271,6 +271,9 @@ class DirectionReadiness(_Regions):
     stored_age_s: float | None
     topics: int
     topics_not_ready: int
+    user_topics: int
+    """`topics` without those that carry logs and keys."""
+    user_topics_not_ready: int
     topics_left_out: int
     groups: dict[str, int]
     """How many are `inexact`, `unknown`, `once_stopped` and `exact`."""

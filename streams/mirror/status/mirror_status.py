@@ -1,17 +1,22 @@
 """Assembles the rows of one node: of the topics that it mirrors, and of those that it serves."""
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from connectors.log import Log
+from streams.mirror.model.absence import Absences
 from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.source.peer_lags import PeerLags
-from streams.mirror.status import rows
+from streams.mirror.status import absent_regions, rows
 from streams.mirror.status.outlook import MirrorOutlook
 from streams.mirror.target.task import MirrorTask
 
 
 class MirrorStatus:
-    """`tasks` is live, by source region; `peers` returns all regions that may mirror from ours."""
+    """`tasks` is live, by source region; `peers` returns all regions that may mirror from ours.
+
+    Attributes:
+        absences: Returns the regions that an operator has taken out.
+    """
 
     def __init__(
         self,
@@ -22,6 +27,7 @@ class MirrorStatus:
         peers: Callable[[], Collection[str]],
     ) -> None:
         self.outlook = MirrorOutlook(region, log_, self._lagging_rows)
+        self.absences: Callable[[], Absences] = dict
         self._region = region
         self._tasks = tasks
         self._lags = lags
@@ -35,7 +41,7 @@ class MirrorStatus:
             result += rows.missing_rows(task, region) + rows.rule_rows(task, region)
         for peer in sorted(self._peers()):
             result += rows.topic_rows(region, peer, self._lags.statuses(peer), "source")
-        return [self._with_mode(self.outlook.annotated(row)) for row in result]
+        return [self._with_mode(self.outlook.annotated(row)) for row in self._shown(result)]
 
     def expected_rows(self) -> list[TopicRow]:
         """Return what to show for partitions that no node reports; see `joined_rows`."""
@@ -44,12 +50,26 @@ class MirrorStatus:
             result += rows.topic_rows(source, region, rows.unreported(task), "target")
         for peer in sorted(self._peers()):
             result += rows.topic_rows(region, peer, self._lags.unreported(peer), "source")
-        return [*map(self._with_mode, result)]
+        return [*map(self._with_mode, self._shown(result))]
 
     def left_out(self) -> list[LeftOutTopic]:
         """Return the topics of other regions that patterns skip only because of their names."""
         tasks = self._tasks.values()
         return [row for task in tasks for row in rows.left_out_rows(task, self._region)]
+
+    def _shown(self, topics: Iterable[TopicRow]) -> Iterator[TopicRow]:
+        absences = self.absences()
+        for row in topics:
+            shown: TopicRow | None = row
+            if absence := absences.get(row["to"]):
+                shown = absent_regions.at_source(row, absence)
+            elif absence := absences.get(row["from"]):
+                task = self._tasks[row["from"]]
+                # A cluster in `mirror.sources` is read whether or not its region is a member.
+                if task.source not in task.context.settings.flows:
+                    shown = absent_regions.at_target(row, absence, task.context.rules)
+            if shown is not None:
+                yield shown
 
     def _with_mode(self, row: TopicRow) -> TopicRow:
         """Say whether a topic is written in transactions; only its target knows."""
@@ -67,4 +87,4 @@ class MirrorStatus:
         for peer in sorted(self._peers()):
             if names := self._lags.lagging_topics(peer):
                 result += rows.topic_rows(region, peer, self._lags.statuses(peer, names), "source")
-        return result
+        return list(self._shown(result))

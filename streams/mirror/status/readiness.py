@@ -55,6 +55,7 @@ class _TopicRisk(NamedTuple):
     known_lag_records: int = 0
     checked_s: float | None = None
     stored_age_s: float | None = None
+    is_control: bool = False
 
 
 @dataclass(slots=True)
@@ -185,11 +186,12 @@ def _by_direction(
         if not is_promoted(topic):
             evidence[topic["from"], topic["to"]].topics.append(_measured_risk(topic))
         elif topic["verdict"] == Verdict.AT_RISK:  # nothing measures what is written to it now
-            risk = _TopicRisk(checked_s=topic["checked_s"])
+            risk = _TopicRisk(checked_s=topic["checked_s"], is_control=is_control(topic["topic"]))
             evidence[topic["to"], topic["from"]].topics.append(risk)
     for row in left_out:
         if not row["is_copy"]:
-            evidence[row["from"], row["to"]].topics.append(_TopicRisk())
+            risk = _TopicRisk(is_control=is_control(row["topic"]))
+            evidence[row["from"], row["to"]].topics.append(risk)
             evidence[row["from"], row["to"]].topics_left_out += 1
     for group in groups:
         for standby in group["standbys"]:
@@ -208,6 +210,7 @@ def _measured_risk(topic: TopicReadiness) -> _TopicRisk:
         topic["known_lag_records"],
         topic["checked_s"],
         topic["stored_age_s"],
+        is_control(topic["topic"]),
     )
 
 
@@ -230,6 +233,7 @@ def _groups_doubt(source: str, target: str | None, views: Mapping[str, RegionVie
 
 def _direction(source: str, target: str | None, evidence: _Evidence) -> DirectionReadiness:
     topics = evidence.topics
+    user_topics = [topic for topic in topics if not topic.is_control]
     stored_ages = [topic.stored_age_s for topic in topics if topic.stored_age_s is not None]
     return {
         "from": source,
@@ -243,6 +247,8 @@ def _direction(source: str, target: str | None, evidence: _Evidence) -> Directio
         "stored_age_s": min(stored_ages, default=None),
         "topics": len(topics),
         "topics_not_ready": sum(topic.verdict != Verdict.READY for topic in topics),
+        "user_topics": len(user_topics),
+        "user_topics_not_ready": sum(topic.verdict != Verdict.READY for topic in user_topics),
         "topics_left_out": evidence.topics_left_out,
         "groups": {move.name.lower(): evidence.moves[move] for move in GroupMove},
         "groups_doubt": evidence.groups_doubt,

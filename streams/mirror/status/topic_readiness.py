@@ -36,7 +36,10 @@ def judge_topics(views: Sequence[RegionView]) -> list[TopicReadiness]:
             )
             topics.append({**row, "verdict": Verdict.AT_RISK, "reason": reason})
         elif is_promoted(row) and (target, row["target"]) not in mirrored:
-            reason = f"it was promoted in {target} and has no standby: run `dwcp mirror reverse`"
+            reason = (
+                f"it was promoted in {target} and has no standby: run `dwcp mirror reverse`, or "
+                f"mirror {row['target']} from {target} to another region"
+            )
             topics.append({**row, "verdict": Verdict.AT_RISK, "reason": reason})
         else:
             topics.append({**row, "verdict": topic_verdict(row), "reason": topic_reason(row)})

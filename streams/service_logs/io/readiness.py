@@ -21,7 +21,7 @@ from streams.service_logs.io.catalog import FRESH_S
 from streams.service_logs.io.member import ANSWER_S, Member
 from streams.service_logs.io.regions import QUERY
 from streams.service_logs.membership import Holding, Membership, Message, Survey
-from streams.service_logs.promotion import LOGS_MAX, check_after_loss, no_target
+from streams.service_logs.promotion import LOGS_MAX, check_after_loss, no_target, without_origin
 
 _NO_ANSWER: Final = "it has not reported this log in time"
 
@@ -136,6 +136,9 @@ class PromotionCheck:
             if silent and target != self._region and isinstance(error, ForceNeededError):
                 return _unreported(name, origin, target, min(silent))
             return _refused(name, origin, target, error)
+        if origin in self._member.directory.evicted():
+            row = finding(origin, target, Verdict.AT_RISK, without_origin(name, origin))
+            return {**row, "log": name, "refusal": ""}
         return {**finding(origin, target, Verdict.READY), "log": name, "refusal": ""}
 
 

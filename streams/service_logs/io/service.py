@@ -40,7 +40,7 @@ class ServiceLogs:
         self.takeover = Takeover(self.member, self.origin, tunnels)
         self.target = Target(self.member, mirror, accepts=accepts)
         self._upkeep = Upkeep(self.member, self.target)
-        self.status = StatusRows(self.catalog, self.replicas, self._upkeep).rows
+        self.status = StatusRows(self.catalog, self.replicas, self._upkeep, directory).rows
         self._tunnels = tunnels
         queries.handlers[QUERY] = self.target.answer
         if tunnels is not None:

@@ -4,14 +4,18 @@ from collections.abc import Iterator
 from typing import Final
 
 from schemas.errors import LogError
+from streams.mirror.model.absence import IF_GONE, Absence
 from streams.mirror.model.timing import now_s
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import StaleTermError
 from streams.service_logs.halts import KEPT_FOR_STRANDED
 from streams.service_logs.io.catalog import LogCatalog, topic_of
+from streams.service_logs.io.regions import Directory
+from streams.service_logs.io.replica import Replica
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.io.upkeep import Upkeep
+from streams.service_logs.promotion import without_origin
 from streams.service_logs.summary import LogStatus, topic_troubles
 from streams.service_logs.topic_reader import Gap
 
@@ -21,10 +25,13 @@ REFUSAL_SHOWN_S: Final = 300.0
 class StatusRows:
     """One row for each log with failover, and for each origin of another log."""
 
-    def __init__(self, catalog: LogCatalog, replicas: Replicas, upkeep: Upkeep) -> None:
+    def __init__(
+        self, catalog: LogCatalog, replicas: Replicas, upkeep: Upkeep, directory: Directory
+    ) -> None:
         self._catalog = catalog
         self._replicas = replicas
         self._upkeep = upkeep
+        self._directory = directory
 
     def rows(self) -> list[LogStatus]:
         """Return them by name and origin."""
@@ -68,7 +75,7 @@ class StatusRows:
         replicas = self._replicas.of(stored) if is_known else []
         troubles = [text for topic in topics for text in self._topic_troubles(topic)]
         troubles += self._log_troubles(stored)
-        troubles += [f"{each.region}: {each.trouble}" for each in replicas if each.trouble]
+        troubles += [self._target_trouble(replica) for replica in replicas if replica.trouble]
         epochs = {topic.history.epoch for topic in topics}
         epochs.update(*(replica.epochs or () for replica in replicas))
         for epoch in sorted(filter(stored.history.lineage.conflicts_with, epochs)):
@@ -117,10 +124,22 @@ class StatusRows:
         epoch = Epoch(stored.reader.latest.stamp.epoch, stored.origin)
         return present is not None and epoch < present.history.epoch
 
+    def _target_trouble(self, replica: Replica) -> str:
+        region = replica.region
+        text = f"{region}: {replica.trouble}"
+        if replica.progress is not None:
+            return text
+        absence = self._directory.absences().get(region)
+        if absence is None or absence is Absence.DISTANT:
+            return f'{text}; it stays a target even if "regions" leaves it out; {IF_GONE}'
+        return f"{text}; {absence.describe(region)}"
+
     def _log_troubles(self, stored: StoredLog) -> Iterator[str]:
         catalog = self._catalog
         if later := catalog.successor(stored.name, stored.history):
             yield f"the history of {later} is not here yet; if that takeover failed, promote again"
+        elif catalog.epoch_of(stored) and stored.origin in self._directory.evicted():
+            yield f"{without_origin(stored.name, stored.origin)}, or delete {stored.topic}"
         elif stored.origin == catalog.region and not catalog.settings.targets(stored.name):
             yield f'it has no targets: name them by POST /logs/{stored.name} {{"regions": [...]}}'
         is_written_here = stored.origin == catalog.region and not later

@@ -3,7 +3,7 @@
 import asyncio
 import json
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 from urllib.parse import unquote, urlencode
 
@@ -27,16 +27,28 @@ class Federation:
         neighbours: The region's other nodes, and what lets us read there.
         regions: Web address of a node of each other region.
         answer_s: How long to wait for each answer.
+        evicted: Returns the regions that are neither asked nor missed.
     """
 
     def __init__(
-        self, neighbours: Neighbours, regions: Mapping[str, str], answer_s: float = ANSWER_S
+        self,
+        neighbours: Neighbours,
+        regions: Mapping[str, str],
+        answer_s: float = ANSWER_S,
+        evicted: Callable[[], Collection[str]] = tuple,
     ) -> None:
-        self.regions = regions
+        self._regions = regions
+        self._evicted = evicted
         self._answer_s = answer_s
         self._neighbours = neighbours
         self._forwarder = Forwarder(neighbours)
         self._resting: dict[str, float] = {}
+
+    @property
+    def regions(self) -> dict[str, str]:
+        """The web addresses of the regions that should answer."""
+        evicted = self._evicted()
+        return {name: url for name, url in self._regions.items() if name not in evicted}
 
     async def nodes(self, path: str, **query: Any) -> list[Json]:
         """Return what the region's other nodes answer; who does not answer is left out."""

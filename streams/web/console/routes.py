@@ -75,6 +75,7 @@ class Sources:
         steerings: Of the links; may grow.
         watchers: Whoever is in it is told of entities that changed.
         services: Returns logs, state and keys for failover readiness.
+        evicted: Returns the regions that are gone for good.
     """
 
     app: Any
@@ -87,6 +88,7 @@ class Sources:
     steerings: Sequence[Steering] = ()
     watchers: set[Callable[[list["Entity"]], None]] = field(default_factory=set)
     services: AskServices | None = None
+    evicted: Callable[[], Sequence[str]] = tuple
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,8 +123,8 @@ class Console:
         self._node = neighbours.node
         self._region = sources.region
         self._recorder = Recorder(self._region, _now_ms(), settings.retention_s)
-        self._federation = Federation(neighbours, settings.regions)
-        self._mirror_regions = Federation(neighbours, settings.regions, REGIONS_S)
+        self._federation = Federation(neighbours, settings.regions, evicted=sources.evicted)
+        self._mirror_regions = Federation(neighbours, settings.regions, REGIONS_S, sources.evicted)
         self._forwarder = Forwarder(neighbours)
         self._survey: MirrorSurvey | None = None
         if sources.mirror is not None:
@@ -223,7 +225,7 @@ class Console:
         )
         views = [own, *others]
         silent = []
-        for name in sorted(self._settings.regions.keys() - {view["region"] for view in views}):
+        for name in sorted(self._federation.regions.keys() - {view["region"] for view in views}):
             silent += unheard(name, "its address in `web.regions` does not answer")
         overview = join_regions(views) | joint_verdict(views, silent)
         for region in overview["regions"]:

@@ -67,9 +67,11 @@ async def test_keys_and_a_log_at_risk_are_named_and_the_topics_are_cut_over():
         await reported(west, keys="ready")
 
         await east.post("/logs/plain", {"entries": [{"term": 1, "index": 1}], "wait": "all"})
-        await reported(west, topics="ready", logs="at risk")
+        (way,) = (await reported(west, topics="ready", logs="at risk"))["directions"]
+        assert (way["topics"], way["topics_not_ready"]) == (4, 1)
         exit_code, text = await mirror_command(west, "readiness")
         assert exit_code == 1
+        assert " 1 of 1 " in text
         assert "log plain, east to west: at risk: a promotion would be refused" in text
         assert (await mirror_command(west, "readiness", "--require=topics"))[0] == 0
 

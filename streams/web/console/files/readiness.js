@@ -92,7 +92,7 @@ function Direction({ row }) {
       ${row.stored_age_s != null && html`<span class="note">position stored ${span(row.stored_age_s)} ago</span>`}
     </td>
     <td class="number less">
-      <a href="#/topics">${count(row.topics - row.topics_not_ready)} of ${count(row.topics)}</a>
+      <a href="#/topics">${count(row.user_topics - row.user_topics_not_ready)} of ${count(row.user_topics)}</a>
       ${row.topics_left_out > 0 && html`<span class="note">${count(row.topics_left_out)} left out</span>`}
     </td>
     <td class="number below">

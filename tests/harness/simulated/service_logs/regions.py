@@ -169,7 +169,7 @@ class LogWorld(World):
 
     region_class = LogRegion
 
-    def __init__(self, names="abc", node_count=1, seed=0, *, has_gossip=False):
+    def __init__(self, names="abc", node_count=1, seed=0, *, has_gossip=False, rare=Timers.ALL):
         settings = LEAN | {
             "mirror": {"encoding": "raw"},
             "state": {"partition_count": node_count},
@@ -180,7 +180,7 @@ class LogWorld(World):
             "hde": {"enabled": False},
         }
         super().__init__(
-            names, node_count=node_count, settings=settings, seed=seed, delay_ms=1, rare=Timers.ALL
+            names, node_count=node_count, settings=settings, seed=seed, delay_ms=1, rare=rare
         )
         self.blocked = set()
 

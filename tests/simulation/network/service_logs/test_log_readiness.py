@@ -133,6 +133,8 @@ async def test_targets_that_reach_each_other_only_through_the_origin_would_need_
         await opt_in(a)
 
         for region in (a, b):
-            assert {log["refusal"] for log in (await readiness(region))["logs"]} == {"ForceNeeded"}
+            logs = (await readiness(region))["logs"]
+            assert {log["refusal"] for log in logs} == {"ForceNeeded"}
+            assert "link b and c" in logs[0]["reason"]
         a.kill()
         assert (await b.promote()).reason == "ForceNeeded"
