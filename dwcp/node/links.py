@@ -6,7 +6,7 @@ from functools import partial
 from dwcp.config.region import RegionConfig
 from streams.links.channel import InboundFactory, OutboundFactory
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.absence import Absence, Absences
+from streams.mirror.model.departure import Departure, Departures
 from streams.mirror.routes import tunnel as tunnelled
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
 from streams.move.channel import ImageReceiver, ImageSender
@@ -30,21 +30,21 @@ class LinkChannels:
     outbound: list[OutboundFactory]
 
 
-def absences(exchange: Exchange) -> Absences:
+def departures(exchange: Exchange) -> Departures:
     """Return the regions that a command or the configuration keeps from linking with ours."""
     peers = exchange.peers
     absent = {}
     for region, standing in exchange.standings.items():
         if standing is Standing.EVICTED:
-            absent[region] = Absence.EVICTED
+            absent[region] = Departure.EVICTED
         elif region in peers.left:
-            absent[region] = Absence.LEFT
+            absent[region] = Departure.LEFT
         elif region in peers.known:
             continue
         elif standing is Standing.LEFT:
-            absent[region] = Absence.REMOVED if peers.members_only else Absence.UNLISTED
+            absent[region] = Departure.REMOVED if peers.members_only else Departure.UNLISTED
         elif peers.members_only:
-            absent[region] = Absence.DISTANT
+            absent[region] = Departure.DISTANT
     return absent
 
 

@@ -4,8 +4,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final
 
-from streams.mirror.model.absence import Absence
 from streams.mirror.model.copy_status import CATCHING_UP, DOWN, STARTING, STOPPED, WAITING
+from streams.mirror.model.departure import Departure
 from streams.mirror.model.group_rows import SyncCount
 from streams.mirror.model.topic_rows import TopicRow
 from streams.monitoring.ages import AgeLimit
@@ -56,10 +56,10 @@ def unsynced_groups(
             yield Problem("mirror", ProblemKind.GROUPS_NOT_SYNCED, Severity.UNKNOWN, cause, remedy)
 
 
-def absent_home_remedy(home: str, absence: Absence, region: str) -> str:
+def absent_home_remedy(home: str, departure: Departure, region: str) -> str:
     """Say what a region can do about the groups of one that was taken out."""
     return (
-        f"{absence.describe(home)}; to move them here: `dwcp mirror failover --all --from {home} "
+        f"{departure.describe(home)}; to move them here: `dwcp mirror failover --all --from {home} "
         f"--to {region} --force`; to give one up: `dwcp mirror remove-group GROUP`"
     )
 

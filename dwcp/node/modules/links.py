@@ -24,7 +24,7 @@ from dwcp.node.link_settings import (
     stream_limits,
     stream_settings,
 )
-from dwcp.node.links import absences, exchange_settings, link_channels, obstacle
+from dwcp.node.links import departures, exchange_settings, link_channels, obstacle
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from schemas.errors import ConfigError
@@ -123,7 +123,7 @@ class LinksModule(Module):
             state.encryption.evicted = exchange.evicted
         if mirror is not None:
             mirror.federation = exchange.residencies
-            mirror.status.absences = partial(absences, exchange)
+            mirror.status.departures = partial(departures, exchange)
         self._switch = RulesSwitch(exchange, config.state.chosen_rules)
         self._remote = RemoteState(exchange, self._verifier)
         self._channels = link_channels(exchange, self._verifier, mover, mirror)

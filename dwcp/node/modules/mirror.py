@@ -144,8 +144,8 @@ class MirrorModule(Module):
             yield Problem("mirror", ProblemKind.SOURCE_UNVERIFIED, Severity.DEGRADED, cause)
         config = self._node.config
         remedies = {
-            home: absent_home_remedy(home, absence, config.region)
-            for home, absence in self.mirror.status.absences().items()
+            home: absent_home_remedy(home, departure, config.region)
+            for home, departure in self.mirror.status.departures().items()
             if home not in config.mirror.sources
         }
         yield from unsynced_groups(self.mirror.group_sync.state_counts(), remedies)

@@ -60,7 +60,7 @@ class ServicesModule(Module):
         if self._mirror is not None:
             accepts = node.config.consensus.accept_logs
             directory = Directory(
-                self._others, exchange.evicted, self._behind, mirror.status.absences
+                self._others, exchange.evicted, self._behind, mirror.status.departures
             )
             self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)

@@ -6,8 +6,8 @@ while an operator's rule is reported until a command ends it: applications may s
 
 import shlex
 
-from streams.mirror.model.absence import Absence
 from streams.mirror.model.copy_status import DOWN
+from streams.mirror.model.departure import Departure
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.topic_rows import MirrorHealth, TopicRow
 from streams.mirror.rules.naming import is_control
@@ -15,23 +15,23 @@ from streams.mirror.rules.rules import Rules
 from streams.topics import SERVICE_LOGS
 
 
-def at_source(row: TopicRow, absence: Absence) -> TopicRow | None:
+def at_source(row: TopicRow, departure: Departure) -> TopicRow | None:
     """Return the row to show for an absent target, if any."""
-    if absence is Absence.DISTANT and is_control(row["topic"]):
+    if departure is Departure.DISTANT and is_control(row["topic"]):
         return row
-    return None if absence.is_removal else _explained(row, absence.describe(row["to"]))
+    return None if departure.is_removal else _explained(row, departure.describe(row["to"]))
 
 
-def at_target(row: TopicRow, absence: Absence, rules: Rules) -> TopicRow | None:
+def at_target(row: TopicRow, departure: Departure, rules: Rules) -> TopicRow | None:
     """Return the row to show for an absent source, if any."""
     source, topic = row["from"], row["topic"]
-    text = absence.describe(source)
-    if absence is Absence.DISTANT and is_control(topic):
+    text = departure.describe(source)
+    if departure is Departure.DISTANT and is_control(topic):
         return row
-    if absence is Absence.EVICTED and topic.startswith(SERVICE_LOGS):
+    if departure is Departure.EVICTED and topic.startswith(SERVICE_LOGS):
         return None  # the log's own status says whether it needs a new origin
     if topic in rules.always:
-        return None if absence.is_removal else _explained(row, text)
+        return None if departure.is_removal else _explained(row, text)
     way = f"--from {source} --to {row['to']}"
     if row["partitions"] and row["target"] == topic:  # no other mirror topic can be promoted
         text += (

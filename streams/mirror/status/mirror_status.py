@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from connectors.log import Log
-from streams.mirror.model.absence import Absences
+from streams.mirror.model.departure import Departures
 from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.status import absent_regions, rows
@@ -15,7 +15,7 @@ class MirrorStatus:
     """`tasks` is live, by source region; `peers` returns all regions that may mirror from ours.
 
     Attributes:
-        absences: Returns the regions that an operator has taken out.
+        departures: Returns the regions that an operator has taken out.
     """
 
     def __init__(
@@ -27,7 +27,7 @@ class MirrorStatus:
         peers: Callable[[], Collection[str]],
     ) -> None:
         self.outlook = MirrorOutlook(region, log_, self._lagging_rows)
-        self.absences: Callable[[], Absences] = dict
+        self.departures: Callable[[], Departures] = dict
         self._region = region
         self._tasks = tasks
         self._lags = lags
@@ -58,16 +58,16 @@ class MirrorStatus:
         return [row for task in tasks for row in rows.left_out_rows(task, self._region)]
 
     def _shown(self, topics: Iterable[TopicRow]) -> Iterator[TopicRow]:
-        absences = self.absences()
+        departures = self.departures()
         for row in topics:
             shown: TopicRow | None = row
-            if absence := absences.get(row["to"]):
-                shown = absent_regions.at_source(row, absence)
-            elif absence := absences.get(row["from"]):
+            if departure := departures.get(row["to"]):
+                shown = absent_regions.at_source(row, departure)
+            elif departure := departures.get(row["from"]):
                 task = self._tasks[row["from"]]
                 # A cluster in `mirror.sources` is read whether or not its region is a member.
                 if task.source not in task.context.settings.flows:
-                    shown = absent_regions.at_target(row, absence, task.context.rules)
+                    shown = absent_regions.at_target(row, departure, task.context.rules)
             if shown is not None:
                 yield shown
 

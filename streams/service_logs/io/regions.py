@@ -3,7 +3,7 @@
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, Protocol
 
-from streams.mirror.model.absence import Absences
+from streams.mirror.model.departure import Departures
 from streams.mirror.protocol.tunnel import Tunnel
 
 # One kind serves all releases: an older node ignores the keys that it does not know.
@@ -17,13 +17,13 @@ class Directory(NamedTuple):
 
     Attributes:
         behind: Given two regions, those that the first reaches only through the second.
-        absences: Only for the status. A region stays a member of its logs until it is evicted.
+        departures: Only for the status. A region stays a member of its logs until it is evicted.
     """
 
     others: Callable[[], Collection[str]] = list
     evicted: Callable[[], Collection[str]] = list
     behind: Callable[[str, str], Collection[str]] = lambda _region, _via: ()
-    absences: Callable[[], Absences] = dict
+    departures: Callable[[], Departures] = dict
 
 
 class Tunnels(Protocol):

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from schemas.errors import LogError
-from streams.mirror.model.absence import IF_GONE, Absence
+from streams.mirror.model.departure import IF_GONE, Departure
 from streams.mirror.model.timing import now_s
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import StaleTermError
@@ -129,10 +129,10 @@ class StatusRows:
         text = f"{region}: {replica.trouble}"
         if replica.progress is not None:
             return text
-        absence = self._directory.absences().get(region)
-        if absence is None or absence is Absence.DISTANT:
+        departure = self._directory.departures().get(region)
+        if departure is None or departure is Departure.DISTANT:
             return f'{text}; it stays a target even if "regions" leaves it out; {IF_GONE}'
-        return f"{text}; {absence.describe(region)}"
+        return f"{text}; {departure.describe(region)}"
 
     def _log_troubles(self, stored: StoredLog) -> Iterator[str]:
         catalog = self._catalog

@@ -147,7 +147,9 @@ async def _surveyed_view(region: str, survey: MirrorSurvey) -> RegionView:
         groups.doubt,
         left_out=mirror.status.left_out(),
     )
-    removed = {name for name, absence in mirror.status.absences().items() if absence.is_removal}
+    removed = {
+        name for name, departure in mirror.status.departures().items() if departure.is_removal
+    }
     removed.difference_update(mirror.settings.flows)  # those are read without a link
     for group in view["groups"]:  # each origin counts as a standby
         group["origins"] = [origin for origin in group["origins"] if origin not in removed]

@@ -8,7 +8,7 @@ from typing import Final
 IF_GONE: Final = "if it is gone for good, see Leaving in docs/state/federation.md"
 
 
-class Absence(Enum):
+class Departure(Enum):
     """Why there is no link with a known region, other than an outage."""
 
     EVICTED = auto()
@@ -20,18 +20,18 @@ class Absence(Enum):
     @property
     def is_removal(self) -> bool:
         """Whether the region is meant to get no more of the applications' topics."""
-        return self in (Absence.EVICTED, Absence.REMOVED, Absence.DISTANT)
+        return self in (Departure.EVICTED, Departure.REMOVED, Departure.DISTANT)
 
     def describe(self, region: str) -> str:
         """Say what has happened to a region, and how to undo that."""
-        if self is Absence.EVICTED:
+        if self is Departure.EVICTED:
             return f"{region} was evicted"
-        if self is Absence.LEFT:
+        if self is Departure.LEFT:
             undo = f"`dwcp federation join {region}` takes it back"
             return f"{region} was taken out by `dwcp federation leave`: {undo}; {IF_GONE}"
         text = f"{region} is not a peer: listing it in `peers` takes it back"
-        return text if self is Absence.DISTANT else f"{text}; {IF_GONE}"
+        return text if self is Departure.DISTANT else f"{text}; {IF_GONE}"
 
 
-Absences = Mapping[str, Absence]
+Departures = Mapping[str, Departure]
 """By region."""
