@@ -2,19 +2,21 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
 
 from dwcp.node.access import WebTls
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from transport.aio.reloaded import Reloaded
-from transport.aio.tls import LinkTls
+
+if TYPE_CHECKING:  # a node without links does not load their code
+    from transport.aio.tls import LinkTls
 
 NOTICE: Final = timedelta(days=14)
 
 
-def link_certificate_problems(tls: LinkTls) -> Iterator[Problem]:
+def link_certificate_problems(tls: "LinkTls") -> Iterator[Problem]:
     """Check the certificate in use, and the authorities that vouch for it."""
     own, *authorities = tls.chain()
     remedy = "renew it, for example with `dwcp certs rotate`; the node needs no restart"
