@@ -6,7 +6,7 @@ import functools
 import inspect
 import os
 import tempfile
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from unittest.mock import patch
 
@@ -28,7 +28,8 @@ NO_RETENTION_CHECKS = {
     "log.initial.task.delay.ms": "86400000",
     "log.retention.check.interval.ms": "86400000",
 }
-_FORMATTING = threading.Lock()
+# Not the default executor: formatting needs it, and waiting brokers would take all its threads.
+_FORMATTING = ThreadPoolExecutor(1)
 
 
 class _Broker(KafkaBroker):
@@ -40,7 +41,7 @@ class _Broker(KafkaBroker):
 
     async def start(self):
         if not (data := self.data_dir / DATA_NAME).exists():
-            await asyncio.to_thread(_copy_formatted, data, self._new_version)
+            await asyncio.wrap_future(_FORMATTING.submit(_copy_formatted, data, self._new_version))
         await super().start()
 
 
@@ -175,8 +176,7 @@ def _formatted(version):
 
 
 def _copy_formatted(data, version):
-    with _FORMATTING:  # brokers that start together would each run the tool
-        cluster_id, files = _formatted(version)
+    cluster_id, files = _formatted(version)
     for name, content in files.items():
         (data / name).parent.mkdir(parents=True, exist_ok=True)
         (data / name).write_bytes(content)
