@@ -2,7 +2,7 @@
 
     python -m benchmarks.gossip [--regions 3,5,10] [--topologies mesh,ring] [--rate 200] [--json]
     python -m benchmarks.gossip --real
-    python -m benchmarks.gossip --idle [--regions 2,5,10] [--seconds 30] [--json]
+    python -m benchmarks.gossip --idle [--regions 2,5,7] [--seconds 30] [--json]
 
 By default the product's nodes run in virtual time, with Kafka in memory and 33 ms one way. Bytes
 are exact (frames, before TLS and TCP); times leave out Kafka and CPU. The load is the demo's
@@ -57,7 +57,7 @@ PARTITIONS = 4
 WARM_UP_S = 6
 STALENESS_BOUND_S = 5.0
 LOAD_DEFAULTS = {"regions": "3,5,10", "seconds": 5}
-IDLE_DEFAULTS = {"regions": "2,5,10", "seconds": 30}
+IDLE_DEFAULTS = {"regions": "2,5,7", "seconds": 30}
 IDLE_PARTITIONS = 12  # as in the Helm sample
 IDLE_WARM_UP_S = 10
 START_S = 180  # all regions start at once
@@ -70,7 +70,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(
         description=__doc__, formatter_class=argparse.RawTextHelpFormatter
     )
-    parser.add_argument("--regions", help="region counts; 3,5,10, or 2,5,10 with --idle")
+    parser.add_argument("--regions", help="region counts; 3,5,10, or 2,5,7 with --idle")
     parser.add_argument("--topologies", default=",".join(TOPOLOGIES))
     parser.add_argument(
         "--rate", type=int, default=200, help="changes a second, all regions together"
