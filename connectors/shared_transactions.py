@@ -101,11 +101,15 @@ class SharedTransactions:
 
         After any `LogError` but `RecordTooLargeError`, close `owner` and open another.
         """
+        return await self.submit(owner, append)
+
+    def submit(self, owner: AtomicWriter, append: Append) -> "asyncio.Future[list[int]]":
+        """As `append`. All that are submitted in one turn of the event loop share a round."""
         request = _Request(owner, append, asyncio.get_running_loop().create_future())
         self._waiting.setdefault(owner, []).append(request)
         if self._rounds is None or self._rounds.done():
             self._rounds = self._spawn(self._run_rounds())
-        return await request.offsets
+        return request.offsets
 
     def take_over(self, partition: int) -> None:
         """Begin to abort a shared transaction that a partition's last owner has left open."""
