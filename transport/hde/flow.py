@@ -34,7 +34,6 @@ from transport.hde.window import LEVEL, WINDOW_LOG, WindowReader, WindowWriter
 _REFUSED_MAX: Final = 2  # epochs with delta units; then the peer may not know them
 _KEYED_REFUSED_MAX: Final = 4  # epochs in a row; then the window alone has to do
 _PROVEN_UNITS: Final = 1_000  # an epoch that got so far was not refused for its encoding
-_BASELINE_REACH: Final = 4  # times its size; after that, templates do more for new entities
 _SHRINKS: Final = 1.05  # below this ratio a unit counts as one that does not shrink
 _UNSHRUNK_MAX: Final = 2
 _PROBE_BYTES: Final = 65_536
@@ -152,7 +151,7 @@ class FlowEncoder:
 
     def _begin(self, baseline: bytes = b"") -> None:
         one = self._settings
-        self._number = self._keyed_bytes = 0
+        self._number = 0
         self._baseline = baseline
         self._base = content_hash(baseline) if baseline else 0
         self._window = WindowWriter(max(self._level, 1), one.window_log, baseline)
@@ -181,9 +180,7 @@ class FlowEncoder:
     def _edits(self, raw: bytes) -> bytes | None:
         if self.granted_bytes is None or self._keyed_refused >= _KEYED_REFUSED_MAX:
             return None
-        has_baseline = self._keyed_bytes < _BASELINE_REACH * len(self._baseline)
-        self._keyed_bytes += len(raw)
-        return self._keyed.encode(raw, self.granted_bytes, has_baseline=has_baseline)
+        return self._keyed.encode(raw, self.granted_bytes)
 
     def _mode_for(self, limited_share: float) -> Mode:
         threshold = self._settings.bandwidth_threshold

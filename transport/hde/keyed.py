@@ -52,15 +52,12 @@ class KeyedEncoder:
         self._end = None
         self._share.release()
 
-    def encode(self, raw: bytes, granted_bytes: int, *, has_baseline: bool = False) -> bytes | None:
-        """Return what stands for a unit; None if the window has to take it as it is.
-
-        With `has_baseline`, new entities stay whole, so that zstd finds them in the baseline.
-        """
+    def encode(self, raw: bytes, granted_bytes: int) -> bytes | None:
+        """Return what stands for a unit; None if the window has to take it as it is."""
         is_first = self._end is None
         end = self._end or kernel.Encoder(event_headers())
         budget_kib = min(granted_bytes, self._share.renew()) >> 10
-        columns = end.encode(raw, budget_kib << 10, not has_baseline)
+        columns = end.encode(raw, budget_kib << 10)
         if columns is None:
             return None
         self._end, self._share.used_bytes = end, end.size_bytes()
