@@ -40,13 +40,13 @@ class Readers:
 
     async def join(self):
         """Return once the tail has got a record without a fetch of its own."""
-        for _ in range(20):
-            before = self.own_fetches
-            await self.append(b"joining")
-            await self.expect_all()
-            if self.own_fetches == before:
-                return
-        pytest.fail("the tail never joined")
+        async with asyncio.timeout(60):  # a reader may pause between two lookups of a leader
+            while True:
+                before = self.own_fetches
+                await self.append(b"joining")
+                await self.expect_all()
+                if self.own_fetches == before:
+                    return
 
     async def _read_main(self):
         for partition in (0, 1):
