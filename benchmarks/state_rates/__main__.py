@@ -94,7 +94,7 @@ def _parser() -> argparse.ArgumentParser:
     add = parser.add_argument_group("fleet").add_argument
     add("--shapes", type=_some_of(list(Shape)), default=list(Shape), help=",".join(Shape))
     add("--fleets", type=_counts, default=[20_000, 200_000], help="20000,200000")
-    rivals = f"{','.join(Rival)}, or ''; `release` is 0.4.0, and runs no bursts"
+    rivals = f"{','.join(Rival)}, or ''; `release` is 0.5.0, and runs no bursts"
     add("--rivals", type=_some_of(list(Rival)), default=list(Rival), help=rivals)
     add("--nodes", type=_count, default=1, help="in each region; beside one, if more")
     add("--partitions", type=_counts, default=[4, 12], help="4,12; bursts use the lowest")

@@ -5,11 +5,11 @@ from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
 from benchmarks.state_rates.delays import CHANGES_PER_S
-from benchmarks.state_rates.everyday import THIS_TREE
+from benchmarks.state_rates.everyday import PACED, THIS_TREE
 from benchmarks.state_rates.fleet import Shape
 from benchmarks.state_rates.rivals import Rival
 from benchmarks.state_rates.writers import Write
-from tests.harness.releases import FIFTH
+from tests.harness.releases import SIXTH
 
 Row = dict[str, Any]
 
@@ -19,9 +19,8 @@ FLOORS_MAX: Final = {Shape.PUT: 4.5, Shape.JSON: 4.5, Shape.PATCH: 4.5, Shape.BA
 ZSTD_GAIN_MIN: Final = {SMALL_FLEET: 8, LARGE_FLEET: 4}
 EVENT_GAIN_MIN: Final = {SMALL_FLEET: 30}
 ENTITY_BYTES_MAX: Final = 400
-HTTP_FLOORS_MAX: Final = 5
-REQUESTS_PER_S_MAX: Final = {0: 30, CHANGES_PER_S: 300}
-LINK_MS: Final = 25  # one way
+HTTP_FLOORS_MAX: Final = {Write.KEYED_PUT: 3, Write.KEYED_HEARTBEAT: 3, Write.KEYED_ADD: 4.5}
+CPU_SHARE_MAX: Final = {THIS_TREE: 0.8, PACED: 0.65}  # of the last release's, at `CHANGES_PER_S`
 SHARE_SLACK: Final = 1.2  # about half: each of two nodes takes at most 0.6
 
 
@@ -40,39 +39,41 @@ def judge(rows: Sequence[Row], delays: Sequence[Row], lone_rows: Sequence[Row] =
 
 def judge_everyday(steady: Sequence[Row], writers: Sequence[Row]) -> Iterator[Row]:
     """Yield a verdict on each aim for changes that come one by one."""
-    for row in (row for row in steady if row["subject"] == THIS_TREE):
-        yield from _of_rate(row, steady)
-    for row in (row for row in writers if row["subject"] == THIS_TREE):
-        case = f"{row['write']}, {row['partitions']} partitions"
-        if row["writers"] == 1:
-            released = _figure(writers, FIFTH, "p50_ms", row, "partitions", "write", "writers")
-            share = _ratio(row["p50_ms"], released)
-            yield _verdict("one HTTP writer's p50, of 0.4.0's", case, share, most=0.5)
-        elif row["write"] != Write.PUT:
-            floors = _ratio(row["cpu_us"], _figure(writers, Rival.FLOOR, "cpu_us", row, "writers"))
-            name = f"CPU for a write with {row['writers']} writers, in floors"
-            yield _verdict(name, case, floors, most=HTTP_FLOORS_MAX)
+    for row in steady:
+        if row["subject"] in CPU_SHARE_MAX:
+            yield _of_rate(row, steady)
+    for row in writers:
+        if row["subject"] == THIS_TREE:
+            yield from _of_writers(row, writers)
 
 
-def _of_rate(row: Row, steady: Sequence[Row]) -> Iterator[Row]:
-    def released(figure: str) -> float | None:
-        return _figure(steady, FIFTH, figure, row, "partitions", "changes_per_s")
-
+def _of_rate(row: Row, steady: Sequence[Row]) -> Row:
     rate = row["changes_per_s"]
-    case = f"{rate:,} a second, {row['partitions']} partitions"
-    if most := REQUESTS_PER_S_MAX.get(rate):
-        yield _verdict("both nodes' requests a second", case, row["requests_per_s"], most=most)
-    if rate < CHANGES_PER_S:
-        share = _ratio(row["cores"], released("cores"))
-        yield _verdict("a node's CPU, of 0.4.0's", case, share, most=0.33)
-    elif rate == CHANGES_PER_S:
-        share = _ratio(row["cores"], _figure(steady, Rival.QUIX, "cores", row, "changes_per_s"))
-        yield _verdict("a node's CPU, of Quix Streams'", case, share, most=1.5)
-        for place in ("visible", "merged"):
-            ours_ms, theirs_ms = row[f"{place}_p50_ms"], released(f"{place}_p50_ms")
-            share = _ratio(ours_ms - LINK_MS, theirs_ms and theirs_ms - LINK_MS)
-            name = f"p50 until {place}, beyond the link's, of 0.4.0's"
-            yield _verdict(name, case, share, most=0.5)
+    case = f"{rate:,} a second, {row['partitions']} partitions, {row['subject']}"
+    released = _figure(steady, SIXTH, "all_nodes_cores", row, "partitions", "changes_per_s")
+    share = _ratio(row["all_nodes_cores"], released)
+    most = CPU_SHARE_MAX[row["subject"]] if rate == CHANGES_PER_S else 1
+    return _verdict("both nodes' CPU, of 0.5.0's", case, share, most=most)
+
+
+def _of_writers(row: Row, writers: Sequence[Row]) -> Iterator[Row]:
+    def share(figure: str) -> float | None:
+        released = _figure(writers, SIXTH, figure, row, "partitions", "write", "writers")
+        return _ratio(row[figure], released)
+
+    write = row["write"]
+    case = f"{write}, {row['partitions']} partitions"
+    if write == Write.RANDOM_PUT:
+        yield _verdict("p50 at random moments, of 0.5.0's", case, share("p50_ms"), most=0.5)
+    elif row["writers"] == 1:
+        yield _verdict("one writer's p50, of 0.5.0's", case, share("p50_ms"), most=1)
+    elif write in HTTP_FLOORS_MAX:
+        case += f", {row['writers']} writers"
+        floor_us = _figure(writers, Rival.FLOOR, "cpu_us", row, "partitions", "writers")
+        floors = _ratio(row["cpu_us"], floor_us)
+        yield _verdict("CPU for a write, in floors", case, floors, most=HTTP_FLOORS_MAX[write])
+        if write != Write.KEYED_ADD:
+            yield _verdict("writes a second, of 0.5.0's", case, share("writes_per_s"), least=2)
 
 
 def _figure(rows: Sequence[Row], subject: str, figure: str, like: Row, *keys: str) -> float | None:
@@ -140,7 +141,7 @@ def _of_delays(delays: Sequence[Row]) -> Iterator[Row]:
     ours = next((row for row in delays if not row["release"]), None)
     released = next((row for row in delays if row["release"]), None)
     if ours is None or released is None:
-        yield _verdict("delays, of 0.4.0's", "needs the rival `release`", None, most=1)
+        yield _verdict("delays, of 0.5.0's", "needs the rival `release`", None, most=1)
         return
     for figure, name in (("visible_ms", "visible in the peer"), ("merged_ms", "in its topic")):
         for percentile, delay_ms in ours[figure].items():

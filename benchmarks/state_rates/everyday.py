@@ -27,6 +27,8 @@ from connectors.log import TopicSpec
 
 FLEET: Final = 20_000
 THIS_TREE: Final = "this tree"
+PACE_MS: Final = 100
+PACED: Final = f"{THIS_TREE} at a pace of {PACE_MS} ms"
 WARM_UP_PER_S: Final = 200
 WARM_UP_S: Final = 15  # a new broker compiles its code meanwhile
 SETTLE_S: Final = 2.0  # before an idle node is measured
@@ -58,6 +60,7 @@ class SteadyRow(NamedTuple):
     visible_p99_ms: float | None = None
     merged_p50_ms: float | None = None
     merged_p99_ms: float | None = None
+    all_nodes_cores: float | None = None
 
 
 class WriterRow(NamedTuple):
@@ -86,42 +89,48 @@ class Results(NamedTuple):
 _Row = TypeVar("_Row", SteadyRow, WriterRow)
 
 
+def commit_of(subject: str) -> str | None:
+    """Return None if a subject's nodes run this tree."""
+    return None if subject in (THIS_TREE, PACED) else subject
+
+
 async def measure(
     load: Load,
     partition_count: int,
-    commit: str | None,
+    subject: str,
     rivals: Collection[Rival],
     progress: Callable[[str], None],
 ) -> Results:
-    """Measure the nodes of a commit, or of this tree, and then the rivals on the same brokers."""
-    subject = commit or THIS_TREE
+    """Measure `THIS_TREE`, `PACED` or a commit, and the rivals on the same brokers."""
+    pace_ms = PACE_MS if subject == PACED else None
     fleet = Fleet(FLEET, ORIGIN, partition_count)
     progress(f"{subject}, {partition_count} partitions: starting and warming up")
-    async with two_regions(1, partition_count, commit) as regions:
+    async with two_regions(1, partition_count, commit_of(subject), pace_ms) as regions:
         await regions.write(fleet.messages(Shape.PUT, fleet.ids), fleet.change_count)
         await time_changes(regions, fleet, WARM_UP_PER_S * WARM_UP_S, WARM_UP_PER_S)
         progress(f"{subject}: steady rates")
         steady = await _steady(regions, fleet, load, subject)
         progress(f"{subject}: HTTP writers")
         meter = Meter(regions, [regions.processes[regions.origin.nodes[0].name]])
-        site = _Site(subject, partition_count, regions.origin.url, meter)
-        writers = await _writers(site, fleet, load, list(Write))
+        sites = [_Site(subject, regions.origin.url, meter, fleet, list(Write))]
+        async with contextlib.AsyncExitStack() as stack:
+            if Rival.FLOOR in rivals and load.writers:
+                sites.append(await stack.enter_async_context(_http_floor(regions)))
+            writers = await _writers(sites, load, partition_count)
         await regions.settle(fleet.change_count)
         wrong = await asyncio.to_thread(regions.wrong_counts, fleet)
         for rival in sorted({Rival.FLOOR, Rival.QUIX}.intersection(rivals)) if load.rates else ():
             progress(f"{rival}: steady rates")
             steady += await _steady_rival(regions, fleet, load, rival)
-        if Rival.FLOOR in rivals and load.writers:
-            progress("floor: HTTP writers")
-            writers += await _http_floor(regions, fleet, load)
     return Results(steady, writers, wrong)
 
 
 class _Site(NamedTuple):
     subject: str
-    partitions: int
     url: str
     meter: Meter
+    fleet: Fleet
+    writes: list[Write]
 
 
 async def _steady(regions: Regions, fleet: Fleet, load: Load, subject: str) -> list[SteadyRow]:
@@ -135,7 +144,8 @@ async def _steady(regions: Regions, fleet: Fleet, load: Load, subject: str) -> l
             delays_ms += (*delays["visible_ms"].values(), *delays["merged_ms"].values())
         else:
             await _idle(meter, load.seconds)
-        rows.append(SteadyRow(subject, regions.partition_count, rate, *_costs(meter), *delays_ms))
+        row = SteadyRow(subject, regions.partition_count, rate, *_costs(meter), *delays_ms)
+        rows.append(row._replace(all_nodes_cores=sum(meter.usage.cores)))
     return _medians(rows, key_length=3)
 
 
@@ -165,7 +175,9 @@ async def _steady_rival(
     return _medians(rows, key_length=3)
 
 
-async def _http_floor(regions: Regions, fleet: Fleet, load: Load) -> list[WriterRow]:
+@contextlib.asynccontextmanager
+async def _http_floor(regions: Regions) -> AsyncIterator[_Site]:
+    fleet = Fleet(FLEET, ORIGIN, regions.partition_count)
     bootstrap, port = regions.origin.broker.bootstrap, free_port()
     await _create(bootstrap, "http.floor", regions.partition_count)
     async with _running(sys.executable, "http", bootstrap, str(port), "http.floor") as process:
@@ -173,23 +185,28 @@ async def _http_floor(regions: Regions, fleet: Fleet, load: Load) -> list[Writer
         async with asyncio.timeout(TIMEOUT_S):
             while not await _answers(url, fleet):  # noqa: ASYNC110 - another process
                 await asyncio.sleep(0.2)
-        site = _Site(Rival.FLOOR, regions.partition_count, url, Meter(regions, [process]))
-        return await _writers(site, fleet, load, [Write.PUT])
+        yield _Site(Rival.FLOOR, url, Meter(regions, [process]), fleet, [Write.PUT])
 
 
-async def _writers(site: _Site, fleet: Fleet, load: Load, kinds: list[Write]) -> list[WriterRow]:
-    cases = [(write, count) for write in kinds for count in load.writers]
-    for write, count in cases:
-        await post_for(site.url, fleet, write, count, load.seconds / 5)  # to warm up
+async def _writers(sites: Sequence[_Site], load: Load, partition_count: int) -> list[WriterRow]:
+    """Each round visits all sites, because the machine's speed drifts."""
+    cases = [
+        (site, write, count)
+        for site in sites
+        for write in site.writes
+        for count in (load.writers[-1:] if write is Write.RANDOM_PUT else load.writers)
+    ]
+    for site, write, count in cases:
+        await post_for(site.url, site.fleet, write, count, load.seconds / 5)  # to warm up
     rows = []
-    for write, count in cases * load.rounds:
+    for site, write, count in cases * load.rounds:
         with site.meter.measuring():
-            delays_ms = await post_for(site.url, fleet, write, count, load.seconds / 2)
+            delays_ms = await post_for(site.url, site.fleet, write, count, load.seconds / 2)
         rate_per_s = len(delays_ms) / site.meter.usage.seconds
         p50_ms, p99_ms = percentiles(delays_ms).values()
         figures = (rate_per_s, p50_ms, p99_ms)
         costs = _per_write(site.meter.usage, rate_per_s)
-        rows.append(WriterRow(site.subject, site.partitions, write, count, *figures, *costs))
+        rows.append(WriterRow(site.subject, partition_count, write, count, *figures, *costs))
     return _medians(rows, key_length=4)
 
 

@@ -119,10 +119,12 @@ class Regions:
 
 @contextlib.asynccontextmanager
 async def two_regions(
-    node_count: int, partition_count: int, commit: str | None
+    node_count: int, partition_count: int, commit: str | None, pace_ms: int | None = None
 ) -> AsyncIterator[Regions]:
     """Start them with the nodes of a commit; None for this source tree."""
     state = state_config_of(commit)
+    if pace_ms is not None:
+        state["pace_ms"] = pace_ms
     with tempfile.TemporaryDirectory(prefix="dwcp-state-") as folder:
         environment = await asyncio.to_thread(environment_of, commit, folder) if commit else {}
         settings = ClusterSettings(

@@ -16,7 +16,7 @@ from benchmarks.state_rates.profiles import sampling
 from benchmarks.state_rates.regions import ORIGIN, Regions, two_regions
 from benchmarks.state_rates.rivals import Rival, measure_rivals
 from benchmarks.state_rates.tools import tool
-from tests.harness.releases import FIFTH
+from tests.harness.releases import SIXTH
 
 Row = dict[str, Any]
 _BEGAN_S = time.monotonic()
@@ -61,18 +61,23 @@ async def run_plan(plan: Plan) -> dict[str, Any]:
 
 
 async def _run_everyday(plan: Plan) -> dict[str, list[Row]]:
-    """The rivals run once, on the first brokers."""
-    commits = [plan.release]
+    loads = {plan.release or everyday.THIS_TREE: plan.everyday}
     if Rival.RELEASE in plan.rivals and not plan.release:
-        commits.append(FIFTH)
-    cases = [(count, commit) for count in plan.everyday_partitions for commit in commits]
+        loads[SIXTH] = plan.everyday
+        if CHANGES_PER_S in plan.everyday.rates:
+            loads[everyday.PACED] = plan.everyday._replace(rates=[CHANGES_PER_S], writers=[])
+    cases = [(count, subject) for count in plan.everyday_partitions for subject in loads]
     report: dict[str, list[Row]] = {"steady": [], "writers": [], "everyday_checks": []}
-    for case in cases if plan.everyday.rates or plan.everyday.writers else ():
-        rivals = plan.rivals if case == cases[0] else ()
-        results = await everyday.measure(plan.everyday, *case, rivals, _progress)
+    for count, subject in cases if plan.everyday.rates or plan.everyday.writers else ():
+        rivals = plan.rivals if subject == cases[0][1] else ()
+        results = await everyday.measure(loads[subject], count, subject, rivals, _progress)
         report["steady"] += (row._asdict() for row in results.steady)
         report["writers"] += (row._asdict() for row in results.writers)
-        check = {"partitions": case[0], "release": case[1], "wrong": results.wrong}
+        check = {
+            "partitions": count,
+            "release": everyday.commit_of(subject),
+            "wrong": results.wrong,
+        }
         report["everyday_checks"].append(check)
     return report
 
@@ -97,10 +102,10 @@ async def _run_fleet(plan: Plan, size: int) -> list[Row]:
 
 
 async def _run_delays(plan: Plan) -> list[Row]:
-    """Time this tree and 0.4.0 in turns, because the machine's speed drifts."""
+    """Time this tree and 0.5.0 in turns, because the machine's speed drifts."""
     cases = [(size, plan.release) for size in plan.fleets]
     if Rival.RELEASE in plan.rivals and not plan.release:
-        cases.append((plan.fleets[0], FIFTH))
+        cases.append((plan.fleets[0], SIXTH))
     rounds = [[await _time_fleet(plan, *case) for case in cases] for _ in range(plan.rounds)]
     return [
         {"fleet": size, "release": release, "rounds": turns}

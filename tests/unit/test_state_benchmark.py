@@ -5,11 +5,11 @@ import json
 import pytest
 
 from benchmarks.state_rates.aims import judge, judge_everyday
-from benchmarks.state_rates.everyday import THIS_TREE, SteadyRow, WriterRow
+from benchmarks.state_rates.everyday import PACED, THIS_TREE, SteadyRow, WriterRow
 from benchmarks.state_rates.fleet import Fleet, Shape
 from streams.state.crdt.outcomes import Position
 from streams.state.crdt.partition import PartitionState
-from tests.harness.releases import FIFTH
+from tests.harness.releases import SIXTH
 
 
 @pytest.mark.parametrize("shape", Shape)
@@ -70,25 +70,27 @@ def test_several_nodes_count_together_and_are_compared_with_one():
 
 def test_everyday_aims_compare_rows_of_the_same_case():
     steady = [
-        SteadyRow(THIS_TREE, 4, 200, 0.3, 0.5, 250, 0, 45, 90, 105, 200),
-        SteadyRow(FIFTH, 12, 200, 0.9, 0.9, 900, 0, 925, 990, 925, 990),
-        SteadyRow(FIFTH, 4, 200, 0.5, 0.9, 800, 0, 75, 150, 125, 250),
-        SteadyRow("quix", 4, 20, 0.9, 0.1, 80, 0),
-        SteadyRow("quix", 4, 200, 0.1, 0.1, 280, 0),
+        SteadyRow(THIS_TREE, 4, 200, 0.3, 0.5, 250, 0, all_nodes_cores=0.6),
+        SteadyRow(PACED, 4, 200, 0.3, 0.5, 250, 0, all_nodes_cores=0.56),
+        SteadyRow(SIXTH, 12, 200, 0.9, 0.9, 900, 0, all_nodes_cores=1.8),
+        SteadyRow(SIXTH, 4, 200, 0.5, 0.9, 800, 0, all_nodes_cores=0.8),
     ]
     writers = [
         WriterRow(THIS_TREE, 4, "put", 1, 100, 9, 20, 900, 900, 9),
         WriterRow(THIS_TREE, 4, "add with a key", 32, 100, 9, 20, 900, 900, 9),
+        WriterRow(THIS_TREE, 4, "put with a key", 32, 300, 9, 20, 900, 900, 9),
+        WriterRow(SIXTH, 4, "put with a key", 32, 100, 9, 20, 900, 900, 9),
+        WriterRow("floor", 12, "put", 32, 100, 9, 20, 900, 900, 9),
         WriterRow("floor", 4, "put", 32, 100, 9, 20, 200, 900, 9),
     ]
 
     aims = judge_everyday(*([row._asdict() for row in rows] for rows in (steady, writers)))
 
     assert [(aim["value"], aim["verdict"]) for aim in aims] == [
-        (250, "met"),
-        (3, "missed"),
-        (0.4, "met"),
-        (0.8, "missed"),
+        (0.75, "met"),
+        (0.7, "missed"),
         (None, "not measured"),
         (4.5, "met"),
+        (4.5, "missed"),
+        (3, "met"),
     ]
