@@ -124,7 +124,7 @@ async def two_regions(
     """Start them with the nodes of a commit; None for this source tree."""
     state = state_config_of(commit)
     if pace_ms is not None:
-        state["pace_ms"] = pace_ms
+        state["round_ms"] = pace_ms
     with tempfile.TemporaryDirectory(prefix="dwcp-state-") as folder:
         environment = await asyncio.to_thread(environment_of, commit, folder) if commit else {}
         settings = ClusterSettings(
