@@ -25,9 +25,10 @@ from streams.security.residency import Residency
 from streams.web.answers.node import Readiness
 from streams.web.deprecated import with_deprecated_fields
 from streams.web.server.access import Handler, json_error
-from streams.web.server.demands import refuse_ignored_demands
+from streams.web.server.demands import demands_guard
 from streams.web.server.lines import announce_progress
 from streams.web.server.residency import add_residency
+from streams.web.server.route_guards import add_route_guard
 from streams.web.server.statuses import CLIENT_CLOSED, status_of
 
 
@@ -55,9 +56,8 @@ def add_routes(
     async def show_metrics(_: web.Request) -> web.Response:
         return web.Response(body=generate_latest(registry), content_type="text/plain")
 
-    app.middlewares.extend(
-        (_client_may_leave, errors_as_json, _refuse_changed_path, refuse_ignored_demands)
-    )
+    app.middlewares.extend((errors_as_json, _refuse_changed_path))
+    add_route_guard(app, demands_guard)
     app.on_response_prepare.extend((_forbid_caching, announce_progress))
     add_residency(app, residency)
     app.router.add_get("/status", show_status)
@@ -68,18 +68,6 @@ def add_routes(
 async def _forbid_caching(_: web.Request, response: web.StreamResponse) -> None:
     """A cache may otherwise reuse an answer (RFC 9111, 4.2.2), even a linearizable read."""
     response.headers.setdefault("Cache-Control", "no-store")
-
-
-@web.middleware
-async def _client_may_leave(request: web.Request, handler: Any) -> web.StreamResponse:
-    """That is how a watch usually ends, and aiohttp would log a traceback."""
-    try:
-        response: web.StreamResponse = await handler(request)
-    except ConnectionError:
-        if request.transport is not None and not request.transport.is_closing():
-            raise
-        return web.Response(status=CLIENT_CLOSED)
-    return response
 
 
 @web.middleware
@@ -99,6 +87,10 @@ async def errors_as_json(request: web.Request, handler: Any) -> web.StreamRespon
         response: web.StreamResponse = await handler(request)
     except DwcpError as error:
         return json_error(status_of(error), error.reason, str(error))
+    except ConnectionError:  # that is how a watch usually ends, and aiohttp would log a traceback
+        if request.transport is not None and not request.transport.is_closing():
+            raise
+        return web.Response(status=CLIENT_CLOSED)
     except web.HTTPRequestEntityTooLarge as error:
         return json_error(413, "BodyTooLarge", str(error.text))
     except web.HTTPClientError as error:

@@ -58,6 +58,7 @@ from streams.state.repair.digests import Gossip
 from streams.state.repair.verifier import Verifier
 from streams.web import federation, shaping
 from streams.web.server.access import Handler
+from streams.web.server.route_guards import Operation, add_route_guard
 from streams.web.state import verify
 from streams.web.state.synchronising import SyncRoutes
 from streams.worker.app import follow_assignment, members
@@ -167,7 +168,8 @@ class LinksModule(Module):
         with in_module("state"):
             server.app.task(supervised(self._switch.run))
         if self._switch.is_beginning:
-            server.web.middlewares.append(self._hold_first_writes)
+            guards = {Operation("POST", "/state"): self._hold_first_writes}
+            add_route_guard(server.web, guards.get)
         with in_module("encoding"):
             add_baselines(node, server, self._baselines)
         shaping.add_samples_route(server.web, self._steerings, self.capacities)
@@ -266,12 +268,11 @@ class LinksModule(Module):
         routed = {row["region"] for row in directory_json(self.exchange) if row["has_route"]}
         return set(self.regions[1:]).difference(answering, self.exchange.linked, routed)
 
-    @web.middleware
     async def _hold_first_writes(
         self, request: web.Request, handler: Handler
     ) -> web.StreamResponse:
         """A writer that does not wait for readiness must not meet rules 1 either."""
-        if self._switch.is_beginning and (request.method, request.path) == ("POST", "/state"):
+        if self._switch.is_beginning:
             await self._switch.begun()
         return await handler(request)
 

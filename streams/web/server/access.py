@@ -15,6 +15,7 @@ import json
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any, Final
 from urllib.parse import SplitResult, quote, unquote, urlsplit
 
@@ -110,14 +111,10 @@ class Access:
 
     def add_to(self, app: web.Application) -> None:
         """Put it before all that the application has."""
-
-        @web.middleware
-        async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
-            return await self._check(request, handler)
-
-        app.middlewares.insert(0, check)
+        app.middlewares.insert(0, self._check)
         app.router.add_post("/login", self._log_in)
 
+    @web.middleware
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         if _is_for_all(request) and not self._settings.is_open:
             return await handler(request)  # such a connection waits on: it has no rights yet
@@ -223,8 +220,8 @@ def _uris(request: web.Request) -> list[str]:
 
 def _require_local(request: web.Request) -> None:
     """Refuse what a browser sends for a page of elsewhere (rebound names, forged posts)."""
-    host = _address(f"//{request.host}").hostname or ""
-    if not _is_loopback(host):
+    if not _is_loopback(request.host):
+        host = _hostname(request.host)
         raise ForbiddenError(
             f"this node accepts only local requests, not for host {host!r}: configure tokens"
         )
@@ -287,7 +284,13 @@ def _address(url: str) -> SplitResult:
     return parts
 
 
-def _is_loopback(host: str) -> bool:
+def _hostname(authority: str) -> str:
+    return _address(f"//{authority}").hostname or ""
+
+
+@lru_cache(maxsize=16)  # parsing an address costs more than all other checks of a request
+def _is_loopback(authority: str) -> bool:
+    host = _hostname(authority)
     if host == "localhost":
         return True
     try:

@@ -12,9 +12,11 @@ All that writes is administrative, but for the data itself: new routes are recor
 import re
 import time
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 from aiohttp import web
+from aiohttp.typedefs import Middleware
 
 from connectors.log import Log
 from schemas.changes import dump_text, dump_value
@@ -23,6 +25,7 @@ from streams.security.audit import read_acts, write_act
 from streams.web.server.access import READING
 from streams.web.server.body import is_dry_run, read_json
 from streams.web.server.dry_runs import DRY_RUN_ROUTES
+from streams.web.server.route_guards import Operation, add_route_guard
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
@@ -52,7 +55,7 @@ def _check_values(content: Any) -> None:
 def add_audit(
     app: web.Application, log_: Log, place: tuple[str, str], who: Callable[[web.Request], str]
 ) -> None:
-    """Record requests, and add the route; after all other middlewares.
+    """Record requests, and add the route; after all other guards.
 
     Args:
         app: The node's web application.
@@ -73,15 +76,14 @@ def add_audit(
         }
         return await write_act(log_, region, time.time(), fields, content)
 
-    @web.middleware
-    async def record(request: web.Request, handler: Handler) -> web.StreamResponse:
-        resource = request.match_info.route.resource
-        if (
-            resource is None  # no such route
-            or request.method in READING
-            or _DATA.fullmatch(request.path)
-            or (is_dry_run(request) and resource.canonical in DRY_RUN_ROUTES)
-        ):
+    def choose(operation: Operation) -> Middleware | None:
+        if operation.is_read or _DATA.fullmatch(operation.path):
+            return None
+        return partial(record, operation.path)
+
+    async def record(path: str, request: web.Request, handler: Handler) -> web.StreamResponse:
+        is_read = request.method in READING  # the routes of a module that is off take any method
+        if is_read or (is_dry_run(request) and path in DRY_RUN_ROUTES):
             return await handler(request)
         content = await _content(request)
         try:
@@ -102,5 +104,5 @@ def add_audit(
         lines = "".join(f"{dump_text(act)}\n" for act in await read_acts(log_))
         return web.Response(text=lines, content_type="application/x-ndjson")
 
-    app.middlewares.append(record)
+    add_route_guard(app, choose)
     app.router.add_get("/audit", show)

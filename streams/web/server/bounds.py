@@ -5,6 +5,7 @@ import contextlib
 import enum
 import json
 import math
+from collections.abc import Callable
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Final, NamedTuple
@@ -83,18 +84,16 @@ class Bounds:
 
     def add_to(self, app: web.Application) -> None:
         """Put it before all that the application has."""
-
-        @web.middleware
-        async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
-            return await self._check(request, handler)
-
-        app.middlewares.insert(0, check)
+        app.middlewares.insert(0, self._check)
         app.on_shutdown.append(self._log_queues.stop)
 
+    @web.middleware
     async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        if is_small_key_write(request) and (refusal := await refused_body(request)):
+        is_key_write = is_small_key_write(request)
+        if is_key_write and (refusal := await refused_body(request)):
             return refusal
-        if only_waits(request) or await is_urgent(request):
+        may_pass = is_key_write or request.method in READING
+        if may_pass and (only_waits(request) or await is_urgent(request)):
             return await handler(request)
         deadline_s = asyncio.get_running_loop().time() + REFUSAL_S_MAX
         response = await self._serve_in_place(request, handler)
@@ -112,42 +111,48 @@ class Bounds:
         await asyncio.sleep(min(self._last_refusal_s, deadline_s) - now_s)
 
     async def _serve_in_place(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        limit = self._limit_of(request)
-        async with contextlib.AsyncExitStack() as places:
-            try:
-                await self._take_place(request, limit, places)
-            except (TimeoutError, asyncio.QueueFull):
-                return try_later(429, "TooManyRequests", f"{limit} requests are in progress")
+        size_bytes = _buffered_bytes(request)
+        limit = self._limit_of(request, size_bytes)
+        try:
+            leave = await self._take_place(request, limit, size_bytes)
+        except (TimeoutError, asyncio.QueueFull):
+            return try_later(429, "TooManyRequests", f"{limit} requests are in progress")
+        try:
             resource = request.match_info.route.resource
             if resource is not None and resource.canonical in _READ_BY_HANDLER:
                 return await handler(request)
             return await refused_body(request) or await handler(request)
+        finally:
+            leave()
 
-    def _limit_of(self, request: web.Request) -> int:
+    def _limit_of(self, request: web.Request, size_bytes: int) -> int:
         if request.method in READING:
             return self._limits.reads_max
-        is_small = _buffered_bytes(request) <= _SMALL_BYTES_MAX
+        is_small = size_bytes <= _SMALL_BYTES_MAX
         is_data = request.path.startswith(_SMALL_WRITES)
         if is_small and is_data and self._limits.small_writes_max is not None:
             return self._limits.small_writes_max
         return self._limits.writes_max
 
     async def _take_place(
-        self, request: web.Request, limit: int, places: contextlib.AsyncExitStack
-    ) -> None:
-        size_bytes = _buffered_bytes(request)
+        self, request: web.Request, limit: int, size_bytes: int
+    ) -> Callable[[], None]:
+        """Wait for a place, and return what gives it up."""
         if size_bytes > _SMALL_BYTES_MAX and self._queued_bytes >= QUEUED_BYTES_MAX:
             raise asyncio.QueueFull
         self._queued_bytes += size_bytes
         try:
             if "log" in request.match_info:
-                await places.enter_async_context(self._log_queues.place(request, limit))
-                return
+                return await self._log_queues.take_place(request, limit)
             lane = _lane_of(request, limit)
-            queue = self._places.setdefault(lane, asyncio.Semaphore(limit))
-            wait_s = 0 if lane.sender is _Sender.ANYBODY else QUEUE_S
-            async with asyncio.timeout(wait_s if queue.locked() else None):
-                await places.enter_async_context(queue)
+            if (places := self._places.get(lane)) is None:
+                places = self._places[lane] = asyncio.Semaphore(limit)
+            if places.locked():
+                async with asyncio.timeout(0 if lane.sender is _Sender.ANYBODY else QUEUE_S):
+                    await places.acquire()
+            else:
+                await places.acquire()
+            return places.release
         finally:
             self._queued_bytes -= size_bytes
 
@@ -174,9 +179,10 @@ def try_later(status: int, reason: str, cause: str) -> web.Response:
 
 def is_small_key_write(request: web.Request) -> bool:
     """Tell whether a request is about a key, and has a body no larger than a lock's."""
+    if request.method != "POST" or not request.path.startswith("/kv/"):
+        return False
     is_small = 0 < (request.content_length or 0) <= _SMALL_BYTES_MAX
-    is_plain = "Content-Encoding" not in request.headers
-    return request.method == "POST" and request.path.startswith("/kv/") and is_small and is_plain
+    return is_small and "Content-Encoding" not in request.headers
 
 
 def only_waits(request: web.Request) -> bool:

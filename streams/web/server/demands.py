@@ -9,12 +9,14 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from aiohttp import web
+from aiohttp.typedefs import Middleware
 
 from schemas.errors import InvalidChangeError
 from schemas.tokens import read_token
 from streams.web.server import dry_runs
 from streams.web.server.access import READING, Handler
 from streams.web.server.body import read_json
+from streams.web.server.route_guards import ANY_METHOD, Operation
 
 _READS: Final = ("GET /state", "GET /state/{entity}", "GET /watch", "GET /answers/{path}")
 _HONOURED_BY: Final[Mapping[str, tuple[str, ...]]] = {
@@ -58,14 +60,15 @@ _LIFETIME: Final = re.compile(r"ttl[_-]?(s|ms|seconds)?", re.IGNORECASE)
 _FILES: Final = "/console/{name}"  # aiohttp evaluates conditions on files
 
 
-@web.middleware
-async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.StreamResponse:
-    """Raise InvalidChangeError, before the route does anything."""
-    route = request.match_info.route
-    if route.resource is not None and route.method != "*" and route.resource.canonical != _FILES:
-        is_read = request.method in READING
-        asked = f"{'GET' if is_read else request.method} {route.resource.canonical}"
-        own_names = _OWN_NAMES.get(asked, ())
+def demands_guard(operation: Operation) -> Middleware | None:
+    """Return a guard that raises InvalidChangeError before the route does anything."""
+    if operation.method == ANY_METHOD or operation.path == _FILES:
+        return None
+    asked = operation.name
+    own_names = _OWN_NAMES.get(asked, ())
+    checks_body = not operation.is_read and asked not in dry_runs.DATA_WRITES
+
+    async def check(request: web.Request, handler: Handler) -> web.StreamResponse:
         for name in _conditions(request):
             if name not in own_names:
                 raise InvalidChangeError(name, request.headers[name], _CONDITION)
@@ -74,14 +77,15 @@ async def refuse_ignored_demands(request: web.Request, handler: Handler) -> web.
                 _check_parameter(asked, name, value)
             if asked in _LIFETIME_FIELDS and _LIFETIME.fullmatch(name):
                 _check_lifetime(asked, name, value, await read_json(request))
-        if not is_read:
+        if checks_body:
             await dry_runs.check_body(asked, request)
-            try:
-                return await handler(request)
-            except InvalidChangeError as error:
-                dry_runs.add_remedy(asked, error)
-                raise
-    return await handler(request)
+        try:
+            return await handler(request)
+        except InvalidChangeError as error:
+            dry_runs.add_remedy(asked, error)
+            raise
+
+    return check
 
 
 def _check_lifetime(asked: str, name: str, value: str, body: object) -> None:

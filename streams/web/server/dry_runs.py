@@ -36,7 +36,7 @@ DRY_RUN_ROUTES: Final = (
 _TAKE_IT_IN_URL: Final = frozenset(f"POST {route}" for route in DRY_RUN_ROUTES)
 _TAKES_IT_IN_BODY: Final = "POST /moves"
 # These check their own fields, and are too busy to parse twice. A snapshot has only a user's bytes.
-_DATA_WRITES: Final = frozenset(
+DATA_WRITES: Final = frozenset(
     {"POST /state", "POST /kv/{key}", "POST /logs/{log}", "PUT /logs/{log}/snapshot"}
 )
 _OPTION_GROUPS: Final = ("options", "params", "parameters", "flags")
@@ -69,7 +69,7 @@ def check_parameter(operation: str, name: str, value: str) -> None:
 async def check_body(operation: str, request: web.Request) -> None:
     """Raise InvalidChangeError if a write would ignore a dry run in its body."""
     is_honoured = operation in _TAKE_IT_IN_URL and is_dry_run(request)
-    if operation not in _DATA_WRITES and request.body_exists and not is_honoured:
+    if request.body_exists and not is_honoured:
         check_fields(operation, _parse(await request.read()))
 
 

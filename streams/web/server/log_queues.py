@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextvars import ContextVar
 from typing import Final
 from weakref import WeakValueDictionary
@@ -48,20 +48,24 @@ class LogQueues:
         self._queues: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
         self._stopping = asyncio.Event()
 
-    @contextlib.asynccontextmanager
-    async def place(self, request: web.Request, limit: int) -> AsyncIterator[None]:
-        """Hold one of a route's `limit` places during a block."""
+    async def take_place(self, request: web.Request, limit: int) -> Callable[[], None]:
+        """Wait for one of a route's `limit` places, and return what gives it up."""
         route = request.match_info.route
         sizes = {(route, request.match_info["log"]): max(1, limit // SHARES), route: limit}
         queues = [self._queues.setdefault(key, asyncio.Semaphore(sizes[key])) for key in sizes]
         place = _Place(request, queues, self._stopping)
         token = _PLACE.set(place)
-        try:
-            await place.take()
-            yield
-        finally:
+
+        def leave() -> None:
             place.release()
             _PLACE.reset(token)
+
+        try:
+            await place.take()
+        except asyncio.CancelledError:
+            leave()
+            raise
+        return leave
 
     async def stop(self, _: web.Application) -> None:
         """End all waits: the web server would sit them out."""
