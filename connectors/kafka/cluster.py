@@ -92,6 +92,7 @@ class Cluster:
         self.refresh = Coalescer(self._load_metadata)
         self._fresh: set[str] = set()  # topics refreshed since a connection last failed
         self._without_ids: set[str] = set()
+        self._leaders: dict[TopicPartition, Leader] = {}  # looked up since the last refresh
         self._replacements = Replacements(self._ask_others, self.note_brokers)
         self.connections = Connections(settings, self._fresh.clear, self._replacements.report)
         self._bootstrap_servers = settings.get("bootstrap_servers", "localhost")
@@ -141,10 +142,13 @@ class Cluster:
 
     def leader(self, tp: TopicPartition) -> Leader | LogError:
         """Return a partition's leader, or why it has none, as of the last refresh."""
+        if leader := self._leaders.get(tp):
+            return leader
         topic = self.topics.get(tp[0])
         partition = topic.partitions.get(tp[1]) if topic else None
         if topic and partition and partition.leader:
-            return Leader(partition.leader, partition.leader_epoch, topic.topic_id)
+            self._leaders[tp] = Leader(partition.leader, partition.leader_epoch, topic.topic_id)
+            return self._leaders[tp]
         error: LogError = UnknownPartitionError(f"there is no {tp[0]}/{tp[1]}")
         if partition:
             error = NoLeaderError(f"no broker leads {tp[0]}/{tp[1]}")
@@ -268,7 +272,9 @@ class Cluster:
 
     async def _load_metadata(self, topics: Collection[str]) -> dict[str, TopicMetadata]:
         loaded = {}
-        for code, name, topic_id, _, rows, *_ in (await self._ask_metadata(topics)).topics:
+        response = await self._ask_metadata(topics)
+        self._leaders.clear()
+        for code, name, topic_id, _, rows, *_ in response.topics:
             partitions = {
                 partition: PartitionMetadata(self.brokers.get(leader), epoch, len(replicas), isr)
                 for _, partition, leader, epoch, replicas, isr, *_ in rows

@@ -189,7 +189,7 @@ class KafkaLog:
         if not records:
             return Appended()
         await self._say_so()
-        producer = await self._started_producer()
+        producer = self._producer or await self._started_producer()
         sizes = batch_sizes(records)
         limit = await self._check_size(topic, max(sizes))
         with mapped(f"append to {topic}/{partition}"):

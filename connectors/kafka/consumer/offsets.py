@@ -66,9 +66,11 @@ async def ask_leaders(
     loop = asyncio.get_running_loop()
     deadline_s = loop.time() + (cluster.timeout_s if is_patient else PATIENCE_S)
     while partitions:
+        topics = {topic for topic, _ in partitions}
         try:
-            async with stall_timeout(answer_s):
-                await cluster.ensure(topic for topic, _ in partitions)
+            if not all(map(cluster.is_fresh, topics)):
+                async with stall_timeout(answer_s):
+                    await cluster.ensure(topics)
         except FAILURES as error:
             return results | dict.fromkeys(partitions, log_error("find partition leaders", error))
         by_broker, leaderless = cluster.by_leader(partitions)

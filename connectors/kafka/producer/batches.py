@@ -10,8 +10,9 @@ from aiokafka import TopicPartition
 from aiokafka.producer.message_accumulator import BatchBuilder
 from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
-from connectors.batches.record_batch import build_batch, compressed, read_header, readdressed_parts
-from connectors.kernel.layout import HEADER, HEADER_BYTES
+from connectors.batches.compression import ENCODERS
+from connectors.batches.record_batch import build_batch, read_header, readdressed_parts
+from connectors.kernel.layout import CHECKED_AT, HEADER_BYTES
 from connectors.kernel.selection import kernel
 from connectors.log import NewRecord
 from schemas.errors import OutcomeUnknownError, RecordTooLargeError
@@ -58,8 +59,10 @@ def _compressed(plain: bytes, codec_id: int) -> bytes:
     """Never larger than the plain batch, by which the topic's limit was checked."""
     if not codec_id:
         return plain
-    head = HEADER.pack(*read_header(plain)._replace(attributes=codec_id))
-    return min(plain, compressed(head + memoryview(plain)[HEADER_BYTES:]), key=len)
+    # The attributes, which name the codec, are the first two bytes that the checksum covers.
+    head = plain[:CHECKED_AT] + codec_id.to_bytes(2) + plain[CHECKED_AT + 2 : HEADER_BYTES]
+    records = ENCODERS[codec_id](memoryview(plain)[HEADER_BYTES:])
+    return min(plain, kernel.seal(head, records), key=len)
 
 
 class BuiltBatch(BatchBuilder):  # type: ignore[misc] # aiokafka is untyped

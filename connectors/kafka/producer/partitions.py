@@ -47,6 +47,11 @@ class Partitions:
         is_known = topic is not None and topic.topic_id == topic_id and tp[1] in topic.partitions
         return self._known(tp).batch_bytes if is_known else 0
 
+    def known_topic_id(self, topic: str) -> str:
+        """Return a topic's id as of the last refresh; empty if that is unknown."""
+        metadata = self._cluster.topics.get(topic)
+        return metadata.topic_id if metadata else ""
+
     def is_writable(self, tp: TopicPartition) -> bool:
         """Tell whether `check` would pass without a request."""
         if not self._cluster.is_fresh(tp[0]) or tp[0] not in self._limits or self.refusal(tp):

@@ -97,7 +97,7 @@ class WrittenEnds:
             is_same_leader = end.leader == first.leader == last.leader
             if not is_same_leader or first.header.base_offset != end.last.next_offset + 1:
                 return False
-            ends[tp] = end._replace(last=last.header)
+            ends[tp] = _End(end.leader, end.confirmed, end.confirmed_s, last.header)
         self._ends |= ends
         return True
 

@@ -244,6 +244,8 @@ class Transactions(IdempotentProducer):
             doubtful |= self._checked  # an unclean election can lose a marker that we have seen
         self._checked -= doubtful
         unchecked = {*partitions} - self._checked
+        if not doubtful and not unchecked:
+            return
         hanging = await self._hanging_elsewhere(doubtful - unchecked)
         hanging += await self.hanging(unchecked)
         outcomes = {transaction: self._outcomes.of(transaction) for transaction in sorted(hanging)}

@@ -146,12 +146,10 @@ class KafkaWriter:
         parts = [await self._part(append) for append in appends]
         self._check_open()
         done: asyncio.Future[list[list[int]]] = asyncio.get_running_loop().create_future()
-        # Seen, also when the caller was cancelled meanwhile.
-        done.add_done_callback(lambda it: None if it.cancelled() else it.exception())
         self._waiting.append(_Write(parts, sum(one.size_bytes for one in appends), done))
         if self._committing is None:
             self._committing = asyncio.ensure_future(self._commit_all())
-        return await asyncio.shield(done)
+        return await done  # the transaction goes on if this is cancelled
 
     async def append_some(
         self,
@@ -342,12 +340,17 @@ class KafkaWriter:
         place = (topic, partition)
         sizes = batch_sizes(records)
         largest = max((*sizes, *map(len, batches)), default=0)
-        limit = await self._batch_limit(place, largest)
-        if not may_split:
-            check_size(topic, largest, limit)
-        if batches or topic_id:
+        partitions = self._producer.partitions
+        actual_id = topic_id or partitions.known_topic_id(topic)
+        limit = partitions.known_limit(place, actual_id)
+        if largest >= limit:
+            limit = await self._batch_limit(place, largest)
+            if not may_split:
+                check_size(topic, largest, limit)
             with mapped(f"ask for the id of {topic}"):
-                topic_id = await self._producer.partitions.topic_id(place, topic_id)
+                actual_id = await partitions.topic_id(place, topic_id)
+        if batches:
+            topic_id = actual_id
         built = build_batches(records, sizes, min(BATCH_BYTES, limit), self._codec_id)
         return _Part(place, built or batches, records, limit, topic_id)
 
@@ -405,11 +408,14 @@ class KafkaWriter:
             )
         except Exception as error:  # noqa: BLE001 - those who wait raise it
             for write in group:
-                write.done.set_exception(error)
+                if not write.done.cancelled():
+                    write.done.set_exception(error)
         else:
             firsts = {tp: iter(queue.offsets) for tp, queue in queues.items()}
             for write in group:
-                write.done.set_result([part.offsets(firsts[part.place]) for part in write.parts])
+                offsets = [part.offsets(firsts[part.place]) for part in write.parts]
+                if not write.done.cancelled():
+                    write.done.set_result(offsets)
 
     async def _transact(
         self,
@@ -432,7 +438,8 @@ class KafkaWriter:
                 if self._failure is not None:
                     raise LogUnavailableError(f"{self._name} ended before")  # noqa: TRY301
                 # A quota is waited out here, where it does not count towards the timeout.
-                await asyncio.sleep(producer.cluster.connections.throttled_until_s - loop.time())
+                if (quota_s := producer.cluster.connections.throttled_until_s - loop.time()) > 0:
+                    await asyncio.sleep(quota_s)
                 sending_s = least_bytes / producer.throughput.bytes_per_s
                 producer.allow_time(sending_s)
                 self._unfenced.allow_time(sending_s)

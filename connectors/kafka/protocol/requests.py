@@ -308,9 +308,8 @@ class DescribeTransactions(VersionedRequest):
     @staticmethod
     def response(v: Version) -> Schema:
         """See `VersionedRequest`."""
-        transactions = v.array(
-            error_code=Int16,
-            transactional_id=v.text,
+        name = schema(error_code=Int16, transactional_id=v.text)
+        transaction = schema(
             state=v.text,
             timeout_ms=Int32,
             start_ms=Int64,
@@ -319,6 +318,7 @@ class DescribeTransactions(VersionedRequest):
             topics=v.array(topic=v.text, partitions=v.array(Int32), tags=v.tags),
             tags=v.tags,
         )
+        transactions = v.array(Remembered(name, transaction))
         return schema(throttle_time_ms=Int32, transactions=transactions, tags=v.tags)
 
 
