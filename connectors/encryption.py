@@ -153,6 +153,10 @@ class Encryption:
             raise DecryptionError(f"this was not encrypted for {subject}")
         return found.key.decrypt(text)
 
+    def covers(self, entity_id: str) -> bool:
+        """Tell whether an entity is in a key-space that is encrypted."""
+        return "/" in entity_id and entity_id.partition("/")[0] in self._key_spaces
+
     def encrypt_content(self, entity_id: str, content: dict[str, Any]) -> dict[str, Any]:
         """Return what a change holds as its log may have it; `store` before it is written.
 
@@ -161,7 +165,7 @@ class Encryption:
         Raises:
             InvalidChangeError: A counter, set or concurrent value: regions merge those by content.
         """
-        if entity_id.partition("/")[0] not in self._key_spaces or "/" not in entity_id:
+        if not self.covers(entity_id):
             return content
         subject, content = subject_of(entity_id), dict(content)
         document = content.get("document")

@@ -38,6 +38,7 @@ from connectors.tracing import traceparent
 from schemas.changes import (
     DRIFT_MS_MAX,
     LATE,
+    FieldDelta,
     Operation,
     StateChange,
     check_entity_id,
@@ -54,6 +55,7 @@ from schemas.ids import Dot
 from schemas.lifetimes import TTL, lifetime_deltas
 from schemas.partitioning import partition_of
 from schemas.tokens import read_token
+from schemas.written_changes import Content
 
 _LAST_STAMPS_MAX: Final = 50_000  # entities whose own last write a change is checked against
 _OBSERVED: Final = "what was observed"
@@ -283,24 +285,28 @@ class StateProducer:
             token: What was read before: `discard` and `concurrent` change only what it covers, and
                 what was written in this region.
         """
-        return await self.send(self._draft_fields(entity_id, entity_type, written, token))
+        patch = self._draft_patch(entity_id, entity_type, field_deltas(written), token)
+        return await self.send(_with_lifetime(patch, written))
 
     async def delete(self, entity_id: str, *, entity_type: str = "") -> asyncio.Future[Dot]:
         """Delete an entity; see `put`."""
         return await self.send(self._draft("delete", entity_id, entity_type))
 
-    def draft(self, written: Mapping[str, Any]) -> StateChange:
+    def draft(self, written: Mapping[str, Any], content: Content | None = None) -> StateChange:
         """Return a change as `POST /state` takes it in the form for `send`; nothing is written.
+
+        `content` spares encoding the change again.
 
         Raises:
             InvalidChangeError: The change cannot be.
         """
         entity_id, entity_type = written["entity"], written.get("type", "")
+        text, deltas = content or Content.of(written)
         if "document" not in written:
-            return self._draft_fields(entity_id, entity_type, written, written.get("token", ""))
-        if written["document"] is None:
+            patch = self._draft_patch(entity_id, entity_type, [*deltas], written.get("token", ""))
+            return _with_lifetime(patch, written)
+        if text is None:
             return self._draft("delete", entity_id, entity_type)
-        text = dump_document(written["document"])
         return _with_lifetime(self._draft("put", entity_id, entity_type, document=text), written)
 
     async def check_size(self, change: StateChange) -> None:
@@ -321,11 +327,20 @@ class StateProducer:
         """
         if self._encryption is not None:
             await self._encryption.store()
+        return self.fenced_record(changes, traceparent.get())
+
+    def fenced_record(self, changes: Sequence[StateChange], trace: str) -> NewRecord:
+        """As `record_of`, for a caller who has stored the keys with `Encryption.store`."""
         name = f"{self._name}+fenced"  # a put under our own name would end a chain of patches
         for change in changes:
             self._sequence += 1
             change["change_id"] = f"{self._name}/{self._sequence}"
-        return batch_record(name, changes, [traceparent.get()])
+        return batch_record(name, changes, [trace])
+
+    def is_past(self, change: StateChange, stamp: int) -> bool:
+        """Tell whether a drafted change would win over a stamp without `wait_past`."""
+        clock = self._senders[self._partition_of(change["entity_id"])].clock
+        return not stamp or stamp_wall_ms(stamp) < clock.now().earliest_ms - 1
 
     async def wait_past(self, change: StateChange, stamp: int, what: str = "") -> None:
         """Wait until a drafted change would win over a stamp, if that takes only a moment.
@@ -336,7 +351,7 @@ class StateProducer:
         """
         clock = self._senders[self._partition_of(change["entity_id"])].clock
         time_ms = stamp_wall_ms(stamp)
-        if not stamp or time_ms < clock.now().earliest_ms - 1:
+        if self.is_past(change, stamp):
             return
         if not clock.is_fresh or time_ms - clock.now().earliest_ms > WAIT_MS_MAX:
             await clock.mark()
@@ -366,17 +381,15 @@ class StateProducer:
             self._observed = 0  # else it would stop the writes of all entities until then
             raise
 
-    def _draft_fields(
-        self, entity_id: str, entity_type: str, written: Mapping[str, Any], token: str
+    def _draft_patch(
+        self, entity_id: str, entity_type: str, deltas: list[FieldDelta], token: str
     ) -> StateChange:
-        deltas = field_deltas(written)
         vector: Mapping[str, int] = {}
         if needs_seen(deltas):
             self._check_open()
             vector = read_token(token).get(self._partition_of(entity_id), {})
         seen = seen_positions(vector)
-        change = self._draft("patch", entity_id, entity_type, deltas=deltas, seen=seen)
-        return _with_lifetime(change, written)
+        return self._draft("patch", entity_id, entity_type, deltas=deltas, seen=seen)
 
     def _draft(
         self, operation: Operation, entity_id: str, entity_type: str, **content: Any

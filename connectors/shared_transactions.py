@@ -87,6 +87,7 @@ class SharedTransactions:
         self._partitions = [(topic, number) for number in range(partition_count)]
         self._id_prefix = id_prefix
         self._waiting: dict[AtomicWriter, list[_Request]] = {}
+        self._alone: dict[asyncio.Task[None], AtomicWriter] = {}  # under way
         self._writer: SharedWriter | None = None
         self._named_after: int | None = None
         self._open_at_s = -math.inf
@@ -107,8 +108,7 @@ class SharedTransactions:
         """As `append`. All that are submitted in one turn of the event loop share a round."""
         request = _Request(owner, append, asyncio.get_running_loop().create_future())
         self._waiting.setdefault(owner, []).append(request)
-        if self._rounds is None or self._rounds.done():
-            self._rounds = self._spawn(self._run_rounds())
+        self._start_rounds()
         return request.offsets
 
     def take_over(self, partition: int) -> None:
@@ -126,11 +126,16 @@ class SharedTransactions:
     async def close(self) -> None:
         """Give up what is under way; close the owners first."""
         self._drop_writer()
+        self._fail_waiting()  # so that no further round begins
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, *self._closing, return_exceptions=True)
-        for part in self._take_parts():
-            part.fail(LogUnavailableError(f"the writers of {self._topic} are closed"))
+        self._fail_waiting()
+
+    def _fail_waiting(self) -> None:
+        while self._waiting:
+            _, requests = self._waiting.popitem()
+            _Part.of(requests).fail(LogUnavailableError(f"the writers of {self._topic} are closed"))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
         task = asyncio.ensure_future(work)
@@ -139,8 +144,14 @@ class SharedTransactions:
         return task
 
     def _take_parts(self) -> list[_Part]:
-        waiting, self._waiting = self._waiting, {}
-        return [_Part.of(requests) for requests in waiting.values()]
+        """A writer that is still busy would only make this round wait for it, too."""
+        busy = set(self._alone.values())
+        idle = [owner for owner in self._waiting if owner not in busy]
+        return [_Part.of(self._waiting.pop(owner)) for owner in idle]
+
+    def _start_rounds(self) -> None:
+        if self._waiting and (self._rounds is None or self._rounds.done()):
+            self._rounds = self._spawn(self._run_rounds())
 
     async def _run_rounds(self) -> None:
         while parts := self._take_parts():
@@ -159,7 +170,14 @@ class SharedTransactions:
         return [self._committing, *map(self._begin_alone, alone)]
 
     def _begin_alone(self, part: _Part) -> "asyncio.Task[None]":
-        return self._begin(self._append_alone(part), [part])
+        task = self._begin(self._append_alone(part), [part])
+        self._alone[task] = part.owner
+        task.add_done_callback(self._on_appended_alone)
+        return task
+
+    def _on_appended_alone(self, task: "asyncio.Task[None]") -> None:
+        del self._alone[task]
+        self._start_rounds()
 
     def _begin(self, work: Coroutine[Any, Any, None], parts: list[_Part]) -> "asyncio.Task[None]":
         """Run an append, and leave none of its callers waiting, however it ends."""

@@ -15,10 +15,12 @@ Positions = dict[int, dict[str, int]]  # next offset by partition and region
 
 def write_token(positions: Mapping[int, Mapping[str, int]]) -> str:
     """Write positions as a token."""
-    parts = (
-        ".".join([str(partition), *(f"{name}.{at}" for name, at in sorted(vector.items()))])
-        for partition, vector in sorted(positions.items())
-    )
+    parts = []
+    for partition, vector in sorted(positions.items()):
+        part = str(partition)
+        for region, offset in sorted(vector.items()):
+            part += f".{region}.{offset}"
+        parts.append(part)
     return "_".join(parts)
 
 
@@ -52,7 +54,19 @@ def positions_of(dots: Iterable[Dot]) -> Positions:
 
 def join_all(one: Positions, other: Positions) -> Positions:
     """Return the further position of each region, in every partition."""
-    return {p: join_positions(one.get(p, {}), other.get(p, {})) for p in {**one, **other}}
+    return join_many((one, other))
+
+
+def join_many(tokens: Iterable[Positions]) -> Positions:
+    """As `join_all`, for any number; regions at 0 are left out."""
+    joined: Positions = {}
+    for token in tokens:
+        for partition, vector in token.items():
+            furthest = joined.setdefault(partition, {})
+            for region, offset in vector.items():
+                if offset > furthest.get(region, 0):
+                    furthest[region] = offset
+    return joined
 
 
 def join_positions(one: Mapping[str, int], other: Mapping[str, int]) -> dict[str, int]:

@@ -1,8 +1,8 @@
 """A change as services write it: JSON, in `POST /state` and in `dwcp.state` alike."""
 
 import json
-from collections.abc import Callable, Mapping
-from typing import Any, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, Final, NamedTuple, Self
 
 import orjson
 
@@ -30,10 +30,24 @@ _EXPECTED: Final[Mapping[str, tuple[type, ...]]] = {
 }
 CHANGE_FIELDS: Final = frozenset(_EXPECTED)
 
-_Dump = Callable[[Mapping[str, Any]], str]
+Dump = Callable[[Mapping[str, Any]], str]
 
 
-def check_written(change: Any, dump: _Dump = dump_document) -> str | None:
+class Content(NamedTuple):
+    """What a change writes, beside its lifetime: a put's document as text, or a patch's deltas."""
+
+    document: str | None
+    deltas: Sequence[FieldDelta]
+
+    @classmethod
+    def of(cls, written: Mapping[str, Any], dump: Dump = dump_document) -> Self:
+        """Encode that of a change; raises `InvalidChangeError`."""
+        if "document" not in written:
+            return cls(None, field_deltas(written))
+        return cls(None if written["document"] is None else dump(written["document"]), ())
+
+
+def check_written(change: Any, dump: Dump = dump_document) -> str | None:
     """Check a change as services write it, as `POST /state` takes it.
 
     Returns:
@@ -42,6 +56,12 @@ def check_written(change: Any, dump: _Dump = dump_document) -> str | None:
     Raises:
         InvalidChangeError: Names the field, its value and the remedy.
     """
+    check_form(change)
+    return Content.of(change, dump).document
+
+
+def check_form(change: Any) -> None:
+    """As `check_written`, but without what `Content.of` checks."""
     if not isinstance(change, dict):
         raise InvalidChangeError("change", change, "send an object")
     for name, value in change.items():
@@ -57,10 +77,6 @@ def check_written(change: Any, dump: _Dump = dump_document) -> str | None:
         raise InvalidChangeError("document", change.get("document"), remedy)
     check_entity_id(change["entity"])
     check_text("type", change.get("type", ""))
-    if "document" not in change:
-        field_deltas(change)
-        return None
-    return None if change["document"] is None else dump(change["document"])
 
 
 def read_written(value: bytes, region: str) -> StateChange:
@@ -72,7 +88,7 @@ def read_written(value: bytes, region: str) -> StateChange:
         MalformedEventError: It is no change, or one that only a node can write.
     """
     try:
-        written, dump = _parse(value)
+        written, dump = parse_written(value)
         document = check_written(written, dump)
         has_document = "document" in written
         deltas = [] if has_document else _blind_deltas(written)
@@ -90,7 +106,7 @@ def read_written(value: bytes, region: str) -> StateChange:
     }
 
 
-def _parse(value: bytes) -> tuple[Any, _Dump]:
+def parse_written(value: bytes) -> tuple[Any, Dump]:
     """Return a JSON value, and the quickest way to write its document as `dump_document` does."""
     if kernel.is_plain_object(value):
         try:

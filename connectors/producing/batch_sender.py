@@ -124,7 +124,8 @@ class BatchSender:
         return changes
 
     async def _append(self, changes: Sequence[StateChange], traces: Sequence[str]) -> Appended:
-        if self._encryption is not None:
+        entity_ids = (change["entity_id"] for change in changes)
+        if self._encryption is not None and any(map(self._encryption.covers, entity_ids)):
             await self._encryption.store()
         if self.differ is None:
             return await self.clock.append(batch_record(self._producer, changes, traces))

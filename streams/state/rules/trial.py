@@ -1,21 +1,23 @@
 """Tries changes on a copy of their entity, so that a writer can refuse them beforehand. Pure."""
 
 from collections.abc import Callable
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final
 
-from schemas.changes import StateChange, dump_document
+from schemas.changes import StateChange
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import ConflictError, InvalidChangeError
 from schemas.field_writes import field_deltas
 from schemas.ids import Version
 from schemas.lifetimes import NEEDS_RULES_2, TTL
 from schemas.tokens import read_token
+from schemas.written_changes import Content
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.rules.amending import Amending
 from streams.state.rules.excerpts import Cipher
 from streams.state.rules.scopes import unshare_written
+from streams.state.rules.screening import is_self_sufficient
 from streams.state.rules.steps import UNWRITTEN
 from streams.state.rules.translation import Written, translate
 
@@ -48,21 +50,30 @@ class Trial:
         self._partition = state.partition
         self._rules = state.merge_rules(region)
         self._cipher = cipher
-        self._amending = Amending(region, state, cipher)
+        self._state = state
         if self._rules == 1 and entity.newest is not None:  # the writer waits until it wins
             stamp = max(stamp, entity.newest.stamp + 1)
         self._version = Version(stamp, region, UNWRITTEN - 1, 0)
 
-    def run(self, written: Written, *, is_last: bool, may_omit: bool = True) -> Written | None:
+    def run(
+        self,
+        written: Written,
+        content: Content | None = None,
+        *,
+        is_last: bool,
+        may_omit: bool = True,
+    ) -> Written | None:
         """Return what to write for a change: itself, unless merge rules 1 need a translation.
 
         Removing or discarding from an unknown entity must not create it. Under rules 1 every patch
         would, so the result is None. Without `may_omit`, the entity may only be hidden as yet.
+        `content` spares encoding the change again.
 
         Raises:
             ConflictError: It cannot be applied.
             InvalidChangeError: It needs merge rules 2.
         """
+        given = written
         if TTL in written and self._rules == 1:
             raise InvalidChangeError(TTL, written[TTL], NEEDS_RULES_2)
         if may_omit and self._only_takes_away(written) and self._is_unknown():
@@ -77,9 +88,26 @@ class Trial:
                 written = {"entity": written["entity"], "remove": removed}
         if self._rules == 1:
             written = translate(self._entity, written, self._cipher)
-        if self._rules > 1 or not is_last:
-            self._apply(_as_change(written))
+        if self._rules == 1 and is_last:
+            return written
+        if content is None or written is not given:
+            content = Content.of(written)
+        change = _as_change(written, content)
+        if not is_last or not self._needs_no_review(change):
+            self._apply(change)
         return written
+
+    @cached_property
+    def _amending(self) -> Amending:
+        return Amending(self._version.region, self._state, self._cipher)
+
+    def _needs_no_review(self, change: StateChange) -> bool:
+        """Tell without a copy of the entity that a first change is neither amended nor refused."""
+        entity = self._entity
+        was_deleted = entity.version is not None and entity.document is None
+        if entity is not self._original or was_deleted:
+            return False
+        return is_self_sufficient(entity, change, self._version)
 
     def _only_takes_away(self, written: Written) -> bool:
         """Tell whether a change only removes or discards what has arrived here."""
@@ -130,8 +158,8 @@ class Trial:
         self.amendment_bytes = self._amending.unwritten_bytes
 
 
-def _as_change(written: Written) -> StateChange:
-    document = written.get("document")
+def _as_change(written: Written, content: Content) -> StateChange:
+    document = content.document
     change: Any = {
         "change_id": "",
         "entity_id": written["entity"],
@@ -141,8 +169,8 @@ def _as_change(written: Written) -> StateChange:
         else "put"
         if document is not None
         else "delete",
-        "document": None if document is None else dump_document(document),
-        "deltas": [] if "document" in written else field_deltas(written),
+        "document": document,
+        "deltas": [*content.deltas],
     }
     typed: StateChange = change | {TTL: written[TTL]} if TTL in written else change
     return typed

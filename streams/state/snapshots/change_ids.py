@@ -13,6 +13,7 @@ from typing import Final, NamedTuple, Self
 _NAME_BYTES: Final = 12
 _ENTITY_BYTES: Final = 8  # compared only among the changes of one key
 _CONTENT_BYTES: Final = 4
+_ENCODER: Final = json.JSONEncoder(sort_keys=True, check_circular=False)
 _CHANGE: Final = struct.Struct(f"{_ENTITY_BYTES}s{_CONTENT_BYTES}s")
 
 
@@ -86,5 +87,5 @@ def key_hash(key: str) -> bytes:
 
 
 def _hash(value: object, size_bytes: int) -> bytes:
-    text = json.dumps(value, sort_keys=True)
+    text = _ENCODER.encode(value)
     return hashlib.blake2b(text.encode(), digest_size=size_bytes).digest()

@@ -68,6 +68,11 @@ class OldBatches:
                 self._records.setdefault(entities[0], []).append(placed._replace(least_ordinal=1))
             self._change_count += len(entities)
 
+    @property
+    def is_empty(self) -> bool:
+        """Whether no entity has `names`."""
+        return not self._records
+
     def names(self, entity_ids: Iterable[str]) -> Iterator[Name]:
         """Yield the names that the newest records with some entities may have."""
         return islice(self._names(entity_ids), NAMES_MAX)

@@ -96,6 +96,12 @@ class Receipts:
         for name, changes in self._batches.get(key_hash, {}).items():
             yield self._receipts[name], changes
 
+    def is_unused(self, key_hash: bytes, requests: Iterable[RequestId]) -> bool:
+        """Tell cheaply that neither a batch with a key nor one of some records can be stored."""
+        if key_hash in self._batches or not self.old_batches.is_empty:
+            return False
+        return self._receipts.keys().isdisjoint([request.name for request in requests])
+
     def unread_offsets(self) -> set[int]:
         """Return the offsets of the records that `old_batches` still needs."""
         start = self.old_batches.next_offset

@@ -1,16 +1,21 @@
-"""Appends what has been decided.
+"""Appends what a round has decided for one partition, confirms it, and answers.
 
-A request with a key or condition goes through its partitions' fenced writers. So if another node
-has taken over and decided meanwhile, the append fails. Those that wait at the same time share a
-transaction: `connectors.shared_transactions`. All other requests share the node's producer.
+Writes with a key or condition go through the partition's fenced writer. So if another node has
+taken over and decided meanwhile, the append fails. A round's partitions share a transaction
+(`connectors.shared_transactions`), which is read back. All other writes share the node's producer.
+
+Under merge rules 2, a patch also waits for its review. That differs from the decision only if a
+record of a Kafka producer or of another region has landed in between.
 """
 
 import asyncio
-from collections.abc import Awaitable, Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Awaitable, Mapping
+from dataclasses import dataclass
+from typing import Final, NamedTuple
 
 from connectors.log import NewRecord
 from connectors.producer import StateProducer
+from connectors.tracing import traceparent
 from schemas.changes import StateChange
 from schemas.errors import (
     ClockTooFarError,
@@ -21,12 +26,18 @@ from schemas.errors import (
 )
 from schemas.ids import Dot
 from schemas.state_records import MARK
+from schemas.tokens import join_positions
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
-from streams.state.rules.translation import Written
-from streams.state.writes.repeats import RecordPlan
-from streams.state.writes.requests import Change, Failed, Outcomes
-from transport.aio.gathering import gather
+from streams.state.writes.deciding import Decision
+from streams.state.writes.item import Write
+from streams.state.writes.own_log import OwnLog
+from streams.state.writes.requests import Failed
+
+_NOT_READ: Final = "the change was not read back as committed: read it, or repeat it with its key"
+_NOT_REVIEWED: Final = (
+    "the change is stored, but whether it fits its entity is not decided yet: read it"
+)
 
 
 class Drafted(NamedTuple):
@@ -40,91 +51,147 @@ Drafts = Mapping[int, Drafted]
 """By index in the request. A change without effect has none."""
 
 
+@dataclass(slots=True)
+class Part:
+    """What one write appends to one partition.
+
+    Attributes:
+        partition: None if this node does not own it.
+        indexes: Of its changes in the request.
+        records: With a key or condition, one for each of the decision's plans.
+        last_offset: Of the changes that Kafka has acknowledged.
+    """
+
+    write: Write
+    decision: Decision
+    drafts: Drafts
+    number: int
+    partition: OwnedPartition | None
+    indexes: list[int]
+    records: list[NewRecord]
+    last_offset: int | None = None
+
+    def note_place(self, index: int, place: Dot) -> None:
+        """Note where Kafka has stored a change."""
+        self.write.result.outcomes[index] = place
+        self.last_offset = max(place.offset, self.last_offset or 0)
+
+
 class Appender:
-    """Its methods raise `DwcpError` only before anything is sent."""
+    """Its methods take the parts of one partition. Errors of Kafka become their outcomes."""
 
-    def __init__(self, view: StateView, producer: StateProducer) -> None:
+    def __init__(self, view: StateView, producer: StateProducer, own_log: OwnLog) -> None:
         self._view = view
+        self._region = view.region
         self._producer = producer
+        self._log = own_log
 
-    def draft(self, changes: Sequence[Change], effective: Mapping[int, Written]) -> Drafts:
-        """Encode and encrypt what is to be written for some changes."""
-        return {
-            index: Drafted(self._producer.draft(written), self._newest_stamp(changes[index]))
-            for index, written in effective.items()
-        }
-
-    async def check(self, drafts: Drafts, *, is_dry_run: bool) -> None:
-        """Check changes against the topic's limit and its clock."""
-        for change, after in drafts.values():
-            if is_dry_run or len(drafts) > 1:  # one alone may fit as a chained patch
-                try:
-                    await self._producer.check_size(change)
-                except RecordTooLargeError as error:
-                    raise RecordTooLargeError(f"entity {change['entity_id']!r}: {error}") from error
-            await self._producer.wait_past(change, after or 0)
-
-    async def append(self, changes: Sequence[Change], drafts: Drafts) -> Outcomes:
-        """Store changes. Those without effect get the place of an empty batch."""
-        outcomes: Outcomes = {}
-        sent: dict[int, Awaitable[Dot]] = {}
-        marks: dict[int, Awaitable[Dot]] = {}
-        for index, (draft, after) in drafts.items():
-            try:
-                sent[index] = await self._producer.send(draft, after=after)
-            except DwcpError as error:
-                outcomes[index] = Failed(error)
-        for index, change in enumerate(changes):
-            if index not in drafts:
-                if change.partition not in marks:
-                    marks[change.partition] = asyncio.ensure_future(self._mark(change.partition))
-                sent[index] = marks[change.partition]
-        for index, stored in sent.items():
-            try:
-                outcomes[index] = await stored
-            except DwcpError as error:
-                outcomes[index] = Failed(error, may_be_stored=isinstance(error, ClockTooFarError))
-        return outcomes
-
-    async def append_fenced(
-        self, plans: Mapping[OwnedPartition, list[RecordPlan]], drafts: Drafts
-    ) -> Outcomes:
-        """Store records. A change without effect gets a receipt too, so its repeat has none."""
-        records = [[await self._record(plan, drafts) for plan in own] for own in plans.values()]
-        outcomes: Outcomes = {}
-        for stored in await gather(map(self._commit, plans, plans.values(), records)):
-            outcomes |= stored
-        return outcomes
-
-    def _newest_stamp(self, change: Change) -> int | None:
-        state = self._view.store.partitions.get(change.partition)
-        if state is None:
-            return None
-        if state.merge_rules(self._view.region) > 1:  # an amendment overrides any stamp
-            return 0
-        entity = state.read(change.entity_id)
-        return 0 if entity is None or entity.newest is None else entity.newest.stamp
-
-    async def _mark(self, partition: int) -> Dot:
-        (offset,) = await self._view.staleness.clock(partition).append(NewRecord(None, MARK))
-        return Dot(self._view.region, partition, offset, 0)
-
-    async def _record(self, plan: RecordPlan, drafts: Drafts) -> NewRecord:
-        changes = [drafts[index].change for index in plan.indexes if index in drafts]
-        record = await self._producer.record_of(changes)
-        return record._replace(headers=(*record.headers, *plan.headers))
-
-    async def _commit(
-        self, partition: OwnedPartition, plans: list[RecordPlan], records: list[NewRecord]
-    ) -> Outcomes:
+    async def store_fenced(self, parts: list[Part]) -> None:
+        """Store writes with a key or condition, in one transaction."""
+        partition = parts[0].partition
+        assert partition is not None, "only an owner decides them"
+        records = [record for part in parts for record in part.records]
         try:
             offsets = await partition.append_fenced(records)
         except DwcpError as error:
-            is_unknown = isinstance(error, LogError) and not isinstance(error, RecordTooLargeError)
-            failed = Failed(OutcomeUnknownError(str(error)) if is_unknown else error)
-            return {index: failed for plan in plans for index in plan.indexes}
-        return {
-            index: Dot(self._view.region, partition.number, offset, change_index)
-            for plan, offset in zip(plans, offsets, strict=True)
-            for change_index, index in enumerate(plan.indexes)
-        }
+            is_too_large = isinstance(error, RecordTooLargeError)
+            if is_too_large and len(parts) > 1:  # nothing is stored, and the others must not suffer
+                await asyncio.gather(*(self.store_fenced([part]) for part in parts))
+                return
+            is_unknown = isinstance(error, LogError) and not is_too_large
+            self._end_append(parts)
+            _fail(parts, OutcomeUnknownError(str(error)) if is_unknown else error)
+            return
+        plans = [(part, plan) for part in parts for plan in part.decision.fenced[partition]]
+        for (part, plan), offset in zip(plans, offsets, strict=True):
+            for change_index, index in enumerate(plan.indexes):
+                part.note_place(index, Dot(self._region, part.number, offset, change_index))
+        self._end_append(parts)
+        if await self._log.is_committed(partition, offsets[-1]):
+            await self._confirm(partition, parts)
+        else:
+            _fail(parts, OutcomeUnknownError(_NOT_READ))
+
+    async def store_plain(self, parts: list[Part]) -> None:
+        """Store the other writes."""
+        for part, index, stored in await self._send(parts):
+            try:
+                part.note_place(index, await stored)
+            except DwcpError as error:
+                may_be_stored = isinstance(error, ClockTooFarError)
+                part.write.result.outcomes[index] = Failed(error, may_be_stored)
+        self._end_append(parts)
+        if (partition := parts[0].partition) is None:
+            _answer(parts, {})
+        else:
+            await self._confirm(partition, parts)
+
+    async def _send(self, parts: list[Part]) -> list[tuple[Part, int, Awaitable[Dot]]]:
+        """Hand changes to the producer. Those without effect get the place of an empty batch."""
+        sent: list[tuple[Part, int, Awaitable[Dot]]] = []
+        mark = None
+        for part in parts:
+            traceparent.set(part.write.trace)
+            for index in part.indexes:
+                if (draft := part.drafts.get(index)) is None:
+                    mark = mark or asyncio.ensure_future(self._mark(part.number))
+                    sent.append((part, index, mark))
+                    continue
+                try:
+                    stored = await self._producer.send(draft.change, after=draft.after)
+                    sent.append((part, index, stored))
+                except DwcpError as error:
+                    part.write.result.outcomes[index] = Failed(error)
+        return sent
+
+    async def _mark(self, partition: int) -> Dot:
+        (offset,) = await self._view.staleness.clock(partition).append(NewRecord(None, MARK))
+        return Dot(self._region, partition, offset, 0)
+
+    def _end_append(self, parts: list[Part]) -> None:
+        """From here on, a conflicting write waits for these offsets instead of the turns."""
+        for part in parts:
+            if part.partition is not None and part.last_offset is not None:
+                self._log.note_stored(part.partition, part.write.claims, part.last_offset)
+            part.write.note_appended()
+
+    async def _confirm(self, partition: OwnedPartition, parts: list[Part]) -> None:
+        """Answer the parts that need no review at once, and the others with their verdicts."""
+        final, awaited, last_offset = [], [], 0
+        for part in parts:
+            if part.last_offset is not None and partition in part.decision.awaited:
+                awaited.append(part)
+                last_offset = max(last_offset, part.last_offset)
+            else:
+                final.append(part)
+        _answer(final, dict(partition.state.vector))
+        if not awaited:
+            return
+        end = await self._log.reviewed_end(partition, last_offset)
+        for part in awaited:
+            _enter_verdicts(part, partition, is_known=end is not None)
+        _answer(awaited, join_positions(partition.state.vector, {self._region: end or 0}))
+
+
+def _enter_verdicts(part: Part, partition: OwnedPartition, *, is_known: bool) -> None:
+    outcomes = part.write.result.outcomes
+    for index in part.indexes:
+        place = outcomes[index]
+        if not isinstance(place, Dot) or not part.write.request.changes[index].is_patch:
+            continue
+        if not is_known:
+            outcomes[index] = Failed(OutcomeUnknownError(_NOT_REVIEWED))
+        elif refusal := partition.refusal(place.offset, place.change_index):
+            outcomes[index] = Failed(refusal)
+
+
+def _fail(parts: list[Part], error: DwcpError) -> None:
+    for part in parts:
+        part.write.result.outcomes.update(dict.fromkeys(part.indexes, Failed(error)))
+    _answer(parts, {})
+
+
+def _answer(parts: list[Part], positions: dict[str, int]) -> None:
+    for part in parts:
+        part.write.result.positions[part.number] = positions
+        part.write.note_confirmed()

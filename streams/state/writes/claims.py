@@ -5,7 +5,7 @@ locks. Writes that claim a name in the same mode fit in any order, so a hot coun
 """
 
 import enum
-from collections.abc import Hashable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Final
 
 from schemas.changes import FieldDelta
@@ -25,9 +25,17 @@ class Mode(enum.IntEnum):
     SET = enum.auto()
 
 
-Claims = Mapping[Hashable, Mode]
+Name = tuple[int, str, str | None]
+"""A partition, an entity, and one of its paths, or None for the entity itself."""
+Claims = Mapping[Name, Mode]
+
+CONFLICTING: Final = {
+    mode: [other for other in Mode if other is not mode or mode is Mode.EXCLUSIVE] for mode in Mode
+}
 
 _ROOT: Final = ""
+_OF_PUT: Final = ((None, Mode.ENTER), (_ROOT, Mode.REPLACE))
+_OF_DELETE: Final = ((None, Mode.REPLACE), (_ROOT, Mode.REPLACE))
 _MODES: Final = {
     **dict.fromkeys(REPLACING, Mode.REPLACE),
     "add": Mode.COUNTER,
@@ -36,30 +44,24 @@ _MODES: Final = {
 }
 
 
-def exclusive_claims(changes: Iterable[Change]) -> Claims:
-    """Return the claims that keep all other writes away from the entities of some changes."""
-    return {change.entity_id: Mode.EXCLUSIVE for change in changes}
-
-
-def shared_claims(changes: Iterable[Change]) -> Claims:
-    """Return the least that some changes have to claim."""
-    claims: dict[Hashable, Mode] = {}
+def claims_of(changes: Iterable[Change], *, is_alone: bool) -> Claims:
+    """Return the least that some changes have to claim, or what keeps all other writes away."""
+    claims: dict[Name, Mode] = {}
     for change in changes:
-        for name, mode in _of_change(change):
+        for path, mode in [(None, Mode.EXCLUSIVE)] if is_alone else _of_change(change):
+            name = (change.partition, change.entity_id, path)
             if claims.setdefault(name, mode) is not mode:
                 claims[name] = Mode.EXCLUSIVE
     return claims
 
 
-def _of_change(change: Change) -> Iterator[tuple[Hashable, Mode]]:
-    entity_id = change.entity_id
-    is_delete = not change.is_patch and change.written["document"] is None
-    yield entity_id, Mode.REPLACE if is_delete else Mode.ENTER
+def _of_change(change: Change) -> Iterable[tuple[str | None, Mode]]:
     if not change.is_patch:
-        yield (entity_id, _ROOT), Mode.REPLACE
-    for delta in in_order(change.deltas):
-        for path, mode in _of_delta(delta):
-            yield (entity_id, path), mode
+        return _OF_DELETE if change.content.document is None else _OF_PUT
+    claims: list[tuple[str | None, Mode]] = [(None, Mode.ENTER)]
+    for delta in in_order(change.content.deltas):
+        claims += _of_delta(delta)
+    return claims
 
 
 def _of_delta(delta: FieldDelta) -> Iterator[tuple[str, Mode]]:

@@ -1,7 +1,7 @@
 """Decides a request against the entities and receipts as they are now. It never waits."""
 
-from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
@@ -68,17 +68,15 @@ class Decider:
         self._request = request
         self._view = partitions.view
         self._cipher = partitions.context.encryption
-        by_partition: defaultdict[int, dict[int, Change]] = defaultdict(dict)
-        for index, change in enumerate(request.changes):
-            by_partition[change.partition][index] = change
-        numbers = set(by_partition)
-        if not request.guards.needs_owner:
-            numbers &= partitions.active.keys()
-        self.owned = {number: partitions.get(number) for number in sorted(numbers)}
+        changes, guards = request
+        self.owned = owned_of(partitions, changes)
+        by_partition: defaultdict[OwnedPartition, dict[int, Change]] = defaultdict(dict)
+        for index, change in enumerate(changes if guards.needs_owner else ()):
+            by_partition[partitions.get(change.partition)][index] = change
         self._keyed = {
-            partition: KeyedChanges(request.guards.key, by_partition[number])
-            for number, partition in self.owned.items()
-            if request.guards.key
+            partition: KeyedChanges(guards.key, own)
+            for partition, own in by_partition.items()
+            if guards.key
         }
 
     def lacking_receipts(self) -> list[OwnedPartition]:
@@ -126,7 +124,7 @@ class Decider:
     def _try_all(
         self, decision: Decision, changes: Mapping[int, Change], *, may_omit: bool
     ) -> None:
-        remaining = Counter(change.entity_id for change in changes.values())
+        last_indexes = {change.entity_id: index for index, change in changes.items()}
         trials: dict[str, Trial] = {}
         for index, change in changes.items():
             entity_id = change.entity_id
@@ -138,10 +136,11 @@ class Decider:
             if entity_id not in trials:
                 trials[entity_id] = self._trial(partition, entity_id)
             trial = trials[entity_id]
-            remaining[entity_id] -= 1
-            is_last = not remaining[entity_id]
+            is_last = index == last_indexes[entity_id]
             try:
-                written = trial.run(change.written, is_last=is_last, may_omit=may_omit)
+                written = trial.run(
+                    change.written, change.content, is_last=is_last, may_omit=may_omit
+                )
             except ConflictError:
                 self._require_token(change, partition)
                 raise
@@ -183,6 +182,17 @@ class Decider:
         return written | {"token": write_token({partition.number: others})}
 
 
+def owned_of(partitions: PartitionManager, changes: Iterable[Change]) -> dict[int, OwnedPartition]:
+    """Return the active partitions of some changes, by number."""
+    owned = {}
+    for change in changes:
+        try:
+            owned[change.partition] = partitions.get(change.partition)
+        except PartitionNotHeldError:
+            continue
+    return owned
+
+
 def _slots(written: Written, set_operation: Literal["insert", "discard"]) -> Iterator[_Slot]:
     """Yield the concurrent fields that a change writes, and the members of one operation."""
     for path in written.get("concurrent", ()):
@@ -198,7 +208,7 @@ def _check_without_owner(change: Change) -> None:
         raise PartitionNotHeldError(f"{TTL} depends on the merge rules, and {no_owner}")
     for path in change.indexed_paths:
         raise PartitionNotHeldError(f"path = {path!r:.200} may lead into an array, and {no_owner}")
-    if change.seen is None and needs_seen(change.deltas):
+    if change.seen is None and needs_seen(change.content.deltas):
         raise PartitionNotHeldError(
             f"the version of partition {change.partition} is unavailable: send a token, or try "
             "again"

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections import OrderedDict
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping, Sequence
 from functools import partial
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -14,35 +14,49 @@ from schemas.errors import DwcpError, LogError, NotYetError
 from streams.state.partitions.applier import CONSUMER_S
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.partition import OwnedPartition
+from streams.state.writes.claims import CONFLICTING, Claims, Mode, Name, claims_of
+from streams.state.writes.requests import Change
 from streams.topics import STATE
 
 WAIT_S: Final = 5.0
 _SOON_S: Final = 0.5  # longer than DWCP's own transactions stay open
 
+_Offsets = OrderedDict[tuple[Name, Mode], int]  # of each claim's last write, the oldest first
+
 
 class OwnLog:
-    """Also knows which entities have changes that this node has stored, but not applied yet."""
+    """Also knows the claims of the writes that this node has stored, but not applied yet."""
 
     def __init__(self, context: PartitionContext) -> None:
         self._log = context.log
         self._view = context.view
         self._log_ends = context.log_ends
-        # The offset of each entity's last change, the oldest first. A later owner starts afresh.
-        self._stored: WeakKeyDictionary[OwnedPartition, OrderedDict[str, int]] = WeakKeyDictionary()
+        # A later owner starts afresh.
+        self._stored: WeakKeyDictionary[OwnedPartition, _Offsets] = WeakKeyDictionary()
         self._stuck_at: WeakKeyDictionary[OwnedPartition, int] = WeakKeyDictionary()
 
-    def note_stored(self, partition: OwnedPartition, entity_id: str, offset: int) -> None:
-        """Note that Kafka has acknowledged a change."""
-        offsets = self._stored.setdefault(partition, OrderedDict())
-        offsets[entity_id] = max(offset, offsets.pop(entity_id, offset))
-        while offsets and partition.has_applied(next(iter(offsets.values()))):
-            offsets.popitem(last=False)
+    def note_stored(self, partition: OwnedPartition, claims: Claims, offset: int) -> None:
+        """Note that Kafka has acknowledged a write's changes of a partition."""
+        offsets = self._unapplied_in(partition)
+        for name, mode in claims.items():
+            if name[0] == partition.number:
+                offsets[name, mode] = max(offset, offsets.pop((name, mode), offset))
 
-    def unapplied_offset(self, partition: OwnedPartition, entity_id: str) -> int | None:
-        """Return the offset of an entity's last stored change, unless that is applied."""
-        offsets = self._stored.get(partition)
-        offset = offsets.get(entity_id) if offsets else None
-        return None if offset is None or partition.has_applied(offset) else offset
+    def unapplied(
+        self, owned: Mapping[int, OwnedPartition], changes: Sequence[Change], *, is_alone: bool
+    ) -> dict[OwnedPartition, int]:
+        """Return the last offsets of the unapplied writes that conflict with some changes."""
+        last_offsets: dict[OwnedPartition, int] = {}
+        for change in changes:
+            partition = owned.get(change.partition)
+            if partition is None or not (offsets := self._unapplied_in(partition)):
+                continue
+            for name, mode in claims_of([change], is_alone=is_alone).items():
+                for other_mode in CONFLICTING[mode]:
+                    offset = offsets.get((name, other_mode))
+                    if offset is not None and not partition.has_applied(offset):
+                        last_offsets[partition] = max(offset, last_offsets.get(partition, 0))
+        return last_offsets
 
     async def catch_up(self, partition: OwnedPartition) -> None:
         """Apply all that Kafka has acknowledged, or raise `NotYetError`.
@@ -52,7 +66,9 @@ class OwnLog:
         if not partition.is_reviewed:
             with contextlib.suppress(DwcpError):
                 async with self._briefly(partition):
-                    await partition.catch_up()
+                    end = await self._log_ends.after(partition.number, time.monotonic())
+                    if not partition.has_reached(end):
+                        await partition.catch_up(end)
                     if partition.is_converting:
                         await partition.catch_up()
             return
@@ -60,10 +76,15 @@ class OwnLog:
             if not await self._reaches_high_watermark(partition) or partition.is_converting:
                 await partition.settle(with_amendments=False)
 
-    async def settle(self, partition: OwnedPartition, *, with_amendments: bool = False) -> None:
+    async def settle(self, partition: OwnedPartition) -> None:
         """Wait a moment for `OwnedPartition.settle`, or raise `NotYetError`."""
         async with self._briefly(partition):
-            await partition.settle(with_amendments=with_amendments)
+            await partition.settle(with_amendments=False)
+
+    async def settle_amended(self, partition: OwnedPartition) -> None:
+        """As `settle`, and also apply the amendments."""
+        async with self._briefly(partition):
+            await partition.settle(with_amendments=True)
 
     async def require_applied(self, partition: OwnedPartition, offset: int) -> None:
         """Wait a moment for a record to be applied, or raise `NotYetError`."""
@@ -109,11 +130,19 @@ class OwnLog:
         """Return the end of a record's amendments once they are durable; None if they are not."""
         try:
             async with self._briefly(partition):
-                await self.require_applied(partition, offset)
+                if not partition.has_applied(offset):
+                    await self.require_applied(partition, offset)
                 await partition.store_verdicts()
         except DwcpError:
             return None
         return max(offset + 1, partition.written_end)
+
+    def _unapplied_in(self, partition: OwnedPartition) -> _Offsets:
+        if (offsets := self._stored.get(partition)) is None:
+            offsets = self._stored[partition] = OrderedDict()
+        while offsets and partition.has_applied(next(iter(offsets.values()))):
+            offsets.popitem(last=False)
+        return offsets
 
     async def _marker_after(self, partition: OwnedPartition, offset: int) -> Outcome:
         """Ask Kafka: another producer's open transaction may hide a record from the consumer."""

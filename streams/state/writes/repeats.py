@@ -56,6 +56,8 @@ class KeyedChanges:
         Raises:
             IdempotencyKeyReusedError: The key has stored other changes of one of the entities.
         """
+        if receipts.is_unused(self._key_hash, self._ids.values()):
+            return {}
         originals = None if self._meets_old_batch(receipts) else self._match_changes(receipts)
         return self._match_records(receipts) if originals is None else originals
 

@@ -1,14 +1,13 @@
 """What a writer asks of one node, and what becomes of it. Pure."""
 
 from collections.abc import Mapping, Sequence
-from typing import NamedTuple, Self
+from typing import NamedTuple
 
-from schemas.changes import FieldDelta
 from schemas.errors import DwcpError
-from schemas.field_writes import field_deltas
 from schemas.ids import Dot
 from schemas.patching import has_index
-from schemas.tokens import read_token
+from schemas.tokens import Positions
+from schemas.written_changes import Content
 from streams.state.rules.translation import Written
 
 
@@ -17,22 +16,20 @@ class Change(NamedTuple):
 
     Attributes:
         written: As its writer sent it.
-        deltas: Empty for a put, a delete and a heartbeat.
-        seen: What its token says of its partition, if anything: the next offset, by region.
+        content: Encoded once, for the trial and for the record.
+        token: What its writer may have seen.
     """
 
     written: Written
     entity_id: str
     partition: int
-    deltas: Sequence[FieldDelta]
-    seen: Mapping[str, int] | None
+    content: Content
+    token: Positions
 
-    @classmethod
-    def of(cls, written: Written, partition: int) -> Self:
-        """Read a change that has passed `check_written`."""
-        deltas = [] if "document" in written else field_deltas(written)
-        seen = read_token(written.get("token", "")).get(partition)
-        return cls(written, written["entity"], partition, deltas, seen)
+    @property
+    def seen(self) -> Mapping[str, int] | None:
+        """What its token says of its partition, if anything: the next offset, by region."""
+        return self.token.get(self.partition)
 
     @property
     def is_patch(self) -> bool:
@@ -40,14 +37,24 @@ class Change(NamedTuple):
         return "document" not in self.written
 
     @property
+    def size_bytes(self) -> int:
+        """About what it adds to a record."""
+        size_bytes = len(self.entity_id) + len(self.content.document or "")
+        for delta in self.content.deltas:
+            value = delta["value"]
+            text = value["json"] if isinstance(value, dict) else str(value)
+            size_bytes += len(delta["path"]) + len(text)
+        return size_bytes
+
+    @property
     def indexed_paths(self) -> list[str]:
         """The paths that may lead into an array."""
-        return [delta["path"] for delta in self.deltas if has_index(delta["path"])]
+        return [delta["path"] for delta in self.content.deltas if has_index(delta["path"])]
 
     @property
     def only_takes_away(self) -> bool:
         """Whether it has removals or discards, and writes no other field."""
-        operations = {delta["operation"] for delta in self.deltas}
+        operations = {delta["operation"] for delta in self.content.deltas}
         return bool(operations) and operations <= {"remove", "discard"}
 
     @property

@@ -33,7 +33,11 @@ class TokenWaits:
             NotYetError: What a change needs does not arrive.
             PartitionNotHeldError: That is not known here.
         """
-        unmet = {index: change for index, change in enumerate(changes) if self._lacking(change)}
+        unmet = {
+            index: change
+            for index, change in enumerate(changes)
+            if change.token and self._lacking(change)
+        }
         if not unmet:
             return set()
         loop = asyncio.get_running_loop()

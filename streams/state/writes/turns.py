@@ -5,39 +5,54 @@ waiting puts go together, and then all the adds.
 """
 
 import asyncio
-import contextlib
-from collections.abc import AsyncIterator, Hashable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Hashable, Mapping
+from dataclasses import dataclass
+from typing import TypeVar
 
-from streams.state.writes.claims import Claims, Mode
+from streams.state.writes.claims import CONFLICTING, Mode
 
+_Name = TypeVar("_Name", bound=Hashable)
 _ClaimSet = frozenset[tuple[Hashable, Mode]]
 
 
 @dataclass(slots=True, eq=False)
-class _Turn:
+class Turn:
+    """It has begun once `earlier` is empty, and ends when its last writer leaves."""
+
     claims: _ClaimSet
-    earlier: list["_Turn"]  # those that it still waits for
+    earlier: list["Turn"]
+    on_end: Callable[["Turn"], None]
     writer_count: int = 0
-    is_awaited: bool = False
-    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    ended: asyncio.Event | None = None  # only if a later turn waits for it
 
     @property
     def can_be_joined(self) -> bool:
         """Joining a turn that has begun could keep the next one waiting for ever."""
-        return bool(self.earlier) or not self.is_awaited
+        return bool(self.earlier) or self.ended is None
+
+    async def begin(self) -> None:
+        """Wait for the earlier turns that claim one of its names in another mode."""
+        for earlier in reversed(self.earlier):  # the last usually ends last
+            assert earlier.ended is not None
+            await earlier.ended.wait()
+        self.earlier = []
+
+    def leave(self) -> None:
+        """Undo one `Turns.join`."""
+        self.writer_count -= 1
+        if not self.writer_count:
+            self.on_end(self)
 
 
 class Turns:
     """All claims of a turn are queued at once, so turns cannot deadlock."""
 
     def __init__(self) -> None:
-        self._queues: dict[Hashable, dict[_Turn, Mode]] = {}
-        self._last_shared: dict[_ClaimSet, _Turn] = {}
+        self._queues: dict[Hashable, dict[Turn, Mode]] = {}
+        self._last_shared: dict[_ClaimSet, Turn] = {}
 
-    @contextlib.asynccontextmanager
-    async def take(self, claims: Claims) -> AsyncIterator[None]:
-        """Wait for the earlier turns that claim one of these names in another mode."""
+    def join(self, claims: Mapping[_Name, Mode]) -> Turn:
+        """Return a writer's turn, which may not have begun yet."""
         claim_set = frozenset(claims.items())
         turn = self._last_shared.get(claim_set)
         if turn is None or not turn.can_be_joined:
@@ -45,31 +60,24 @@ class Turns:
             if Mode.EXCLUSIVE not in claims.values():
                 self._last_shared[claim_set] = turn
         turn.writer_count += 1
-        try:
-            for earlier in reversed(turn.earlier):  # the last usually ends last
-                await earlier.ended.wait()
-            turn.earlier = []
-            yield
-        finally:
-            turn.writer_count -= 1
-            if not turn.writer_count:
-                self._end(turn)
+        return turn
 
-    def _enqueue(self, claims: _ClaimSet) -> _Turn:
-        turn = _Turn(claims, [])
-        earlier: dict[_Turn, None] = {}
+    def _enqueue(self, claims: _ClaimSet) -> Turn:
+        turn = Turn(claims, [], self._end)
+        earlier: dict[Turn, None] = {}
         for name, mode in claims:
             queue = self._queues.setdefault(name, {})
             for other, other_mode in queue.items():
-                if mode is not other_mode or mode is Mode.EXCLUSIVE:
-                    other.is_awaited = True
+                if other_mode in CONFLICTING[mode]:
+                    other.ended = other.ended or asyncio.Event()
                     earlier[other] = None
             queue[turn] = mode
-        turn.earlier = list(earlier)
+        turn.earlier += earlier
         return turn
 
-    def _end(self, turn: _Turn) -> None:
-        turn.ended.set()
+    def _end(self, turn: Turn) -> None:
+        if turn.ended is not None:
+            turn.ended.set()
         if self._last_shared.get(turn.claims) is turn:
             del self._last_shared[turn.claims]
         for name, _ in turn.claims:

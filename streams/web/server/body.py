@@ -1,6 +1,7 @@
 """What a request brings."""
 
 import json
+from collections.abc import Callable
 from typing import Any
 
 from aiohttp import web
@@ -8,14 +9,14 @@ from aiohttp import web
 from schemas.errors import InvalidChangeError
 
 
-async def read_json(request: web.Request) -> Any:
+async def read_json(request: web.Request, parse: Callable[[bytes], Any] = json.loads) -> Any:
     """Return the body's value, whatever charset it says to be in.
 
     Raises:
         InvalidChangeError: It is no JSON.
     """
     try:
-        return json.loads(await request.read())
+        return parse(await request.read())
     except (ValueError, RecursionError) as error:
         raise InvalidChangeError("body", "", f"send JSON ({error})") from error
 

@@ -8,7 +8,6 @@ from aiohttp import web
 
 from connectors.urls import named_path
 from schemas.errors import InvalidChangeError, NodeError, PartitionNotHeldError
-from schemas.written_changes import check_written
 from streams.state.partitions.manager import PartitionManager
 from streams.web.server.forwarding import Forwarder
 from streams.web.state.writing import StateWriter
@@ -85,7 +84,6 @@ class GlobalKeys:
         value = body["value"]
         document = None if value is None else {"value": value}
         change = {"entity": key, "type": ENTITY_TYPE, "document": document}
-        check_written(change)
         answer = await self._writer.write([change])
         return web.json_response(_shown(key, value)) if answer.status == HTTPStatus.OK else answer
 

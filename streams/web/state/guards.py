@@ -32,15 +32,21 @@ _FORMS: Final = {
 def read_guards(headers: MultiMapping[str]) -> Guards:
     """Read a request's; raises `InvalidChangeError`."""
     key_name = KEY if KEY in headers else KEY_ALIAS
-    values = {
-        name: ", ".join(headers.getall(name, ())) for name in (key_name, IF_MATCH, IF_NONE_MATCH)
-    }
-    for name, (form, remedy) in zip(values, _FORMS.values(), strict=True):
-        if name in headers and not re.fullmatch(form, values[name]):
-            raise InvalidChangeError(name, values[name], remedy)
-    if values[IF_MATCH] and values[IF_NONE_MATCH]:
-        raise InvalidChangeError(IF_MATCH, values[IF_MATCH], f"give it or {IF_NONE_MATCH}")
-    return Guards(*values.values())
+    key = _read(headers, key_name, *_FORMS[KEY])
+    if_match = _read(headers, IF_MATCH, *_FORMS[IF_MATCH])
+    if_none_match = _read(headers, IF_NONE_MATCH, *_FORMS[IF_NONE_MATCH])
+    if if_match and if_none_match:
+        raise InvalidChangeError(IF_MATCH, if_match, f"give it or {IF_NONE_MATCH}")
+    return Guards(key, if_match, if_none_match)
+
+
+def _read(headers: MultiMapping[str], name: str, form: str, remedy: str) -> str:
+    if name not in headers:
+        return ""
+    value = ", ".join(headers.getall(name))
+    if not re.fullmatch(form, value):
+        raise InvalidChangeError(name, value, remedy)
+    return value
 
 
 def guard_headers(guards: Guards) -> dict[str, str]:

@@ -8,7 +8,7 @@ an idempotency key that is safe anyway, so a final refusal keeps its status.
 If changes were stored without being checked against their entities, `unreviewed` has their indexes.
 """
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Self
 
@@ -16,7 +16,7 @@ from aiohttp import web
 
 from schemas.errors import DwcpError
 from schemas.ids import Dot
-from schemas.tokens import Positions, join_all, positions_of, read_token, write_token
+from schemas.tokens import Positions, join_many, positions_of, read_token, write_token
 from streams.state.writes.requests import Failed, WriteResult
 from streams.web.server.statuses import status_of
 
@@ -58,9 +58,22 @@ class Report(NamedTuple):
         outcomes = [_outcome(outcome) for _, outcome in sorted(result.outcomes.items())]
         return cls(outcomes, result.positions, result.unreviewed)
 
+    @classmethod
+    def joined(cls, indexes: Iterable[Sequence[int]], reports: Sequence[Self]) -> Self:
+        """Return that of a request, given the indexes and the report of each owner's changes."""
+        outcomes: dict[int, Outcome] = {}
+        unreviewed: list[int] = []
+        for own, report in zip(indexes, reports, strict=True):
+            outcomes.update(zip(own, report.outcomes, strict=True))
+            unreviewed += [own[index] for index in report.unreviewed]
+        seen = join_many(report.seen for report in reports)
+        return cls([outcomes[index] for index in range(len(outcomes))], seen, unreviewed)
 
-def answer_of(report: Report, *, has_key: bool = False) -> web.Response:
-    """Return the answer; its token covers what was seen, and the stored changes."""
+
+def answer_of(
+    report: Report, tokens: Iterable[Positions] = (), *, has_key: bool = False
+) -> web.Response:
+    """Return the answer; its token covers the request's, what was seen, and the stored changes."""
     outcomes = report.outcomes
     stored = [dict(zip(_DOT, o, strict=True)) if isinstance(o, Dot) else None for o in outcomes]
     body: dict[str, object] = {"stored": stored}
@@ -69,7 +82,7 @@ def answer_of(report: Report, *, has_key: bool = False) -> web.Response:
     failures = {n: one for n, one in enumerate(outcomes) if isinstance(one, Failure)}
     if not failures:
         dots = [one for one in outcomes if isinstance(one, Dot)]
-        token = write_token(join_all(report.seen, positions_of(dots)))
+        token = write_token(join_many([*tokens, report.seen, positions_of(dots)]))
         return web.json_response({**body, "token": token})
     status, reason, message, _ = next(iter(failures.values()))
     unknown = [number for number, failure in failures.items() if failure.may_be_stored]

@@ -84,11 +84,11 @@ async def test_a_failure_of_kafka_says_what_is_stored(two_nodes, asked, error, u
 async def test_an_owner_of_an_older_release_gets_each_change_once(two_nodes, monkeypatch):
     read_json = writing.read_json
 
-    async def as_released(request: web.Request):
-        body = await read_json(request)
+    async def as_released(request: web.Request, parse):
+        body, dump = await read_json(request, parse)
         if "changes" not in body:
-            writing.check_written(body)
-        return body
+            writing.check_form(body)
+        return body, dump
 
     monkeypatch.setattr(writing, "read_json", as_released)
     node = two_nodes[0]
