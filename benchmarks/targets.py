@@ -126,7 +126,10 @@ def main() -> None:
         "streams": lambda: streams(options.seconds),
         "cpu": lambda: cpu(options.seconds),
         "regions": lambda: asyncio.run(regions(options.seconds)),
+        "reconnect": reconnect,
+        "stall": stall,
         "keys": keys,
+        "baselines": lambda: baselines(options.data),
         "models": lambda: models(options.data),
         "elsewhere": elsewhere,
     }
@@ -242,7 +245,6 @@ async def regions(seconds: int) -> list[Target]:
                         by_rate = await fleet.raise_rate(*first, OVERHEAD_MAX, overhead)
                         targets[index] = target.at_rates(by_rate)
                 await fleet.catch_up()
-            # Last, because a new session sends each entity whole, which lowers the overhead.
             return [*targets, *await cut_off(cluster)]
         finally:
             await cluster.stop()
@@ -325,6 +327,26 @@ async def cut_off(cluster: DemoCluster) -> list[Target]:
     ]
 
 
+def reconnect() -> Iterator[Target]:
+    """Break a link under traffic, three times."""
+    sizes = _run("benchmarks.reconnect")
+    text = f"more encoded bytes for a change of {FLEET:,} known VMs than before the link broke"
+    growth = None
+    if "after" in sizes:
+        text += f": {sizes['after']:.1f} against {sizes['before']:.1f}"
+        growth = 100 * (sizes["after"] / sizes["before"] - 1)
+    yield Target("bytes after a reconnect", text, growth, most=20).noting(sizes)
+
+
+def stall() -> Iterator[Target]:
+    """Write through a proxy that has lost the link's data streams."""
+    result = _run("benchmarks.lost_stream")
+    text = "from a write until the peer has it, after a proxy began to acknowledge and drop the "
+    text += "bytes of all data streams; 50 ms, median of 3, the slower of 20 bytes and 100 kB"
+    target = Target("stall after a lost stream", text, result.get("stall_s"), "s", most=5)
+    yield target.noting(result)
+
+
 def keys() -> Iterator[Target]:
     """Copy the log of linearizable keys beside a steady load."""
     until = f"--until-percent={CONSENSUS_OVERHEAD_MAX}"
@@ -336,6 +358,18 @@ def keys() -> Iterator[Target]:
     target = Target("consensus overhead", text, value, most=CONSENSUS_OVERHEAD_MAX)
     by_rate = {int(rate): percent for rate, percent in found.get("by_rate", {}).items()}
     yield target.noting(found).at_rates(by_rate)
+
+
+def baselines(data: Path) -> Iterator[Target]:
+    """Compare the bytes of state with automatic baselines and without."""
+    no_data: Json = {} if data.is_dir() else {"note": f"{data} is missing: name it with --data"}
+    result = no_data or _run("benchmarks.hde.baselines", "--data", str(data))
+    rows = result.get("rows", ())
+    text = "more bytes than without, their transfer included: the worst data set, link and moment"
+    if rows:
+        text += f"; the best ends at {min(row['extra_percent'] for row in rows):+.1f} %"
+    worst = max((row["peak_percent"] for row in rows), default=None)
+    yield Target("automatic baselines", text, worst, most=1).noting(result)
 
 
 def models(data: Path) -> Iterator[Target]:

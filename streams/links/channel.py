@@ -98,6 +98,10 @@ class Channel:
         """Return the `Digest` for the next heartbeat. At most one channel has one."""
         return None
 
+    def needs_session(self) -> bool:
+        """Outbound: tell whether a reconnect could fail some work, so that none is chosen now."""
+        return False
+
     async def finish(self) -> None:
         """Outbound: submit the last units before an orderly end."""
 

@@ -29,6 +29,7 @@ class ProblemKind(StrEnum):
     # Links and routes
     LINK_DOWN = auto()
     LINK_REFUSED = auto()
+    LINK_STALLED = auto()
     ADDRESS_DOWN = auto()
     PARTITIONS_UNREACHED = auto()
     PARTITIONS_UNSENT = auto()
@@ -85,6 +86,7 @@ class ProblemKind(StrEnum):
 _USUAL_REMEDIES: Final = {
     ProblemKind.LINK_DOWN: "check that the peer runs, its address in `peers`, and the firewall",
     ProblemKind.LINK_REFUSED: "look up that reason under Refused links in docs/reference/status.md",
+    ProblemKind.LINK_STALLED: "check the proxies, balancers and firewalls on the way to that peer",
     ProblemKind.ADDRESS_DOWN: "check the node at that address, or remove it from `peers`",
     ProblemKind.PARTITIONS_UNSENT: "see docs/state/log-trouble.md",
     ProblemKind.LOG_FORKED: "see docs/state/log-trouble.md",

@@ -32,6 +32,10 @@ class ImageSender(Channel):
         self._link.has_lookups = MOVE_LOOKUPS in self._port.session.capabilities
         self._link.has_tunnels = MOVE_TUNNELS in self._port.session.capabilities
 
+    def needs_session(self) -> bool:
+        """See `Channel`. A reconnect would prolong a guest's pause, or fail its move."""
+        return self._link is not None and self._link.has_moves
+
     def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""
         if self._link is not None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import time
+from collections import Counter
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -237,6 +238,30 @@ async def test_one_node_gets_the_whole_rate_limit_and_several_share_it(world):
         before = sent_bytes()
         await pause_s(2)
         assert (sent_bytes() - before) / 2 == pytest.approx(50_000, rel=0.1)
+
+
+async def test_each_sending_node_has_the_rate_limit_and_starves_no_session(world):
+    east, west = world
+    east.node_count, west.node_count = 2, 3
+    east.configure(link={"pacing_mbit_s": 0.4})
+    await world.start()
+    await assert_all_arrives(world)
+
+    def sent_bytes(node):
+        busy = [session for session in sessions_of(node) if session.partitions]
+        return Counter({session: session.keeper.streams.sent_bytes for session in busy})
+
+    for id_ in [*IDS.values()] * 10:
+        change = {"entity": id_, "document": {"noise": world.dice.randbytes(30_000).hex()}}
+        await east.node.post("/state", {"changes": [change]})
+    before = {node: sent_bytes(node) for node in east.nodes}
+    await pause_s(2)
+
+    grown = [sent_bytes(node) - before[node] for node in east.nodes]
+    assert sorted(map(len, grown)) == [1, 2]
+    for by_session in grown:
+        assert by_session.total() / 2 == pytest.approx(50_000, rel=0.1)
+        assert min(by_session.values()) > by_session.total() / 6
 
 
 async def test_the_nodes_of_a_peer_that_was_rolled_back_are_forgotten(world):

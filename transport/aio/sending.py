@@ -10,6 +10,7 @@ import socket
 import ssl
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
@@ -18,7 +19,7 @@ from schemas.errors import LinkClosedError
 from transport.aio.options import Granted, SocketOptions, keep_trying, pace, tune
 from transport.aio.shared_pacer import SharedPacer
 from transport.aio.tcp_info import read_tcp_info
-from transport.amst.limits import CONTROL_STREAM
+from transport.amst.limits import CONTROL_STREAM, URGENT_BYTES_MAX
 from transport.amst.piece import Buffer, Piece
 from transport.amst.reassembly import FlowReport
 from transport.amst.scheduler import SendScheduler
@@ -62,6 +63,7 @@ class SendStream:
     starved_since_ns: int | None = None
     is_retiring: bool = False
     is_over: bool = False
+    has_stalled: bool = False
     error: str = ""
     thread: threading.Thread | None = field(default=None, repr=False)
 
@@ -79,6 +81,8 @@ class SendStreams:
         scheduler: Counters and queues; read under no lock, changed by methods here only.
         streams: Those that are open, by number.
         is_compact: Whether the peer reads compact frames; known after the handshake.
+        best_path: Where light traffic and state stay.
+        on_doubt: Told on the loop at every poll while streams are doubted, and once afterwards.
     """
 
     def __init__(
@@ -91,8 +95,12 @@ class SendStreams:
         self.scheduler = scheduler
         self.streams: dict[int, SendStream] = {}
         self.is_compact = False
+        self.best_path = ""
+        self.on_doubt: Callable[[], None] = lambda: None
+        self._had_doubt = False
         self._pacer = pacer or SharedPacer()
         self._ended_bytes = 0
+        self._flow_bytes: Counter[int] = Counter()
         self._options = options
         self._on_end = on_end
         self._loop = asyncio.get_running_loop()
@@ -114,8 +122,8 @@ class SendStreams:
         granted = tune(connection, self._options)
         connection.setblocking(True)  # noqa: FBT003 - the socket module's signature
         stream = SendStream(number, connection, path, granted)
-        self.streams[number] = stream
         with self._changed:
+            self.streams[number] = stream
             self.scheduler.open_stream(number, time.monotonic_ns())
         stream.thread = threading.Thread(
             target=self._run, args=(stream,), name=f"dwcp-send-{number}", daemon=True
@@ -147,6 +155,10 @@ class SendStreams:
         """Bytes that all streams so far handed to the kernel, headers included."""
         return self._ended_bytes + sum(stream.sent_bytes for stream in self.streams.values())
 
+    def sent_bytes_of(self, flows: tuple[int, ...]) -> int:
+        """Return the bytes of some flows' frames on all connections, with headers and copies."""
+        return sum(self._flow_bytes.get(flow, 0) for flow in flows)
+
     def is_flow_done(self, flow: int) -> bool:
         """Tell whether all of a flow is reported."""
         with self._changed:
@@ -177,11 +189,13 @@ class SendStreams:
         with self._changed:
             now_ns = time.monotonic_ns()
             while self._pacer.wait_s(now_ns) < URGENT_AHEAD_S:
-                if (piece := self.scheduler.take_urgent(now_ns)) is None:
+                piece = self.scheduler.take_urgent(now_ns)
+                if piece is None and (piece := self.scheduler.take_stranded(now_ns)) is None:
                     break
                 size_bytes = queue(piece.frame())
                 self._pacer.book(size_bytes, now_ns)
                 taken_bytes += size_bytes
+                self._flow_bytes[piece.flow] += size_bytes
         return taken_bytes
 
     def retire(self, number: int) -> None:
@@ -245,6 +259,8 @@ class SendStreams:
                     stream.sent_bytes += send_frame(stream.connection, header, piece.payload)
                 else:
                     self._send_paced(stream, memoryview(b"".join((header, piece.payload))))
+                with self._changed:
+                    self._flow_bytes[piece.flow] += len(header) + len(piece)
         except (OSError, ValueError) as error:  # ValueError: closed under our hands
             stream.error = stream.error or str(error)
         finally:  # whatever else went wrong, somebody has to replace it
@@ -294,7 +310,7 @@ class SendStreams:
         with self._changed:
             while not self._is_closed and not stream.is_over:
                 piece = self.scheduler.take(
-                    stream.number, time.monotonic_ns(), copies_only=self._is_spare(stream)
+                    stream.number, time.monotonic_ns(), leaves=self._left_to_others(stream)
                 )
                 if piece is not None or self.scheduler.may_close(stream.number):
                     return piece
@@ -306,13 +322,26 @@ class SendStreams:
                 self._count_starving(stream, goes_on=False)
             return None
 
-    def _is_spare(self, stream: SendStream) -> bool:
-        """Keep light traffic on one stream of a path: TCP detects a loss by the next packet."""
-        return sum(self.scheduler.queue_bytes.values()) < STRIPED_BYTES_MIN and any(
-            other.is_idle and self.scheduler.has_room(other.number)
-            for other in list(self.streams.values())  # the loop changes them without the lock
-            if other.number < stream.number and other.path == stream.path
-        )
+    def _left_to_others(self, stream: SendStream) -> list[Traffic]:
+        """Return the classes that a better stream will take.
+
+        Light traffic stays on one stream of the best path: TCP detects a loss by the next packet.
+        """
+        queue_bytes, doubted = self.scheduler.queue_bytes, self.scheduler.doubt.doubted
+        is_light = sum(queue_bytes.values()) < STRIPED_BYTES_MIN
+        is_aside = False
+        for other in list(self.streams.values()):  # the loop changes them without the lock
+            if other.is_retiring or other.number in doubted:
+                continue
+            if other.path == stream.path:
+                is_better = other.is_idle and other.number < stream.number
+            else:
+                is_better = other.path == self.best_path
+                is_aside |= is_better
+            if is_light and is_better and self.scheduler.has_room(other.number):
+                return list(Traffic)
+        urgent = (Traffic.CONTROL, Traffic.STATE) if is_aside else ()
+        return [traffic for traffic in urgent if queue_bytes[traffic] < URGENT_BYTES_MAX]
 
     def _end(self, stream: SendStream) -> None:
         if self._is_closed:
@@ -335,20 +364,26 @@ class SendStreams:
             self._changed.notify_all()
 
     def _on_poll(self) -> None:
-        moving = [number for number, stream in self.streams.items() if _has_moved(stream)]
+        holding = filter(self.scheduler.holds_frames, self.streams)
+        backlogs = {number: _moving_backlog_bytes(self.streams[number]) for number in holding}
         with self._changed:
-            for number in moving:
-                self.scheduler.excuse(number, time.monotonic_ns())
+            for number, unsent_bytes in backlogs.items():
+                if unsent_bytes:
+                    self.scheduler.excuse(number, time.monotonic_ns(), unsent_bytes)
             stalled = self.scheduler.poll(time.monotonic_ns())
             self._wake_for_work()
         for number in stalled:
             if number != CONTROL_STREAM:
+                self.streams[number].has_stalled = True
                 self.drop(number, "the data stream stalled")
         for stream in self.streams.values():
             keep_trying(stream.connection)
             if not stream.is_over and _is_closed_by_peer(stream.connection):
                 self._on_closed(stream)
         self._poll = self._loop.call_later(POLL_S, self._on_poll)
+        had_doubt, self._had_doubt = self._had_doubt, bool(self.scheduler.doubt.doubted)
+        if had_doubt or self._had_doubt:
+            self.on_doubt()
 
 
 def send_frame(connection: socket.socket, header: bytes, payload: Buffer) -> int:
@@ -370,12 +405,12 @@ def send_frame(connection: socket.socket, header: bytes, payload: Buffer) -> int
     return size
 
 
-def _has_moved(stream: SendStream) -> bool:
-    """Tell whether TCP has delivered more of a frame that the stream is still writing."""
-    if stream.is_idle or (reading := read_tcp_info(stream.connection)) is None:
-        return False
+def _moving_backlog_bytes(stream: SendStream) -> int:
+    """Return what waits in the kernel, if TCP has delivered more since the last look; else 0."""
+    if (reading := read_tcp_info(stream.connection)) is None:
+        return 0
     before_bytes, stream.acked_bytes = stream.acked_bytes, reading.acked_bytes
-    return reading.acked_bytes > before_bytes and reading.unsent_bytes > 0
+    return reading.unsent_bytes if reading.acked_bytes > before_bytes else 0
 
 
 def _is_closed_by_peer(connection: socket.socket) -> bool:

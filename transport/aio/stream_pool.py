@@ -16,12 +16,14 @@ from transport.aio.sending import SendStream, SendStreams
 from transport.aio.tls import LinkTls
 from transport.aio.wire import Wire
 from transport.amst.limits import SchedulerLimits
+from transport.amst.path_choice import OwnRoundTrip
 from transport.amst.spread import Dial, Retire, next_step
 from transport.session.handshake import UNKNOWN_SESSION, check_attached
 
 log = structlog.get_logger(__name__)
 
 STREAMS_MAX: Final = 16
+ACCEPTED_STREAMS_MAX: Final = 2 * STREAMS_MAX  # by a receiver: as many again may be retiring
 BACKOFF_S: Final = (0.1, 0.2, 0.4, 0.8)
 BLIND_ATTEMPTS: Final = 16  # for a node of an older release, which cannot be asked for its id
 
@@ -69,12 +71,15 @@ class StreamPool:
         target_count: How many streams there should be.
         paths: Addresses of the peer's node; they may also lead to its siblings.
         node_id: Of that node; empty for an older release.
+        round_trip: Of the first path, which the control connection takes.
     """
 
     def __init__(
         self, streams: SendStreams, target: Target, settings: StreamSettings, path: str
     ) -> None:
         self.streams = streams
+        self.streams.best_path = path
+        self.round_trip = OwnRoundTrip()
         self.paths = [path]
         self.node_id = ""
         self.target_count = settings.count
@@ -83,6 +88,7 @@ class StreamPool:
         self._down: dict[str, tuple[int, float]] = {}  # path: failures, dial again at
         self._dialling: set[str] = set()
         self._number = 0
+        self._lost_count = 0
         self._changed = asyncio.Event()
 
     @property
@@ -108,8 +114,20 @@ class StreamPool:
         self.target_count = count
         self._changed.set()
 
+    def reconsider(self) -> None:
+        """Look again which streams are missing, because others are doubted or trusted again."""
+        self._changed.set()
+
+    async def measure_s(self, path: str) -> float:
+        """Return a path's round trip, on a connection of its own; raises `LinkError`."""
+        self._number += 1
+        wire, rtt_s = await self.connect(path, self._number)
+        wire.close()
+        return rtt_s
+
     def on_stream_end(self, stream: SendStream) -> None:
         """Replace a stream that died; for `SendStreams`."""
+        self._lost_count += stream.has_stalled
         if not stream.is_retiring:
             log.info("stream.lost", peer=self._target.region, path=stream.path, error=stream.error)
             soon_s = self._now_s() + BACKOFF_S[-1]
@@ -146,7 +164,7 @@ class StreamPool:
         async with asyncio.TaskGroup() as tasks:
             while True:
                 self._changed.clear()
-                step = next_step(self._serving(), self._resting(), self.target_count)
+                step = next_step(self._serving(), self._resting(), self._wanted_count())
                 match step:
                     case Dial(path=path):
                         self._dialling.add(path)
@@ -158,7 +176,7 @@ class StreamPool:
 
     async def _dial(self, path: str) -> None:
         """Attach a path's missing streams at once, because each takes three round trips."""
-        missing = self.target_count - sum(map(len, self._serving().values()))
+        missing = self._wanted_count() - sum(map(len, self._serving().values()))
         count = 1 if path in self._down else max(1, missing // len(self.paths))
         try:
             async with asyncio.TaskGroup() as tasks:
@@ -175,6 +193,10 @@ class StreamPool:
         except PeerRefusedError as error:
             raise LinkClosedError(f"the peer ended the session: {error}") from error
         except LinkError as error:
+            # The peer still counts the streams whose end a proxy has dropped too.
+            is_full = self._lost_count + len(self.streams.streams) >= ACCEPTED_STREAMS_MAX
+            if is_full and path == self.paths[0] and path in self._down:
+                raise LinkClosedError(f"the node takes no more data streams: {error}") from error
             failures = self._down.get(path, (0, 0.0))[0]
             pause_s = BACKOFF_S[min(failures, len(BACKOFF_S) - 1)]
             if isinstance(error, OtherNodeError):  # the balancer has taken the node out
@@ -247,10 +269,16 @@ class StreamPool:
         except TimeoutError:
             return
 
+    def _wanted_count(self) -> int:
+        """While streams are doubted, one trusted stream on each path is enough to test them."""
+        if self.streams.scheduler.doubt.doubted:
+            return max(1, sum(map(len, self._serving().values())))
+        return self.target_count
+
     def _serving(self) -> dict[str, list[int]]:
         serving: dict[str, list[int]] = {path: [] for path in self.paths}
         for number, stream in self.streams.streams.items():
-            if not stream.is_retiring:
+            if not stream.is_retiring and number not in self.streams.scheduler.doubt.doubted:
                 serving[stream.path].append(number)
         return serving
 

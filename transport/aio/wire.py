@@ -9,8 +9,9 @@ from typing import Final
 from schemas.access_errors import NotTlsError, UnexpectedTlsError
 from schemas.errors import LinkClosedError, LinkError, PeerNotReadingError
 from transport.aio.options import SocketOptions, keep_trying, tune
-from transport.aio.tcp_info import read_sacked_bytes
+from transport.aio.tcp_info import read_sacked_bytes, read_tcp_info
 from transport.aio.tls import tls_error
+from transport.amst.samples import StreamReading
 from transport.session.events import CertifiedPeer
 
 READ_BYTES: Final = 262_144
@@ -74,6 +75,10 @@ class Wire:
     def out_of_order_bytes(self) -> int:
         """Return what the peer has received, but cannot read before a lost packet is repeated."""
         return read_sacked_bytes(self._socket)
+
+    def tcp_info(self) -> StreamReading | None:
+        """Return what the kernel knows of the connection, if it tells."""
+        return read_tcp_info(self._socket)
 
     async def shake_hands(self, context: ssl.SSLContext, *, is_server: bool) -> ssl.SSLSocket:
         """Speak TLS from now on; the caller bounds the time.

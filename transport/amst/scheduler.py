@@ -5,17 +5,18 @@ Invariants:
 - a frame is kept until it is reported, and sent again only when every stream that held it died, or
   as a copy on another stream when it is overdue, the next copy after twice the time;
 - a copy goes only from streams that deliver nothing to one that is not late itself;
+- of what doubted streams hold, a data stream copies one frame, the control connection small ones;
 - what is reported is never sent again;
 - a flow's frames under way are bounded in bytes and in number, so the receiver's buffer is, too;
 - a stream that retires takes nothing more and may be closed when it holds nothing.
 """
 
 from collections import deque
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Container, Iterable, Mapping
 from typing import Final
 
 from schemas.errors import UnexpectedMessageError
+from transport.amst.doubt import Doubt
 from transport.amst.flow import OutgoingFlow
 from transport.amst.frame_size import FrameSize
 from transport.amst.limits import (
@@ -27,6 +28,7 @@ from transport.amst.limits import (
 )
 from transport.amst.piece import Buffer, Piece
 from transport.amst.ranges import Range, RangeSet
+from transport.amst.stream import OutgoingStream
 from transport.amst.traffic import DEFAULT_SHARES, SHARED, Shares, Traffic
 from transport.amst.window import StreamWindow
 from transport.frame import FLAG_LAST
@@ -34,15 +36,6 @@ from transport.frame import FLAG_LAST
 _SMOOTHING: Final = 8  # as RFC 6298 smooths round trips
 _BACKLOG_PART: Final = 8  # of the window: over a tenth of a second
 _OVERTAKING_PART: Final = 64  # of the window, so that state does not delay a thin link's heartbeats
-
-
-@dataclass(slots=True)
-class _Stream:
-    held: dict[Piece, None] = field(default_factory=dict)  # in the order they were taken
-    held_bytes: int = 0
-    heard_ns: int = 0
-    reported_ns: int = 0
-    is_retiring: bool = False
 
 
 class SendScheduler:
@@ -58,6 +51,8 @@ class SendScheduler:
         frame_size: Of units.
         window: Bounds the unreported bytes; each data stream has an equal part of it.
         delivery_ns: Smoothed time from taking a frame to its report; 0 before the first.
+        arrived_ns: When the youngest frame was sent that is known to have arrived.
+        doubt: Which data streams may be lost.
     """
 
     def __init__(
@@ -76,7 +71,9 @@ class SendScheduler:
         self._copies: list[Piece] = []
         self._out: dict[Piece, None] = {}  # all flows' frames under way, longest ago first
         self._flows: dict[int, OutgoingFlow] = {}
-        self._streams: dict[int, _Stream] = {}
+        self._streams: dict[int, OutgoingStream] = {}
+        self.doubt = Doubt(self._streams, self.limits)
+        self.arrived_ns = self._heartbeat_rtt_ns = 0
 
     @property
     def is_drained(self) -> bool:
@@ -91,12 +88,18 @@ class SendScheduler:
     @property
     def has_unsent(self) -> bool:
         """Whether a frame or a copy of one waits for a stream."""
-        return bool(self._copies) or any(self.queue_bytes.values())
+        return bool(self._copies or self.doubt.doubted) or any(self.queue_bytes.values())
 
     @property
-    def _overdue_ns(self) -> int:
+    def control_delivered_ns(self) -> int:
+        """When the control connection last delivered a frame; 0 before the first."""
+        return self._streams.get(CONTROL_STREAM, OutgoingStream()).delivered_ns
+
+    @property
+    def overdue_ns(self) -> int:
+        """How long a frame's report may take."""
         delivery_ns = max(self.delivery_ns, self._last_delivery_ns)  # a queue outgrows the mean
-        return max(self.limits.overdue_ms * 1_000_000, 3 * delivery_ns)
+        return max(self.limits.overdue_ms * 1_000_000, 3 * delivery_ns, 3 * self._heartbeat_rtt_ns)
 
     def open_flow(self, flow: int, window_bytes: int) -> None:
         """Begin a flow of units with at most about `window_bytes` unreported."""
@@ -128,11 +131,22 @@ class SendScheduler:
     def open_stream(self, stream: int, now_ns: int) -> None:
         """Let a data stream take frames."""
         assert stream not in self._streams, f"stream {stream} is open"
-        self._streams[stream] = _Stream(heard_ns=now_ns)
+        self._streams[stream] = OutgoingStream(opened_ns=now_ns, heard_ns=now_ns)
 
-    def excuse(self, stream: int, now_ns: int) -> None:
+    def excuse(self, stream: int, now_ns: int, unsent_bytes: int = 0) -> None:
         """Note that a stream has not stalled: its bytes move, or our rate limit holds it back."""
-        self._streams[stream].heard_ns = now_ns
+        state = self._streams[stream]
+        state.heard_ns = now_ns
+        if state.is_writing_oldest(unsent_bytes):  # a proxy that drops bytes takes later ones too
+            self.doubt.note_delivery(stream, now_ns)
+
+    def on_echo(self, sent_ns: int, rtt_ns: int) -> None:
+        """Note that the peer has answered a heartbeat."""
+        self.doubt.echoed_ns, self._heartbeat_rtt_ns = sent_ns, rtt_ns
+
+    def holds_frames(self, stream: int) -> bool:
+        """Tell whether a stream waits for a report."""
+        return bool(self._streams[stream].held)
 
     def retire_stream(self, stream: int) -> None:
         """Give a stream nothing more; `may_close` says when it is done."""
@@ -147,6 +161,7 @@ class SendScheduler:
     def lose_stream(self, stream: int) -> None:
         """Forget a stream that closed or died; what only it held goes to the head of the queue."""
         state = self._streams.pop(stream, None)
+        self.doubt.forget(stream)
         held = list(state.held) if state is not None else []
         for piece in reversed(held):
             piece.holders.discard(stream)
@@ -160,15 +175,15 @@ class SendScheduler:
         state, count = self._streams[stream], len(self._streams) - (CONTROL_STREAM in self._streams)
         return not state.is_retiring and state.held_bytes * count < self.window.size_bytes
 
-    def take(self, stream: int, now_ns: int, *, copies_only: bool = False) -> Piece | None:
-        """Return the next frame for a data stream that is free, or None when there is none."""
+    def take(self, stream: int, now_ns: int, *, leaves: Container[Traffic] = ()) -> Piece | None:
+        """Return a free data stream's next frame, if any; of classes it `leaves`, only a copy."""
         state = self._streams.get(stream)
-        if state is None or state.is_retiring:
+        if state is None or state.is_retiring or self.doubt.is_relieved(stream):
             return None
         if (piece := self._take_copy(stream, now_ns)) is None:
-            if copies_only or not self.has_room(stream):
+            if not self.has_room(stream):
                 return None
-            waiting = [traffic for traffic, queue in self._queues.items() if queue]
+            waiting = [kind for kind, queue in self._queues.items() if queue and kind not in leaves]
             for traffic in self.shares.order(waiting):
                 if (piece := self._pop(traffic)) is not None:
                     break
@@ -194,6 +209,19 @@ class SendScheduler:
             return None
         piece = self._pop(traffic)
         return None if piece is None else self._hand_over(piece, CONTROL_STREAM, now_ns)
+
+    def take_stranded(self, now_ns: int) -> Piece | None:
+        """Return a copy of a small frame for the control connection, if data streams fail."""
+        if (control := self._streams.get(CONTROL_STREAM)) is None:
+            return None
+        room_bytes = min(URGENT_BYTES_MAX, self.window.size_bytes // _OVERTAKING_PART)
+        overdue = self._copies if self.doubt.is_repeated else []
+        for piece in self.doubt.frames_without(CONTROL_STREAM) + overdue:
+            is_elsewhere = piece.holders and piece not in control.held
+            if is_elsewhere and control.held_bytes + len(piece) <= room_bytes:
+                piece.copies = max(piece.copies, len(piece.holders))
+                return self._hand_over(piece, CONTROL_STREAM, now_ns)
+        return None
 
     def on_report(self, flow: int, before: int, ranges: Iterable[Range], now_ns: int) -> None:
         """Take the peer's word for what it received: all before `before`, and `ranges`.
@@ -229,7 +257,7 @@ class SendScheduler:
         """Queue copies of overdue frames; return streams to give up. Call it now and then."""
         self.frame_size.observe(sum(self.counters.reported.values()), now_ns)
         if len(self._streams) > 1:
-            overdue_ns = self._overdue_ns
+            overdue_ns = self.overdue_ns
             is_tail = not any(self.queue_bytes.values())
             for piece in self._out:
                 if now_ns - piece.sent_ns < overdue_ns:
@@ -238,13 +266,15 @@ class SendScheduler:
                 if is_due and (is_tail or piece.traffic is not Traffic.BULK):
                     piece.copies += 1
                     self._copies.append(piece)
+        lost = self.doubt.poll(now_ns, self.overdue_ns, has_queue=any(self.queue_bytes.values()))
         stall_ns = self.limits.stall_ms * 1_000_000
-        return [
+        stalled = [
             stream
             for stream, state in self._streams.items()
             if state.held
             and now_ns - max(state.heard_ns, next(iter(state.held)).sent_ns) > stall_ns
         ]
+        return sorted(lost.union(stalled))
 
     def _enqueue(self, piece: Piece, *, at_head: bool = False) -> None:
         piece.is_queued = True
@@ -258,10 +288,15 @@ class SendScheduler:
             for piece in self._copies
             if not piece.is_reported and len(piece.holders) <= piece.copies
         ]
-        late_ns = now_ns - self._overdue_ns
-        if not self._copies or any(own.sent_ns <= late_ns for own in self._streams[stream].held):
+        late_ns, doubted = now_ns - self.overdue_ns, self.doubt.doubted
+        if not (self._copies or doubted) or self._streams[stream].is_late(late_ns):
             return None
+        if (trial := self.doubt.choose_trial(stream)) is not None:
+            trial.copies = max(trial.copies, len(trial.holders))
+            return trial
         for at, piece in enumerate(self._copies):
+            if piece.holders & doubted:
+                continue
             reports_ns = [self._streams[holder].reported_ns for holder in piece.holders]
             is_stuck = max([piece.sent_ns, *reports_ns]) <= late_ns
             if is_stuck and stream not in piece.holders and not piece.is_queued:
@@ -304,8 +339,7 @@ class SendScheduler:
         piece.sent_ns = now_ns
         piece.reported_before_bytes = sum(self.counters.reported.values())
         piece.holders.add(stream)
-        self._streams[stream].held[piece] = None
-        self._streams[stream].held_bytes += size
+        self._streams[stream].hold(piece, now_ns)
         self.shares.charge(piece.traffic, size)
         if piece.traffic is Traffic.CONTROL and any(self.queue_bytes[other] for other in SHARED):
             self.shares.note_overtaking(size)
@@ -317,6 +351,7 @@ class SendScheduler:
             self._streams[stream].heard_ns = now_ns
             if piece.takes == 1:  # else nobody knows which stream delivered it
                 self._streams[stream].reported_ns = now_ns
+                self.arrived_ns = max(self.arrived_ns, piece.sent_ns)
         self.counters.reported[piece.traffic] += len(piece)
         piece.is_reported = True
         if piece.is_queued:
@@ -329,4 +364,6 @@ class SendScheduler:
         for stream in piece.holders:
             self._streams[stream].held.pop(piece, None)
             self._streams[stream].held_bytes -= len(piece)
+            if len(piece.holders) == 1:
+                self.doubt.note_delivery(stream, now_ns)
         piece.holders.clear()

@@ -24,6 +24,8 @@ from transport.frame import (
 )
 from transport.messages import (
     COMPACT_FRAMES,
+    KEPT_DELTAS,
+    KEYED_DELTAS,
     PROTOCOL_MIN,
     deflated,
     inflated,
@@ -75,6 +77,7 @@ class ControlConnection:
         protocol: The highest version that both ends speak; known after the handshake.
         capabilities: What both ends announced; empty before the handshake.
         delays: Of the path, by heartbeats.
+        echoed_ms: When the newest heartbeat was sent that the peer has answered; 0 before that.
     """
 
     long_schemas: Mapping[FrameType, tuple[str, str]] = MappingProxyType({})
@@ -88,6 +91,7 @@ class ControlConnection:
         self.protocol = PROTOCOL_MIN
         self.capabilities: frozenset[str] = frozenset()
         self.delays = Delays()
+        self.echoed_ms = 0
         # Read from the start: compact frames may come in one piece with WELCOME.
         self._decoder = FrameDecoder(read_compact=CompactFrames(is_hashed=not is_encrypted).read)
         self._compact = CompactFrames(is_hashed=not is_encrypted)
@@ -105,6 +109,11 @@ class ControlConnection:
     def is_compact(self) -> bool:
         """Tell whether the handshake is over, and both ends know the compact forms."""
         return self.is_established and COMPACT_FRAMES in self.capabilities
+
+    @property
+    def keeps_cache(self) -> bool:
+        """Tell whether both ends can go on with the `keyed` cache of an earlier session."""
+        return self.capabilities >= {KEYED_DELTAS, KEPT_DELTAS}
 
     def control_to_send(self) -> bytes:
         """Hand over what the control connection has to send, once."""
@@ -211,6 +220,7 @@ class ControlConnection:
         self._peer_heard_ns = now_ns
         rtt_ms = ahead_ms = None
         if record["echo_ms"] >= 0:
+            self.echoed_ms = record["echo_ms"]
             rtt_ms = float(max(0, now_ns // _MS - record["echo_ms"] - record["echo_delay_ms"]))
             ahead_ms = record["wall_ms"] + rtt_ms / 2 - wall_ms
         self.delays.observe(now_ns // _MS - record["sent_ms"], rtt_ms)

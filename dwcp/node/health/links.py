@@ -40,6 +40,9 @@ def link_problems(
             cause = f"changes of {route.origin} do not arrive in {where}: {route.reason.cause}"
             yield Problem("links", route.reason.kind, severity, cause, route.reason.remedy)
     for link in outgoing:
+        if link.state == "up" and link.error:
+            cause = f"{link.peer}: {link.error}"
+            yield Problem("links", ProblemKind.LINK_STALLED, Severity.DEGRADED, cause)
         if link.rewinds > REFUSED_SHARE * max(link.units, 100):
             cause = f"{link.peer} could not decode {link.rewinds:,} of {link.units:,} units"
             yield Problem("encoding", ProblemKind.UNITS_REFUSED, Severity.DEGRADED, cause)

@@ -14,9 +14,12 @@ import structlog
 from connectors.retries import backoff_s
 from schemas.access_errors import TlsError
 from schemas.errors import DwcpError, NodeUnreachedError, PeerRefusedError, first_error
+from streams.links.io.better_path import wait_until_better
 from streams.links.io.outbound import OutboundLink
-from streams.links.io.outbound_settings import OutboundSettings
+from streams.links.io.outbound_settings import LinkSession, OutboundSettings
+from transport.aio.connection import dial
 from transport.aio.wire import Wire
+from transport.amst.path_choice import PathTrial
 
 log = structlog.get_logger(__name__)
 
@@ -29,10 +32,11 @@ async def run_sender(outgoing: OutboundSettings) -> None:
     """Ship our log to one address or node, and reconnect until cancelled."""
     status = outgoing.status
     failures = 0
+    trial = PathTrial()
     while True:
         began = time.monotonic()
         try:
-            await (_serve_node if status.is_learned else _serve_address)(outgoing)
+            await (_serve_node(outgoing) if status.is_learned else _serve_address(outgoing, trial))
         except* DwcpError as group:
             error = first_error(group)
             is_refused = isinstance(error, PeerRefusedError | TlsError)
@@ -92,11 +96,12 @@ async def _ship(outgoing: OutboundSettings, wire: Wire, node_id: str) -> None:
         await _run_to_the_end(OutboundLink(outgoing, wire, node_id), outgoing.moves.next())
 
 
-async def _serve_address(outgoing: OutboundSettings) -> None:
+async def _serve_address(outgoing: OutboundSettings, trial: PathTrial) -> None:
     """Be a path of a session that stands, or open one and ship."""
     links, status = outgoing.links, outgoing.status
     opened_before, node_id = links.opened_count, ""
-    if any(session.reached.node_id for session in links.sessions):
+    # Asking first also keeps a silent proxy from holding `links.opening` against other addresses.
+    if len(links.listed) > 1 or any(session.reached.node_id for session in links.sessions):
         wire, node_id = await outgoing.finder(status.address).connect_any()
         if node_id and not links.sessions_with(node_id):
             await _ship(outgoing, wire, node_id)
@@ -110,11 +115,32 @@ async def _serve_address(outgoing: OutboundSettings) -> None:
     status.become_path(joined.status.node, node_id)
     links.on_change()
     try:
-        await joined.ended.wait()
+        is_better = await wait_until_better(joined, status.address, trial)
     except asyncio.CancelledError:
         joined.stop("an address is no longer used")  # the session would go on dialling it
         raise
-    status.state = "connecting"
+    if is_better:
+        trial.note_move(time.monotonic())
+        await _take_over(outgoing, joined)
+    else:
+        status.state = "connecting"
+
+
+async def _take_over(outgoing: OutboundSettings, former: LinkSession) -> None:
+    """Replace a session by one at our address. Connecting first keeps us ahead of its sender."""
+    status, node_id = outgoing.status, former.reached.node_id
+    if node_id:
+        wire = await outgoing.finder(status.address).connect(node_id)
+    else:
+        timeout_s = outgoing.streams.connect_ms / 1_000
+        wire = await dial(status.address, timeout_s, outgoing.tls, status.peer)
+    with contextlib.closing(wire):
+        if former.ended.is_set() or former.is_needed:
+            return
+        log.info("path.better", peer=status.peer, path=status.address)
+        former.stop("the link moves to a better path")
+        await former.ended.wait()
+        await _ship(outgoing, wire, node_id)
 
 
 async def _run_to_the_end(shipping: OutboundLink, moved: asyncio.Event) -> None:

@@ -25,6 +25,7 @@ from streams.links.status import ReceiverStatus
 from transport.aio.connection import flush_control, pump_control
 from transport.aio.probing import PROBE_STREAM, answer_probe
 from transport.aio.receiving import ReceiveStream, ReceiveStreams, is_breach
+from transport.aio.stream_pool import ACCEPTED_STREAMS_MAX
 from transport.aio.wire import Wire
 from transport.amst.reassembly import FlowReport, Reassembler, WholeUnit
 from transport.frame import FrameType
@@ -44,7 +45,7 @@ from transport.session.inbound import InboundSession, flow_limits
 
 log = structlog.get_logger(__name__)
 
-STREAMS_MAX: Final = 32  # of one session: 16, and as many that retire
+STREAMS_MAX: Final = ACCEPTED_STREAMS_MAX  # of one session
 REPORT_WAIT_S: Final = 0.45  # for another message to go with; ACKs of state come more often
 
 T = TypeVar("T")

@@ -7,12 +7,14 @@ from typing import Final
 
 import structlog
 
-from schemas.errors import LinkClosedError, LinkError
+from schemas.errors import LinkClosedError, LinkError, PeerSilentError
 from schemas.registry import Record
 from streams.links.channel import Channels
 from streams.links.io.outbound_settings import OutboundSettings
+from streams.links.io.watch import LinkWatch
 from streams.links.reach import Reached
 from transport.aio.connection import dial, flush_control, pump_control
+from transport.aio.cpu_watch import CpuWatch
 from transport.aio.sending import SendStream, SendStreams
 from transport.aio.stream_pool import StreamPool, Target
 from transport.aio.wire import Wire
@@ -49,6 +51,7 @@ from transport.session.outbound import OutboundSession
 log = structlog.get_logger(__name__)
 
 UNBOUNDED: Final = 1 << 62  # the state flow: the peer's credit bounds it
+_PAYLOAD_FLOWS: Final = (STATE_FLOW, BASELINE_FLOW, *MIRROR_FLOWS.values())
 
 
 class OutboundLink:
@@ -95,6 +98,8 @@ class OutboundLink:
         )
         target = Target(outgoing.status.peer, outgoing.tls, self.session.attach, outgoing.finder)
         self.keeper = StreamPool(self._streams, target, outgoing.streams, outgoing.status.address)
+        self._streams.on_doubt = self._on_doubt
+        self._watch = LinkWatch(self.session, self.keeper)
         self._opened_before = outgoing.links.opened_count
         self._baseline = 0  # name of the one that is under way
         self.ended = asyncio.Event()
@@ -102,13 +107,19 @@ class OutboundLink:
         self._reported = asyncio.Event()
         self._stopping = asyncio.Event()
         self._is_stopping = ""
-        self._wire_noted = 0
+        self._wire_noted = self._payload_noted = 0
         self._bursts = BurstMeter()
+        self._burst_cpu = CpuWatch()
 
     @property
     def takes_probes(self) -> bool:
         """See `LinkSession`."""
         return PROBES in self.session.capabilities
+
+    @property
+    def is_needed(self) -> bool:
+        """See `LinkSession`."""
+        return any(channel.needs_session() for channel in self._channels)
 
     @property
     def drain_s(self) -> float:
@@ -226,12 +237,15 @@ class OutboundLink:
                 self.nodes = nodes
                 self._outgoing.links.gather_nodes()
             case HeartbeatDue():
-                wall_ms = time.time_ns() // 1_000_000
-                self.session.send_heartbeat(self._channels.digest(), wall_ms, time.monotonic_ns())
+                digest = self._channels.digest()
+                wall_ms, now_ns = time.time_ns() // 1_000_000, time.monotonic_ns()
+                self.session.send_heartbeat(digest, wall_ms, now_ns)
+                self._watch.note_heartbeat(now_ns)
             case HeartbeatReceived(_, rtt_ms, ahead_ms):
                 self.status.rtt_ms, self.status.clock_ahead_ms = rtt_ms, ahead_ms
                 if rtt_ms is not None:
                     self._follow_path(rtt_ms)
+                self._check_connections(rtt_ms)
             case PeerLeft(text=text):
                 self.status.state = "down"  # in order, not cut
                 raise LinkClosedError(f"the peer closed the session: {text}")
@@ -276,17 +290,37 @@ class OutboundLink:
         # Under a long backlog, every recent heartbeat has waited in our own queue.
         self.status.control.least_rtt_ms = min(delays.least_rtt_ms, scheduler.window.rtt_ns / 1e6)
 
+    def _check_connections(self, rtt_ms: float | None) -> None:
+        assert self._control is not None, "a heartbeat on a connection"
+        now_ns = time.monotonic_ns()
+        self._watch.observe(rtt_ms, self._control.tcp_info(), now_ns)
+        self.status.error = self._watch.describe_stall(now_ns)
+        if self._watch.is_control_lost:
+            error = PeerSilentError("the peer gets our data, but nothing on the control connection")
+            self._control.close(error)  # nobody would read a goodbye
+            raise error
+
+    def _on_doubt(self) -> None:
+        self.keeper.reconsider()
+        self.flush()
+
     def _measure_burst(self) -> None:
         scheduler = self._streams.scheduler
         arrival = Arrival(time.monotonic(), sum(scheduler.counters.reported.values()))
         rate = self._bursts.observe(arrival, scheduler.backlog_bytes, scheduler.window.rtt_ns / 1e9)
+        if self._bursts.has_just_begun:
+            self._burst_cpu = CpuWatch()
         if rate is not None:
-            self.status.control.measure(Measurement(rate, arrival.at_s, Evidence.BURST))
+            measurement = Measurement(rate, arrival.at_s, Evidence.BURST)
+            self.status.control.measure(measurement, is_lower_bound=self._burst_cpu.lacked_cpu())
 
     def _note_wire(self) -> None:
         sent = self._streams.sent_bytes
         self.status.wire_bytes += sent - self._wire_noted
         self._wire_noted = sent
+        for_payload = self._streams.sent_bytes_of(_PAYLOAD_FLOWS)
+        self.status.payload_wire_bytes += for_payload - self._payload_noted
+        self._payload_noted = for_payload
 
     def _on_stream_end(self, stream: SendStream) -> None:
         self.keeper.on_stream_end(stream)

@@ -42,6 +42,11 @@ class LinkSession(Protocol):
         """Whether the peer's release does."""
         ...
 
+    @property
+    def is_needed(self) -> bool:
+        """Whether a reconnect could fail some work."""
+        ...
+
     def stop(self, text: str) -> bool:
         """End in order, and tell the peer why; False if it was never open."""
         ...

@@ -57,6 +57,11 @@ class MoveLink:
         self._answers: dict[str, asyncio.Queue[Record | None]] = {}
         self.is_open = True
 
+    @property
+    def has_moves(self) -> bool:
+        """Whether any move uses the session."""
+        return bool(self._answers)
+
     def begin(self, move_id: str) -> "asyncio.Queue[Record | None]":
         """Return where the answers to a move arrive; None is the end of the session."""
         answers = self._answers[move_id] = asyncio.Queue()

@@ -11,7 +11,9 @@ import pytest
 from tests.harness.mutants.planting import Mutant
 
 _TESTS: Final = Path(__file__).parents[2]
+_PATHS: Final = "simulation/test_link_paths.py"
 _TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
+_ROUNDS: Final = "simulation/test_state_rounds.py"
 
 
 class GuardReport(NamedTuple):
@@ -47,6 +49,53 @@ class GuardTest:
 
 
 GUARDS: Final = {
+    Mutant(
+        "a silent stream is given up without a race",
+        "transport.amst.doubt:Doubt._is_decided",
+        " and self._trial.is_reported",
+        "",
+    ): GuardTest(_PATHS, "test_a_thin_link_behind_a_proxy_is_not_taken_for_lost"),
+    Mutant(
+        "a stream is doubted while the whole path is silent",
+        "transport.amst.doubt:Doubt._is_silent",
+        " or self.echoed_ns <= state.silent_since_ns",
+        "",
+    ): GuardTest(_PATHS, "test_a_path_that_pauses_causes_no_dial"),
+    Mutant(
+        "a session goes on although the peer takes no more streams",
+        "transport.aio.stream_pool:StreamPool.on_stream_end",
+        "+= stream.has_stalled",
+        "+= 0",
+    ): GuardTest(_PATHS, "test_streams_that_the_peer_still_counts_do_not_keep_new_ones_out"),
+    Mutant(
+        "only the first partition of an event holds its offset back",
+        "streams.worker.faust_driver:_Consumer.fetch",
+        "needs_ack=True",
+        "needs_ack=False",
+    ): GuardTest(_ROUNDS, "test_a_stuck_partition_is_not_committed_and_holds_up_no_other"),
+    Mutant(
+        "an offset that the consumer has skipped passes for a marker",
+        "streams.state.partitions.applier:RecordApplier._fill_gap",
+        " or gap_from is not None",
+        "",
+    ): GuardTest(
+        _ROUNDS, "test_a_single_record_that_another_node_has_consumed_is_not_taken_for_a_marker"
+    ),
+    Mutant(
+        "a round publishes repairs that are in no snapshot",
+        "streams.state.merged.publisher:MergedPublisher._write_without_waiting",
+        " or owned.has_unsaved_merges",
+        "",
+    ): GuardTest(
+        "simulation/test_merged_topic.py",
+        "test_state_from_a_peer_is_published_once_a_kill_cannot_undo_it",
+    ),
+    Mutant(
+        "a round publishes before its verdicts are durable",
+        "streams.state.merged.publisher:MergedPublisher._write_without_waiting",
+        " or owned.lacks_verdicts",
+        "",
+    ): GuardTest(_ROUNDS, "test_a_partition_whose_verdicts_are_not_durable_is_published_later"),
     Mutant(
         "a takeover prefers its own copy to a longer one",
         "streams.service_logs.membership:Survey.best",
@@ -156,5 +205,46 @@ GUARDS: Final = {
     ): GuardTest(
         "simulation/test_log_trouble.py",
         "test_what_arrives_while_a_restore_asks_for_the_end_is_no_cut_log",
+    ),
+    Mutant(
+        "keyed: any cache of the peer is resumed",
+        "transport.hde.keyed:KeyedEncoder._confirmed_steps",
+        " and theirs.cache_id == ours.cache_id",
+        "",
+    ): GuardTest(
+        "unit/test_hde_resuming.py", "test_another_cache_with_as_many_steps_is_not_resumed"
+    ),
+    Mutant(
+        "keyed: a sweep of another cache is followed",
+        "transport.hde.keyed:KeyedDecoder._sweep",
+        " or position != self.position",
+        "",
+    ): GuardTest("unit/test_hde_resuming.py", "test_a_receiver_refuses_a_sweep_of_another_cache"),
+    Mutant(
+        "keyed: a cache that gave a wrong unit is offered again",
+        "transport.session.inbound:InboundSession.refuse_epoch",
+        "self._flow.keyed.forget()",
+        "pass",
+    ): GuardTest(
+        "unit/test_hde_resuming.py",
+        "test_a_wrong_base_is_refused_and_heals_even_if_the_refusal_is_lost",
+    ),
+    Mutant(
+        "keyed: deleted entities stay in a link's cache",
+        "streams.state.gossip.sending.sweeper:CacheSweeper._is_visible",
+        " and entity.is_visible",
+        "",
+    ): GuardTest(
+        "simulation/test_kept_deltas.py",
+        "test_deleted_entities_leave_both_caches_and_a_long_cut_frees_them",
+    ),
+    Mutant(
+        "keyed: withheld entities stay in a link's cache",
+        "streams.state.gossip.sending.sweeper:CacheSweeper._choose",
+        "is_allowed and ",
+        "",
+    ): GuardTest(
+        "simulation/test_kept_deltas.py",
+        "test_a_forwarder_resumes_nothing_that_the_origin_now_withholds",
     ),
 }

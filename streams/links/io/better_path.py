@@ -1,0 +1,50 @@
+"""Compares a further path of a session with its own, until the session should move there.
+
+Acknowledgements and confirmations take the control connection, so choosing data streams is not
+enough. The round trip is that of an ATTACH, which every release answers. TCP's own would end at
+the first proxy.
+"""
+
+import asyncio
+import contextlib
+import time
+
+from schemas.errors import DwcpError
+from streams.links.io.outbound_settings import LinkSession
+from transport.amst.path_choice import LOOK_S, PathTrial
+
+
+async def wait_until_better(session: LinkSession, path: str, trial: PathTrial) -> bool:
+    """Return True when the session should move to the path, or False as soon as it has ended."""
+    comparing = asyncio.ensure_future(_compare(session, path, trial))
+    ending = asyncio.ensure_future(session.ended.wait())
+    try:
+        await asyncio.wait((comparing, ending), return_when=asyncio.FIRST_COMPLETED)
+        if comparing.done():
+            comparing.result()
+        return not session.ended.is_set()
+    finally:
+        comparing.cancel()
+        ending.cancel()
+        await asyncio.gather(comparing, ending, return_exceptions=True)
+
+
+async def _compare(session: LinkSession, path: str, trial: PathTrial) -> None:
+    pool = session.keeper
+    trial.restart()
+    looked_s = time.monotonic()
+    while True:
+        await asyncio.sleep(LOOK_S)
+        if path not in pool.serving_paths or not pool.round_trip.to_beat_s:
+            trial.restart()
+        elif time.monotonic() >= looked_s + trial.pause_s:
+            looked_s, is_better = time.monotonic(), False
+            with contextlib.suppress(DwcpError):  # the pool reports a path that is down
+                is_better = await pool.measure_s(path) < pool.round_trip.to_beat_s
+            trial.observe(looked_s, is_better=is_better)
+            if trial.has_won(looked_s):
+                pool.streams.best_path = path
+                if not session.is_needed:
+                    return
+            elif pool.streams.best_path == path:
+                pool.streams.best_path = pool.paths[0]
