@@ -17,6 +17,7 @@ _SHARE_MIN: Final = 0.25  # a flow below this share is not what fills the link
 _SPARE_S: Final = 1.0  # an optional transfer must fit into the spare capacity of this time
 # With queues, loss and a commit, an acknowledgement takes four; a partition gets a quarter.
 _WINDOW_ROUND_TRIPS: Final = 16
+_PAUSE_S: Final = 0.1  # how long a node may wait for a core: the period of a CPU quota
 _AT_LIMIT: Final = 0.9
 _HEARTBEAT_DELAY_MS: Final = 5  # in the two nodes
 
@@ -42,6 +43,7 @@ class LinkControl:
         self._burst_s = 0.0
         self._is_probing = False
         self._was_probing = False
+        self._lacked_cpu = False
         self._measured_s = -math.inf
 
     @property
@@ -69,11 +71,11 @@ class LinkControl:
     @property
     def is_measuring(self) -> bool:
         """Whether the newest sample's goodput shows the capacity."""
-        return self._estimator.is_measuring
+        return self._estimator.is_measuring and not self._lacked_cpu
 
     def is_known_since(self, oldest_s: float) -> bool:
         """Tell whether the link is full, or was measured or probed after a time."""
-        return self.is_measuring or self._measured_s >= oldest_s
+        return self._estimator.is_measuring or self._measured_s >= oldest_s
 
     @contextlib.contextmanager
     def probing(self) -> Iterator[None]:
@@ -89,6 +91,10 @@ class LinkControl:
         if measurement.evidence is Evidence.BURST:
             is_sampled = measurement.at_s - self._measured_s < CURRENT_S
             if is_sampled or self._was_probing:
+                return
+            if is_lower_bound:  # it must not stand in for a probe
+                bound = measurement._replace(evidence=Evidence.TRAFFIC)
+                self._estimator.measure_at_least(bound, self._forecast)
                 return
             self._burst_s = measurement.at_s
         self._measured_s = measurement.at_s
@@ -109,10 +115,13 @@ class LinkControl:
             self.flows[flow] = EncodingController(modes, threshold)
         return self.flows[flow]
 
-    def observe(self, sample: LinkSample, forecast: Capacity | None = None) -> None:
+    def observe(
+        self, sample: LinkSample, forecast: Capacity | None = None, *, lacked_cpu: bool = False
+    ) -> None:
         """Take a sample, and let each flow choose its mode for what the others leave."""
         self._forecast = forecast
-        self._estimator.observe(self._trusted(sample), forecast)
+        self._lacked_cpu = lacked_cpu and not self._was_surely_full(sample)
+        self._estimator.observe(self._trusted(sample), forecast, lacked_cpu=self._lacked_cpu)
         self._was_probing = self._is_probing
         if self.is_measuring:
             self._measured_s = sample.at_ns / SAMPLE_NS
@@ -125,6 +134,12 @@ class LinkControl:
             room = None if limit is None else max(limit - others, _SHARE_MIN * limit)
             elapsed_s = sample.duration_ns / SAMPLE_NS
             controller.decide(elapsed_s, room, is_behind=self._estimator.is_saturated)
+
+    def _was_surely_full(self, sample: LinkSample) -> bool:
+        """Tell whether the rate limit was reached, or the kernel had enough to bridge a pause."""
+        goodput = sample.goodput_bytes_per_s
+        is_at_limit = self.limit_bytes_s is not None and goodput >= _AT_LIMIT * self.limit_bytes_s
+        return is_at_limit or sample.unsent_bytes > _PAUSE_S * goodput
 
     def _trusted(self, sample: LinkSample) -> LinkSample:
         """Leave out what describes only the way to a proxy, or the wait behind our own probe."""
@@ -154,11 +169,7 @@ class LinkControl:
 
     def transfer_s(self, size_bytes: float) -> float | None:
         """Return how long the queue and so many more bytes take; None if the link is no limit."""
-        if (
-            self.capacity is None
-            or self.capacity.is_lower_bound
-            or not self._estimator.is_saturated
-        ):
+        if self.capacity is None or not self.capacity.is_limit or not self._estimator.is_saturated:
             return None
         return (self._waiting_bytes + size_bytes) / self.capacity.bytes_s
 
@@ -175,4 +186,4 @@ class LinkControl:
 
 
 def _known_limit(capacity: Capacity | None) -> float | None:
-    return None if capacity is None or capacity.is_lower_bound else capacity.safe_bytes_s
+    return capacity.safe_bytes_s if capacity is not None and capacity.is_limit else None

@@ -40,6 +40,9 @@ class SenderStatus:
         control: The capacity estimate, and the encoding that each flow has chosen.
         node_id: Of `node`; empty for an older release.
         is_learned: The peer named this node. `address` is then the one that last led to it.
+        resumed_sessions: Those of `sessions` that went on with the deltas of an earlier one.
+        payload_wire_bytes: The part of `wire_bytes` that `raw_bytes` and `copied_bytes` took, with
+            baselines and copies of frames. The rest is moves and state transfers.
     """
 
     peer: str
@@ -71,6 +74,8 @@ class SenderStatus:
     control: LinkControl = field(default_factory=LinkControl)
     node_id: str = ""
     is_learned: bool = False
+    resumed_sessions: int = 0
+    payload_wire_bytes: int = 0
 
     def note(self, topic: str, unit: bytes, raw_bytes: int, cpu_ns: int) -> None:
         """Count a unit of a topic's flow, and the CPU that encoding it took."""
@@ -99,9 +104,9 @@ class SenderStatus:
 
     @property
     def saved_share(self) -> float | None:
-        """What the link spared, of the bytes that were to be carried; below 0: it added some."""
+        """What the link spared, of the bytes of state and topics; below 0: it added some."""
         given = self.raw_bytes + self.copied_bytes
-        return round(1 - self.wire_bytes / given, 4) if given else None
+        return round(1 - self.payload_wire_bytes / given, 4) if given else None
 
     def _mode(self) -> dict[str, str]:
         """Return how the newest unit travelled, and why."""

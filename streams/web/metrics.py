@@ -20,6 +20,7 @@ _LINK_COUNTERS = {
     "raw_bytes": "Bytes of units before encoding",
     "encoded_bytes": "Bytes of units after encoding",
     "wire_bytes": "Bytes written to sockets, before TLS",
+    "payload_wire_bytes": "Bytes written to sockets for state, topics and baselines",
     "copied_bytes": "Bytes of mirrored batches, as their producers compressed them",
     "sessions": "Sessions opened",
     "rewinds": "Units that the peer could not decode and requested again",

@@ -12,6 +12,7 @@ def status(end: int, acked: int, state: str = "up", other: Json | None = None) -
         "state": state,
         "error": "" if state == "up" else "PeerSilent: nothing came for 5 s",
         "wire_bytes": acked * 10,
+        "payload_wire_bytes": acked * 8,
         "raw_bytes": acked * 100,
         "rtt_ms": 50.0,
         "acked": {0: acked},

@@ -17,7 +17,13 @@ STATUS = {
     "visible_ms": {"p50": 0, "p99": 0},
     "links_out": [
         SenderStatus(
-            "us-east", "h:1", raw_bytes=10, wire_bytes=20, rtt_ms=60, encoding="window"
+            "us-east",
+            "h:1",
+            raw_bytes=10,
+            wire_bytes=20,
+            payload_wire_bytes=20,
+            rtt_ms=60,
+            encoding="window",
         ).to_json()
     ],
 }

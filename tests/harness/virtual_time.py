@@ -191,10 +191,11 @@ def _pause() -> None:
     loop.switch()
 
 
-def virtual_clocks(loop: asyncio.AbstractEventLoop) -> contextlib.AbstractContextManager[Any]:
+@contextlib.contextmanager
+def virtual_clocks(loop: asyncio.AbstractEventLoop) -> Iterator[None]:
     """Give all code the loop's clock. Whatever is timed by the CPU's clock takes 0.1 ms."""
     cpu_ns = itertools.count(step=100_000)
-    return patch.multiple(
+    clocks = patch.multiple(
         "time",
         monotonic=loop.time,
         monotonic_ns=lambda: round(loop.time() * 1e9),
@@ -203,6 +204,8 @@ def virtual_clocks(loop: asyncio.AbstractEventLoop) -> contextlib.AbstractContex
         thread_time=lambda: next(cpu_ns) / 1e9,
         thread_time_ns=cpu_ns.__next__,
     )
+    with clocks, patch("transport.aio.cpu_watch.waited_ns", lambda: 0):
+        yield
 
 
 @contextlib.contextmanager

@@ -194,6 +194,25 @@ def test_burst_is_sent_raw_only_over_a_link_known_to_carry_it(encoding, delivere
     assert mirror.mode == mode
 
 
+@pytest.mark.parametrize(
+    ("unsent_bytes", "limit", "is_bound"), [(0, None, True), (50_000, None, False), (0, 1e5, False)]
+)
+def test_without_cpu_only_a_surely_full_link_is_measured(unsent_bytes, limit, is_bound):
+    control, sampler = LinkControl(), LinkSampler(0)
+    control.limit_bytes_s = limit
+    controller = control.controller(STATE, SETTINGS.modes)
+    for second in range(1, 9):
+        reading = StreamReading(acked_bytes=second * 95_000, unsent_bytes=unsent_bytes)
+        sample = sampler.sample(second * SAMPLE_NS, {1: reading}, queue_bytes=10**6)
+        controller.note(DEMAND, 95_000, DEMAND)
+        control.observe(sample, lacked_cpu=True)
+
+    together = combined([Capacity(5_000, 5_000), control.capacity])
+    assert (together.bytes_s, together.is_lower_bound) == (100_000, is_bound)
+    assert control.is_measuring is not is_bound
+    assert controller.switches, "the encoding still follows what gets through"
+
+
 def test_baseline_waits_for_room():
     control = LinkControl()
     assert control.has_room(20_000)

@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
 from schemas.errors import LinkClosedError, LinkError
+from transport.aio.cpu_watch import CpuWatch
 from transport.aio.stream_pool import StreamPool
 from transport.aio.wire import Wire
 from transport.amst.probe import Probe, ProbeResult
@@ -69,6 +70,7 @@ async def send_probe(
         async with _connections(pool, count) as connections, asyncio.TaskGroup() as tasks:
             probe.rtt_s = statistics.median_low(connection.rtt_s for connection in connections)
             readers = [tasks.create_task(each.read_counts(counted)) for each in connections]
+            cpu = CpuWatch()
             async with asyncio.timeout(probe.sending_s_max + _DRAIN_S):
                 await _send(probe, sharing, connections, counted)
             for reader in readers:
@@ -77,7 +79,8 @@ async def send_probe(
         raise errors.exceptions[0] from None
     except* TimeoutError:
         raise LinkClosedError("its bytes did not arrive in time") from None
-    return probe.result()
+    result = probe.result()
+    return result._replace(is_lower_bound=True, lacked_cpu=True) if cpu.lacked_cpu() else result
 
 
 async def answer_probe(wire: Wire) -> None:

@@ -70,6 +70,11 @@ class BurstMeter:
         self._submitted: deque[Arrival] = deque(maxlen=_REPORTS_MAX)
         self._arrivals: deque[Arrival] = deque(maxlen=_REPORTS_MAX)
 
+    @property
+    def has_just_begun(self) -> bool:
+        """Whether the last report was the first of a burst."""
+        return len(self._arrivals) == 1
+
     def observe(self, arrival: Arrival, backlog_bytes: int, rtt_s: float) -> float | None:
         """Take a report, and return the bytes per second of a burst that has just ended.
 

@@ -2,6 +2,7 @@
 
 Only a full link shows its capacity: in saturated seconds, a long burst or a probe. Without a recent
 measurement, the rate at which data arrived is a lower bound, and the link may carry far more.
+So is a rate that was taken while the node lacked CPU.
 """
 
 import enum
@@ -17,6 +18,7 @@ CURRENT_S: Final = 2.0  # evidence of this age is from the newest samples
 _RECENT_SAMPLES: Final = 10
 _DELIVERY_SAMPLES: Final = 60
 _SATURATED_RUN: Final = 2  # a single second may be a burst, or TCP's slow start
+_LACKING_SHARE_MAX: Final = 0.25  # of the seconds in a mean; fewer without CPU hardly lower it
 _BURST_S_MIN: Final = 0.4
 _NEW_LEVEL: Final = 1.4
 _RECOVERED: Final = 1.5  # carrying this multiple of the limit shows that it was only a dip
@@ -49,6 +51,7 @@ class Capacity(NamedTuple):
         safe_bytes_s: What a sender can count on.
         is_lower_bound: The link has shown no limit lately, and may carry far more.
         age_s: Of the evidence.
+        lacked_cpu: Data waited, but perhaps for the node and not for the link: a lower bound.
     """
 
     bytes_s: float
@@ -56,6 +59,12 @@ class Capacity(NamedTuple):
     is_lower_bound: bool = False
     age_s: float = 0.0
     evidence: Evidence = Evidence.SATURATION
+    lacked_cpu: bool = False
+
+    @property
+    def is_limit(self) -> bool:
+        """Whether no more gets through now, be it for the link or for the node's CPU."""
+        return self.lacked_cpu or not self.is_lower_bound
 
 
 class Measurement(NamedTuple):
@@ -64,6 +73,7 @@ class Measurement(NamedTuple):
     bytes_s: float
     at_s: float
     evidence: Evidence
+    lacked_cpu: bool = False
 
 
 def knowledge_of(capacity: Capacity | None) -> Knowledge:
@@ -76,7 +86,7 @@ def knowledge_of(capacity: Capacity | None) -> Knowledge:
 def combined(sessions: Iterable[Capacity]) -> Capacity | None:
     """Return the capacity towards a peer from those of the sessions with its nodes."""
     estimates = list(sessions)
-    measured = [estimate for estimate in estimates if not estimate.is_lower_bound]
+    measured = [estimate for estimate in estimates if estimate.is_limit]
     if not measured:
         return max(estimates, default=None)
     newest = min(measured, key=lambda estimate: estimate.age_s)
@@ -88,7 +98,10 @@ def combined(sessions: Iterable[Capacity]) -> Capacity | None:
         for estimate in measured
         if estimate.evidence is newest.evidence and estimate.age_s <= newest.age_s + together_s
     ]
+    lacked_cpu = any(estimate.lacked_cpu for estimate in sharing)
     return newest._replace(
+        is_lower_bound=lacked_cpu,
+        lacked_cpu=lacked_cpu,
         bytes_s=sum(estimate.bytes_s for estimate in sharing),
         safe_bytes_s=sum(estimate.safe_bytes_s for estimate in sharing),
     )
@@ -107,6 +120,7 @@ class CapacityEstimator:
         self.last_measured_bytes_s: float | None = None
         self._recent: deque[LinkSample] = deque(maxlen=_RECENT_SAMPLES)
         self._saturated: deque[float] = deque(maxlen=_RECENT_SAMPLES)
+        self._lacked_cpu: deque[bool] = deque(maxlen=_RECENT_SAMPLES - 1)
         self._delivered: deque[Measurement] = deque(maxlen=_DELIVERY_SAMPLES)
         self._limit: Measurement | None = None
         self._probed_bound: Measurement | None = None
@@ -135,19 +149,22 @@ class CapacityEstimator:
     def measure(self, measurement: Measurement, forecast: Capacity | None = None) -> None:
         """Take the rate of a full link, and the forecast that has learnt it."""
         self._limit = measurement
-        self.last_measured_bytes_s = measurement.bytes_s
+        if not measurement.lacked_cpu:
+            self.last_measured_bytes_s = measurement.bytes_s
         self._probed_bound = None
         self._delivered.clear()  # from before a drop, they would be no lower bound
         self._update(measurement.at_s, forecast)
 
     def measure_at_least(self, measurement: Measurement, forecast: Capacity | None) -> None:
-        """Take the rate of a probe that did not fill the link."""
+        """Take the rate of a probe or burst that may not have filled the link."""
         self._probed_bound = measurement
         if self._limit is not None and measurement.bytes_s > _NEW_LEVEL * self._limit.bytes_s:
             self._limit = None
         self._update(measurement.at_s, forecast)
 
-    def observe(self, sample: LinkSample, forecast: Capacity | None = None) -> None:
+    def observe(
+        self, sample: LinkSample, forecast: Capacity | None = None, *, lacked_cpu: bool = False
+    ) -> None:
         """Take a sample, and the forecast that was learnt from measurements, if any."""
         now_s = sample.at_ns / 1e9
         self._recent.append(sample)
@@ -156,9 +173,13 @@ class CapacityEstimator:
             self._saturated.append(sample.goodput_bytes_per_s)
         else:
             self._saturated.clear()
+            self._lacked_cpu.clear()
         if self.is_measuring:
             carrying = [rate for rate in self._saturated if rate]
-            self.measure(Measurement(statistics.fmean(carrying[1:]), now_s, Evidence.SATURATION))
+            self._lacked_cpu.append(lacked_cpu)
+            is_bound = statistics.fmean(self._lacked_cpu) > _LACKING_SHARE_MAX
+            mean = statistics.fmean(carrying[1:])
+            self.measure(Measurement(mean, now_s, Evidence.SATURATION, is_bound))
         elif self._has_recovered():
             self._limit = None
         if rate := max(sample.delivered_bytes_per_s, sample.goodput_bytes_per_s):
@@ -180,13 +201,15 @@ class CapacityEstimator:
         if limit is None or now_s >= limit.at_s + LIMIT_MAX_AGE_S:
             self.capacity = self._lower_bound(now_s)
             return
-        estimate = _checked(forecast, limit.bytes_s)
+        estimate = _checked(None if limit.lacked_cpu else forecast, limit.bytes_s)
         carried = self._carried_since(limit)
         self.capacity = Capacity(
             max(estimate.bytes_s, carried),
             max(estimate.safe_bytes_s, carried),
             age_s=max(0.0, now_s - limit.at_s),
             evidence=limit.evidence,
+            is_lower_bound=limit.lacked_cpu,
+            lacked_cpu=limit.lacked_cpu,
         )
 
     def _lower_bound(self, now_s: float) -> Capacity | None:

@@ -36,6 +36,7 @@ class ProbeResult(NamedTuple):
 
     bytes_s: float
     is_lower_bound: bool
+    lacked_cpu: bool = False
 
 
 class _Write(NamedTuple):

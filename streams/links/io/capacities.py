@@ -32,6 +32,7 @@ _SMALL_TRANSFER_BYTES: Final = 1 << 20
 _KAFKA_S: Final = 5.0
 _RETRY_S: Final = 30.0
 _NOT_FULL: Final = "the probe stalled, or ended before the link was full"
+_NO_CPU: Final = "this node lacked CPU, so the link may carry more than it saw"
 _SETTING: Final = "link.probe_mib_per_day"
 
 
@@ -66,6 +67,7 @@ class LinkCapacities:
         self._turns: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._uplink = asyncio.Lock()  # two probes at once would each measure half of it
         self._failures: dict[str, tuple[float, str]] = {}  # when, and why
+        self._shortfalls: dict[str, str] = {}  # why the last probe gave only a lower bound
 
     @property
     def peers(self) -> list[str]:
@@ -124,7 +126,9 @@ class LinkCapacities:
             return CapacityAnswer()  # the probe would cost more than the transfer
         if any(session.status.control.is_known_since(oldest_s) for session in sessions):
             is_measured = knowledge_of(capacity) is Knowledge.MEASURED
-            return CapacityAnswer(obstacle="" if is_measured else _NOT_FULL)
+            lacked_cpu = capacity is not None and capacity.lacked_cpu
+            obstacle = _NO_CPU if lacked_cpu else self._shortfalls.get(peer, _NOT_FULL)
+            return CapacityAnswer(obstacle="" if is_measured else obstacle)
         failed_s, obstacle = self._failures.get(peer, (-math.inf, ""))
         if failed_s >= max(oldest_s, time.monotonic() - _RETRY_S):
             return CapacityAnswer(obstacle=obstacle)
@@ -173,7 +177,8 @@ class LinkCapacities:
         log.info("link.probed", peer=peer, sent_bytes=probe.sent_bytes, **result._asdict())
         measurement = Measurement(result.bytes_s, time.monotonic(), Evidence.PROBE)
         control.measure(measurement, is_lower_bound=result.is_lower_bound)
-        obstacle = _NOT_FULL if result.is_lower_bound else ""
+        self._shortfalls[peer] = _NO_CPU if result.lacked_cpu else _NOT_FULL
+        obstacle = self._shortfalls[peer] if result.is_lower_bound else ""
         return CapacityAnswer(obstacle=obstacle, probe_bytes_s=result.bytes_s)
 
     def _failed(self, peer: str, obstacle: str) -> CapacityAnswer:

@@ -12,6 +12,7 @@ from connectors.retries import Retries
 from schemas.registry import Record, encode_event
 from streams import topics
 from streams.links.status import SenderStatus
+from transport.aio.cpu_watch import CpuWatch
 from transport.aio.stream_pool import StreamPool
 from transport.aio.tcp_info import read_tcp_info
 from transport.amst.capacity import Capacity
@@ -90,10 +91,11 @@ class LinkSteering:
         due_ns = now_ns
         while True:
             due_ns = max(due_ns + self._every_ns, time.monotonic_ns())
+            cpu = CpuWatch()
             await asyncio.sleep((due_ns - time.monotonic_ns()) / 1e9)
             sample = self._sample(session, sampler)
             self.samples.append(sample)
-            self._steer(session, sample)
+            self._steer(session, sample, lacked_cpu=cpu.lacked_cpu())
             session.offer_baseline()
             # The forecast learns from exactly the seconds that the estimate counts.
             is_app_limited = not session.status.control.is_measuring
@@ -118,12 +120,13 @@ class LinkSteering:
             "samples": [_sample_json(sample) for sample in self.samples],
         }
 
-    def _steer(self, session: Steerable, sample: LinkSample) -> None:
+    def _steer(self, session: Steerable, sample: LinkSample, *, lacked_cpu: bool) -> None:
         status = session.status
         last = [*self.samples][-_MINUTE:]
         status.rate_bytes_s = max(one.goodput_bytes_per_s for one in last)
         status.repeated_share = sum(one.repeated_share for one in last) / len(last)
-        status.control.observe(sample, self._steered.forecast(self._steered.peer))
+        forecast = self._steered.forecast(self._steered.peer)
+        status.control.observe(sample, forecast, lacked_cpu=lacked_cpu)
         self._limited.append(sample.is_saturated)
         status.limited_share = sum(self._limited) / _MINUTE
         limits = self._steered.limits

@@ -53,6 +53,7 @@ class OutgoingLink:
             {
                 "sent_bytes_s": False,
                 "raw_bytes_s": False,
+                "payload_sent_bytes_s": False,
                 "behind_s": True,
                 "behind_records": True,
                 "rtt_ms": False,
@@ -87,6 +88,7 @@ class OutgoingLink:
         rtts_ms = [link["rtt_ms"] for link in links if link["rtt_ms"] is not None]
         counters = {
             "sent_bytes_s": float(sum(link["wire_bytes"] for link in links)),
+            "payload_sent_bytes_s": float(sum(link["payload_wire_bytes"] for link in links)),
             "raw_bytes_s": float(
                 sum(link["raw_bytes"] + link.get("copied_bytes", 0) for link in links)
             ),
@@ -106,6 +108,7 @@ class OutgoingLink:
         """Return state and totals of the last quarter of an hour."""
         sent = [value or 0.0 for value in self.series.column("sent_bytes_s")]
         raw = [value or 0.0 for value in self.series.column("raw_bytes_s")]
+        for_payload = [value or 0.0 for value in self.series.column("payload_sent_bytes_s")]
         last = sent[-_RATE_SECONDS:]
         return {
             "from": self._ends[0],
@@ -118,6 +121,7 @@ class OutgoingLink:
             "done_s": self._done_s(),
             "sent_bytes_s": round(sum(last) / max(1, len(last)), 1),
             "sent_bytes": round(sum(sent)),
+            "payload_sent_bytes": round(sum(for_payload)),
             "raw_bytes": round(sum(raw)),
             "rtt_ms": (self.series.column("rtt_ms", 1) or [None])[-1],
             "encoding": self._encoding,

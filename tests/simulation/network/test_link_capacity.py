@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from unittest.mock import patch
 
 import pytest
@@ -245,6 +246,48 @@ async def test_a_dry_run_gives_a_time_only_from_a_measurement(tmp_path, daily_mi
 
     assert move.transfer_s == (transfer_s and pytest.approx(transfer_s, rel=0.1))
     assert bool(move.warnings) == (transfer_s is None)
+
+
+async def test_a_move_and_a_probe_leave_the_saved_share_alone(tmp_path):
+    sender = Sender()
+    for region in ("ams", "iad"):
+        (tmp_path / region).mkdir()
+        sender[region].configure(move={"folder": tmp_path / region})
+    (tmp_path / "ams/disk").write_bytes(sender.dice.randbytes(MIB))
+    async with sender.linked(10):
+        status = sender.status
+        await sender.ams.open_log().append(topics.STATE, 0, [NewRecord(None, b"x" * 50_000)])
+        await sender.write(500)
+        await sender.ask()
+        move = sender.ams.node.module("move").mover.start(MoveOrder("disk", "iad"), MoveOptions())
+        await until(lambda: move.state == "done", 60, "the move")
+
+    assert min(status.wire_bytes, status.probe_bytes) > MIB
+    assert status.saved_share > 0.9
+    assert status.encoded_bytes < status.payload_wire_bytes
+
+
+@pytest.mark.parametrize(
+    ("evidence", "size_bytes"), [("probe", 0), ("burst", 700_000), ("saturation", 6_000_000)]
+)
+async def test_a_node_that_lacks_cpu_reports_a_lower_bound(evidence, size_bytes):
+    async def shown_after_load():
+        answer = await (sender.write(size_bytes) if size_bytes else sender.ask())
+        await asyncio.sleep(0.5)
+        return answer, sender.shown()
+
+    async with Sender().linked(4) as sender:
+        with patch("transport.aio.cpu_watch.waited_ns", lambda: time.monotonic_ns() // 2):
+            answer, starved = await shown_after_load()
+        assert (starved["knowledge"], starved["sample_count"]) == ("lower_bound", 0)
+        assert sender.status.to_json()["capacity_is_lower_bound"]
+        assert sender.status.control.expected_bytes_s is None
+        assert size_bytes or "lacked CPU" in answer.obstacle
+        await asyncio.sleep(5)
+        _, relieved = await shown_after_load()
+
+    assert relieved["knowledge"] == "measured"
+    assert relieved["evidence"] == evidence
 
 
 @pytest.mark.parametrize(("at_s", "for_s"), [(0.7, 1.5), (0.5, 1), (1.2, 0.5)])

@@ -320,6 +320,7 @@ LINK: Json = {
     "raw_bytes": 1_000,
     "encoded_bytes": 100,
     "wire_bytes": 132,
+    "payload_wire_bytes": 120,
     "copied_bytes": 500,
     "cuts": 3,
     "probes": 2,
@@ -441,6 +442,7 @@ async def test_the_metrics_are_what_prometheus_reads(node_with_status) -> None:
             (f"dwcp_link_{name}_total", "h:1", peer): LINK[name]
             for name in (
                 *("units", "raw_bytes", "encoded_bytes", "wire_bytes", "copied_bytes"),
+                "payload_wire_bytes",
                 *("sessions", "rewinds", "cuts", "probes", "probe_bytes"),
             )
             for peer in (LINK["peer"], "ap")

@@ -20,6 +20,10 @@ const BAR_PX = 90;
 /** Add up a number of all links. */
 export const sum = (links, name) => links.reduce((total, link) => total + (link[name] ?? 0), 0);
 
+/** What the payload took on the wire. An older node does not tell moves from payload. */
+export const sentForPayload = (...links) =>
+  links.reduce((total, link) => total + (link.payload_sent_bytes ?? link.sent_bytes ?? 0), 0);
+
 /** Throughput of the last minutes, without axes. */
 function Picture({ link }) {
   const values = link.picture ?? [];
@@ -39,7 +43,7 @@ function Picture({ link }) {
 /** What was sent, in the length of what the records have themselves. */
 function Bar({ link, most }) {
   const whole = { width: `${(BAR_PX * (link.raw_bytes ?? 0)) / most}px` };
-  const sent = { width: share(link.sent_bytes, link.raw_bytes).replace(" ", "") };
+  const sent = { width: share(sentForPayload(link), link.raw_bytes).replace(" ", "") };
   return html`<div class="bar"><i style=${whole}><i style=${sent}></i></i>${bytes(link.raw_bytes)}</div>`;
 }
 
@@ -57,7 +61,7 @@ const Row = ({ link, most, nowMs }) => html`<tr class=${link.state === "down" ? 
   <td class="number less">${mbit(link.sent_bytes_s)}</td>
   <td class="number wide">${bytes(link.sent_bytes)}</td>
   <td class="wide"><${Bar} link=${link} most=${most} /></td>
-  <td class="number less">${savedShare(link.raw_bytes, link.sent_bytes)}</td>
+  <td class="number less">${savedShare(link.raw_bytes, sentForPayload(link))}</td>
 </tr>`;
 
 export function LinkTable({ overview: { links, now_ms: nowMs } }) {
@@ -83,7 +87,7 @@ export function LinkTable({ overview: { links, now_ms: nowMs } }) {
         <td class="number">${count(sum(links, "behind_records"))}</td><td class="wide"></td>
         <td class="number">${mbit(sum(links, "sent_bytes_s"))}</td>
         <td class="number wide">${bytes(sent)}</td><td class="wide">${bytes(raw)}</td>
-        <td class="number">${savedShare(raw, sent)}</td>
+        <td class="number">${savedShare(raw, sentForPayload(...links))}</td>
       </tr></tbody>
     </table>`;
 }

@@ -26,7 +26,7 @@ import {
   useRef,
   useState,
 } from "../files/kit.js";
-import { LinkTable } from "../files/linktable.js";
+import { LinkTable, sentForPayload } from "../files/linktable.js";
 
 export const title = "Links";
 export const order = 20;
@@ -226,6 +226,7 @@ function One({ overview, from, to, momentMs }) {
       sent ? sent[name].map((one) => (one == null ? null : one * factor)) : x.map(() => null);
     const delay = (name) =>
       aligned(x, received, name).map((one) => (one == null ? null : Math.max(0.01, one / 1000)));
+    const forPayload = of(sent?.payload_sent_bytes_s ? "payload_sent_bytes_s" : "sent_bytes_s");
     return {
       speed: withForecast(x, of("sent_bytes_s"), forecast),
       delay: [
@@ -241,7 +242,7 @@ function One({ overview, from, to, momentMs }) {
       trip: [{ label: "RTT", values: of("rtt_ms") }],
       streams: [{ label: "open", values: of("streams") }],
       saved: [
-        { label: "of the payload", values: saved(of("sent_bytes_s"), of("raw_bytes_s")) },
+        { label: "of the payload", values: saved(forPayload, of("raw_bytes_s")) },
       ],
       again: [{ label: "of bytes sent", values: of("repeated_share", 100) }],
     };
@@ -299,7 +300,8 @@ function One({ overview, from, to, momentMs }) {
           <${Facts} rows=${[
             ["Payload", bytes(link.raw_bytes)],
             ["Sent", bytes(link.sent_bytes)],
-            ["Saved", savedShare(link.raw_bytes, link.sent_bytes)],
+            ["Sent for the payload", bytes(link.payload_sent_bytes ?? link.sent_bytes)],
+            ["Saved", savedShare(link.raw_bytes, sentForPayload(link))],
             ["Encoding of state", link.encoding || "–"],
             ["Round-trip time", link.rtt_ms == null ? "–" : milliseconds(link.rtt_ms)],
             ...capacityFacts(forecast),

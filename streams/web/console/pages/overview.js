@@ -13,7 +13,7 @@ import {
   stateText,
   tone,
 } from "../files/kit.js";
-import { LinkTable, sum } from "../files/linktable.js";
+import { LinkTable, sentForPayload, sum } from "../files/linktable.js";
 import { missingOrigins, RegionMap } from "../files/map.js";
 import { useCurrent } from "../files/mirror.js";
 import { failing, healthText, levelOf, Problems } from "../files/problems.js";
@@ -115,7 +115,7 @@ export default function Overview({ overview }) {
   const mirror = useCurrent(`/mirror/readiness?limit=${ROWS_SHOWN}`);
   const [state, words, explanation] = lead(overview, mirror);
   const showsState = overview.has_state && links.length > 0;
-  const [raw, sent] = [sum(links, "raw_bytes"), sum(links, "sent_bytes")];
+  const [raw, sent] = [sum(links, "raw_bytes"), sentForPayload(...links)];
   return html`
     <div class="top ruled">
       <div>
