@@ -9,7 +9,10 @@ class BaselineConfig(Section):
     """What both ends of a link hold before a flow begins, so that a new link is cheap, too."""
 
     interval_s: float = Field(
-        300.0, ge=0, allow_inf_nan=False, description="time between baselines; 0: only on request"
+        300.0,
+        ge=0,
+        allow_inf_nan=False,
+        description="least time between baselines; 0: only on request",
     )
     size_kib: int = Field(100, ge=1, le=1_024, description="size of one baseline")
     memory_mib: int = Field(16, ge=1, le=1_024, description="baseline cache size per region")

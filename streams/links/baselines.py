@@ -111,6 +111,10 @@ class Directory:
         self._hits[name] += one is not None
         return None if one is None else one.content
 
+    def content(self, name: int) -> bytes:
+        """Return content by name without counting a hit; empty if it is not held."""
+        return self._held[name].content if name in self._held else b""
+
     def take(self, record: Record) -> None:
         """Hold what a `Baseline` record stands for; the oldest of its region may have to go.
 

@@ -1,31 +1,36 @@
 """Baselines of a node at work: made of the log's last records, kept, sent to peers, taken in.
 
 A record of `dwcp.baselines` (compacted, by name) is a `Baseline`. What we make stands there against
-the one before; a peer gets it whole.
+the one before; a peer gets it whole. `baseline_choice` decides who gets one unasked.
 """
 
 import asyncio
 import time
+from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 import structlog
 
-from connectors.log import Log, NewRecord
+from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
 from connectors.supervisor import in_module
 from schemas.errors import BadUnitError, EventError
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
-from streams.links.baselines import POSTED, Chain, Directory, name_bytes, train
+from streams.links.baseline_choice import SAMPLED_BYTES, Ledger, LinkUse, newest, train_for
+from streams.links.baselines import POSTED, Chain, Directory, name_bytes
+from streams.links.control import STATE
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
+from transport.hde.controller import Mode
+from transport.hde.flow import FlowSettings
 
 log = structlog.get_logger(__name__)
 
 _SAMPLED_RECORDS: Final = 100  # of each partition, the last
-_SAMPLED_BYTES: Final = 65_536  # of each record
+_KEPT_S: Final = 20 * 3_600  # after a day, a peer that restarts no longer finds it in its topic
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +46,22 @@ class BaselineSettings:
     size_bytes: int = 100 << 10
     memory_bytes: int = 16 << 20
     chain_max: int = 10
+
+
+@dataclass(slots=True)
+class _Peer:
+    """Kept while the peer has left. `chosen` names the last baseline that it got unasked."""
+
+    links: PeerLinks
+    ledger: Ledger = field(default_factory=Ledger)
+    chosen: int | None = None
+    offered_s: float = 0.0
+    rewinds: int = 0
+
+    def offer(self, name: int, value: bytes) -> None:
+        self.offered_s = time.monotonic()
+        self.chosen = None
+        self.links.offer_baseline(name, value)
 
 
 class Baselines:
@@ -75,7 +96,7 @@ class Baselines:
         self._chain = Chain(region, node, settings.chain_max)
         self._ends: dict[int, int] = {}  # of our log, when the newest one was made
         self._posted: NewRecord | None = None  # used in place of trained ones
-        self._links: dict[str, PeerLinks] = {}  # by peer; kept while it has left
+        self._peers: dict[str, _Peer] = {}
         self._retries = Retries("baseline.not_made", is_optional=True)
         self._append_retries = Retries("baseline.not_kept", on=Exception, is_optional=True)
         self._making = asyncio.Lock()
@@ -94,17 +115,29 @@ class Baselines:
                 self.directory.take(record)
                 if record["region"] == self._region and POSTED in record["node"]:
                     self._posted = NewRecord(key, value)
-                    self._offer(int.from_bytes(key, "big"), value)
+                    for sender in self._senders:
+                        self._offer_posted(self._peer(sender))
         except (EventError, BadUnitError) as error:
             log.warning("baseline.unreadable", error=str(error))
 
+    async def review(self) -> None:
+        """Give a new baseline to each peer for which one pays; called at every interval."""
+        by_peer: dict[str, list[OutboundSettings]] = defaultdict(list)
+        for sender in self._senders:
+            by_peer[sender.status.peer].append(sender)
+        async with self._making:
+            with self._retries.occasion():  # the next interval tries again
+                for senders in by_peer.values():
+                    await self._review(senders)
+            if self._posted is not None:
+                await self._append([self._posted])  # outlives the topic's retention
+
     async def make(self) -> dict[str, Any]:
-        """Make a baseline now, unless nothing was written since the last."""
+        """Make a baseline now and send it to every peer that lacks it, whether it pays or not."""
         async with self._making:
             if (posted := self._posted) is not None:
-                await self._append([posted])  # outlives the topic's retention, reaches new peers
                 return {"baseline": (posted.key or b"").hex()}
-            with self._retries.occasion():  # the next interval tries again
+            with self._retries.occasion():
                 await self._make()
             name = self._chain.newest.name
             return {"baseline": f"{name:016x}" if name else None}
@@ -132,12 +165,7 @@ class Baselines:
 
     def baseline(self, sender: OutboundSettings) -> bytes:
         """Return the newest one that the peer has; empty: none."""
-        links, before = sender.links, self._links.get(sender.status.peer)
-        if links is not before:  # the peer has joined, or come back
-            self._links[sender.status.peer] = links
-            links.taken = links.taken or (before.taken if before else 0)
-            if (posted := self._posted) is not None:
-                links.offer_baseline(int.from_bytes(posted.key or b""), posted.value or b"")
+        self._offer_posted(self._peer(sender))
         return self.directory.find(sender.links.taken) or b""
 
     def on_baseline(self, region: str, value: bytes) -> None:
@@ -156,23 +184,73 @@ class Baselines:
         """Return what is held."""
         return {"made": self.made_count, "held": self.directory.to_json()}
 
-    async def _make(self) -> None:
-        starts = await self._log.start_offsets(topics.STATE)
-        ends = await self._log.end_offsets(topics.STATE)
-        if ends == self._ends:
-            return
-        last = {p: max(starts[p], end - _SAMPLED_RECORDS) for p, end in ends.items()}
-        values = [
-            record.value[:_SAMPLED_BYTES]
-            async for _, record in records_until(self._log, topics.STATE, last, ends)
-            if record.value and all(s.residency.is_free(record) for s in self._senders)
-        ]
-        content = await asyncio.to_thread(train, values, self._settings.size_bytes)
-        if content and content != self._chain.newest.content:
-            await self._publish(content, time.time_ns() // 1_000_000)
-        self._ends = ends
+    def _peer(self, sender: OutboundSettings) -> _Peer:
+        """Return what is known of a sender's peer, brought up to date."""
+        links, region = sender.links, sender.status.peer
+        peer = self._peers.setdefault(region, _Peer(links))
+        if links is not peer.links:  # it has come back
+            links.taken = links.taken or peer.links.taken
+            peer.links = links
+        rewinds = sum(other.status.rewinds for other in self._senders if other.links is links)
+        if rewinds > peer.rewinds:  # it may have lost the baseline, and would refuse every session
+            links.taken = 0
+        peer.rewinds = rewinds
+        return peer
 
-    async def _publish(self, content: bytes, now_ms: int) -> None:
+    async def _review(self, senders: Sequence[OutboundSettings]) -> None:
+        peer = self._peer(senders[0])
+        links = peer.links
+        if time.monotonic() > peer.offered_s + _KEPT_S:
+            links.taken = 0
+        if links.baseline is not None and links.baseline[0] == peer.chosen:
+            links.baseline = None  # its records may be erased before the link has room
+        self._offer_posted(peer)
+        peer.ledger.observe(_use(senders))
+        linked = [sender for sender in senders if sender.status.state == "up"]
+        if self._posted or links.baseline or not linked or not peer.ledger.is_worth_a_trial:
+            return
+        records = await self._sample(await self._log.end_offsets(topics.STATE))
+        held = self.directory.content(links.taken)
+        content = await asyncio.to_thread(
+            peer.ledger.choose, records, _mode(linked), held, self._settings.size_bytes, len(linked)
+        )
+        if content == held or self._posted is not None:  # another node may have posted meanwhile
+            return
+        if not content:
+            links.taken = 0
+            return
+        self._ends = {}
+        await self._keep(content)
+        await self._offer_newest([peer])
+        peer.chosen = self._chain.newest.name
+
+    async def _make(self) -> None:
+        ends = await self._log.end_offsets(topics.STATE)
+        if ends != self._ends:
+            records = await self._sample(ends)
+            mode, size_bytes = _mode(self._senders), self._settings.size_bytes
+            await self._keep(await asyncio.to_thread(train_for, mode, records, size_bytes))
+            self._ends = ends
+        if self._chain.newest.content:
+            await self._offer_newest([self._peer(sender) for sender in self._senders])
+
+    async def _sample(self, ends: dict[int, int]) -> list[LogRecord]:
+        starts = await self._log.start_offsets(topics.STATE)
+        last = {p: max(starts[p], end - _SAMPLED_RECORDS) for p, end in ends.items()}
+        records: list[LogRecord] = []
+        added_bytes = 0
+        async for _, record in records_until(self._log, topics.STATE, last, ends):
+            if record.value and all(sender.residency.is_free(record) for sender in self._senders):
+                records.append(record)
+                added_bytes += record.size_bytes
+            if added_bytes > SAMPLED_BYTES:
+                records, added_bytes = newest(records), 0
+        return newest(records)
+
+    async def _keep(self, content: bytes) -> None:
+        if not content or content == self._chain.newest.content:
+            return
+        now_ms = time.time_ns() // 1_000_000
         chain = self._chain
         record, pruned = await asyncio.to_thread(chain.add, content, now_ms)
         whole = record if not record["base"] else await asyncio.to_thread(chain.whole, now_ms)
@@ -180,11 +258,20 @@ class Baselines:
         self.made_count += 1
         gone = [NewRecord(name_bytes(name), None) for name in pruned]
         await self._append([NewRecord(record["name"], encode_event("Baseline", record)), *gone])
-        self._offer(chain.newest.name, encode_event("Baseline", whole))
 
-    def _offer(self, name: int, value: bytes) -> None:
-        for links in {sender.links for sender in self._senders}:
-            links.offer_baseline(name, value)
+    async def _offer_newest(self, peers: Sequence[_Peer]) -> None:
+        name = self._chain.newest.name
+        whole = await asyncio.to_thread(self._chain.whole, time.time_ns() // 1_000_000)
+        for peer in peers:
+            if peer.links.taken != name:
+                peer.offer(name, encode_event("Baseline", whole))
+
+    def _offer_posted(self, peer: _Peer) -> None:
+        if self._posted is None:
+            return
+        name = int.from_bytes(self._posted.key or b"")
+        if peer.links.taken != name or peer.links.baseline is not None:
+            peer.offer(name, self._posted.value or b"")
 
     def _drop_posted(self) -> None:
         self._posted, self._ends = None, {}
@@ -193,6 +280,25 @@ class Baselines:
     async def _append(self, records: list[NewRecord]) -> None:
         with in_module("encoding"), self._append_retries.occasion():  # the next one replaces it
             await self._log.append(topics.BASELINES, 0, records)
+
+
+def _use(senders: Sequence[OutboundSettings]) -> LinkUse:
+    statuses = [sender.status for sender in senders]
+    restarts = sum(max(0, status.sessions - status.resumed_sessions - 1) for status in statuses)
+    flow_starts = sum(status.flows[topics.STATE].key_units for status in statuses)
+    return LinkUse(
+        min(restarts, flow_starts),  # a session without state gains nothing
+        sum(status.units for status in statuses),
+        sum(status.raw_bytes for status in statuses),
+        sum(status.encoded_bytes for status in statuses),
+    )
+
+
+def _mode(senders: Sequence[OutboundSettings]) -> Mode:
+    """Return how most of the senders encode state; the default before any session."""
+    controllers = filter(None, (sender.status.control.flows.get(STATE) for sender in senders))
+    modes = [controller.mode for controller in controllers]
+    return max(modes, key=modes.count, default=FlowSettings().keyed_modes[0])
 
 
 def _own_baseline(value: bytes, region: str) -> Record:

@@ -62,6 +62,7 @@ async def test_a_peer_that_lost_everything_is_served_without() -> None:
         async with ams.shipping_to(iad) as status:
             await until(lambda: iad.arrived_from(ams), WAIT_S, "the second documents")
 
+        assert ams.baselines.baseline(ams.senders[0]) == b"", "no later session is refused"
         assert status.flows[topics.STATE].nacks == 1
         assert status.rewinds == 1
 

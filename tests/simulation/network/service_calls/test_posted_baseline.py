@@ -1,9 +1,11 @@
 """A baseline that a service posts is the one that links use."""
 
+import asyncio
 from dataclasses import replace
 
 import pytest
 
+from streams import topics
 from streams.links.io.outbound_settings import PeerLinks
 from tests.harness.waiting import until
 from tests.harness.web_node import put, web_world
@@ -26,6 +28,10 @@ async def test_it_reaches_the_peer_and_outlives_the_timer_and_a_restart_until_wi
         await until(lambda: baselines.baseline(sender) == DATA.encode(), 60, "use")
         held = (await west.node.read("/status"))["baselines"]["held"]
         assert [(row["name"], row["id"]) for row in held] == [(name, "vms")]
+
+        await baselines.review()
+        await asyncio.sleep(10)
+        assert await west.open_log().end_offsets(topics.BASELINES) == {0: 1}, "it travels once"
 
         rejoined = replace(sender, links=PeerLinks())
         assert baselines.baseline(rejoined) == DATA.encode()
