@@ -44,7 +44,7 @@ class Fetched(NamedTuple):
 
     epoch: Epoch
     progress: Mapping[TP, Progress]
-    records: Mapping[TP, list[Any]]
+    records: Mapping[Any, list[Any]]  # as the consumer's `scheduler` takes them
     positions: Mapping[TP, int]
     end_offsets: Mapping[TP, int]
 
@@ -226,11 +226,15 @@ class Consumer(driver.Consumer):  # type: ignore[misc] # faust is untyped
         is_current = message.generation_id == self.app.consumer_generation_id and self.flow_active
         return bool((message.tracked or is_current) and super().ack(message))
 
+    def note_acknowledged(self, tp: TP, offsets: list[int]) -> None:
+        """Let the offsets of events that Faust has acknowledged be committed."""
+        self._progress[tp].acknowledge(offsets)
+
     def _collect_acks(self) -> None:
         """Faust's C extension does not call `ack`, but appends to these lists."""
         with ack_lock:
             for tp in self._acked.keys() & self._progress.keys():
-                self._progress[tp].acknowledge(self._acked[tp])
+                self.note_acknowledged(tp, self._acked[tp])
             self._acked.clear()
             self._acked_index.clear()
 

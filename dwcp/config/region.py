@@ -150,6 +150,13 @@ class StateConfig(Section):
     indexes: list[str] = Field(
         [], max_length=16, description="fields that this node indexes for queries, such as /host"
     )
+    round_ms: int = Field(
+        35,
+        ge=0,
+        le=250,  # a time mark has to be applied well before the next one, a second later
+        description="time between fetches while changes keep coming, up to 250; more saves CPU "
+        "and adds delay",
+    )
     snapshot_interval_s: float = Field(
         30.0, ge=1, allow_inf_nan=False, description="minimum time between snapshots"
     )

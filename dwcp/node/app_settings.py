@@ -19,6 +19,7 @@ def app_settings(config: RegionConfig, bootstrap: str) -> AppSettings:
         session_timeout_s=config.group.session_timeout_s,
         heartbeat_s=config.group.heartbeat_s,
         rebalance_timeout_s=config.group.rebalance_timeout_s,
+        round_s=config.state.round_ms / 1_000,
     )
 
 

@@ -11,7 +11,6 @@ agent                reads                      does
 ===================  =========================  ==========================================
 """
 
-import asyncio
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -24,7 +23,7 @@ from streams import topics
 from streams.state.partitions.handover import Handover
 from streams.state.partitions.maintenance import EXPIRY_S, MARK_MS, Maintenance
 from streams.state.partitions.manager import PartitionManager
-from transport.aio.time_slices import in_time_slices
+from streams.state.partitions.round_applier import RoundApplier
 
 log = structlog.get_logger(__name__)
 
@@ -41,6 +40,7 @@ class SnapshotTimes(NamedTuple):
 def add_agents(app: Any, manager: PartitionManager, snapshots: SnapshotTimes, fail: Fail) -> None:
     """Add them to a Faust app that is not started; `fail` is told of errors that end the node."""
     manager.view.progress.hurry = app.transport.pace.hurry
+    manager.view.progress.expect_replicas = app.transport.pace.expect_replicas
     _add_appliers(app, manager, fail)
     _add_timers(app, manager, snapshots)
 
@@ -72,27 +72,22 @@ def _add_appliers(app: Any, manager: PartitionManager, fail: Fail) -> None:
         )
 
     async def apply_deltas(stream: Any) -> None:
-        await _apply_all(stream, topics.STATE, manager, fail)
+        await _apply_all(stream, manager, fail)
 
     async def merge(stream: Any) -> None:
-        await _apply_all(stream, topics.REPLICA, manager, fail)
+        await _apply_all(stream, manager, fail)
 
     app.agent(channel(topics.STATE), name="apply_deltas")(apply_deltas)
     app.agent(channel(topics.REPLICA), name="merge")(merge)
 
 
-async def _apply_all(stream: Any, topic: str, manager: PartitionManager, fail: Fail) -> None:
-    async def apply_events() -> None:
-        async for delivery in stream:
-            partition = delivery.fetched.partition
-            with vital(fail):  # Faust would restart the agent behind the record, leaving a hole
-                gap_from = delivery.gap_from
-                for records in delivery.portions():
-                    await manager.apply(topic, partition, records, delivery.fetched_s, gap_from)
-                    gap_from = records[-1].offset + 1
-                    await asyncio.sleep(0)
-
-    await in_time_slices(apply_events())
+async def _apply_all(stream: Any, manager: PartitionManager, fail: Fail) -> None:
+    applier = RoundApplier(manager, fail)
+    try:
+        async for round_ in stream:
+            await applier.apply(round_)
+    finally:
+        await applier.close()
 
 
 def _add_timers(app: Any, manager: PartitionManager, snapshots: SnapshotTimes) -> None:

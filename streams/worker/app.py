@@ -19,8 +19,9 @@ from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
 from schemas.errors import DwcpError
 from streams.ownership.assignment import Assignment, Member, Owner
 from streams.ownership.io.assignor import SharingAssignor
-from streams.worker.batch_delivery import Delivery
+from streams.worker.batch_delivery import TopicRound
 from streams.worker.faust_driver import PromptTransport
+from streams.worker.fetch_pace import ROUND_S, FetchPace
 
 METADATA_MAX_AGE_MS: Final = 30_000  # a topic that is made again is found within it
 BODY_BYTES_MAX: Final = 2 << 20
@@ -39,6 +40,7 @@ class AppSettings:
         session_timeout_s: After how long without a heartbeat the group expels a node.
         heartbeat_s: Time between heartbeats; a move begins within it.
         rebalance_timeout_s: How long the group waits for a node in a move.
+        round_s: Time between fetches while changes keep coming.
     """
 
     group_id: str
@@ -50,10 +52,11 @@ class AppSettings:
     session_timeout_s: float
     heartbeat_s: float
     rebalance_timeout_s: float
+    round_s: float = ROUND_S
 
 
 class AgentMonitor(faust.Monitor):  # type: ignore[misc] # faust is untyped
-    """Counts each record of a `Delivery` as an event, and also counts by agent.
+    """Counts each record of a `TopicRound` as an event, and also counts by agent.
 
     Faust's counts by topic miss an agent that is fed through a channel.
     """
@@ -63,17 +66,18 @@ class AgentMonitor(faust.Monitor):  # type: ignore[misc] # faust is untyped
         self.events_by_agent: Counter[str] = Counter()
 
     def on_message_in(self, tp: Any, offset: int, message: Any) -> None:
-        """Count a message."""
+        """Count a message. A round's partitions count as read only when the agent gets to them."""
+        if isinstance(round_ := message.value, TopicRound):
+            offset = self.tp_read_offsets.get(tp, offset - 1)
+            more_count = round_.record_count - 1
+            self.messages_received_total += more_count
+            self.messages_received_by_topic[tp.topic] += more_count
         super().on_message_in(tp, offset, message)
-        if isinstance(delivery := message.value, Delivery):
-            self.messages_received_total += delivery.record_count - 1
-            self.messages_received_by_topic[tp.topic] += delivery.record_count - 1
-            self.tp_read_offsets[tp] = delivery.fetched.to_offset - 1
 
     def on_stream_event_in(self, tp: Any, offset: int, stream: Any, event: Any) -> Any:
         """Count an event; an agent's streams have its name as their prefix."""
         state = super().on_stream_event_in(tp, offset, stream, event)
-        count = event.value.record_count if isinstance(event.value, Delivery) else 1
+        count = event.value.record_count if isinstance(event.value, TopicRound) else 1
         self.events_by_agent[stream.prefix] += count
         self.events_total += count - 1
         self.events_by_stream[self.stream_lookup[stream]] += count - 1
@@ -85,7 +89,7 @@ class AgentMonitor(faust.Monitor):  # type: ignore[misc] # faust is untyped
     ) -> None:
         """Note the run time, as that of one record."""
         super().on_stream_event_out(tp, offset, stream, event, state)
-        if state is not None and isinstance(event.value, Delivery):
+        if state is not None and isinstance(event.value, TopicRound):
             self.events_runtime[-1] /= max(1, event.value.record_count)
 
 
@@ -119,6 +123,7 @@ def build_app(settings: AppSettings, member: Callable[[], Member], kafka: KafkaL
     app.transport = PromptTransport(app.conf.broker_consumer, app)
     app.transport.assignor = SharingAssignor(member, settings.partition_count)
     app.transport.kafka = kafka
+    app.transport.pace = FetchPace(settings.round_s)
     return app
 
 

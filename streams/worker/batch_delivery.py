@@ -1,16 +1,13 @@
-"""Fetches a node's state partitions in rounds, and makes one Faust event of each one's batches.
+"""Fetches a node's state partitions in rounds, and makes one Faust event of each topic's batches.
 
 Faust and aiokafka spend longer on an event, and on its way between their threads, than applying a
 change takes. So the fetches are our own, on the event loop, and the batches stay unopened.
-
-Each fetch costs the same, whatever it holds. While changes keep coming, a round is therefore
-followed by a pause, unless somebody waits for it to be applied.
 """
 
 import asyncio
 import time
-from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from connectors.batches.opening import opened
 from connectors.batches.record_batch import read_header
@@ -20,18 +17,18 @@ from connectors.log import FetchedBatches, LogRecord, TopicPartition
 from connectors.retries import PAUSE_MAX_S, Retries
 from connectors.supervisor import in_module
 from schemas.errors import LogError, OffsetOutOfRangeError
-from streams.topics import UNREADABLE
-from transport.aio.pace import Pace
+from streams.topics import STATE, UNREADABLE
+from streams.worker.fetch_pace import FetchPace
 
 # Of one portion, which is applied without a turn of the event loop.
 PORTION_RECORDS: Final = 256
 PORTION_BYTES: Final = 256 << 10
-ROUND_S: Final = 0.035
+EVENT_BYTES: Final = 1 << 20  # compressed; a larger delivery is an event of its own
 SKIP_S: Final = 0.01  # the pause after a damaged batch or a wrong offset
 
 
 class Delivery(NamedTuple):
-    """The value of such an event. With an error, the record at `to_offset` is damaged.
+    """One partition's part of a fetch. With an error, the record at `to_offset` is damaged.
 
     Attributes:
         fetched_s: By `time.monotonic`, after Kafka answered.
@@ -42,6 +39,7 @@ class Delivery(NamedTuple):
     record_count: int
     fetched_s: float
     gap_from: int
+    size_bytes: int
 
     def portions(self) -> Iterator[list[LogRecord]]:
         """Yield the records, and a stand-in for a damaged one: an error would end the node."""
@@ -62,6 +60,57 @@ class Delivery(NamedTuple):
             yield [LogRecord(fetched.to_offset, 0, b"", b"", UNREADABLE)]
 
 
+class DeliverySource(Protocol):
+    """The consumer, from one rebalance to the next."""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether no rebalance has begun since the fetch."""
+        ...
+
+    def note_read(self, delivery: Delivery) -> None:
+        """Tell Faust's monitor that a delivery no longer waits."""
+        ...
+
+    def acknowledge(self, delivery: Delivery) -> None:
+        """Let its offsets be committed."""
+        ...
+
+    def pause(self, delivery: Delivery) -> None:
+        """Fetch no more of its partition, until `resume` or a rebalance."""
+        ...
+
+    def resume(self, delivery: Delivery) -> None:
+        """Fetch its partition again, if that was paused."""
+        ...
+
+
+class TopicRound(NamedTuple):
+    """The value of an agent's event. The agent acknowledges each delivery at `source`."""
+
+    deliveries: Sequence[Delivery]
+    source: DeliverySource
+
+    @property
+    def record_count(self) -> int:
+        """Of all deliveries."""
+        return sum([delivery.record_count for delivery in self.deliveries])
+
+
+def in_events(deliveries: Iterable[Delivery]) -> Iterator[list[Delivery]]:
+    """Group a fetch by topic, up to `EVENT_BYTES` each: Faust's queues count only events."""
+    events: dict[str, list[Delivery]] = {}
+    sizes: dict[str, int] = {}
+    for delivery in deliveries:
+        topic = delivery.fetched.topic
+        if topic in events and sizes[topic] + delivery.size_bytes > EVENT_BYTES:
+            yield events.pop(topic)
+            del sizes[topic]
+        events.setdefault(topic, []).append(delivery)
+        sizes[topic] = sizes.get(topic, 0) + delivery.size_bytes
+    yield from events.values()
+
+
 class DeliveryReader:
     """Reads on after every error, as a consumer with `auto.offset.reset=earliest` does.
 
@@ -71,10 +120,11 @@ class DeliveryReader:
         offsets: The next one to fetch, by partition.
     """
 
-    def __init__(self, log_: KafkaLog, pace: Pace) -> None:
+    def __init__(self, log_: KafkaLog, pace: FetchPace) -> None:
         self.offsets: dict[TopicPartition, int] = {}
         self._log = log_
         self._reader = log_.shared_reader
+        self._reader.pause_s = pace.round_s
         self._pace = pace
         self._delivered_ends: dict[TopicPartition, int] = {}
         self._retries: dict[TopicPartition, asyncio.Task[None]] = {}
@@ -93,7 +143,8 @@ class DeliveryReader:
         await self._pace.wait()
         results = await self._reader.read()
         if all(result.to_offset >= result.end_offset for result in results):  # no backlog
-            self._pace.add_round(ROUND_S)
+            has_own = any(result.batches for result in results if result.topic == STATE)
+            self._pace.add_round(has_own_records=has_own)
         fetched_s = time.monotonic()
         deliveries = []
         for result in results:
@@ -117,7 +168,8 @@ class DeliveryReader:
     def _delivery(self, result: FetchedBatches, fetched_s: float) -> Delivery:
         headers = [*map(read_header, result.batches)]
         count = sum(min(h.record_count, h.next_offset - result.from_offset) for h in headers)
-        delivery = Delivery(result, count, fetched_s, self._delivered_ends[result[:2]])
+        size_bytes = sum(map(len, result.batches))
+        delivery = Delivery(result, count, fetched_s, self._delivered_ends[result[:2]], size_bytes)
         if headers:
             self._delivered_ends[result[:2]] = headers[-1].next_offset
         return delivery

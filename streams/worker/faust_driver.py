@@ -6,6 +6,8 @@ The private attributes below are those of aiokafka and faust-streaming. Both are
 
 import asyncio
 import contextlib
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from functools import cached_property
 from types import SimpleNamespace
 from typing import Any, Final
@@ -18,15 +20,16 @@ from faust.types import TP
 
 from connectors.batches.record_batch import read_header
 from connectors.kafka import clients, faust_consumer, faust_transport
+from connectors.kafka.consumer.progress import Progress
 from connectors.kafka.log import KafkaLog
 from connectors.kafka.overrides import using
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from schemas.errors import LogUnavailableError
-from streams.worker.batch_delivery import ROUND_S, Delivery, DeliveryReader
-from transport.aio.pace import Pace
+from streams.worker.batch_delivery import Delivery, DeliveryReader, TopicRound, in_events
+from streams.worker.fetch_pace import FetchPace
 
 QUEUED_MAX: Final = 256  # events that wait for an agent; more come at Faust's own pace
-DELIVERIES_MAX: Final = 8  # of a state topic, up to 1 MiB each; then nothing is fetched
+DELIVERIES_MAX: Final = 8  # events of a state topic, up to 1 MiB each; then nothing is fetched
 SMALL_ROUND_BYTES: Final = 64 << 10  # after such a round, up to `QUEUED_MAX` may wait
 POLL_S: Final = 0.002
 CONFIRM_S: Final = 5.0  # for the group coordinator's answer
@@ -83,9 +86,48 @@ class _Thread(faust_consumer.ConsumerThread):
         return f"the group coordinator answers {explain(broker_error(code))}" if code else ""
 
 
+@dataclass(frozen=True, slots=True)
+class _Source:
+    """See `DeliverySource`."""
+
+    consumer: faust_consumer.Consumer
+    progress: Mapping[TP, Progress]
+
+    @property
+    def is_current(self) -> bool:
+        return self.progress is self.consumer.open_partitions
+
+    def note_read(self, delivery: Delivery) -> None:
+        fetched = delivery.fetched
+        self.consumer.app.monitor.tp_read_offsets[TP(*fetched[:2])] = fetched.to_offset - 1
+
+    def acknowledge(self, delivery: Delivery) -> None:
+        self.progress[delivery.fetched[:2]].acknowledge([delivery.fetched.from_offset])
+
+    def pause(self, delivery: Delivery) -> None:
+        if self.is_current:
+            self.consumer.transport.kafka.shared_reader.pause(*delivery.fetched[:2])
+
+    def resume(self, delivery: Delivery) -> None:
+        self.consumer.transport.kafka.shared_reader.resume(*delivery.fetched[:2])
+
+
+class _InOrder:
+    """Faust's own scheduler takes partitions in turn, but our events span partitions."""
+
+    def iterate(self, records: Mapping[str, list[Any]]) -> Iterator[tuple[TP, Any]]:
+        for of_topic in records.values():
+            for record in of_topic:
+                yield TP(record.topic, record.partition), record
+
+
 class _Consumer(faust_consumer.Consumer):
     Thread = _Thread
     _is_round_small = True
+
+    def __init__(self, *args: Any, **options: Any) -> None:
+        super().__init__(*args, **options)
+        self.scheduler = _InOrder()
 
     async def confirm_membership(self) -> None:
         """See `streams.ownership.assignment.Confirm`."""
@@ -129,7 +171,7 @@ class _Consumer(faust_consumer.Consumer):
     async def fetch(self, timeout_s: float) -> faust_consumer.Fetched:
         """Wait for a round. Bound the memory: Faust's limit counts events, whatever their size."""
         queues = [topic.queue for topic in self.app.topics]
-        # A round has an event for each partition, and `merge` may be waiting for the next one.
+        # `merge` may be waiting for the next round.
         queued_max = QUEUED_MAX if self._is_round_small else DELIVERIES_MAX
         while self.flow_active and not self.should_stop:
             if all(queue.qsize() < queued_max for queue in queues):
@@ -140,16 +182,28 @@ class _Consumer(faust_consumer.Consumer):
             async with asyncio.timeout(timeout_s):
                 deliveries = await self._reader.read()
         self._thread.check_group()
-        records: dict[TP, list[ConsumerRecord]] = {}
+        progress = self.open_partitions
+        deliveries = [delivery for delivery in deliveries if delivery.fetched[:2] in progress]
         for delivery in deliveries:
             tp = TP(*delivery.fetched[:2])
-            records.setdefault(tp, []).append(_as_record(delivery))
+            progress[tp].deliver(delivery.fetched.from_offset, needs_ack=True)
             self.app.monitor.track_tp_end_offset(tp, delivery.fetched.end_offset)
         if deliveries:
-            batches = (batch for delivery in deliveries for batch in delivery.fetched.batches)
-            self._is_round_small = sum(map(len, batches)) <= SMALL_ROUND_BYTES
+            size_bytes = sum(delivery.size_bytes for delivery in deliveries)
+            self._is_round_small = size_bytes <= SMALL_ROUND_BYTES
+        records: dict[str, list[ConsumerRecord]] = {}
+        for event in in_events(deliveries):
+            record = _as_record(TopicRound(event, _Source(self, progress)))
+            records.setdefault(record.topic, []).append(record)
         offsets: Any = dict(self._reader.offsets)  # a plain tuple finds its `TP`
-        return faust_consumer.Fetched(self.epoch, self.open_partitions, records, offsets, {})
+        return faust_consumer.Fetched(self.epoch, progress, records, offsets, {})
+
+    def note_acknowledged(self, tp: TP, offsets: list[int]) -> None:
+        """An event may end before its first delivery is applied, so only `_Source` counts."""
+
+    async def sleep(self, seconds: Any) -> None:
+        """Faust sleeps for no time before each fetch, which takes mode a task and three turns."""
+        await (super().sleep(seconds) if seconds else asyncio.sleep(0))
 
     async def wait_first(self, *waits: Any, timeout: Any = None) -> Any:
         """Deliver a record at once if that cannot block.
@@ -172,16 +226,16 @@ class _Consumer(faust_consumer.Consumer):
         )
 
 
-def _as_record(delivery: Delivery) -> ConsumerRecord:
-    """Give it the first offset, so that nothing of it is committed before it is acknowledged."""
-    topic, partition, offset, _, _, batches, *_ = delivery.fetched
+def _as_record(round_: TopicRound) -> ConsumerRecord:
+    """Give it the place of its first delivery."""
+    topic, partition, offset, _, _, batches, *_ = round_.deliveries[0].fetched
     time_ms = read_header(batches[-1]).last_time_ms if batches else 0
-    size = sum(map(len, batches))
-    return ConsumerRecord(topic, partition, offset, time_ms, 0, None, delivery, None, -1, size, ())
+    size = sum(delivery.size_bytes for delivery in round_.deliveries)
+    return ConsumerRecord(topic, partition, offset, time_ms, 0, None, round_, None, -1, size, ())
 
 
 class PromptTransport(faust_transport.Transport):
-    """Faust's transport whose agents get `Delivery` events.
+    """Faust's transport whose agents get `TopicRound` events.
 
     Attributes:
         assignor: Shares partitions out; set it before the app starts.
@@ -195,6 +249,6 @@ class PromptTransport(faust_transport.Transport):
 
     def __init__(self, url: Any, app: Any, **options: Any) -> None:
         super().__init__(url, app, **options)
-        self.pace = Pace(credit_s=2 * ROUND_S)
+        self.pace = FetchPace()
         # Faust's folders are for tables, which we do not use; a container may be read-only.
         app._create_directories = lambda: None  # noqa: SLF001 - see above

@@ -17,9 +17,9 @@ from streams.mirror.cutover.stray_groups import StrayGroups
 from streams.mirror.model.copy_status import CATCHING_UP, CopyStatus, topic_row
 from streams.mirror.status.outlook import MirrorOutlook
 from streams.worker.batch_delivery import DeliveryReader
+from streams.worker.fetch_pace import FetchPace
 from tests.harness.simulated.nodes.world import LEAN, World
 from tests.harness.waiting import pause_s
-from transport.aio.pace import Pace
 
 DENIED = KafkaAccessError("denied")
 BEHIND = topic_row(
@@ -79,7 +79,7 @@ async def test_fetching_state_is_not_optional(supervisor):
     shared = Mock(read=read, follow=lambda *_: followed.set())
 
     with supervisor.supervising():
-        await DeliveryReader(Mock(shared_reader=shared), Pace()).read()
+        await DeliveryReader(Mock(shared_reader=shared), FetchPace()).read()
     await pause_s(0.5)
 
     assert supervisor.failures == [("state", "fetch.failed, topic dwcp.state, partition 0: denied")]

@@ -2,12 +2,19 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from connectors.batches.record_batch import build_batch
-from connectors.kafka.consumer.shared_reader import ReadPosition, Subscription
+from connectors.kafka.consumer.shared_reader import (
+    STALLED_S,
+    ReadPosition,
+    SharedReader,
+    Subscription,
+)
 from connectors.log import FetchedBatches, NewRecord
+from tests.harness.waiting import pause_s
 from transport.aio import pace as paces
 from transport.aio.pace import Pace
 
@@ -38,8 +45,8 @@ async def test_a_waiter_ends_the_pause_and_leaves_no_debt():
     assert await waits_s(pace, 2) == [0.25, 1]
 
 
-@pytest.mark.parametrize(("cores", "pause_s"), [(0.1, 1), (0.4, 2), (1.0, 3)])
-async def test_rounds_grow_while_the_event_loop_is_busy(monkeypatch, cores, pause_s):
+@pytest.mark.parametrize(("cores", "round_s"), [(0.1, 1), (0.3, 2), (1.0, 3)])
+async def test_rounds_grow_while_the_event_loop_is_busy(monkeypatch, cores, round_s):
     loop, pace = asyncio.get_running_loop(), Pace()
     monkeypatch.setattr(paces, "time", SimpleNamespace(thread_time=lambda: cores * loop.time()))
 
@@ -48,7 +55,7 @@ async def test_rounds_grow_while_the_event_loop_is_busy(monkeypatch, cores, paus
         pace.add_round(1)
         await pace.wait()
 
-    assert loop.time() - began_s == pytest.approx(pause_s, abs=0.01)
+    assert loop.time() - began_s == pytest.approx(round_s, abs=0.01)
 
 
 def fetched(offsets, leader_epoch):
@@ -75,3 +82,37 @@ async def test_a_tail_checks_a_new_leader_epoch_by_itself(offsets):
 
     assert await subscription.take() == []
     assert positions == {TP: ReadPosition(3, "id", 7)}
+
+
+@pytest.fixture
+def shared(monkeypatch):
+    reader = Mock(read=AsyncMock(return_value=[]), topic_id=lambda *_: "id")
+    monkeypatch.setattr(
+        "connectors.kafka.consumer.shared_reader.KafkaBatchReader", lambda *_: reader
+    )
+    main = SharedReader({})
+    main.follow(TP, 0)
+    return main
+
+
+async def test_a_tail_does_not_take_the_pause_between_rounds_for_a_stall(shared):
+    shared.pause_s = 2 * STALLED_S
+    await shared.read()
+    subscription = shared.subscribe({TP: ReadPosition(0, "id")})
+
+    await pause_s(shared.pause_s)
+    assert not subscription.has_ended
+    await pause_s(2 * STALLED_S)
+    assert subscription.has_ended
+
+
+async def test_a_tail_reads_by_itself_while_one_of_its_partitions_is_paused(shared):
+    positions = {TP: ReadPosition(0, "id")}
+    await shared.read()
+    subscription = shared.subscribe(positions)
+
+    shared.pause(*TP)
+    assert subscription.has_ended
+    assert shared.subscribe(positions) is None
+    shared.resume(*TP)
+    assert shared.subscribe(positions) is not None

@@ -8,10 +8,10 @@ import pytest
 
 from connectors.batches.record_batch import build_batch, scan_fetch, sealed
 from connectors.log import FetchedBatches, NewRecord, plain_headers
-from streams.topics import STATE, UNREADABLE
-from streams.worker.batch_delivery import DeliveryReader
+from streams.topics import REPLICA, STATE, UNREADABLE
+from streams.worker.batch_delivery import EVENT_BYTES, Delivery, DeliveryReader, in_events
+from streams.worker.fetch_pace import FetchPace
 from tests.harness.kernels import random_fetch
-from transport.aio.pace import Pace
 
 
 async def deliveries_of(data, offset=0, aborted=()):
@@ -27,7 +27,7 @@ async def deliveries_of(data, offset=0, aborted=()):
     shared = SimpleNamespace(
         read=read, follow=lambda _, at: followed.put_nowait(at), unfollow_all=lambda: None
     )
-    reader = DeliveryReader(SimpleNamespace(shared_reader=shared), Pace())
+    reader = DeliveryReader(SimpleNamespace(shared_reader=shared), FetchPace())
     reader.seek({(STATE, 0): offset})
     assert followed.get_nowait() == offset
     deliveries = await reader.read()
@@ -84,3 +84,16 @@ async def test_undecodable_records_with_a_right_checksum_become_a_stand_in():
     assert [[(r.offset, r.headers) for r in part] for part in delivery.portions()] == [
         [(3, UNREADABLE)]
     ]
+
+
+def test_an_event_has_one_topic_and_a_bounded_size():
+    half = EVENT_BYTES // 2
+    parts = [(STATE, half), (REPLICA, 1), (STATE, half), (STATE, 3 * half), (STATE, 1)]
+    deliveries = [
+        Delivery(FetchedBatches(topic, partition, 0, 1, 1, []), 1, 0.0, 0, size_bytes)
+        for partition, (topic, size_bytes) in enumerate(parts)
+    ]
+
+    events = [[part.fetched.partition for part in event] for event in in_events(deliveries)]
+
+    assert events == [[0, 2], [3], [1], [4]]

@@ -5,7 +5,7 @@ import math
 import time
 from typing import Final
 
-BUSY_SHARE: Final = 0.2  # of a core; the more the event loop takes beyond it, the longer a round
+BUSY_SHARE: Final = 0.15  # of a core; the more the event loop takes beyond it, the longer a round
 STRETCH_MAX: Final = 3.0
 SAMPLE_S: Final = 0.5
 

@@ -1,7 +1,8 @@
 """Lets tails take the fetches of a process's main reader, instead of fetching the same again.
 
 A tail joins when it has read at least as far as the main reader. It goes back to a reader of its
-own when the main one stalls or seeks, and when it falls behind. So neither waits for the other.
+own when the main one stalls, pauses one of its partitions or seeks, and when it falls behind. So
+neither waits for the other.
 
 A tail may be ahead of the main reader, whose fetches then do not vouch for the tail's last records.
 So a tail also leaves at each new leader epoch, and its own fetch finds out about a truncation.
@@ -17,7 +18,7 @@ from connectors.kafka.clients import FETCH_WAIT_MS
 from connectors.kafka.consumer.batch_reader import KafkaBatchReader, ReaderOptions
 from connectors.log import FetchedBatches, TopicPartition
 
-STALLED_S: Final = 0.2  # without a call of `read`; then the tails go on alone
+STALLED_S: Final = 0.2  # without a call of `read`, beyond `pause_s`; then the tails go on alone
 BEHIND_BYTES_MAX: Final = 256 << 10  # that wait for one tail, compressed
 
 
@@ -55,6 +56,10 @@ class Subscription:
             self._results.append(result)
             self._changed.set()
 
+    def follows(self, tp: TopicPartition) -> bool:
+        """Tell whether the tail reads a partition."""
+        return tp in self._positions
+
     def end(self) -> None:
         """Take no more results."""
         self.has_ended = True
@@ -82,10 +87,16 @@ class Subscription:
 
 
 class SharedReader:
-    """The main reader. It connects when it follows its first partition."""
+    """The main reader. It connects when it follows its first partition.
+
+    Attributes:
+        pause_s: How long its owner means to wait between reads.
+    """
 
     def __init__(self, client: Mapping[str, Any]) -> None:
+        self.pause_s = 0.0
         self._client = client
+        self._paused: set[TopicPartition] = set()
         self._reader: KafkaBatchReader | None = None
         self._offsets: dict[TopicPartition, int] = {}  # after the results that `read` has returned
         self._subscriptions: list[Subscription] = []
@@ -107,6 +118,22 @@ class SharedReader:
         self._end_subscriptions()
         self._reader.follow(*tp, offset)
         self._offsets[tp] = offset
+        self._paused.discard(tp)
+
+    def pause(self, topic: str, partition: int) -> None:
+        """See `BatchReader`; `follow` also ends the pause."""
+        if self._reader is not None:
+            self._reader.pause(topic, partition)
+            self._paused.add((topic, partition))
+        for subscription in self._subscriptions:
+            if subscription.follows((topic, partition)):
+                subscription.end()
+
+    def resume(self, topic: str, partition: int) -> None:
+        """See `BatchReader`."""
+        if self._reader is not None:
+            self._reader.resume(topic, partition)
+            self._paused.discard((topic, partition))
 
     def unfollow_all(self) -> None:
         """Drop all partitions, and their results that were not read."""
@@ -125,7 +152,8 @@ class SharedReader:
             assert self._reader is not None, "`follow` has started it"
             results = await self._reader.read()
         finally:
-            self._stall = asyncio.get_running_loop().call_later(STALLED_S, self._note_stall)
+            stalled_s = self.pause_s + STALLED_S
+            self._stall = asyncio.get_running_loop().call_later(stalled_s, self._note_stall)
         for result in results:
             self._offsets[result[:2]] = result.to_offset
             if result.error is not None:
@@ -138,7 +166,7 @@ class SharedReader:
 
     def subscribe(self, positions: Positions) -> Subscription | None:
         """Return None unless all that follows these positions is still to be read here."""
-        if self._reader is None or self._is_stalled:
+        if self._reader is None or self._is_stalled or not self._paused.isdisjoint(positions):
             return None
         for tp, (offset, topic_id, _) in positions.items():
             is_same_topic = topic_id and topic_id == self._reader.topic_id(*tp)

@@ -100,7 +100,7 @@ class StateModule(Module):
             settings = topics.TopicSettings(
                 state.partition_count, node.replication_factor, state.retention_hours
             )
-            await self._merged.start(topics.merged_spec(settings))
+            await self._merged.start(topics.merged_spec(settings), state.round_ms / 1_000)
         stack.push_async_callback(self._merged.close)
 
     def routes(self, server: Server) -> None:

@@ -4,6 +4,9 @@ Nothing is queued. Applying only notes the ids that changed, and each round writ
 they are then. After any failure all is forgotten: the next attempt compares the topic with the
 entities, as after a takeover, and writes the difference.
 
+One task begins the writes of all partitions, and waits for none: `rounds`. A partition's own task
+wakes only for a check, after an error, and for a round that has to wait for something.
+
 The topic has a transactional id of its own, so that its trouble never blocks snapshots. That id is
 taken between two writes to `dwcp.snapshots`. The first keeps a node that has lost the partition
 from fencing its successor. The second proves that every successor will fence us, not we it.
@@ -24,7 +27,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Final
 
 import structlog
@@ -40,7 +43,6 @@ from connectors.log import (
     TopicSpec,
     record_sizes,
 )
-from connectors.records import records_until
 from connectors.retries import Retries
 from connectors.shared_transactions import SharedTransactions
 from schemas.absence import Absence
@@ -48,7 +50,6 @@ from schemas.errors import (
     DwcpError,
     LogError,
     LogUnavailableError,
-    TopicMismatchError,
     WriterFencedError,
 )
 from streams.security.kafka_access import group_of
@@ -60,28 +61,32 @@ from streams.state.merged.records import (
     home_of,
     merged_record,
     merged_value,
-    version_of,
 )
 from streams.state.merged.rounds import Rounds
+from streams.state.merged.takeover import (
+    POLL_S,
+    WAIT_S,
+    catch_up,
+    check_not_foreign,
+    foreign_error,
+    prepare_topic,
+)
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
 from streams.state.snapshots.format import MergedNote
-from streams.topics import APPLIED, MERGED
+from streams.topics import MERGED
 
 log = structlog.get_logger(__name__)
 
 CHECK_S: Final = 5.0  # between looks whether the topic is still what we wrote to
 RETRY_S: Final = 3.0  # after an error that does not pass by itself
-WAIT_S: Final = 60.0  # for records to be applied, or for a snapshot
 CLOSE_S: Final = 3_900.0  # after a delete; beyond the topic's max.compaction.lag.ms
-POLL_S: Final = 0.1
 TRANSACTION_RECORDS: Final = 2_000
 TRANSACTION_BYTES: Final = 2 << 20
 FRAMING_BYTES: Final = 128  # of a batch with one record, at most
 BATCH_CPU_S: Final = 0.000_5  # a partition's share of a transaction
 BYTE_CPU_S: Final = 8e-9  # to pack, compress and send it
-_REMEDY: Final = "delete the topic if nobody needs it, or turn state.merged_topic off"
 
 
 def id_prefix(region: str) -> str:
@@ -139,7 +144,10 @@ class MergedPublisher:
         self._transactional_id = f"{id_prefix(shared.view.region)}{owned.number}"
         self._changed: set[str] = set()
         self._changed_since_s = 0.0
-        self._has_changed = asyncio.Event()
+        self._round_ids: list[str] = []  # that the current round has yet to write
+        self._lent_writer: AtomicWriter | None = None  # while our own task sleeps
+        self._appending: asyncio.Future[list[int]] | None = None  # with the lent writer
+        self._needs_task = asyncio.Event()
         self._version = 0  # the last one used
         self._topic_id = ""
         self._offsets = range(0)  # that the partition had, as far as we know
@@ -168,16 +176,16 @@ class MergedPublisher:
         return prepared
 
     async def _attempt(self) -> None:
-        await self._prepare_topic()
+        await prepare_topic(self._log, self._shared.spec, self._note)
         self._topic_id = (await self._log.topic_ids([MERGED]))[MERGED]
         if self._topic_id != self._note.topic_id:
-            await self._check_not_foreign()
+            await check_not_foreign(self._log)
         await self.owned.note_merged(self._note)
         writer = await self._log.open_writer(self._transactional_id)
         try:
             self._shared.transactions.take_over(self._partition)
             self._limit_bytes = await writer.check_partition(MERGED, self._partition)
-            await self._catch_up()
+            await catch_up(self._log, self.owned)
             with self._following():
                 async with self._shared.reading:
                     await self._compare()
@@ -195,47 +203,6 @@ class MergedPublisher:
     def _note(self) -> MergedNote:
         return self.owned.merged_note
 
-    async def _prepare_topic(self) -> None:
-        """Create or check the topic. Partitions that were added to ours stay empty."""
-        spec = self._shared.spec
-        for topic in await self._log.describe_topics([MERGED]):
-            is_ours = topic.topic_id == self._note.topic_id and self._note.reserved > 0
-            if is_ours and topic.partition_count > spec.partition_count:
-                spec = replace(spec, partition_count=topic.partition_count)
-            # The remedy that `create_topics` gives for this would harm state.
-            if topic.partition_count != spec.partition_count:
-                raise TopicMismatchError(
-                    f"{MERGED} has {topic.partition_count} partitions and needs "
-                    f"{spec.partition_count}: {_REMEDY}"
-                )
-        await self._log.create_topics([spec])
-
-    async def _check_not_foreign(self) -> None:
-        """Look at the first record of every partition: ours may be empty in a stranger's topic."""
-        starts, ends = await self._log.start_offsets(MERGED), await self._log.end_offsets(MERGED)
-        for partition, start in starts.items():
-            async with contextlib.aclosing(
-                records_until(self._log, MERGED, {partition: start}, ends)
-            ) as records:
-                first = await anext(records, None)
-            if first is not None and version_of(first[1].headers) is None:
-                raise _foreign(partition)
-
-    async def _catch_up(self) -> None:
-        """Wait until all is applied that the logs hold now."""
-        positions = self.owned.positions
-        for topic in APPLIED:
-            ends = await self._log.end_offsets(topic, [self._partition])
-            wanted = positions[topic]  # not the end: markers of transactions are never applied
-            async for _, record in records_until(self._log, topic, {self._partition: wanted}, ends):
-                wanted = record.offset + 1
-            for _ in range(round(WAIT_S / POLL_S)):
-                if positions[topic] >= wanted:
-                    break
-                await asyncio.sleep(POLL_S)
-            else:
-                raise LogUnavailableError(f"{topic}/{self._partition} is not applied to its end")
-
     @contextlib.contextmanager
     def _following(self) -> Iterator[None]:
         listeners = self.owned.state.listeners
@@ -245,6 +212,7 @@ class MergedPublisher:
         finally:
             listeners.remove(self._on_changed)
             self._changed.clear()
+            self._round_ids.clear()
             self.left_out.clear()
 
     def _on_changed(self, entity_id: str) -> None:
@@ -252,7 +220,7 @@ class MergedPublisher:
             self._changed_since_s = asyncio.get_running_loop().time()
             if self.behind_since_s is None:
                 self.behind_since_s = self._changed_since_s
-            self._has_changed.set()
+            self._ask_for_round()
         self._changed.add(entity_id)
 
     async def _compare(self) -> None:
@@ -262,7 +230,7 @@ class MergedPublisher:
         self._last_delete = contents.last_delete
         is_known = note.topic_id == self._topic_id
         if contents.has_foreign_records and not is_known:
-            raise _foreign(self._partition)
+            raise foreign_error(self._partition)
         aborted_from = contents.next_offset
         if is_known and note.aborted_from is not None:
             aborted_from = max(self._offsets.start, min(aborted_from, note.aborted_from))
@@ -319,16 +287,62 @@ class MergedPublisher:
         loop = asyncio.get_running_loop()
         check_at_s = _next_check_s()
         while self.owned.phase is Phase.ACTIVE:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout_at(check_at_s):
-                    await self._has_changed.wait()
-            if self._changed:
-                await self._shared.rounds.next_round()
-            await self._write_round(writer)
+            await self._lend(writer, check_at_s)
+            await self._finish_round(writer)
             if loop.time() >= check_at_s:
                 await self._check_topic(writer)
                 await self._close_segment(writer)
                 check_at_s = _next_check_s()
+
+    async def _lend(self, writer: AtomicWriter, until_s: float) -> None:
+        """Leave the writes to the node's rounds; raises the error of one that fails."""
+        self._lent_writer = writer
+        self._needs_task.clear()
+        if self._changed:
+            self._ask_for_round()
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout_at(until_s):
+                    await self._needs_task.wait()
+        finally:
+            appending, self._appending, self._lent_writer = self._appending, None, None
+        if appending is not None:
+            self._note_written(await appending)
+
+    def _ask_for_round(self) -> None:
+        if self._lent_writer is not None and self._appending is None:
+            self._shared.rounds.join(self._write_without_waiting)
+
+    def _write_without_waiting(self) -> None:
+        """Begin a round, and wake our own task unless one append at once is all that it takes."""
+        writer, owned = self._lent_writer, self.owned
+        if writer is None or self._needs_task.is_set() or owned.phase is not Phase.ACTIVE:
+            return
+        self._begin_round()
+        must_wait = self._lacks_versions or owned.has_unsaved_merges or owned.lacks_verdicts
+        try:
+            if not must_wait and (records := self._take_records()):
+                self._appending = self._submit(writer, records)
+        except Exception as error:  # noqa: BLE001 - our own task raises it, and the others go on
+            self._appending = asyncio.get_running_loop().create_future()
+            self._appending.set_exception(error)
+        if self._appending is not None:
+            self._appending.add_done_callback(self._on_appended)
+        if self._round_ids or self._appending is None:
+            self._needs_task.set()
+
+    def _on_appended(self, appending: "asyncio.Future[list[int]]") -> None:
+        has_failed = appending.cancelled() or appending.exception() is not None
+        if appending is not self._appending:  # our own task has taken it over
+            return
+        if has_failed or self._round_ids:
+            self._needs_task.set()
+            return
+        self._appending = None
+        self._note_written(appending.result())
+        self._end_round()
+        if self._changed:
+            self._ask_for_round()
 
     async def _close_segment(self, writer: AtomicWriter) -> None:
         """Write the last deleted entity once more, or an idle partition keeps its documents.
@@ -382,28 +396,51 @@ class MergedPublisher:
 
     async def _write_round(self, writer: AtomicWriter) -> None:
         """Write all that has changed so far."""
-        entity_ids, self._changed = [*self._changed], set()
-        self._has_changed.clear()
-        while entity_ids:
-            if self._version + TRANSACTION_RECORDS > self._note.reserved:
+        self._begin_round()
+        await self._finish_round(writer)
+
+    def _begin_round(self) -> None:
+        self._round_ids += self._changed
+        self._changed = set()
+
+    async def _finish_round(self, writer: AtomicWriter) -> None:
+        while self._round_ids:
+            if self._lacks_versions:
                 reserved = self._version + RESERVED_VERSIONS
                 await self.owned.note_merged(self._note._replace(reserved=reserved))
             await self._save_repairs()
-            began_s = time.thread_time()
-            records = self._next_records(entity_ids)
-            sending_s = BATCH_CPU_S + BYTE_CPU_S * sum(record_sizes(records))
-            self._shared.rounds.spend(time.thread_time() - began_s + sending_s)
-            if not records:
+            if records := self._take_records():
+                await self.owned.store_verdicts()  # a successor might review differently
+                self._note_written(await self._submit(writer, records))
+            else:
                 await asyncio.sleep(0)
-                continue
-            await self.owned.store_verdicts()  # a successor might review differently
-            append = Append(*self._tp, records, topic_id=self._topic_id)
-            offsets = await self._shared.transactions.append(writer, append)
-            self._offsets = range(self._offsets.start, offsets[-1] + 1)
-            taken = len(records) + 1  # with the commit marker
-            self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
-            self._shared.written += len(records)
+        self._end_round()
+
+    def _end_round(self) -> None:
         self.behind_since_s = self._changed_since_s if self._changed else None
+
+    @property
+    def _lacks_versions(self) -> bool:
+        return self._version + TRANSACTION_RECORDS > self._note.reserved
+
+    def _take_records(self) -> list[NewRecord]:
+        began_s = time.thread_time()
+        records = self._next_records(self._round_ids)
+        sending_s = BATCH_CPU_S + BYTE_CPU_S * sum(record_sizes(records))
+        self._shared.rounds.spend(time.thread_time() - began_s + sending_s)
+        return records
+
+    def _submit(
+        self, writer: AtomicWriter, records: list[NewRecord]
+    ) -> "asyncio.Future[list[int]]":
+        append = Append(*self._tp, records, topic_id=self._topic_id)
+        return self._shared.transactions.submit(writer, append)
+
+    def _note_written(self, offsets: list[int]) -> None:
+        self._offsets = range(self._offsets.start, offsets[-1] + 1)
+        taken = len(offsets) + 1  # with the commit marker
+        self._unchecked = range(self._unchecked.start, self._unchecked.stop + taken)
+        self._shared.written += len(offsets)
 
     async def _save_repairs(self) -> None:
         """Return at a moment when no replay could bring back less than the entities hold."""
@@ -463,7 +500,3 @@ class MergedPublisher:
 def _next_check_s() -> float:
     """Return the same moments to all publishers, so that their checks share requests."""
     return (asyncio.get_running_loop().time() // CHECK_S + 1) * CHECK_S
-
-
-def _foreign(partition: int) -> TopicMismatchError:
-    return TopicMismatchError(f"{MERGED}/{partition} has records of another application: {_REMEDY}")

@@ -1,7 +1,7 @@
 """Lets a node's publishers write and check at the same moments, so that they share requests."""
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicPartition
@@ -11,6 +11,8 @@ from transport.aio.pace import Pace
 from transport.aio.shared_question import SharedQuestion
 
 ROUND_S: Final = 0.04  # for the requests of a transaction
+# Of the time between fetches. With all of it, a late round would make every later one late.
+FOLLOWING_SHARE: Final = 0.75
 PAUSE_FACTOR: Final = 8  # times the CPU that a partition's records took
 PAUSE_MAX_S: Final = 1.0
 GATHERING_S: Final = 0.01  # for the publishers whose checks are due together
@@ -28,18 +30,38 @@ class Rounds:
 
     The busier the node, the more changes go into one transaction, and of an entity into one record.
 
-    Attributes:
-        next_round: Returns when the next round begins.
+    Args:
+        log_: The region's Kafka.
+        fetch_round_s: Time between the node's fetches. Waiting writers hurry those, but not these.
     """
 
-    def __init__(self, log_: Log) -> None:
+    def __init__(self, log_: Log, fetch_round_s: float) -> None:
         self._log = log_
+        self._round_s = min(ROUND_S, 2 * fetch_round_s)
+        self._least_s = FOLLOWING_SHARE * fetch_round_s
         self._pace = Pace(credit_s=2 * ROUND_S, pause_max_s=PAUSE_MAX_S)
-        self.next_round = SharedQuestion(self._note_round, gather=self._pace.wait)
+        self._following = Pace(credit_s=2 * fetch_round_s)
+        self._writes: dict[Callable[[], None], None] = {}  # an ordered set
+        self._has_writes = asyncio.Event()
         self._next_check = SharedQuestion(
             self._check_all, gather=lambda: asyncio.sleep(GATHERING_S)
         )
         self._checked: set[TopicPartition] = set()
+
+    def join(self, begin_write: Callable[[], None]) -> None:
+        """Call a function once, in the next round."""
+        self._writes[begin_write] = None
+        self._has_writes.set()
+
+    async def run(self) -> None:
+        """Begin rounds until cancelled."""
+        while True:
+            await self._has_writes.wait()
+            await self._following.wait()
+            await self._pace.wait()
+            self._following.add_pause(self._least_s)
+            self._pace.add_round(self._round_s)
+            self._begin_writes()
 
     def spend(self, cpu_s: float) -> None:
         """Note what a partition's records took."""
@@ -50,8 +72,11 @@ class Rounds:
         self._checked.add((MERGED, partition))
         return await self._next_check()
 
-    async def _note_round(self) -> None:
-        self._pace.add_round(ROUND_S)
+    def _begin_writes(self) -> None:
+        writes, self._writes = self._writes, {}
+        self._has_writes.clear()
+        for begin_write in writes:
+            begin_write()
 
     async def _check_all(self) -> TopicCheck:
         partitions, self._checked = self._checked, set()

@@ -1,7 +1,7 @@
 """A node's part in `dwcp.merged`: a publisher for each partition that it holds, and its status."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
@@ -41,19 +41,20 @@ class MergedTopic:
         self._encode = encode
         self._fail = fail
         self._shared: Publishing | None = None
+        self._rounds: asyncio.Task[None] | None = None
         self._is_agreed = False
         self._running: dict[int, tuple[MergedPublisher, asyncio.Task[None]]] = {}
         self._tasks: set[asyncio.Task[None]] = set()  # also those that are ending
         self._prepared: WeakKeyDictionary[PartitionState, Comparison] = WeakKeyDictionary()
         manager.preloads.preparations.append(self._prepare)
 
-    async def start(self, spec: TopicSpec) -> None:
+    async def start(self, spec: TopicSpec, fetch_round_s: float) -> None:
         """Turn it on, and create the topic before a consumer's broker does, with its defaults."""
         reading = asyncio.Semaphore(READS_MAX)
         view = self._manager.view
         prefix = f"{id_prefix(view.region)}shared-"
         transactions = SharedTransactions(self._log, MERGED, spec.partition_count, prefix)
-        rounds = Rounds(self._log)
+        rounds = Rounds(self._log, fetch_round_s)
         self._shared = Publishing(
             view, self._log, spec, rounds, transactions, reading, self._encode
         )
@@ -65,6 +66,7 @@ class MergedTopic:
                 log.warning("topic.weaker", text=warning)
         except DwcpError as error:  # the publishers try again, and report it
             log.warning("merged.failed", error=str(error))
+        self._rounds = self._spawn(rounds.run)
         self.follow_partitions()
 
     def assign(self, assignment: Assignment) -> None:
@@ -80,6 +82,8 @@ class MergedTopic:
         self._is_agreed = False
         self.follow_partitions()
         shared, self._shared = self._shared, None
+        if self._rounds is not None:
+            self._rounds.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if shared is not None:
             await shared.transactions.close()
@@ -135,11 +139,7 @@ class MergedTopic:
             if partition not in self._running:
                 prepared = self._prepared.pop(owned.state, None)
                 publisher = MergedPublisher(self._shared, owned, prepared)
-                with in_module("state"):
-                    task = asyncio.create_task(self._publish(publisher))
-                task.add_done_callback(self._tasks.discard)
-                self._tasks.add(task)
-                self._running[partition] = (publisher, task)
+                self._running[partition] = (publisher, self._spawn(publisher.run))
 
     async def _prepare(self, state: PartitionState) -> None:
         """Compare a preloaded partition with the topic; raises `LogError`."""
@@ -156,9 +156,16 @@ class MergedTopic:
         await comparison.read(self._log, bounds.last_stable_offset)
         await comparison.outdated_ids(state, self._manager.view.merges, self._encode)
 
-    async def _publish(self, publisher: MergedPublisher) -> None:
+    def _spawn(self, work: Callable[[], Awaitable[None]]) -> "asyncio.Task[None]":
+        with in_module("state"):
+            task = asyncio.create_task(self._publish(work))
+        task.add_done_callback(self._tasks.discard)
+        self._tasks.add(task)
+        return task
+
+    async def _publish(self, work: Callable[[], Awaitable[None]]) -> None:
         with vital(self._fail):  # after a bug of ours, the topic would go stale unnoticed
-            await publisher.run()
+            await work()
 
 
 def _trouble(publisher: MergedPublisher, behind_s: float) -> str:

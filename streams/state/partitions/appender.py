@@ -76,4 +76,4 @@ class ReplicaAppender:
     async def _append(self, records: list[NewRecord]) -> None:
         with self._lifecycle.writing():
             await self._context.log.append(REPLICA, self._state.partition, records)
-        self._context.view.progress.hurry()  # they have waited for a round at their origin
+        self._context.view.progress.expect_replicas()

@@ -138,7 +138,7 @@ class RecordApplier:
             CorruptLogError: A batch is damaged; all before it was applied.
         """
         log_, partition, position = self._context.log, self._partition, self.positions[topic]
-        start = (await log_.start_offsets(topic))[partition]
+        start = (await log_.start_offsets(topic, [partition]))[partition]
         if position < start:
             raise RetentionOverrunError(topic, partition, position, start)
         count, began_s = 0, time.monotonic()
@@ -230,7 +230,8 @@ class RecordApplier:
         # Another node may have applied and committed what we never saw, or retention deleted it.
         is_empty = gap_from is not None and gap_from <= self.positions[topic]
         gap = 0 if is_empty else record.offset - self.positions[topic]
-        if gap > MARKER_OFFSETS or (gap > 0 and (was_paused or topic in self._unchecked)):
+        is_doubtful = was_paused or topic in self._unchecked or gap_from is not None
+        if gap > MARKER_OFFSETS or (gap > 0 and is_doubtful):
             self._unchecked.add(topic)  # in case the replay fails
             await self.replay(topic, record.offset)
         self._unchecked.discard(topic)

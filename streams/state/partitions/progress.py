@@ -9,10 +9,12 @@ class Progress:
 
     Attributes:
         hurry: Tells the consumer that somebody waits, so that it fetches without a pause.
+        expect_replicas: Tells it that another region's records were appended.
     """
 
     def __init__(self) -> None:
         self.hurry: Callable[[], None] = lambda: None
+        self.expect_replicas: Callable[[], None] = lambda: None
         self._obstacle: Callable[[str, int], str] = lambda _origin, _partition: ""
         self._waiting: set[asyncio.Future[None]] = set()
 

@@ -11,7 +11,7 @@ from dwcp.client.http import get_lines
 from schemas.errors import NodeError
 from streams.state.queries import client_table, search
 from streams.web.state import listing, watching
-from streams.worker.batch_delivery import ROUND_S
+from streams.worker.fetch_pace import ROUND_S
 from tests.harness.oracles.json_document import JsonDocument
 from tests.harness.simulated.web_region import WebRegion
 from tests.harness.web_node import encrypted, put

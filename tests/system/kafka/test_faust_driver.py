@@ -2,14 +2,17 @@
 
 import asyncio
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import faust
+import pytest
 from aiokafka.coordinator.assignors.range import RangePartitionAssignor
 
 from connectors.kafka.consumer.rounds import RESULTS_MAX
 from connectors.kafka.log import KafkaLog
 from connectors.log import NewRecord, TopicSpec
 from streams.state.agents import _apply_all
+from streams.state.partitions import round_applier
 from streams.worker.app import AgentMonitor
 from streams.worker.faust_driver import DELIVERIES_MAX, PromptTransport
 from tests.harness.waiting import pause_s, until
@@ -19,15 +22,20 @@ DELETED = 5  # so that it has to look for the start
 VALUE = bytes(10_000)  # 30 fetches in all
 
 
-async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_path):
+@pytest.mark.parametrize("is_stuck", [False, True], ids=["busy", "stuck"])
+async def test_a_backlog_comes_in_batches_and_stays_in_kafka(
+    kafka_broker, tmp_path, monkeypatch, is_stuck
+):
+    if not is_stuck:
+        monkeypatch.setattr(round_applier, "STUCK_S", 3_600)
     bootstrap, offsets, batch_sizes, errors = kafka_broker.bootstrap, [], [], []
-    topic = "backlog"
+    topic = f"backlog-{is_stuck}"
     log = KafkaLog({"bootstrap_servers": bootstrap, "compression_type": None})
     await log.create_topics([TopicSpec(topic, 1, 1, {})])
     await log.append(topic, 0, [NewRecord(None, VALUE)] * (DELETED + COUNT))
     await log.delete_records(topic, 0, DELETED)
     app = faust.App(
-        "backlog",
+        topic,
         broker=f"kafka://{bootstrap}",
         datadir=str(tmp_path),
         monitor=AgentMonitor(),
@@ -53,13 +61,16 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(kafka_broker, tmp_p
 
     @app.agent(channel)
     async def agent(stream):
-        await _apply_all(stream, topic, SimpleNamespace(apply=apply), errors.append)
+        await _apply_all(stream, SimpleNamespace(apply=apply, view=Mock()), errors.append)
 
     await app.start()
     try:
-        await until(lambda: queued() >= DELIVERIES_MAX, 60, "a full queue")
+        await until(
+            lambda: log.shared_reader._paused or queued() >= DELIVERIES_MAX, 60, "a full queue"
+        )
         await pause_s(0.5)
         assert queued() < DELIVERIES_MAX + RESULTS_MAX
+        assert app.consumer._reader.offsets[topic, 0] < 0.75 * COUNT
         is_released.set()
         await until(lambda: len(offsets) >= COUNT, 60, "all records")
     finally:

@@ -187,6 +187,7 @@ class _SharedReader:
         self._reader = _Reader(connection, MemoryBatchReader(connection.kafka.cluster, None))
         self._followed = set()
         self.read, self.close = self._reader.read, self._reader.close
+        self.pause, self.resume = self._reader.pause, self._reader.resume
 
     def use_client_id(self, _client_id):
         """There are no quotas."""
