@@ -36,6 +36,7 @@ BEHAVIOURS: Final[tuple[str, ...]] = (
     WIDE_WINDOWS,
 )
 
+KEPT_DELTAS: Final = "kept-deltas"  # named in `Ack`; also reads the encoding `sweep`
 KEYED_DELTAS: Final = "keyed-deltas"  # named in `Ack`
 LAST_RECORDS: Final = "last-records"  # named in `GossipMessage`
 SIBLINGS: Final = "siblings"  # named in `Welcome`; also sends NODE and NODES

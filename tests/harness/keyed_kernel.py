@@ -91,8 +91,7 @@ def assert_same_results(compiled, dice):
     sent = []
     for raw in random_units(dice, dice.randrange(1, 9)):
         budget = dice.choice(BUDGETS) if dice.random() < 0.1 else budget
-        arguments = raw, budget, dice.random() < 0.9
-        columns, compiled_columns = (encoder.encode(*arguments) for encoder in encoders)
+        columns, compiled_columns = (encoder.encode(raw, budget) for encoder in encoders)
         assert columns == compiled_columns
         if columns is not None:
             sent.append((columns, budget, len(raw)))
@@ -107,6 +106,35 @@ def assert_same_results(compiled, dice):
             with suppress(ValueError):
                 for at, unit in enumerate(sent):
                     decoder.decode(*(_damaged_unit(dice, *unit) if at == last else unit))
+
+
+def assert_same_resumption(compiled, dice):
+    """Lose the last units and sweeps of a flow again and again, and go on with both kernels."""
+    encoders = [kernel.Encoder(event_headers()) for kernel in (reference, compiled)]
+    decoders = [kernel.Decoder(event_headers()) for kernel in (reference, compiled)]
+    budget, is_cut = dice.choice(BUDGETS), False
+    for raw in random_units(dice, 12):
+        budget = dice.choice(BUDGETS) if dice.random() < 0.1 else budget
+        (held,) = {decoder.step_count() for decoder in decoders}
+        room = dice.choice(BUDGETS) if dice.random() < 0.05 else 1 << 30
+        assert len({encoder.confirm(held, room) for encoder in encoders}) == 1
+        if dice.random() < 0.4:
+            assert not any(end.rewind(at) for end in encoders for at in (-1, held - 1, 1 << 40))
+            (is_rewound,) = {encoder.rewind(held) for encoder in encoders}
+            if not is_rewound:
+                return
+            (names,) = {tuple(encoder.names()) for encoder in encoders}
+            bits = sum(1 << at for at, name in enumerate(names) if name and dice.random() < 0.8)
+            is_cut = dice.random() < 0.3
+            for end in encoders if is_cut else encoders + decoders:
+                end.sweep(bits.to_bytes((len(names) + 7) // 8, "little"), budget)
+                assert end.size_bytes() <= budget
+        is_cut |= dice.random() < 0.3
+        (columns,) = {encoder.encode(raw, budget) for encoder in encoders}
+        if columns is not None and not is_cut:
+            assert [decoder.decode(columns, budget, len(raw)) for decoder in decoders] == [raw] * 2
+            ends = encoders + decoders
+            assert len({(end.size_bytes(), end.step_count(), *end.names()) for end in ends}) == 1
 
 
 def _damaged_unit(dice, columns, budget, raw_bytes):

@@ -99,9 +99,9 @@ def test_a_unit_shorter_than_its_header_is_refused(size: int) -> None:
 
 def test_an_unknown_codec_is_refused() -> None:
     unit = bytearray(FlowEncoder().encode(b"x"))
-    unit[0] = 9
+    unit[0] = 99
 
-    with pytest.raises(BadUnitError, match="codec 9"):
+    with pytest.raises(BadUnitError, match="codec 99"):
         decoder().decode(bytes(unit))
 
 

@@ -5,7 +5,7 @@ begins with a key unit and ends by `reset`, which the session does when the peer
 unit. See docs/internals/encoding.md for the encodings and the rule that chooses.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -96,6 +96,7 @@ class FlowEncoder:
     Attributes:
         epoch: Number of the epoch, modulo 65,536.
         granted_bytes: The receiver's last `FlowDecoder.grant`; without one, no unit is `keyed`.
+        keyed: Its cache; that of an earlier session may take its place before the first unit.
     """
 
     def __init__(self, settings: FlowSettings | None = None, baseline: bytes = b"") -> None:
@@ -103,7 +104,7 @@ class FlowEncoder:
         self._delta: DeltaEncoder | None = None
         self._is_delta = False
         self._level = self._settings.level
-        self._keyed = KeyedEncoder(self._settings.memory)
+        self.keyed = KeyedEncoder(self._settings.memory)
         self.granted_bytes: int | None = None
         self._refused = self._keyed_refused = 0
         self._unshrunk = 0
@@ -114,12 +115,12 @@ class FlowEncoder:
         """Begin a new epoch, for the peer refused the last one: the next unit is a key unit."""
         if self._number >= _PROVEN_UNITS:
             self._keyed_refused = 0
-        self._keyed_refused += self._keyed.has_cache
+        self._keyed_refused += self.keyed.has_cache
         self._start_over()
 
     def close(self) -> None:
-        """Give the cache's memory back now, for the next session will want it."""
-        self._keyed.forget()
+        """See `KeyedEnd.close`."""
+        self.keyed.close()
 
     def encode(self, raw: bytes, limited_share: float = 0.0, mode: Mode | None = None) -> bytes:
         """Encode one unit; heavy, and zstd releases the GIL while it works.
@@ -130,14 +131,28 @@ class FlowEncoder:
             mode: One of `FlowSettings.modes` or `keyed_modes`, as the flow's controller chose it.
         """
         mode = mode or self._mode_for(limited_share)
-        if mode.level != self._level:  # a zstd stream keeps the level that it began with
-            self._level = mode.level
-            self.epoch = (self.epoch + bool(self._number)) & EPOCH_MASK
-            self._begin(b"" if self._number else self._baseline)
+        self._follow_level(mode)
         encoding, body = self._body(raw, mode)
         if len(body) > body_bytes_max(len(raw)):  # what both ends remember is no longer alike
             self._start_over()
             encoding, body = Encoding.RAW, raw
+        return self._pack(raw, encoding, body)
+
+    def sweep(self, stays: Sequence[bool], mode: Mode) -> bytes | None:
+        """Return `KeyedEncoder.sweep` as a unit; heavy."""
+        content = self.keyed.sweep(stays, self.granted_bytes or 0)
+        if content is None:
+            return None
+        self._follow_level(mode)
+        return self._pack(content, Encoding.SWEEP, self._window.write(content))
+
+    def _follow_level(self, mode: Mode) -> None:
+        if mode.level != self._level:  # a zstd stream keeps the level that it began with
+            self._level = mode.level
+            self.epoch = (self.epoch + bool(self._number)) & EPOCH_MASK
+            self._begin(b"" if self._number else self._baseline)
+
+    def _pack(self, raw: bytes, encoding: Encoding, body: bytes) -> bytes:
         flags, base = (0, 0) if self._number else (FLAG_KEY, self._base)
         place = (encoding, flags, self.epoch, self._number)
         self._number += 1
@@ -145,7 +160,7 @@ class FlowEncoder:
 
     def _start_over(self) -> None:
         self._refused += self._delta is not None
-        self._keyed.forget()
+        self.keyed.forget()
         self.epoch = (self.epoch + 1) & EPOCH_MASK
         self._begin()
 
@@ -180,7 +195,7 @@ class FlowEncoder:
     def _edits(self, raw: bytes) -> bytes | None:
         if self.granted_bytes is None or self._keyed_refused >= _KEYED_REFUSED_MAX:
             return None
-        return self._keyed.encode(raw, self.granted_bytes)
+        return self.keyed.encode(raw, self.granted_bytes)
 
     def _mode_for(self, limited_share: float) -> Mode:
         threshold = self._settings.bandwidth_threshold
@@ -209,6 +224,7 @@ class FlowDecoder:
 
     Attributes:
         epoch: Number of the epoch that can be decoded now, -1 for none.
+        keyed: As in `FlowEncoder`.
     """
 
     def __init__(
@@ -220,16 +236,16 @@ class FlowDecoder:
         self._raw_bytes_max = raw_bytes_max
         self._settings = settings or FlowSettings()
         self._find = find
-        self._keyed = KeyedDecoder(self._settings.memory)
+        self.keyed = KeyedDecoder(self._settings.memory)
         self.epoch = -1
 
     def grant(self) -> int:
         """Return how much `keyed` may remember here; tell the sender, and ask again often."""
-        return self._keyed.grant()
+        return self.keyed.grant()
 
     def close(self) -> None:
-        """Give the cache's memory back now, for the next session will want it."""
-        self._keyed.forget()
+        """See `KeyedEnd.close`."""
+        self.keyed.close()
 
     def decode(self, unit: bytes) -> bytes:
         """Decode one unit.
@@ -249,6 +265,8 @@ class FlowDecoder:
         if header.number != self._number:
             raise BadUnitError(f"unit {header.number} came where unit {self._number} belongs")
         raw, _ = check_raw(header, self._content(header, unit[header.body_start :]))
+        if header.codec == Encoding.SWEEP:
+            self.keyed.sweep(raw)
         self.epoch = header.epoch
         self._number += 1
         return raw
@@ -265,11 +283,11 @@ class FlowDecoder:
         match header.codec:
             case Encoding.RAW:
                 return body
-            case Encoding.WINDOW:
+            case Encoding.WINDOW | Encoding.SWEEP:
                 return self._window.read(body, header.raw_bytes)
             case Encoding.KEYED:
                 edits = self._window.read(body, content_bytes_max(header.raw_bytes))
-                return self._keyed.decode(edits, header.raw_bytes)
+                return self.keyed.decode(edits, header.raw_bytes)
             case Encoding.DELTA:
                 return self._read_delta(body, header.raw_bytes)
         raise BadUnitError(f"codec {header.codec} is not known here")

@@ -78,6 +78,10 @@ class Share:
         self._allowed_bytes = self._memory.allowance(self)
         return self._allowed_bytes
 
+    def stop_growing(self) -> None:
+        """Give back what was promised and is not used."""
+        self._allowed_bytes = 0
+
     def release(self) -> None:
         """Give all of it back."""
         self.used_bytes = self._allowed_bytes = 0

@@ -52,6 +52,7 @@ class Encoding(enum.IntEnum):
     SAME = 6  # blobs: nothing changed against the base
     DELTA = 7  # typed differences, inside the flow's window
     KEYED = 8  # edits of each entity's last text, inside the flow's window
+    SWEEP = 9  # no records: which entities `keyed` goes on with, inside the flow's window
 
 
 class UnitHeader(NamedTuple):

@@ -240,3 +240,4 @@ class Unit:
     payload: bytes
     raw_bytes: int
     epoch: int
+    is_sweep: bool = False

@@ -11,7 +11,8 @@ from transport.amst.reassembly import FlowLimits, FlowReport
 from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.frame import Frame, FrameType
 from transport.hde.flow import Find, FlowDecoder
-from transport.hde.unit import FLAG_KEY, read_unit_header, unit_bytes_max
+from transport.hde.keyed import KeyedDecoder
+from transport.hde.unit import FLAG_KEY, Encoding, read_unit_header, unit_bytes_max
 from transport.messages import KEYED_DELTAS, LONG_SCHEMAS, PROTOCOL_MAX, SIBLINGS, positions, ranges
 from transport.session.control import (
     BASELINE_FLOW,
@@ -113,6 +114,11 @@ class InboundSession(ControlConnection):
         """Let flows begin with baselines that are held here, by name."""
         self._flow = FlowDecoder(self.settings.unit_bytes_max, self.settings.flow, find)
 
+    def use_cache(self, cache: KeyedDecoder) -> None:
+        """Decode with a cache that outlives the session; before `welcome`, if `keeps_cache`."""
+        cache.open(self.token)
+        self._flow.keyed = cache
+
     def welcome(self, cursors: Mapping[int, int]) -> None:
         """Let the peer in; `cursors` say from where its log is wanted."""
         assert cursors.keys() <= self.partitions, "cursors of partitions that are not shared"
@@ -140,7 +146,7 @@ class InboundSession(ControlConnection):
             self._send(FrameType.NODES, {"nodes": node_records(nodes[:NODES_MAX])})
 
     def end_flow(self) -> None:
-        """Free what the state flow remembers; nothing is decoded afterwards."""
+        """Free what the state flow remembers, but for `use_cache`; nothing is decoded after."""
         self._flow.close()
         # An ended session lingers in reference cycles, and an unused decoder has no window.
         self._flow = FlowDecoder(self.settings.unit_bytes_max, self.settings.flow)
@@ -169,7 +175,8 @@ class InboundSession(ControlConnection):
                 f"unit {self._sequence} came when all {self._credit_bytes:,} bytes were spent"
             )
         self._received_bytes += header.raw_bytes
-        return Unit(self._sequence, payload, header.raw_bytes, header.epoch)
+        is_sweep = header.codec == Encoding.SWEEP
+        return Unit(self._sequence, payload, header.raw_bytes, header.epoch, is_sweep)
 
     @property
     def has_waiting_reports(self) -> bool:
@@ -214,7 +221,7 @@ class InboundSession(ControlConnection):
         self._send(FrameType.BUCKET, {"partition": partition, "bucket": bucket})
 
     def decode(self, unit: Unit) -> bytes | None:
-        """Give a unit's raw bytes back; None when its epoch was refused before.
+        """Give a unit's raw bytes back; None for a sweep, or when its epoch was refused before.
 
         A dropped unit is acknowledged like any other, with the cursors as they are: so its bytes
         are granted anew.
@@ -228,7 +235,8 @@ class InboundSession(ControlConnection):
                 return None
             # A refused unit may have lied about its epoch: this is the sender's new one.
             self._dead_epoch = None
-        return self._flow.decode(unit.payload)
+        raw = self._flow.decode(unit.payload)
+        return None if unit.is_sweep else raw
 
     def acknowledge(self, units: Sequence[Unit], cursors: Mapping[int, int]) -> None:
         """Say that units, one or more, are durable up to `cursors`; grant their bytes anew."""
@@ -248,17 +256,21 @@ class InboundSession(ControlConnection):
         self._stored_bytes, self._stored_since_ns = stored_bytes, now_ns
 
     def _send_ack(self, sequence: int, cursors: Mapping[int, int]) -> None:
+        cache_id, cache_steps = self._flow.keyed.position or (0, 0)
         record = {
             "sequence": sequence,
             "cursors": positions(cursors),
             "credit_bytes": self._credit_bytes,
             "cache_bytes": self._flow.grant() if KEYED_DELTAS in self.capabilities else 0,
+            "cache_id": cache_id,
+            "cache_steps": cache_steps,
         }
         self._send(FrameType.ACK, record)
 
     def refuse_epoch(self, unit: Unit, reason: str, cursors: Mapping[int, int]) -> None:
         """Ask to begin again from `cursors`; units of this epoch still under way are dropped."""
         self._dead_epoch = unit.epoch
+        self._flow.keyed.forget()  # the NACK may get lost, and the next session must not resume
         self._credit_bytes += unit.raw_bytes
         record = {
             "epoch": self._dead_epoch,

@@ -1,5 +1,6 @@
 """The end of a session that ships its log."""
 
+from collections.abc import Sequence
 from types import MappingProxyType
 from typing import Final
 
@@ -9,7 +10,8 @@ from transport.amst.reassembly import FlowReport
 from transport.frame import Frame, FrameType, encode_frame
 from transport.hde.controller import Mode
 from transport.hde.flow import FlowEncoder
-from transport.hde.unit import compact_unit
+from transport.hde.keyed import CachePosition, KeyedEncoder
+from transport.hde.unit import compact_unit, read_unit_header
 from transport.messages import (
     KEYED_DELTAS,
     LONG_SCHEMAS,
@@ -135,26 +137,50 @@ class OutboundSession(ControlConnection):
         """
         assert self.has_credit, "no credit"
         assert len(raw) <= self.settings.unit_bytes_max, f"a unit of {len(raw):,} bytes"
-        unit = self._encoder.encode(raw, limited_share, mode)
+        return self._spend(self._encoder.encode(raw, limited_share, mode), len(raw))
+
+    def use_cache(self, cache: KeyedEncoder) -> None:
+        """Encode with a cache that outlives the session; before any unit, if `keeps_cache`."""
+        cache.open(self.token)
+        cache.confirmed = self.cache.confirmed  # the first ACK may have come with WELCOME
+        self._encoder.keyed = cache
+
+    @property
+    def cache(self) -> KeyedEncoder:
+        """What `keyed` remembers."""
+        return self._encoder.keyed
+
+    @property
+    def can_sweep(self) -> bool:
+        """Tell whether the peer reads sweeps, and has said which cache it holds."""
+        return self.cache.is_open and self._encoder.granted_bytes is not None
+
+    def encode_sweep(self, stays: Sequence[bool], mode: Mode) -> bytes | None:
+        """As `encode_unit`, for `FlowEncoder.sweep`."""
+        assert self.has_credit, "no credit"
+        unit = self._encoder.sweep(stays, mode)
+        return unit and self._spend(unit, read_unit_header(unit).raw_bytes)
+
+    def _spend(self, unit: bytes, raw_bytes: int) -> bytes:
         if self.is_compact:
             unit = compact_unit(unit)
-        self.raw_bytes += len(raw)
+        self.raw_bytes += raw_bytes
         self.encoded_bytes += len(unit)
         return unit
 
     def use_baseline(self, baseline: bytes) -> None:
         """Begin the flow with what the peer holds by name; only before its first unit."""
         assert not self.raw_bytes, "the flow has begun"
-        granted_bytes = self._encoder.granted_bytes
+        granted_bytes, cache = self._encoder.granted_bytes, self.cache
         self._encoder = FlowEncoder(self.settings.flow, baseline)
-        self._encoder.granted_bytes = granted_bytes
+        self._encoder.granted_bytes, self._encoder.keyed = granted_bytes, cache
 
     def begin_epoch(self) -> None:
         """Forget the window; the next unit is a key unit. Not while `encode_unit` runs."""
         self._encoder.reset()
 
     def end_flow(self) -> None:
-        """Free what the state flow remembers; nothing is encoded afterwards."""
+        """Free what the state flow remembers, but for `use_cache`; nothing is encoded after."""
         self._encoder.close()
         # An ended session lingers in reference cycles, and an unused encoder has no window.
         self._encoder = FlowEncoder(self.settings.flow)
@@ -170,6 +196,8 @@ class OutboundSession(ControlConnection):
             self._credit_bytes = max(self._credit_bytes, record["credit_bytes"])
             if KEYED_DELTAS in self.capabilities:
                 self._encoder.granted_bytes = max(0, record["cache_bytes"])
+                position = CachePosition(record["cache_id"], record["cache_steps"])
+                self.cache.confirmed = position if position.cache_id else None
             return Acked(record["sequence"], read_positions(record["cursors"]))
         if frame.type is FrameType.NACK and self.is_established:
             record = self._read(frame)

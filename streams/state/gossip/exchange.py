@@ -31,6 +31,8 @@ from streams.state.repair.rulebook import Gaps, Rulebook
 from streams.state.repair.transfer import StateTransfers
 from streams.state.snapshots.last_records import LastRecord
 from streams.topics import STATE
+from transport.hde.kept import KeptCaches
+from transport.hde.keyed import KeyedDecoder, KeyedEncoder
 
 log = structlog.get_logger(__name__)
 
@@ -92,6 +94,7 @@ class Exchange:
         reconnect: Ends all inbound sessions, so that peers resume from our new offsets.
         linked: The region of each inbound session.
         givers: The giver of each outbound session, with the peer's region.
+        encoders: The caches of deltas for outbound sessions; `decoders` for inbound ones.
         legacy: Peers whose newest session lacks the capability.
         reads_switches: By peer, whether its newest session for state can read merge rules 2.
         agreed_rules: `RegionEntry.merge_rules` of our region; None until its group has said so.
@@ -138,6 +141,8 @@ class Exchange:
         self.rules_awaited: tuple[str, ...] | None = None
         self.linked: list[str] = []
         self.givers: dict[StateGiver, str] = {}
+        self.encoders: KeptCaches[KeyedEncoder] = KeptCaches()
+        self.decoders: KeptCaches[KeyedDecoder] = KeptCaches()
         self.legacy = self.tunnels.legacy
         self._forks: dict[OriginPartition, tuple[LastRecord, str]] = {}
         self._disputed: dict[tuple[str, OriginPartition], LastRecord] = {}  # with which neighbour
@@ -187,6 +192,8 @@ class Exchange:
         evicted = self.peers.left - self.peers.members
         for region in (self._hearsay.keys() & evicted) - self.directory.entries.keys():
             self.store.merge(self._hearsay.pop(region))  # it will never tell us its rules itself
+        for caches in (self.encoders, self.decoders):
+            caches.expire(time.monotonic(), evicted)
         self._gather_offers()
         self._update_standings()
         self.transfers.review()

@@ -26,6 +26,7 @@ KERNELS = {
     "batches": (batch_reference, kernels.assert_same_results, "fetches"),
     "events": (event_reference, event_kernel.assert_same_results, "events"),
     "keyed": (keyed_reference, keyed_kernel.assert_same_results, "flows"),
+    "resumed": (keyed_reference, keyed_kernel.assert_same_resumption, "flows"),
 }
 
 

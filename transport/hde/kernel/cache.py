@@ -4,8 +4,13 @@ A text is held as edits of a template, which is the first text with the same pun
 documents then take about a quarter of their size. A full cache admits an entity only in place of
 one that has been idle for long. Evicting the least recently used would leave no hit at all when a
 larger fleet reports in turn.
+
+Both ends count the steps by which the entries change. The sender also keeps what its last steps
+overwrote, so that it can go back to where the receiver stood when a connection broke.
 """
 
+import enum
+from collections import deque
 from typing import Final, NamedTuple
 
 from transport.hde.kernel.columns import MASK, Reader, Writer
@@ -32,6 +37,58 @@ class Entry(NamedTuple):
         return ENTRY_BYTES + len(self.name) + len(self.stored)
 
 
+_BLANK: Final = Entry(b"", b"", 0, 0)
+
+
+class StepKind(enum.Enum):
+    """What happened to an entry."""
+
+    ADDED = enum.auto()
+    REPLACED = enum.auto()
+    REMOVED = enum.auto()
+
+
+class Step(NamedTuple):
+    """One change of the entries, with what it takes to undo it."""
+
+    old: Entry
+    number: int
+    kind: StepKind
+
+
+class Journal:
+    """The last steps, and the count of all."""
+
+    def __init__(self) -> None:
+        self.steps: deque[Step] = deque()
+        self.size_bytes = self.step_count = 0
+
+    def note(self, step: Step) -> None:
+        """Add a step."""
+        self.steps.append(step)
+        self.size_bytes += step.old.size_bytes
+        self.step_count += 1
+
+    def pop(self) -> Step:
+        """Take the last step back."""
+        self.size_bytes -= self.steps[-1].old.size_bytes
+        self.step_count -= 1
+        return self.steps.pop()
+
+    def trim(self, step_count: int = 0, size_bytes_max: int = 0) -> None:
+        """Forget the steps up to a count, and more until the rest is small enough."""
+        wanted_count = self.step_count - step_count
+        while self.steps and (len(self.steps) > wanted_count or self.size_bytes > size_bytes_max):
+            self.size_bytes -= self.steps.popleft().old.size_bytes
+
+
+def _unpack(entry: Entry, templates: dict[int, bytes]) -> bytes:
+    if not entry.template:
+        return entry.stored
+    stored = Reader(entry.stored)
+    return read_edits(templates[entry.template], Script(*[stored] * 4), MASK)
+
+
 def template_for(text: bytes) -> int:
     """Return the number of the template that a text probably resembles."""
     marks = text.count(b'"') + 67 * text.count(b",") + 1_031 * text.count(b"{")
@@ -45,6 +102,7 @@ class Cache:
         self.entries: list[Entry] = []
         self.numbers: dict[bytes, int] = {}
         self.templates: dict[int, bytes] = {}
+        self.journal = Journal()
         self.size_bytes = 0
         self._template_bytes = self._budget_bytes = self._clock = self._dice = 0
 
@@ -56,14 +114,11 @@ class Cache:
         if self.size_bytes > budget_bytes:
             self.templates.clear()
             self.size_bytes = self._template_bytes = 0
+            self.journal.trim()  # its entries need the templates
 
     def text(self, number: int) -> bytes:
         """Return an entity's last text."""
-        entry = self.entries[number]
-        if not entry.template:
-            return entry.stored
-        stored = Reader(entry.stored)
-        return read_edits(self.templates[entry.template], Script(*[stored] * 4), MASK)
+        return _unpack(self.entries[number], self.templates)
 
     def keep(self, number: int | None, name: bytes, text: bytes) -> None:
         """Remember the text of an entity, which has no number if it is new, if there is room."""
@@ -74,14 +129,60 @@ class Cache:
             if self.size_bytes + entry.size_bytes > self._budget_bytes:
                 self._evict_if_idle()
             if self.size_bytes + entry.size_bytes <= self._budget_bytes:
+                self.journal.note(Step(_BLANK, len(self.entries), StepKind.ADDED))
                 self.numbers[name] = len(self.entries)
                 self.entries.append(entry)
                 self.size_bytes += entry.size_bytes
             return
         self.size_bytes += entry.size_bytes - self.entries[number].size_bytes
+        self.journal.note(Step(self.entries[number], number, StepKind.REPLACED))
         self.entries[number] = entry
         if self.size_bytes > self._budget_bytes:
             self._remove(number)
+
+    def rewind(self, step_count: int) -> bool:
+        """Restore the entries of an earlier moment; False if the journal does not reach it."""
+        journal, entries = self.journal, self.entries
+        if not 0 <= journal.step_count - step_count <= len(journal.steps):
+            return False
+        while journal.step_count > step_count:
+            old, number, kind = journal.pop()
+            if kind is StepKind.ADDED:
+                entries.pop()
+            elif kind is StepKind.REPLACED:
+                entries[number] = old
+            else:
+                entries.append(old)
+                entries[-1], entries[number] = entries[number], old
+        self.numbers = {entry.name: number for number, entry in enumerate(entries)}
+        self.size_bytes = self._template_bytes + sum(entry.size_bytes for entry in entries)
+        return True
+
+    def sweep(self, kept: bytes, budget_bytes: int) -> None:
+        """Keep the entries whose bit is set, lowest bit first, and derive all else from them.
+
+        So ends with the same texts are alike afterwards, and no template holds a forgotten one.
+        Nor does the journal: `rewind` brings such an entry back blank.
+        """
+        if len(kept) != (len(self.entries) + 7) // 8:
+            raise ValueError("it has not one bit for each entity")
+        templates, self.templates = self.templates, {}
+        self.journal.trim()
+        self.size_bytes = self._template_bytes = self._clock = 0
+        self._budget_bytes, self._dice = budget_bytes, self.journal.step_count
+        for number in reversed(range(len(self.entries))):
+            old, entry = self.entries[number], _BLANK
+            if kept[number // 8] >> number % 8 & 1:
+                text = _unpack(old, templates)
+                entry = Entry(old.name, *self._pack(text, self._template(text)), old.used_at)
+            if self.size_bytes + entry.size_bytes > budget_bytes:
+                entry = _BLANK
+            self.entries[number] = entry
+            self.size_bytes += entry.size_bytes
+            self._clock = max(self._clock, entry.used_at)
+            if entry is _BLANK:
+                self.numbers.pop(old.name, None)
+                self._remove(number)
 
     def _template(self, text: bytes) -> int:
         """Return a text's template, which may be the text itself from now on; 0 for none."""
@@ -116,6 +217,7 @@ class Cache:
     def _remove(self, number: int) -> None:
         """Forget an entity; the last one takes its number."""
         removed, last = self.entries[number], self.entries[-1]
+        self.journal.note(Step(removed, number, StepKind.REMOVED))
         self.entries[number] = last
         self.numbers[last.name] = number
         self.entries.pop()

@@ -434,6 +434,19 @@ typedef struct {
 } Entry;
 
 typedef struct {
+    Entry old; /* its `content` belongs to the step */
+    u32 number;
+    enum { ADDED, REPLACED, REMOVED } kind;
+} Step;
+
+typedef struct {
+    Step *steps;
+    size_t count, room;
+    u64 size, step_count;
+} Journal;
+
+typedef struct {
+    Journal journal; /* only the sender keeps the steps */
     Entry *entries;
     u32 *buckets; /* as many as there is room for entries; only the sender looks names up */
     u32 count, room, clock;
@@ -444,10 +457,40 @@ typedef struct {
 
 static u64 hash_seed; /* differs by process, so that nobody can choose names that collide */
 
-static Text name_of(const Entry *entry) { return (Text){entry->content, entry->name_size}; }
+static Text name_of(const Entry *entry) {
+    return entry->content ? (Text){entry->content, entry->name_size} : EMPTY;
+}
 
 static u64 size_of(const Entry *entry) {
     return (u64)ENTRY_BYTES + entry->name_size + entry->stored_size;
+}
+
+static void trim_journal(Journal *journal, u64 step_count, u64 size_max) {
+    size_t gone = 0;
+    u64 first = journal->step_count - journal->count;
+    for (; gone < journal->count && (first + gone < step_count || journal->size > size_max); gone++) {
+        journal->size -= size_of(&journal->steps[gone].old);
+        free(journal->steps[gone].old.content);
+    }
+    journal->count -= gone;
+    if (gone) memmove(journal->steps, journal->steps + gone, journal->count * sizeof(Step));
+}
+
+static void note_step(Cache *cache, Step step) {
+    Journal *journal = &cache->journal;
+    if (cache->has_index && journal->count == journal->room) {
+        size_t room = 2 * journal->room + 64;
+        Step *steps = realloc(journal->steps, room * sizeof *steps);
+        if (steps) journal->steps = steps, journal->room = room;
+        else trim_journal(journal, 0, 0);
+    }
+    journal->step_count++;
+    if (journal->count == journal->room) {
+        free(step.old.content);
+        return;
+    }
+    journal->steps[journal->count++] = step;
+    journal->size += size_of(&step.old);
 }
 
 static u64 mix(u64 hash) {
@@ -470,14 +513,14 @@ static u32 number_of(const Cache *cache, Text name) {
 }
 
 static void add_to_index(Cache *cache, u32 number) {
-    if (!cache->has_index) return;
+    if (!cache->has_index || !cache->entries[number].name_size) return;
     u32 *bucket = bucket_of(cache, name_of(cache->entries + number));
     cache->entries[number].next = *bucket;
     *bucket = number;
 }
 
 static void drop_from_index(Cache *cache, u32 number) {
-    if (!cache->has_index) return;
+    if (!cache->has_index || !cache->entries[number].name_size) return;
     u32 *link = bucket_of(cache, name_of(cache->entries + number));
     while (*link != number) link = &cache->entries[*link].next;
     *link = cache->entries[number].next;
@@ -500,15 +543,19 @@ static bool make_room(Cache *cache) {
     return true;
 }
 
+static void move_entry(Cache *cache, u32 from, u32 to) {
+    if (from == to) return;
+    drop_from_index(cache, from);
+    cache->entries[to] = cache->entries[from];
+    add_to_index(cache, to);
+}
+
 static void remove_entry(Cache *cache, u32 number) {
     u32 last = --cache->count;
     drop_from_index(cache, number);
     cache->size -= size_of(cache->entries + number);
-    free(cache->entries[number].content);
-    if (number == last) return;
-    drop_from_index(cache, last);
-    cache->entries[number] = cache->entries[last];
-    add_to_index(cache, number);
+    note_step(cache, (Step){cache->entries[number], number, REMOVED});
+    move_entry(cache, last, number);
 }
 
 static void limit(Cache *cache, u64 budget) {
@@ -519,6 +566,7 @@ static void limit(Cache *cache, u64 budget) {
         free((void *)cache->templates[template].at);
     memset(cache->templates, 0, sizeof cache->templates);
     cache->size = cache->template_size = 0;
+    trim_journal(&cache->journal, 0, 0);
 }
 
 static u32 template_for(Text text) {
@@ -531,13 +579,16 @@ static Text template_text(const Cache *cache, u32 template) {
     return cache->templates[template].at ? cache->templates[template] : EMPTY;
 }
 
-static Text last_text(const Cache *cache, u32 number, Buffer *scratch) {
-    const Entry *entry = cache->entries + number;
-    Text stored = {entry->content + entry->name_size, entry->stored_size};
+static Text unpack(const Entry *entry, const Text *templates, Buffer *scratch) {
+    Text stored = {name_of(entry).at + entry->name_size, entry->stored_size};
     if (!entry->template) return stored;
     Reader edits = reader_of(stored, scratch->failed);
     ScriptReader script = {&edits, &edits, &edits, &edits};
-    return read_edits(cache->templates[entry->template], &script, SIZE_MAX, scratch);
+    return read_edits(templates[entry->template], &script, SIZE_MAX, scratch);
+}
+
+static Text last_text(const Cache *cache, u32 number, Buffer *scratch) {
+    return unpack(cache->entries + number, cache->templates, scratch);
 }
 
 static u32 choose_template(Cache *cache, Text text, bool *failed) {
@@ -563,9 +614,8 @@ static void evict_if_idle(Cache *cache) {
         remove_entry(cache, number);
 }
 
-/* Neither `name` nor `text` may lie in the cache or in `scratch`. */
-static void keep(Cache *cache, u32 number, Text name, Text text, Buffer *scratch) {
-    u32 template = number == NONE ? 0 : cache->entries[number].template;
+/* The entry has no `content` if something has failed. */
+static Entry pack(Cache *cache, u32 template, Text name, Text text, Buffer *scratch) {
     if (!template) template = choose_template(cache, text, scratch->failed);
     scratch->size = 0;
     ScriptWriter script = {scratch, scratch, scratch, scratch};
@@ -573,31 +623,93 @@ static void keep(Cache *cache, u32 number, Text name, Text text, Buffer *scratch
         write_edits(cache->templates[template], text, &script);
     if (scratch->size && scratch->size < text.size) text = text_of(scratch);
     else template = 0;
-    if (*scratch->failed) return;
-    Entry entry = {NULL, text.size, ++cache->clock, NONE, name.size, template};
+    u8 *content = *scratch->failed ? NULL : malloc(name.size + text.size + 1);
+    if (!content) return *scratch->failed = true, (Entry){0};
+    memcpy(content, name.at, name.size);
+    memcpy(content + name.size, text.at, text.size);
+    return (Entry){content, text.size, 0, NONE, name.size, template};
+}
+
+/* Neither `name` nor `text` may lie in `scratch`. */
+static void keep(Cache *cache, u32 number, Text name, Text text, Buffer *scratch) {
+    u32 template = number == NONE ? 0 : cache->entries[number].template;
+    Entry entry = pack(cache, template, name, text, scratch);
+    if (!entry.content) return;
+    entry.used_at = ++cache->clock;
     if (number == NONE) {
         if (cache->size + size_of(&entry) > cache->budget) evict_if_idle(cache);
-        if (cache->size + size_of(&entry) > cache->budget) return;
-        if (make_room(cache)) entry.content = malloc(name.size + text.size + 1);
-    } else {
-        entry.next = cache->entries[number].next;
-        entry.content = realloc(cache->entries[number].content, name.size + text.size + 1);
-    }
-    if (!entry.content) {
-        *scratch->failed = true;
-        return;
-    }
-    memcpy(entry.content, name.at, name.size);
-    memcpy(entry.content + name.size, text.at, text.size);
-    cache->size += size_of(&entry);
-    if (number == NONE) {
+        bool fits = cache->size + size_of(&entry) <= cache->budget;
+        if (!fits || (*scratch->failed = !make_room(cache))) {
+            free(entry.content);
+            return;
+        }
+        note_step(cache, (Step){{0}, cache->count, ADDED});
+        cache->size += size_of(&entry);
         cache->entries[cache->count] = entry;
         add_to_index(cache, cache->count++);
         return;
     }
-    cache->size -= size_of(cache->entries + number);
+    entry.next = cache->entries[number].next;
+    cache->size += size_of(&entry) - size_of(cache->entries + number);
+    note_step(cache, (Step){cache->entries[number], number, REPLACED});
     cache->entries[number] = entry;
     if (cache->size > cache->budget) remove_entry(cache, number);
+}
+
+static bool rewind_cache(Cache *cache, u64 step_count) {
+    Journal *journal = &cache->journal;
+    if (journal->step_count - step_count > journal->count) return false;
+    for (; journal->step_count > step_count; journal->step_count--) {
+        Step step = journal->steps[--journal->count];
+        Entry *entry = cache->entries + step.number;
+        journal->size -= size_of(&step.old);
+        if (step.kind == REMOVED) {
+            move_entry(cache, step.number, cache->count++);
+        } else {
+            drop_from_index(cache, step.number);
+            cache->size -= size_of(entry);
+            free(entry->content);
+        }
+        if (step.kind == ADDED) {
+            cache->count--;
+        } else {
+            *entry = step.old;
+            cache->size += size_of(entry);
+            add_to_index(cache, step.number);
+        }
+    }
+    return true;
+}
+
+static void sweep_cache(Cache *cache, Text kept, u64 budget, Buffer *text, Buffer *scratch) {
+    Text *templates = kept.size == (cache->count + 7) / 8 ? malloc(sizeof cache->templates) : NULL;
+    if (!templates) {
+        *scratch->failed = true;
+        return;
+    }
+    memcpy(templates, cache->templates, sizeof cache->templates);
+    memset(cache->templates, 0, sizeof cache->templates);
+    trim_journal(&cache->journal, 0, 0);
+    cache->size = cache->template_size = cache->clock = 0;
+    cache->budget = budget, cache->dice = cache->journal.step_count;
+    for (u32 number = cache->count; number--;) {
+        Entry *old = cache->entries + number, entry = {0};
+        if (kept.at[number / 8] >> number % 8 & 1)
+            entry = pack(cache, 0, name_of(old), unpack(old, templates, text), scratch);
+        entry.used_at = old->used_at, entry.next = old->next;
+        if (!entry.content || cache->size + size_of(&entry) > budget) {
+            drop_from_index(cache, number);
+            free(entry.content);
+            entry = (Entry){0};
+        }
+        free(old->content);
+        *old = entry;
+        cache->size += size_of(&entry);
+        if (entry.used_at > cache->clock) cache->clock = entry.used_at;
+        if (!entry.content) remove_entry(cache, number);
+    }
+    for (int template = 1; template <= TEMPLATES; template++) free((void *)templates[template].at);
+    free(templates);
 }
 
 /* records.py */
@@ -744,7 +856,7 @@ typedef struct {
 
 typedef struct {
     End *end;
-    bool failed, uses_templates;
+    bool failed;
     size_t raw_size;
     Buffer out[COLUMNS], buffers[BUFFERS];
     Reader in[COLUMNS];
@@ -774,7 +886,7 @@ static void write_entity(Job *job, Text name, Text text) {
     if (number == NONE) {
         put_number(out + ENTITY_HIGH, 0);
         write_field(job, NAME, name);
-        u32 template = job->uses_templates ? template_for(text) : 0;
+        u32 template = template_for(text);
         put_number(out + STRUCTURE, cache->templates[template].at ? template : 0);
         old = template_text(cache, template);
     } else {
@@ -1023,12 +1135,11 @@ static PyObject *finish(Job *job, PyObject *result) {
 static PyObject *encode(PyObject *self, PyObject *args) {
     PyObject *bytes;
     Py_ssize_t budget;
-    int uses_templates = true;
     Text raw;
-    if (!PyArg_ParseTuple(args, "Sn|p", &bytes, &budget, &uses_templates)) return NULL;
+    if (!PyArg_ParseTuple(args, "Sn", &bytes, &budget)) return NULL;
     if (!bytes_as_text(bytes, &raw)) return NULL;
     if (!is_link_batch(raw)) return Py_NewRef(Py_None);
-    Job job = {.end = (End *)self, .uses_templates = uses_templates, .raw_size = raw.size};
+    Job job = {.end = (End *)self, .raw_size = raw.size};
     PyObject *columns = run(&job, &raw, budget) ? PyTuple_New(COLUMNS) : NULL;
     for (int n = 0; columns && n < COLUMNS; n++) {
         PyObject *column = bytes_of(job.out + n);
@@ -1053,6 +1164,71 @@ static PyObject *decode(PyObject *self, PyObject *args) {
 
 static PyObject *size_bytes(PyObject *self, PyObject *unused) {
     return PyLong_FromUnsignedLongLong(((End *)self)->size_after_unit);
+}
+
+/* Returns NULL with an exception set if the cache must not be touched. */
+static Cache *cache_of(PyObject *self) {
+    if (!((End *)self)->is_unusable) return &((End *)self)->cache;
+    PyErr_SetString(PyExc_ValueError, "this end has failed or is busy");
+    return NULL;
+}
+
+static PyObject *step_count(PyObject *self, PyObject *unused) {
+    Cache *cache = cache_of(self);
+    return cache ? PyLong_FromUnsignedLongLong(cache->journal.step_count) : NULL;
+}
+
+static PyObject *confirm(PyObject *self, PyObject *args) {
+    long long count, size_max;
+    Cache *cache = PyArg_ParseTuple(args, "LL", &count, &size_max) ? cache_of(self) : NULL;
+    if (!cache) return NULL;
+    trim_journal(&cache->journal, count < 0 ? 0 : count, size_max < 0 ? 0 : size_max);
+    return PyLong_FromUnsignedLongLong(cache->journal.size);
+}
+
+static PyObject *rewind_end(PyObject *self, PyObject *args) {
+    long long count;
+    Cache *cache = PyArg_ParseTuple(args, "L", &count) ? cache_of(self) : NULL;
+    if (!cache) return NULL;
+    bool is_rewound = count >= 0 && rewind_cache(cache, count);
+    ((End *)self)->size_after_unit = cache->size;
+    return PyBool_FromLong(is_rewound);
+}
+
+static PyObject *names(PyObject *self, PyObject *unused) {
+    PyObject *list = PyList_New(0); /* first: it may run the collector, and so other threads */
+    Cache *cache = list ? cache_of(self) : NULL;
+    if (!cache) Py_CLEAR(list);
+    for (u32 number = 0; list && number < cache->count; number++) {
+        Text name = name_of(cache->entries + number);
+        PyObject *bytes = PyBytes_FromStringAndSize((const char *)name.at, name.size);
+        if (!bytes || PyList_Append(list, bytes)) Py_CLEAR(list);
+        Py_XDECREF(bytes);
+    }
+    return list;
+}
+
+static PyObject *sweep(PyObject *self, PyObject *args) {
+    PyObject *bytes;
+    Py_ssize_t budget;
+    Text kept;
+    if (!PyArg_ParseTuple(args, "Sn", &bytes, &budget)) return NULL;
+    if (!bytes_as_text(bytes, &kept) || !cache_of(self)) return NULL;
+    End *end = (End *)self;
+    Job job = {.end = end, .failed = budget < 0};
+    for (int n = 0; n < BUFFERS; n++) job.buffers[n].failed = &job.failed;
+    end->is_unusable = true;
+    PyThreadState *thread = PyEval_SaveThread();
+    sweep_cache(&end->cache, kept, budget, job.buffers + OWN_TEXT, job.buffers + SCRATCH);
+    PyEval_RestoreThread(thread);
+    memset(end->fields, 0, sizeof end->fields);
+    memset(end->field_sizes, 0, sizeof end->field_sizes);
+    memset(end->next_offsets, 0, sizeof end->next_offsets);
+    end->time_ms = end->stamp = end->number = 0;
+    end->is_unusable = job.failed;
+    end->size_after_unit = end->cache.size;
+    if (job.failed) PyErr_SetString(PyExc_ValueError, "it has not one bit for each entity");
+    return finish(&job, job.failed ? NULL : Py_NewRef(Py_None));
 }
 
 static PyObject *new_end(PyTypeObject *type, PyObject *args, bool has_index) {
@@ -1081,6 +1257,8 @@ static void free_end(PyObject *self) {
     PyObject *type = (PyObject *)Py_TYPE(self);
     cache->has_index = false;
     limit(cache, 0);
+    trim_journal(&cache->journal, 0, 0);
+    free(cache->journal.steps);
     free(cache->entries);
     free(cache->buckets);
     PyObject_Free(self);
@@ -1089,12 +1267,20 @@ static void free_end(PyObject *self) {
 
 static PyMethodDef encoder_methods[] = {
     {"encode", encode, METH_VARARGS, NULL},
+    {"confirm", confirm, METH_VARARGS, NULL},
+    {"rewind", rewind_end, METH_VARARGS, NULL},
+    {"names", names, METH_NOARGS, NULL},
+    {"sweep", sweep, METH_VARARGS, NULL},
+    {"step_count", step_count, METH_NOARGS, NULL},
     {"size_bytes", size_bytes, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };
 
 static PyMethodDef decoder_methods[] = {
     {"decode", decode, METH_VARARGS, NULL},
+    {"names", names, METH_NOARGS, NULL},
+    {"sweep", sweep, METH_VARARGS, NULL},
+    {"step_count", step_count, METH_NOARGS, NULL},
     {"size_bytes", size_bytes, METH_NOARGS, NULL},
     {NULL, NULL, 0, NULL},
 };

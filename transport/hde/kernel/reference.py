@@ -42,6 +42,9 @@ class _End(Generic[_Column]):
         starts = range(0, len(event_headers), HEADER_BYTES)
         self._event_headers = [event_headers[at : at + HEADER_BYTES] for at in starts]
         self._cache = Cache()
+        self._forget_last_record()
+
+    def _forget_last_record(self) -> None:
         self._fields = [b""] * (_NAME + 1)
         self._next_offsets = [0] * _PARTITION_SLOTS
         self._time_ms = self._stamp = self._number = 0
@@ -49,6 +52,19 @@ class _End(Generic[_Column]):
     def size_bytes(self) -> int:
         """Return what the cache takes."""
         return self._cache.size_bytes
+
+    def step_count(self) -> int:
+        """Return how often the cache's entries have changed."""
+        return self._cache.journal.step_count
+
+    def names(self) -> list[bytes]:
+        """Return the names of the entries, by number. A blank one's is empty."""
+        return [entry.name for entry in self._cache.entries]
+
+    def sweep(self, kept: bytes, budget_bytes: int, /) -> None:
+        """See `Cache.sweep`; after a ValueError, this end is of no more use."""
+        self._cache.sweep(kept, budget_bytes)
+        self._forget_last_record()
 
     def _begin(self, columns: Sequence[_Column], budget_bytes: int) -> None:
         self._cache.limit(budget_bytes)
@@ -71,18 +87,17 @@ class Encoder(_End[Writer]):
         event_headers: Those of `StateChange` 1 and 2 and of `StateBatch` 1 and 2, joined.
     """
 
-    def encode(
-        self,
-        raw: bytes,
-        budget_bytes: int,
-        uses_templates: bool = True,  # noqa: FBT001, FBT002
-        /,
-    ) -> tuple[bytes, ...] | None:
-        """Return a unit's columns; None, with nothing changed, if it is no `LinkBatch`.
+    def confirm(self, step_count: int, size_bytes_max: int, /) -> int:
+        """See `Journal.trim`, and return the size of the rest. Call it after each unit."""
+        self._cache.journal.trim(step_count, size_bytes_max)
+        return self._cache.journal.size_bytes
 
-        Without `uses_templates`, the texts of new entities are left whole.
-        """
-        self._uses_templates = uses_templates
+    def rewind(self, step_count: int, /) -> bool:
+        """See `Cache.rewind`. Both ends must then `sweep`, and keep no blank entry."""
+        return self._cache.rewind(step_count)
+
+    def encode(self, raw: bytes, budget_bytes: int, /) -> tuple[bytes, ...] | None:
+        """Return a unit's columns; None, with nothing changed, if it is no `LinkBatch`."""
         try:
             ranges = read_ranges(raw)
         except ValueError:
@@ -150,7 +165,7 @@ class Encoder(_End[Writer]):
         if number is None:
             self._entity_high.number(0)
             self._field(_NAME, name)
-            template = template_for(text) if self._uses_templates else 0
+            template = template_for(text)
             self._structure.number(template if template in cache.templates else 0)
             old = cache.templates.get(template, b"")
         else:
@@ -192,6 +207,7 @@ class Decoder(_End[Reader]):
                 self._record(raw)
             raw += b"\0" * bool(count)
         raw += b"\0" * bool(range_count)
+        self._cache.journal.trim()  # only the sender goes back
         for reader in readers:
             reader.end()
         if len(raw) != raw_bytes:

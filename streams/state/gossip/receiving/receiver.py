@@ -1,6 +1,7 @@
 """The channel that appends the state changes of one session to our replica topic."""
 
 import asyncio
+import time
 from collections.abc import Awaitable, Mapping
 
 from schemas.registry import Record
@@ -16,6 +17,8 @@ from streams.state.gossip.tunnels import TunnelTable
 from streams.state.repair.parcels import PARCELS, Order, encode_message
 from streams.state.repair.taker import StateTaker
 from transport.frame import FrameType
+from transport.hde.kept import PeerNode
+from transport.hde.keyed import KeyedDecoder
 from transport.messages import LAST_RECORDS, RULES_SWITCH
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
 from transport.session.events import Event, HeartbeatReceived
@@ -60,6 +63,8 @@ class StateReceiver(Channel):
             self._exchange.tunnels.tables.append(self._tunnels)
         if port.partitions:
             self._exchange.reads_switches[port.peer] = RULES_SWITCH in port.session.capabilities
+        if port.session.keeps_cache:
+            self._borrow_cache()
         self._exchange.wake()
         offsets = self._exchange.partitions.cursors(port.peer)
         cursors = {p: offset for p, offset in offsets.items() if p in port.partitions}
@@ -128,6 +133,13 @@ class StateReceiver(Channel):
             self._exchange.wake()
         self._tunnels.close()
         self._taker.close()
+
+    def _borrow_cache(self) -> None:
+        port = self._port
+        node = PeerNode(port.peer, port.peer_node)
+        fresh = KeyedDecoder(port.session.settings.flow.memory)
+        cache = self._exchange.decoders.lend(node, port.partitions, fresh, time.monotonic())
+        port.session.use_cache(cache)
 
     def _introduce(self) -> None:
         """Send our directory entry: a new region needs it even if we do not dial that one yet."""

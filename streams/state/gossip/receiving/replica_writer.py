@@ -116,7 +116,8 @@ class ReplicaWriter:
 
     async def append_some(self) -> None:
         """Append a group of what waits, and answer."""
-        raw_bytes = sum(unit.raw_bytes for unit in self.waiting)
+        # A sweep is small, but works through the whole cache.
+        raw_bytes = sum(GROUP_BYTES if unit.is_sweep else unit.raw_bytes for unit in self.waiting)
         group, error = await in_thread_if_large(raw_bytes, self._decode)
         try:
             await self._append_all(part for one in group for part in one.ranges)
@@ -158,7 +159,7 @@ class ReplicaWriter:
         for one in group:
             self.status.units += 1
             self.status.encoded_bytes += len(one.unit.payload)
-            if one.ranges:  # else nobody knows whether its header is true
+            if one.ranges or one.unit.is_sweep:  # else nobody knows whether its header is true
                 self.status.flows[topics.STATE].note(one.unit.payload, one.cpu_ns)
         if group:  # also of what was dropped: else its credit would be gone for ever
             self._unacknowledged += [decoded.unit for decoded in group]

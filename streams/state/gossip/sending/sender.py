@@ -33,6 +33,7 @@ from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.gossip.sending.announcer import Announcer
 from streams.state.gossip.sending.forwarder import Forwarder
 from streams.state.gossip.sending.outbox import FULL_BYTES, Outbox
+from streams.state.gossip.sending.sweeper import CacheSweeper
 from streams.state.gossip.subscription import Obstacle, Subscription, before_switch
 from streams.state.gossip.timed_encoding import encode_timed, in_thread_if_large
 from streams.state.gossip.tunnels import Tunnel, TunnelTable
@@ -75,6 +76,7 @@ class StateSender(Channel):
         )
         if port.session.modes != flow.keyed_modes and not self._controller.switches:
             self._controller.reason = "one of the nodes is too old for keyed, or runs in Python"
+        self._sweeper = CacheSweeper(exchange, port)
         self._relay = RelaySource(exchange, port)
         self._announcer = Announcer(exchange, port) if GOSSIP in port.session.capabilities else None
         self._forks = ForkCheck(exchange, log_, port)
@@ -262,7 +264,8 @@ class StateSender(Channel):
                 async with self._encoding:  # a unit that has spent credit must be sent
                     for job in jobs:
                         job.cancel()
-            self._port.session.begin_epoch()
+            if not self._is_finishing:  # else the next session wants the cache
+                self._port.session.begin_epoch()
 
     async def _read_own(self, outbox: Outbox, offsets: dict[int, int]) -> None:
         """Follow our log. Kafka's errors are retried here, so that other channels go on."""
@@ -365,6 +368,10 @@ class StateSender(Channel):
                 await self._announcer.rules_stored()
             if self._interrupted.is_set():
                 return
+            if self._sweeper.is_due:
+                async with self._encoding:
+                    await self._sweeper.sweep(self._controller.mode)
+                continue
             ranges, is_backlog = outbox.take()
             await self._send_unit(ranges, Traffic.CATCH_UP if is_backlog else Traffic.STATE)
 
