@@ -53,6 +53,7 @@ class Rounds:
         self._store = store
         self._new: deque[_Item] = deque()
         self._resumed: deque[_Item] = deque()  # their waits have ended
+        self._was_full = False  # then waiting would not make the next round any cheaper
         self._gathering = Gathering()
         self._gathered = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
@@ -77,7 +78,8 @@ class Rounds:
         while self._new or self._resumed:
             await self._gather()
             parts = await self._prepare()
-            if appends := self._begin_storing(parts):
+            appends = self._begin_storing(parts)
+            if appends and not self._was_full:
                 await asyncio.wait(appends, timeout=APPENDS_S)
             else:
                 await asyncio.sleep(0)  # the node's other work goes on between rounds
@@ -90,7 +92,7 @@ class Rounds:
                     await self._gathered.wait()
 
     def _gathering_s(self) -> float:
-        if self._resumed or len(self._new) >= CHANGES_MAX:  # others may wait for a resumed turn
+        if self._resumed or self._was_full:  # others may wait for the turn of a resumed write
             return 0.0
         return self._gathering.wait_s(_now_s())
 
@@ -117,6 +119,7 @@ class Rounds:
                 for wait in _next_waits(item, parts):
                     item.wait_count += 1
                     waiting[wait].append(item)
+        self._was_full = room.is_full
         calls = []
         for wait, items in waiting.items():
             call = self._begin(wait.source, wait.call(*wait.arguments))
