@@ -24,6 +24,7 @@ from streams.links.baseline_choice import SAMPLED_BYTES, Ledger, LinkUse, newest
 from streams.links.baselines import POSTED, Chain, Directory, name_bytes
 from streams.links.control import STATE
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
+from streams.links.status import SenderStatus
 from transport.hde.controller import Mode
 from transport.hde.flow import FlowSettings
 
@@ -282,12 +283,15 @@ class Baselines:
             await self._log.append(topics.BASELINES, 0, records)
 
 
+def _restarts(status: SenderStatus) -> int:
+    with_state = min(status.sessions, status.flows[topics.STATE].key_units)
+    return max(0, with_state - status.resumed_sessions - 1)
+
+
 def _use(senders: Sequence[OutboundSettings]) -> LinkUse:
     statuses = [sender.status for sender in senders]
-    restarts = sum(max(0, status.sessions - status.resumed_sessions - 1) for status in statuses)
-    flow_starts = sum(status.flows[topics.STATE].key_units for status in statuses)
     return LinkUse(
-        min(restarts, flow_starts),  # a session without state gains nothing
+        sum(map(_restarts, statuses)),
         sum(status.units for status in statuses),
         sum(status.raw_bytes for status in statuses),
         sum(status.encoded_bytes for status in statuses),
