@@ -10,9 +10,11 @@ from connectors.log import NewRecord, RecordRange
 from schemas.errors import NoLeaderError
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
+from streams.state.partitions.log_ends import SEPARATE_S
 from streams.topics import REPLICA, STATE
 from tests.harness.memory_region import MemoryRegion, new_cluster
 from tests.harness.reviewed_regions import avro_change
+from tests.harness.waiting import pause_s
 
 PARTITION_COUNT = 12
 ROUND_TRIP_S = 0.005
@@ -85,3 +87,13 @@ async def test_a_write_between_two_fetches_does_not_reset_the_later_add(regions,
     await partition.amend()
     await partition.catch_up()
     assert iad.shown(VMS[1]) == {"n": 101}
+
+
+async def test_a_partition_without_a_leader_delays_the_others_only_once(regions):
+    ams, iad = regions
+    slow_down(iad.log, leaderless=5)
+    others = sorted(VMS.keys() - {5})
+    await add_one(ams, iad, others)
+    await pause_s(SEPARATE_S + 1)
+
+    assert await add_one(ams, iad, others) < 2 * ROUND_TRIP_S

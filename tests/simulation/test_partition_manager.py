@@ -192,14 +192,14 @@ async def test_a_partition_is_taken_though_records_come_all_the_time(
     log, written = site.manager.context.log, 0
     starts = log.start_offsets
 
-    async def write_and_look(topic: str) -> dict[int, int]:
+    async def write_and_look(topic, partitions=None) -> dict[int, int]:
         nonlocal written
         if topic == topics.STATE and 0 not in site.manager.active:
             written += 1
             offset = cluster.append(topics.STATE, 0, NewRecord(None, event(put("e"))))
             (found,) = cluster.read(topics.STATE, 0, offset, offset + 1).records
             await site.manager.apply(topics.STATE, 0, [found])
-        return await starts(topic)
+        return await starts(topic, partitions)
 
     monkeypatch.setattr(log, "start_offsets", write_and_look)
     site.manager.assign({0})

@@ -9,7 +9,7 @@ import asyncio
 import math
 import time
 from collections.abc import Awaitable, Callable, Collection
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
@@ -19,7 +19,8 @@ from streams.topics import STATE
 from transport.aio.shared_question import SharedQuestion
 
 SHARED_TIMEOUT_S: Final = 1.0
-# A partition without a leader fails the shared request. For so long, each then asks for itself.
+# A partition without a leader fails the shared request. For so long, each then asks for itself,
+# and afterwards until it has had an answer.
 SEPARATE_S: Final = 30.0
 _POLL_S: Final = (0.002, 0.1)  # at first, when a commit's marker is usually on its way, and at most
 
@@ -71,6 +72,7 @@ class LogEnds:
 class _Sharing:
     partitions: Collection[int]
     separate_until_s: float = -math.inf
+    doubted: set[int] = field(default_factory=set)
 
 
 class _SharedOffsets:
@@ -89,12 +91,15 @@ class _SharedOffsets:
     async def after(self, partition: int, moment_s: float) -> int:
         if self._is_known(partition, moment_s):
             return self._offsets[partition]
-        if time.monotonic() >= self._sharing.separate_until_s:
+        sharing = self._sharing
+        if time.monotonic() >= sharing.separate_until_s and partition not in sharing.doubted:
             self._wanted_s = max(self._wanted_s, moment_s)
             await self._question()
             if partition in self._offsets:
                 return self._offsets[partition]
-        return (await self._ask([partition]))[partition]
+        offsets = await self._ask([partition])
+        sharing.doubted.discard(partition)
+        return offsets[partition]
 
     def _is_known(self, partition: int, moment_s: float) -> bool:
         return self._asked_s > moment_s and partition in self._offsets
@@ -103,13 +108,15 @@ class _SharedOffsets:
         if self._asked_s > self._wanted_s:  # the request that was under way has served them all
             return
         now_s = time.monotonic()
-        if now_s < self._sharing.separate_until_s:
+        partitions = set(self._sharing.partitions) - self._sharing.doubted
+        if now_s < self._sharing.separate_until_s or not partitions:
             self._offsets = {}
             return
         try:
             async with asyncio.timeout(SHARED_TIMEOUT_S):
-                self._offsets = await self._ask(set(self._sharing.partitions))
+                self._offsets = await self._ask(partitions)
             self._asked_s = now_s
         except (LogError, TimeoutError):
             self._offsets = {}
             self._sharing.separate_until_s = now_s + SEPARATE_S
+            self._sharing.doubted |= partitions
