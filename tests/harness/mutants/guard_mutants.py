@@ -12,7 +12,7 @@ from tests.harness.mutants.planting import Mutant
 
 _TESTS: Final = Path(__file__).parents[2]
 _PATHS: Final = "simulation/test_link_paths.py"
-_ROUNDS: Final = "simulation/network/test_write_rounds.py"
+_WRITES: Final = "simulation/network/test_write_rounds.py"
 _TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
 _ROUNDS: Final = "simulation/test_state_rounds.py"
 
@@ -253,25 +253,25 @@ GUARDS: Final = {
         "streams.state.writes.path:WritePath._prepare",
         "Mode.EXCLUSIVE",
         "Mode.ENTER",
-    ): GuardTest(_ROUNDS, "test_duplicates_in_a_round_count_once"),
+    ): GuardTest(_WRITES, "test_duplicates_in_a_round_count_once"),
     Mutant(
         "writes: a patch is decided before a conflicting write is applied",
         "streams.state.writes.appending:Appender._end_append",
         "part.write.claims",
         "{}",
-    ): GuardTest(_ROUNDS, "test_concurrent_writes_equal_the_same_writes_one_after_another"),
+    ): GuardTest(_WRITES, "test_concurrent_writes_equal_the_same_writes_one_after_another"),
     Mutant(
         "writes: a record that is too large fails its neighbours",
         "streams.state.writes.appending:Appender.store_fenced",
         "len(parts) > 1",
         "False",
-    ): GuardTest(_ROUNDS, "test_a_refused_write_fails_no_other"),
+    ): GuardTest(_WRITES, "test_a_refused_write_fails_no_other"),
     Mutant(
         "writes: ciphertext is appended before its key",
         "streams.state.writes.drafting:Drafter.waits",
         "any(map(encryption.covers, entity_ids))",
         "False",
-    ): GuardTest(_ROUNDS, "test_only_encrypted_writes_wait_for_their_keys"),
+    ): GuardTest(_WRITES, "test_only_encrypted_writes_wait_for_their_keys"),
     Mutant(
         "writes: a commit is not read back",
         "streams.state.writes.appending:Appender.store_fenced",
