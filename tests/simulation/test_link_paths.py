@@ -222,6 +222,7 @@ async def test_traffic_returns_to_the_better_path_and_a_backlog_takes_both(world
 
     main.heal()
 
+    await session_takes(world, main, 10)
     await world.until(lambda: len(data_streams(world)) == 2, 5, "stream on the backup")
     backup.taken_bytes = 0
     for _ in range(20):

@@ -51,6 +51,15 @@ class GuardTest:
 
 GUARDS: Final = {
     Mutant(
+        "a stalled stream is never given up",
+        "transport.amst.scheduler:SendScheduler.poll",
+        "> stall_ns",
+        "> stall_ns * 1_000",
+    ): GuardTest(
+        "unit/test_amst_scheduler.py",
+        "test_a_stream_that_holds_a_frame_and_does_nothing_is_given_up",
+    ),
+    Mutant(
         "a silent stream is given up without a race",
         "transport.amst.doubt:Doubt._is_decided",
         " and self._trial.is_reported",

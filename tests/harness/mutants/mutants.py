@@ -122,12 +122,6 @@ STRIPING: Final = (
         "state is None",
     ),
     Mutant(
-        "a stalled stream is never given up",
-        f"{_SCHEDULER}.poll",
-        "> stall_ns",
-        "> stall_ns * 1_000",
-    ),
-    Mutant(
         "a frame that was delivered may come again",
         f"{_UNIT_FLOW}.land",
         "sequence < self.next or sequence in self._ahead",
