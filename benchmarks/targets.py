@@ -25,6 +25,7 @@ from rich.console import Console
 from benchmarks.forecast import narrow_link
 from benchmarks.state_rates.fleet import BATCH_CHANGES
 from benchmarks.state_rates.steady import FLEET, steady_fleet
+from benchmarks.wan.backlog import REPEATS, state_beside_backlog
 from benchmarks.wan.emulator import EmulatedWan, LinkShape, why_missing
 from benchmarks.wan.regions import latency_counts, wan_regions
 from benchmarks.wan.transfers import Rates, fill_topic, mirror_topic, plain_tcp
@@ -186,21 +187,9 @@ def streams(seconds: int) -> Iterator[Target]:
     if gain.note:
         yield gain
         return
-    shape, medians_ms = PATHS["near"], []
-    with EmulatedWan(shape) as wan, wan_regions(wan) as (source, target):
-        for topic, link in (("default", {}), ("single", {"data_streams_max": 1})):
-            source.submit(source.restart_node(target, {"link": link})).result()
-            count = fill_topic(source, topic, shape.rate_mbit_s * 125_000 * seconds)
-            with source.writing(CHANGES_PER_S):
-                time.sleep(WARM_UP_S)
-                latencies = Histogram()
-                latencies.add(-seen for seen in latency_counts(target.get("/status")))
-                mirror_topic(wan, target, topic, count)
-                latencies.add(latency_counts(target.get("/status")))
-            medians_ms.append(latencies.quantile_ms(0.5))
-    ours, single = medians_ms
-    text = f"{text}: {ours:g} ms, one stream {single:g} ms"
-    yield gain._replace(definition=text, value=100 * (1 - ours / single))
+    ours, single = state_beside_backlog(PATHS["near"], seconds, CHANGES_PER_S, WARM_UP_S)
+    text = f"{text}, median of {REPEATS}: {ours}; one stream {single}"
+    yield gain._replace(definition=text, value=100 * (1 - ours.latency_ms / single.latency_ms))
 
 
 def cpu(seconds: int) -> Iterator[Target]:

@@ -247,6 +247,17 @@ def test_a_stream_that_retires_takes_nothing_and_may_close_when_all_it_held_is_r
     assert not made.may_close(9)
 
 
+def test_a_stream_that_retires_takes_no_copy() -> None:
+    made = scheduler(1, 2, 3, overdue_ms=100)
+    submit(made, b"a")
+    piece = taken(made, 1)
+    made.retire_stream(2)
+    made.poll(100 * MS)
+
+    assert made.take(2, 100 * MS) is None
+    assert made.take(3, 100 * MS) is piece
+
+
 def test_a_window_bounds_what_is_not_reported_but_lets_one_frame_pass() -> None:
     made = scheduler(1, window_bytes=5)
     submit(made, b"x" * 9, b"y" * 3, b"z" * 3)
@@ -354,7 +365,7 @@ def test_small_urgent_frames_take_the_control_connection() -> None:
 
 @pytest.mark.parametrize(
     ("window_bytes", "state_share", "count"),
-    [(8 << 20, 64, 16), (64 << 10, 64, 1), (8 << 20, 1, 2)],
+    [(8 << 20, 64, 65), (64 << 10, 64, 1), (8 << 20, 1, 2)],
 )
 def test_a_little_state_overtakes_a_backlog_within_its_share(window_bytes, state_share, count):
     made = scheduler(1)
@@ -362,8 +373,21 @@ def test_a_little_state_overtakes_a_backlog_within_its_share(window_bytes, state
     made.shares.set({Traffic.STATE: state_share})
     submit(made, bytes(1_500), bytes(1_500), traffic=Traffic.BULK)
     taken(made, 1)
-    submit(made, *[bytes(1_000)] * 30)
+    submit(made, *[bytes(1_000)] * 80)
 
     pieces = iter(lambda: made.take_urgent(0), None)
 
     assert [piece.traffic for piece in pieces] == [Traffic.STATE] * count
+
+
+@pytest.mark.parametrize("traffic", [Traffic.CONTROL, Traffic.CATCH_UP, Traffic.BULK])
+def test_state_overtakes_a_backlog_that_is_all_in_the_sockets(traffic):
+    made = scheduler(1)
+    made.window.size_bytes = 8 << 20
+    submit(made, bytes(50_000), traffic=traffic)
+    taken(made, 1)
+    submit(made, b"beside it", b"after it")
+
+    assert made.take_urgent(0).payload == b"beside it"
+    made.on_report(FLOW, 2, [], 1)
+    assert made.take_urgent(1) is None

@@ -3,6 +3,7 @@
 import pytest
 
 from tests.harness.simulated.paths import Path, ride
+from transport.amst.capacity import Capacity
 from transport.amst.stream_count import DECISIONS_MAX, START_COUNT, StreamCount, StreamLimits
 
 MOST = StreamLimits(most=16)
@@ -36,7 +37,7 @@ def test_the_rest_of_a_link_that_is_idle_ends() -> None:
     assert ride(path, MOST, seconds=40, counting=counting).count == START_COUNT
 
 
-@pytest.mark.parametrize(("rtt_ms", "count"), [(1, 1), (100, START_COUNT)])
+@pytest.mark.parametrize(("rtt_ms", "count"), [(1, 1), (100, START_COUNT), (500, 8)])
 def test_a_quiet_link_keeps_streams_ready_only_on_a_long_path(rtt_ms, count):
     assert ride(Path(1, rtt_ms, 0, "bbr", is_starved=True), MOST, seconds=30).count == count
 
@@ -45,6 +46,15 @@ def test_a_busy_link_gives_up_one_stream_at_a_time():
     counting = ride(Path(0.5, 100, 0, "bbr"), MOST, seconds=60)
 
     assert [decision.after for decision in counting.decisions] == [3, 2]
+
+
+def test_a_second_without_data_does_not_cost_a_transfer_its_streams():
+    path = Path(20, 100, 0, "bbr")
+    counting = ride(path, MOST, seconds=12)
+    path.is_starved = True
+
+    assert counting.count == 3
+    assert counting.observe(path.step(3), MOST, Capacity(path.rate, path.rate)) == 3
 
 
 def test_a_path_whose_rate_falls_and_comes_back_is_filled_again() -> None:

@@ -11,6 +11,7 @@ def structure(length: int) -> bytes:
     content = bytearray(256)
     for at, value in {16: 1_448, 68: 84_000, 80: 100, 100: 7, 144: 5_000, 148: 80_000}.items():
         struct.pack_into("=I", content, at, value)
+    struct.pack_into("=I", content, 28, 2)
     for at, value in {120: 1 << 40, 168: 900, 176: 90, 184: 450, 200: 2 << 40, 208: 14_480}.items():
         struct.pack_into("=Q", content, at, value)
     return bytes(content[:length])
@@ -29,6 +30,7 @@ def test_a_whole_structure_gives_everything() -> None:
         busy_us=900,
         send_buffer_limited_us=450,
         receive_window_limited_us=90,
+        sacked_bytes=2_896,
     )
 
 

@@ -8,7 +8,7 @@ TCP_NOTSENT_LOWAT          priorities stay in the application       a full send 
 SO_SNDBUF                  one stream fills more of a far path      more streams do
 TCP_CONGESTION             bbr keeps its rate under loss            the system's default
 TCP_USER_TIMEOUT           a dead path is noticed                   `stall_ms` notices it later
-SO_MAX_PACING_RATE         a rate without bursts                    no pacing
+SO_MAX_PACING_RATE         a short queue, a limit without bursts    no pacing
 TCP_RTO_MAX_MS             after a cut, lost bytes come soon again  up to the cut's length later
 SO_RCVLOWAT                a large frame's reader wakes less often  it wakes for every packet
 =========================  =======================================  ==========================
@@ -195,6 +195,20 @@ def pace(connection: socket.socket, bytes_per_s: float | None) -> bool:
     return _set(
         connection, socket.SOL_SOCKET, _MAX_PACING_RATE, rate.to_bytes(_RATE_BYTES, "little")
     )
+
+
+def restart_bbr(connection: socket.socket) -> None:
+    """Start bbr's timers and estimates anew; the connection keeps its window and its pacing limit.
+
+    The kernel ignores a request for the control that is in use, and lets everyone ask for reno.
+    """
+    if congestion_control(connection) != "bbr":
+        return
+    with contextlib.suppress(OSError), socket.socket(connection.family) as trial:
+        # A route may have given it bbr although we may not ask for it: then there is no way back.
+        if all(_set_congestion(trial, name) for name in ("reno", "bbr")):
+            _set_congestion(connection, "reno")
+            _set_congestion(connection, "bbr")
 
 
 def _set_congestion(connection: socket.socket, name: str) -> bool:

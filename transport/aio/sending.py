@@ -16,7 +16,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from schemas.errors import LinkClosedError
-from transport.aio.options import Granted, SocketOptions, keep_trying, pace, tune
+from transport.aio.kernel_pacing import KernelPacing
+from transport.aio.options import Granted, SocketOptions, keep_trying, tune
 from transport.aio.shared_pacer import SharedPacer
 from transport.aio.tcp_info import read_tcp_info
 from transport.amst.limits import CONTROL_STREAM, URGENT_BYTES_MAX
@@ -99,6 +100,7 @@ class SendStreams:
         self.on_doubt: Callable[[], None] = lambda: None
         self._had_doubt = False
         self._pacer = pacer or SharedPacer()
+        self._kernel_pacing = KernelPacing()
         self._ended_bytes = 0
         self._flow_bytes: Counter[int] = Counter()
         self._options = options
@@ -220,10 +222,7 @@ class SendStreams:
         return self._pace()
 
     def _pace(self) -> bool:
-        rate = self.bytes_per_s
-        share = None if rate is None else rate / max(1, len(self.streams))
-        answers = [pace(stream.connection, share) for stream in self.streams.values()]
-        return all(answers)
+        return self._kernel_pacing.apply(self.streams.values(), self.bytes_per_s)
 
     def set_shares(self, shares: Mapping[Traffic, int]) -> None:
         """Change the weights of the classes."""
@@ -364,6 +363,8 @@ class SendStreams:
             self._changed.notify_all()
 
     def _on_poll(self) -> None:
+        if self._kernel_pacing.observe(self.streams.values()):
+            self._pace()
         holding = filter(self.scheduler.holds_frames, self.streams)
         backlogs = {number: _moving_backlog_bytes(self.streams[number]) for number in holding}
         with self._changed:

@@ -7,7 +7,7 @@ Older kernels give a shorter structure: what they do not know stays 0. Other sys
 at byte  `struct tcp_info`           here
 =======  ==========================  =====================================
 16       `tcpi_snd_mss` u32          to turn segments into bytes
-28       `tcpi_sacked` u32           `read_sacked_bytes`
+28       `tcpi_sacked` u32           `sacked_bytes`
 52       `tcpi_last_data_recv` u32   `quiet_ms`
 68       `tcpi_rtt` u32, us          `rtt_us`
 80       `tcpi_snd_cwnd` u32         `congestion_window_bytes`
@@ -72,6 +72,7 @@ def parse_tcp_info(content: bytes, congestion_control: str = "") -> StreamReadin
         acked_bytes=acked,
         sent_bytes=sent or acked,
         repeated_bytes=_u64(content, 208) or _u32(content, 100) * mss_bytes,
+        sacked_bytes=_u32(content, 28) * mss_bytes,
         quiet_ms=_u32(content, 52),
         rtt_us=_u32(content, 68),
         min_rtt_us=0 if min_rtt_us == _RTT_UNKNOWN else min_rtt_us,

@@ -30,3 +30,7 @@ class Counters:
     sent: dict[Traffic, int] = field(default_factory=lambda: dict.fromkeys(Traffic, 0))
     again: dict[Traffic, int] = field(default_factory=lambda: dict.fromkeys(Traffic, 0))
     reported: dict[Traffic, int] = field(default_factory=lambda: dict.fromkeys(Traffic, 0))
+
+    def in_flight_bytes(self, traffic: Traffic) -> int:
+        """Return what was sent and is not reported, without its copies."""
+        return self.sent[traffic] - self.again[traffic] - self.reported[traffic]

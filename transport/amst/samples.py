@@ -31,6 +31,7 @@ class StreamReading:
             buffer full and nothing else in the way, `receive_window_limited_us` likewise.
         full_segment_bytes: What `sent_bytes` would be if every segment had been full.
         quiet_ms: Since payload last arrived.
+        sacked_bytes: About what has arrived behind a lost packet, and is not in `acked_bytes` yet.
     """
 
     congestion_control: str = ""
@@ -47,6 +48,7 @@ class StreamReading:
     receive_window_limited_us: int = 0
     full_segment_bytes: int = 0
     quiet_ms: int = 0
+    sacked_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)

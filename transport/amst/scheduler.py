@@ -35,6 +35,7 @@ from transport.frame import FLAG_LAST
 
 _SMOOTHING: Final = 8  # as RFC 6298 smooths round trips
 _BACKLOG_PART: Final = 8  # of the window: over a tenth of a second
+_OVERTAKING_BYTES_MAX: Final = 64 << 10
 _OVERTAKING_PART: Final = 64  # of the window, so that state does not delay a thin link's heartbeats
 
 
@@ -200,10 +201,11 @@ class SendScheduler:
             self.open_stream(CONTROL_STREAM, now_ns)
         waiting = self.shares.order([traffic for traffic in Traffic if self.queue_bytes[traffic]])
         traffic, room_bytes = Traffic.CONTROL, URGENT_BYTES_MAX
-        if len(waiting) > 1 and waiting[0] is Traffic.STATE:
+        is_state_next = bool(waiting) and waiting[0] is Traffic.STATE
+        if is_state_next and (len(waiting) > 1 or self._has_backlog_in_flight()):
             traffic = Traffic.STATE
-            room_bytes = min(room_bytes, self.window.size_bytes // _OVERTAKING_PART)
-            room_bytes -= self._streams[CONTROL_STREAM].held_bytes
+            most_bytes = min(_OVERTAKING_BYTES_MAX, self.window.size_bytes // _OVERTAKING_PART)
+            room_bytes = min(room_bytes, most_bytes - self._streams[CONTROL_STREAM].held_bytes)
         first = self._first(traffic)
         if first is None or len(first) > room_bytes or not first.flags & FLAG_LAST:
             return None
@@ -275,6 +277,10 @@ class SendScheduler:
             and now_ns - max(state.heard_ns, next(iter(state.held)).sent_ns) > stall_ns
         ]
         return sorted(lost.union(stalled))
+
+    def _has_backlog_in_flight(self) -> bool:
+        others = (traffic for traffic in Traffic if traffic is not Traffic.STATE)
+        return sum(map(self.counters.in_flight_bytes, others)) > URGENT_BYTES_MAX
 
     def _enqueue(self, piece: Piece, *, at_head: bool = False) -> None:
         piece.is_queued = True

@@ -9,7 +9,8 @@ The quarter is what lets the number grow where more streams carry more; while se
 limit, the factor is 2. Where a queue stands in the path, more streams would only make it longer.
 
 A new stream needs a dozen round trips to get up to speed. So a quiet link keeps those that its
-capacity would need, up to the number that it starts with.
+capacity would need, up to the number that it starts with. On a far path it keeps twice as many, which
+saves a round trip of slow start.
 
 Sources: for the window under loss Mathis et al., "The Macroscopic Behavior of the TCP Congestion
 Avoidance Algorithm", 1997, and on long paths RFC 9438, 5.1 (with C = 0.4 and beta = 0.7).
@@ -30,7 +31,9 @@ LOSS_BLIND: Final = frozenset({"bbr"})  # paces by measured rate: loss alone doe
 DECISIONS_MAX: Final = 256
 _SECONDS: Final = 10  # that are looked at: a stream's start and a pause are over sooner
 _RETIRE_NS: Final = 4_000_000_000  # on a busy link, the others have to take up each one's share
+_RETIRE_ROUND_TRIPS: Final = 20  # bbr speeds up by a quarter in eight
 _BUSY_COUNT: Final = 2  # one fills the line while bbr drains the other to measure the round trip
+_FAR_RTT_US: Final = 250_000
 _GROWTH: Final = 1.25
 _BUFFER_GROWTH: Final = 2.0
 _BUFFER_LIMITED_SHARE: Final = 0.1
@@ -87,6 +90,7 @@ class StreamCount:
         self.count = min(max(START_COUNT, limits.least), limits.most)
         self.decisions: deque[Decision] = deque(maxlen=DECISIONS_MAX)
         self._repeated_shares: deque[float] = deque(maxlen=_SECONDS)
+        self._saturated: deque[bool] = deque(maxlen=_SECONDS)
         self._wanted: deque[int] = deque([self.count], maxlen=_SECONDS)
 
     def observe(
@@ -101,8 +105,10 @@ class StreamCount:
             self._wanted.append(min(wanted, self.count) if is_full else wanted)
         # Fewer only when all of the last seconds wanted fewer.
         count = max(self._wanted)
-        if sample.is_saturated:
-            is_due = not self.decisions or sample.at_ns - self.decisions[-1].at_ns >= _RETIRE_NS
+        self._saturated.append(sample.is_saturated)
+        if any(self._saturated):  # a transfer is not over because its source paused for a second
+            pause_ns = max(_RETIRE_NS, _RETIRE_ROUND_TRIPS * sample.min_rtt_us * 1_000)
+            is_due = not self.decisions or sample.at_ns - self.decisions[-1].at_ns >= pause_ns
             count = max(
                 count, self.count - 1 if is_due and self.count > _BUSY_COUNT else self.count
             )
@@ -117,7 +123,8 @@ class StreamCount:
 def _kept_ready(sample: LinkSample, capacity: Capacity | None, send_buffer_bytes_max: int) -> int:
     rate = ASSUMED_BYTES_S if capacity is None or capacity.is_lower_bound else capacity.bytes_s
     path_bytes = _BUFFER_GROWTH * rate * sample.min_rtt_us / 1e6
-    return min(START_COUNT, math.ceil(path_bytes / (_USABLE_BUFFER_SHARE * send_buffer_bytes_max)))
+    most = 2 * START_COUNT if sample.min_rtt_us >= _FAR_RTT_US else START_COUNT
+    return min(most, math.ceil(path_bytes / (_USABLE_BUFFER_SHARE * send_buffer_bytes_max)))
 
 
 def streams_for(sample: LinkSample, loss_share: float, send_buffer_bytes_max: int) -> int:

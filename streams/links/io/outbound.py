@@ -182,11 +182,10 @@ class OutboundLink:
 
     def submit(self, flow: int, traffic: Traffic, unit: bytes) -> None:
         """See `OutboundPort`."""
-        is_control = traffic is Traffic.CONTROL  # mostly small, and then it needs no thread
-        self._streams.submit(flow, traffic, unit, wakes=not is_control)
-        if traffic <= Traffic.STATE:  # only these may take the control connection
+        is_urgent = traffic <= Traffic.STATE  # the control connection has the first choice of these
+        self._streams.submit(flow, traffic, unit, wakes=not is_urgent)
+        if is_urgent:
             self.flush()
-        if is_control:
             self._streams.wake()
 
     def room_bytes(self, flow: int) -> int:

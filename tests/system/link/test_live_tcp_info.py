@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from transport.aio.options import SocketOptions, congestion_control, restart_bbr, tune
 from transport.aio.tcp_info import read_tcp_info
 
 
@@ -24,3 +25,15 @@ def test_a_live_connection_is_read_and_a_closed_one_is_not() -> None:
     assert reading.sent_bytes >= 10_000
     assert reading.congestion_control
     assert read_tcp_info(sender) is None
+
+
+@pytest.mark.parametrize("wanted", ["bbr", "cubic"])
+def test_a_restart_of_bbr_leaves_a_connection_its_congestion_control(wanted: str) -> None:
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as sender,
+    ):
+        granted = tune(sender, SocketOptions((wanted,)))
+        restart_bbr(sender)
+
+        assert congestion_control(sender) == granted.congestion_control
