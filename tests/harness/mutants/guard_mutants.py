@@ -51,6 +51,29 @@ class GuardTest:
 
 GUARDS: Final = {
     Mutant(
+        "a stream that retires takes frames",
+        "transport.amst.scheduler:SendScheduler.take",
+        "state is None or state.is_retiring",
+        "state is None",
+    ): GuardTest("unit/test_amst_scheduler.py", "test_a_stream_that_retires_takes_no_copy"),
+    Mutant(
+        "what is reported while it waits is sent all the same",
+        "transport.amst.scheduler:SendScheduler._first",
+        "queue[0].is_reported",
+        "queue[0].is_reported is None",
+    ): GuardTest(
+        "unit/test_amst_scheduler.py",
+        "test_what_is_reported_while_it_waits_to_be_sent_again_is_not_sent",
+    ),
+    Mutant(  # found in the real code
+        "a copy is sent when the frame was queued anew",
+        "transport.amst.scheduler:SendScheduler._take_copy",
+        "and len(piece.holders) <= piece.copies",
+        "",
+    ): GuardTest(
+        "unit/test_amst_scheduler.py", "test_a_frame_that_is_queued_again_loses_its_pending_copy"
+    ),
+    Mutant(
         "a stalled stream is never given up",
         "transport.amst.scheduler:SendScheduler.poll",
         "> stall_ns",

@@ -85,12 +85,6 @@ FOUND: Final = (
 
 # Of the data streams.
 STRIPING: Final = (
-    Mutant(  # found in the real code
-        "a copy is sent when the frame was queued anew",
-        f"{_SCHEDULER}._take_copy",
-        "and len(piece.holders) <= piece.copies",
-        "",
-    ),
     Mutant(
         "what only a dead stream held is gone",
         f"{_SCHEDULER}.lose_stream",
@@ -104,22 +98,10 @@ STRIPING: Final = (
         "if held.covers(p.sequence, p.sequence)",
     ),
     Mutant(
-        "what is reported while it waits is sent all the same",
-        f"{_SCHEDULER}._first",
-        "queue[0].is_reported",
-        "queue[0].is_reported is None",
-    ),
-    Mutant(
         "a stream is closed while it holds a frame",
         f"{_SCHEDULER}.may_close",
         "and not state.held",
         "",
-    ),
-    Mutant(
-        "a stream that retires takes frames",
-        f"{_SCHEDULER}.take",
-        "state is None or state.is_retiring",
-        "state is None",
     ),
     Mutant(
         "a frame that was delivered may come again",
