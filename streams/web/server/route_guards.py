@@ -58,7 +58,7 @@ def _add_dispatcher(app: web.Application) -> None:
         route = request.match_info.route
         if route.resource is not None:  # otherwise the handler only answers 404 or 405
             for guard in reversed(guards[route]):
-                handler = partial(guard, handler=handler)  # type: ignore[call-arg] # as aiohttp does
+                handler = partial(guard, handler=handler)
         return handler(request)
 
     app.on_startup.append(choose_guards)
