@@ -23,7 +23,8 @@ def field_deltas(written: Mapping[str, Any]) -> list[FieldDelta]:
     """
     deltas = []
     for name, write_value in _ONE_VALUE.items():
-        deltas += [write_value(path, value) for path, value in _items(written, name)]
+        if name in written:
+            deltas += [write_value(path, value) for path, value in _items(written, name)]
     for name, change_member in _MEMBERS.items():
         for path, members in _items(written, name):
             if not isinstance(members, (list, tuple)):

@@ -10,6 +10,7 @@ from typing import Final
 WAIT_S_MAX: Final = 0.05
 _WRITER_S: Final = 0.001  # to send one answer, and to read one request
 _ROUND_SHARE: Final = 0.25  # of the time that the answers took, which a further round would cost
+_ROUNDS_MAX: Final = 2  # else a dense stream of random writers would pass for returning ones
 _RETURNING_SHARE_MIN: Final = 0.75
 _WEIGHT: Final = 1 / 32  # of one writer in that share
 
@@ -30,7 +31,8 @@ class Gathering:
             self._since_s = self._until_s = now_s
         self._away_count += 1
         until_s = max(self._until_s, now_s + _ROUND_SHARE * took_s) + _WRITER_S
-        self._until_s = min(until_s, self._since_s + WAIT_S_MAX)
+        limit_s = min(now_s + _ROUNDS_MAX * took_s, self._since_s + WAIT_S_MAX)
+        self._until_s = max(self._until_s, min(until_s, limit_s))
 
     def note_request(self, now_s: float) -> None:
         """Note that a write has arrived."""

@@ -25,10 +25,11 @@ from streams.state.writes.item import Steps, Wait, Write
 # A round takes no further request once it has that much.
 CHANGES_MAX: Final = 256
 BYTES_MAX: Final = 256 << 10
-# For how long a round stays with its waits, and then with its appends.
-WAITS_S: Final = 0.02
-APPENDS_S: Final = 0.05
-STALLED_S: Final = 0.25  # no round stays with a source that has an older call under way
+# A round stays with its waits, and then with its appends, for twice as long as a write usually
+# takes, within these bounds. It does not stay with a source that has a stalled call under way.
+PATIENCE_S_MIN: Final = 0.02
+STALLED_S: Final = 0.25
+_WEIGHT: Final = 1 / 16  # of one write in that usual time
 
 _Call = asyncio.Future[object]
 
@@ -54,6 +55,7 @@ class Rounds:
         self._new: deque[_Item] = deque()
         self._resumed: deque[_Item] = deque()  # their waits have ended
         self._was_full = False  # then waiting would not make the next round any cheaper
+        self._usual_s = 0.0
         self._gathering = Gathering()
         self._gathered = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
@@ -68,6 +70,10 @@ class Rounds:
         self._gathering.note_request(_now_s())
         self._wake()
 
+    @property
+    def _patience_s(self) -> float:
+        return min(max(PATIENCE_S_MIN, 2 * self._usual_s), STALLED_S)
+
     def _wake(self) -> None:
         if self._running is None or self._running.done():
             self._running = asyncio.create_task(self._run())
@@ -80,7 +86,7 @@ class Rounds:
             parts = await self._prepare()
             appends = self._begin_storing(parts)
             if appends and not self._was_full:
-                await asyncio.wait(appends, timeout=APPENDS_S)
+                await asyncio.wait(appends, timeout=self._patience_s)
             else:
                 await asyncio.sleep(0)  # the node's other work goes on between rounds
 
@@ -100,7 +106,7 @@ class Rounds:
         """Return the parts of the writes that get through their steps in time."""
         parts: list[Part] = []
         calls = self._advance([self._resumed, self._new], parts)
-        deadline_s = _now_s() + WAITS_S
+        deadline_s = _now_s() + self._patience_s
         while calls and (left_s := deadline_s - _now_s()) > 0:
             await asyncio.wait(calls, timeout=left_s)
             calls = self._advance([self._resumed], parts)
@@ -166,7 +172,9 @@ class Rounds:
 
     def _note_answer(self, item: _Item) -> None:
         now_s = _now_s()
-        self._gathering.note_answer(now_s, now_s - item.taken_s)
+        took_s = min(now_s - item.taken_s, STALLED_S)
+        self._usual_s += _WEIGHT * (took_s - self._usual_s)
+        self._gathering.note_answer(now_s, took_s)
 
 
 class _Room:

@@ -77,7 +77,7 @@ class Request(NamedTuple):
         return cls(changes, headers)
 
     async def send(self, node, entity, query=""):
-        """Return the place of its first change, or the reason for its refusal."""
+        """Return the places of its changes, or the reason for its refusal."""
         body = {"changes": [{"entity": entity, **change} for change in self.changes]}
         status, answer = await node.post(f"/state{query}", body, self.headers)
         assert status in (200, 409, 412), answer
@@ -240,9 +240,12 @@ async def test_a_round_is_bounded(node, appends, monkeypatch, bound, value):
 
 
 @pytest.mark.parametrize("change", [{"document": {}}, {"add": {"/n": 1}}, {"ttl_s": 9}])
-async def test_writers_that_come_back_join_in_one_round(node, appends, change):
+@pytest.mark.parametrize("delay_s", [0.002, 0.03])
+async def test_writers_that_come_back_join_in_one_round(node, appends, change, delay_s):
+    node.region.kafka.delay_s = lambda: delay_s
+
     async def write(number):
-        await asyncio.sleep(number / 500)
+        await asyncio.sleep(number * delay_s)
         for _ in range(14):
             await post(node, {"entity": "e", **change})
             await asyncio.sleep(number / 2_000)
@@ -259,6 +262,16 @@ def test_a_lone_writer_waits_for_nobody():
         gathering.note_request(number / 100)
 
         assert gathering.wait_s(number / 100) == 0
+
+
+def test_a_quick_round_waits_only_briefly_for_a_crowd():
+    gathering = Gathering()
+    for _ in range(200):
+        gathering.note_answer(0, took_s=0.002)
+    for _ in range(100):
+        gathering.note_request(0)
+
+    assert gathering.wait_s(0) == pytest.approx(0.004)
 
 
 @pytest.mark.parametrize("round_s", [0.005, 0.02, 0.05])
