@@ -29,7 +29,7 @@ async def test_a_backlog_comes_in_batches_and_stays_in_kafka(
     if not is_stuck:
         monkeypatch.setattr(round_applier, "STUCK_S", 3_600)
     bootstrap, offsets, batch_sizes, errors = kafka_broker.bootstrap, [], [], []
-    topic = f"backlog-{is_stuck}"
+    topic = tmp_path.name
     log = KafkaLog({"bootstrap_servers": bootstrap, "compression_type": None})
     await log.create_topics([TopicSpec(topic, 1, 1, {})])
     await log.append(topic, 0, [NewRecord(None, VALUE)] * (DELETED + COUNT))
