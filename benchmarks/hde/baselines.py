@@ -65,7 +65,7 @@ def fleet_records(size: int, count: int) -> list[LogRecord]:
 
 def _records(documents: Iterable[EntityDocument]) -> list[LogRecord]:
     return [
-        LogRecord(at, at, change["entity_id"].encode(), encode_event("StateChange", change), ())
+        LogRecord(at, at, change["entity_id"].encode(), encode_event("StateChange", {**change}), ())
         for at, change in enumerate(changes_of(documents))
     ]
 

@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Final
 
 _SCHEDSTAT: Final = Path("/proc/thread-self/schedstat")
-_WAITING_SHARE_MAX: Final = 0.4
+_WAITING_SHARE_MAX: Final = 0.5  # probes of 250 Mbit/s began to fall short at about 0.65
 _BUSY_SHARE_MAX: Final = 0.9
 
 

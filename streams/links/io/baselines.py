@@ -154,6 +154,8 @@ class Baselines:
                 records.append(NewRecord(self._posted.key, None))
             await self._log.append(topics.BASELINES, 0, records)
             self.on_record(key, value)
+            for sender in self._senders:  # also if it has these bytes: the id may be new
+                self._peer(sender).offer(chain.newest.name, value)
             self.made_count += 1
         return {"baseline": key.hex(), "id": baseline_id, "bytes": len(content)}
 

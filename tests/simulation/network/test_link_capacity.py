@@ -277,7 +277,7 @@ async def test_a_node_that_lacks_cpu_reports_a_lower_bound(evidence, size_bytes)
         return answer, sender.shown()
 
     async with Sender().linked(4) as sender:
-        with patch("transport.aio.cpu_watch.waited_ns", lambda: time.monotonic_ns() // 2):
+        with patch("transport.aio.cpu_watch.waited_ns", lambda: time.monotonic_ns() * 0.7):
             answer, starved = await shown_after_load()
         assert (starved["knowledge"], starved["sample_count"]) == ("lower_bound", 0)
         assert sender.status.to_json()["capacity_is_lower_bound"]
