@@ -20,8 +20,9 @@ def test_only_a_queueing_path_is_paced_and_bbr_restarts_once_it_is_drained(monke
     monkeypatch.setattr(kernel_pacing, "pace", rates.__setitem__)
     monkeypatch.setattr(kernel_pacing, "restart_bbr", lambda path: restarts.append((path, now_s)))
     pacing = kernel_pacing.KernelPacing()
-    pacing.observe(streams)
-    now_s = 1
+    for _ in range(2):
+        pacing.observe(streams)
+        now_s += 1
 
     assert pacing.observe(streams)
     for limit, expected in [(None, [8e5, None]), (4e6, [8e5, 2e6]), (1e6, [5e5, 5e5])]:
@@ -31,4 +32,4 @@ def test_only_a_queueing_path_is_paced_and_bbr_restarts_once_it_is_drained(monke
     for _ in range(8):
         now_s += 1
         pacing.observe(streams)
-    assert restarts == [("queueing", 2), ("queueing", 7)]
+    assert restarts == [("queueing", 3), ("queueing", 8)]

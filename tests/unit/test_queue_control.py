@@ -9,6 +9,8 @@ from transport.amst.capacity import CapacityEstimator
 from transport.amst.queue_control import QueueControl
 from transport.amst.samples import LinkSampler, StreamReading
 
+QUEUED = StreamReading(rtt_us=2_000_000, min_rtt_us=100_000, unsent_bytes=1)
+
 
 def settled(sender=None, **shape):
     line = Bottleneck([sender or Sender()], **shape)
@@ -139,12 +141,19 @@ def test_pacing_ends_with_the_traffic():
     assert not sender.control.is_queue_short
 
 
+def test_a_delay_does_not_end_slow_start():
+    control = QueueControl()
+    for second in range(20, 26):
+        control.observe({1: replace(QUEUED, acked_bytes=2**second)}, second, second)
+
+    assert control.stream_bytes_s is None
+
+
 def test_a_slow_stream_leaves_its_part_and_a_lost_packet_hides_no_bytes():
     control = QueueControl()
-    queued = StreamReading(rtt_us=2_000_000, min_rtt_us=100_000, unsent_bytes=1)
-    slow = replace(queued, sent_bytes=1_000_000, acked_bytes=1_000_000)
-    fast = replace(queued, sent_bytes=9_000_000, sacked_bytes=9_000_000)
-    control.observe({1: queued, 2: queued}, 0, 30)
-    control.observe({1: slow, 2: fast}, 1, 31)
+    for second in range(30, 33):
+        slow = replace(QUEUED, sent_bytes=second * 10**6, acked_bytes=second * 10**6)
+        fast = replace(QUEUED, sent_bytes=second * 9 * 10**6, sacked_bytes=second * 9 * 10**6)
+        control.observe({1: slow, 2: fast}, second, second)
 
     assert control.stream_bytes_s == pytest.approx(0.8 * 10e6 - 1e6)

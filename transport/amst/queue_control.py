@@ -29,6 +29,8 @@ _BURST_BYTES: Final = 3_000  # the kernel paces a stream two packets at a time
 _EMPTY_TARGETS: Final = 0.75
 _CALM_TARGETS: Final = 2
 _LONG_TARGETS: Final = 3
+_PACED_S_MIN: Final = 0.03  # a busy host alone causes shorter delays
+_FILLING: Final = 1.1  # while the rate still grows so much, a delay is no sign of a full line
 _DRAIN_ROUNDS: Final = 3  # a quicker correction oscillates, because its effect shows a round later
 _GAIN_MIN: Final = 0.8
 _COST_MAX: Final = 0.1  # of throughput, while a long queue is drained
@@ -72,13 +74,17 @@ class _Step(NamedTuple):
 
     @property
     def target_s(self) -> float:
-        """The queue that keeps the line busy. A slow session allows more, and so gains on others."""
+        """The queue that keeps the line busy. A slow session allows more, so it catches up."""
         bursts_s = len(self.sent_bytes_s) * _BURST_BYTES / self.delivered_bytes_s
         return max(_TARGET_S, _TARGET_RTT_SHARE * self.least_rtt_s) + bursts_s
 
     @property
     def is_queue_long(self) -> bool:
         return self.standing_s > _LONG_TARGETS * self.target_s
+
+    @property
+    def is_worth_pacing(self) -> bool:
+        return self.is_backlogged and self.is_queue_long and self.standing_s > _PACED_S_MIN
 
 
 @dataclass(slots=True)
@@ -159,8 +165,9 @@ class QueueControl:
         )
 
     def _steer(self, step: _Step, now_s: float, wall_s: float) -> None:
+        is_filling = step.delivered_bytes_s > _FILLING * max(self._recent_bytes_s, default=0.0)
         self._recent_bytes_s.append(step.delivered_bytes_s)
-        if self._hold is None and step.is_queue_long and step.is_backlogged:
+        if self._hold is None and step.is_worth_pacing and not is_filling:
             self._hold = self._new_hold()
         if (hold := self._hold) is None:
             return

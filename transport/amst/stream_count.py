@@ -9,8 +9,8 @@ The quarter is what lets the number grow where more streams carry more; while se
 limit, the factor is 2. Where a queue stands in the path, more streams would only make it longer.
 
 A new stream needs a dozen round trips to get up to speed. So a quiet link keeps those that its
-capacity would need, up to the number that it starts with. On a far path it keeps twice as many, which
-saves a round trip of slow start.
+capacity would need, up to the number that it starts with. On a far path it keeps twice as many,
+which saves a round trip of slow start.
 
 Sources: for the window under loss Mathis et al., "The Macroscopic Behavior of the TCP Congestion
 Avoidance Algorithm", 1997, and on long paths RFC 9438, 5.1 (with C = 0.4 and beta = 0.7).

@@ -51,6 +51,12 @@ class GuardTest:
 
 GUARDS: Final = {
     Mutant(
+        "pacing yields to a delay that is not its own",
+        "transport.amst.queue_control:QueueControl._steer",
+        "(1 - cost_max) * hold.best_bytes_s",
+        "0",
+    ): GuardTest("unit/test_queue_control.py", "test_a_route_that_changes_is_filled_again"),
+    Mutant(
         "a stream that retires takes frames",
         "transport.amst.scheduler:SendScheduler.take",
         "state is None or state.is_retiring",
@@ -88,6 +94,12 @@ GUARDS: Final = {
         " and self._trial.is_reported",
         "",
     ): GuardTest(_PATHS, "test_a_thin_link_behind_a_proxy_is_not_taken_for_lost"),
+    Mutant(
+        "a path wins by its handshake alone",
+        "transport.aio.probing:delivers_within",
+        "not counts.endswith(_COUNT.pack(_SAMPLE_BYTES))",
+        "False",
+    ): GuardTest(_PATHS, "test_a_nearer_path_has_to_carry_data_too"),
     Mutant(
         "a stream is doubted while the whole path is silent",
         "transport.amst.doubt:Doubt._is_silent",
