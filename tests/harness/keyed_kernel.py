@@ -9,6 +9,7 @@ from schemas.registry import encode_event
 from streams.state.records.replication import encode_batch
 from tests.harness.changes import RECORD_BYTES_MAX, ChangeDice
 from transport.hde.kernel import reference
+from transport.hde.kernel.cache import TEMPLATES
 from transport.hde.keyed import event_headers
 
 BUDGETS = (0, 300, 3_000, 20_000, 1 << 20)
@@ -120,12 +121,15 @@ def assert_same_resumption(compiled, dice):
         assert len({encoder.confirm(held, room) for encoder in encoders}) == 1
         if dice.random() < 0.4:
             assert not any(end.rewind(at) for end in encoders for at in (-1, held - 1, 1 << 40))
-            (is_rewound,) = {encoder.rewind(held) for encoder in encoders}
-            if not is_rewound:
-                return
+            if dice.random() < 0.7:  # else the sweep is one within a session
+                (is_rewound,) = {encoder.rewind(held) for encoder in encoders}
+                if not is_rewound:
+                    return
+                is_cut = False
             (names,) = {tuple(encoder.names()) for encoder in encoders}
-            bits = sum(1 << at for at, name in enumerate(names) if name and dice.random() < 0.8)
-            is_cut = dice.random() < 0.3
+            share = dice.choice((0.8, 1))
+            bits = sum(1 << at for at, name in enumerate(names) if name and dice.random() < share)
+            is_cut |= dice.random() < 0.3
             for end in encoders if is_cut else encoders + decoders:
                 end.sweep(bits.to_bytes((len(names) + 7) // 8, "little"), budget)
                 assert end.size_bytes() <= budget
@@ -134,7 +138,8 @@ def assert_same_resumption(compiled, dice):
         if columns is not None and not is_cut:
             assert [decoder.decode(columns, budget, len(raw)) for decoder in decoders] == [raw] * 2
             ends = encoders + decoders
-            assert len({(end.size_bytes(), end.step_count(), *end.names()) for end in ends}) == 1
+            assert len({(end.size_bytes(), end.step_count()) for end in ends}) == 1
+            assert len({tuple(end.names()[:-TEMPLATES]) for end in ends}) == 1
 
 
 def _damaged_unit(dice, columns, budget, raw_bytes):

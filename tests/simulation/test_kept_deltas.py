@@ -11,6 +11,8 @@ from connectors.log import NewRecord
 from dwcp.node.modules.links import LinksModule
 from schemas.partitioning import partition_of
 from streams import topics
+from streams.links.control import STATE, LinkControl
+from streams.state.gossip.sending.sweeper import CacheSweeper
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.simulated.nodes.world import LEAN, World
 from tests.harness.waiting import pause_s
@@ -20,7 +22,7 @@ from transport.messages import KEPT_DELTAS
 pytestmark = pytest.mark.skipif(not IS_COMPILED, reason="only the compiled kernel uses keyed")
 
 PARTITIONS = 2
-VMS = [f"vms/{number}" for number in range(60)]
+VMS = [f"vms/é{number}" for number in range(60)]  # which JSON escapes
 WHOLE_BYTES = 400  # of a VM, which no compression shortens
 DELTA_BYTES_MAX = 40
 
@@ -31,7 +33,7 @@ def links(node, direction):
 
 def cached(caches, region):
     ends = [kept.cache._end for node, kept in caches._kept.items() if node.region == region]
-    return {entity_of(name) for end in ends if end for name in end.names()} & {*VMS}
+    return {entity_of(name) for end in ends if end for name in end.names() if name} & {*VMS}
 
 
 async def add_node(region):
@@ -129,6 +131,29 @@ async def test_deltas_resume_while_the_receiver_believes_in_the_old_session():
         assert links(fleet.east.node, "out")[0]["resumed_sessions"] == 1
 
 
+async def test_changes_do_not_wait_for_the_search_of_the_cache(monkeypatch):
+    async with known_fleet() as fleet:
+        monkeypatch.setattr(CacheSweeper, "_choose", lambda *_: pause_s(3_600))
+        await fleet.outage(8)
+
+        assert await fleet.change_bytes() < DELTA_BYTES_MAX
+
+
+async def test_a_link_that_had_chosen_delta_resumes_with_keyed(monkeypatch):
+    def narrow_controller(control, flow, *arguments):
+        controller = last_controller(control, flow, *arguments)
+        if flow == STATE:
+            controller.mode = controller.modes[-1]
+        return controller
+
+    last_controller = LinkControl.controller
+    async with known_fleet() as fleet:
+        monkeypatch.setattr(LinkControl, "controller", narrow_controller)
+        await fleet.outage(8)
+
+        assert await fleet.change_bytes() < DELTA_BYTES_MAX
+
+
 async def test_rebalances_leaves_and_joins_keep_deltas_and_the_sessions_of_others():
     def sessions_with_south():
         both_ways = links(fleet.east.node, "in") + links(fleet.east.node, "out")
@@ -159,6 +184,7 @@ async def test_deleted_entities_leave_both_caches_and_a_long_cut_frees_them(monk
     async def until_cached(vms):
         await fleet.world.until(lambda: fleet.cached() == [{*vms}] * 2, 60, "sweep")
 
+    monkeypatch.setattr("streams.state.gossip.sending.sweeper.SEARCH_PAUSE_S", 10)
     async with known_fleet() as fleet:
         await until_cached(VMS)
         fleet.world.cut("east", "west")
@@ -166,7 +192,6 @@ async def test_deleted_entities_leave_both_caches_and_a_long_cut_frees_them(monk
         await fleet.west.node.post("/state", {"entity": VMS[1], "type": "vm", "document": None})
         await pause_s(8)
         fleet.world.heal()
-        monkeypatch.setattr("streams.state.gossip.sending.sweeper.SWEEP_S", 10)
         await until_cached(VMS[2:])
 
         monkeypatch.setattr("transport.hde.kept.KEEP_S", 10)

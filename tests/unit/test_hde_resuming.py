@@ -13,7 +13,7 @@ from tests.harness.keyed_kernel import assert_same_resumption, unit_of
 from tests.harness.sessions import AMS, IAD, SETTINGS, outbound, ship, tell
 from transport.hde.kept import KEEP_S, WAITING_MAX, KeptCaches, PeerNode
 from transport.hde.kernel import reference
-from transport.hde.keyed import KeyedDecoder, KeyedEncoder, entity_of, event_headers
+from transport.hde.keyed import KeyedDecoder, KeyedEncoder, entity_of
 from transport.hde.node_memory import NodeMemory
 from transport.messages import supported_capabilities
 from transport.session.inbound import InboundSession
@@ -57,8 +57,11 @@ class Link:
         self.out.end_flow()
         self.into.end_flow()
         self._connect()
-        stays = [entity_of(name) not in ("", *deleted) for name in self.encoder.prepare_sweep()]
-        sweep = self.out.encode_sweep(stays, self.out.modes[0])
+        return self.sweep(deleted, arrives=arrives)
+
+    def sweep(self, deleted, *, arrives):
+        unwanted = {name for name in self.encoder.names() if entity_of(name) in deleted}
+        sweep = self.out.encode_sweep(unwanted, self.out.modes[0])
         if sweep and arrives:
             assert self.into.decode(self.into.take_unit(sweep)) is None
         return sweep is not None
@@ -92,6 +95,40 @@ def test_lost_units_acknowledgements_and_sweeps_cost_no_known_entity(lost_sweeps
     assert link.send(reports(4)) < 8
 
 
+@pytest.mark.parametrize("deleted", ["vm-0", "vm-5"])  # the first is also the template
+def test_a_sweep_into_a_silent_link_costs_only_the_entities_in_flight(deleted):
+    link = Link()
+    link.out.encode_unit(reports(1, [7]))
+    link.sweep([deleted], arrives=False)
+
+    assert link.reconnect()
+    assert link.send(reports(2)) < 8
+
+
+def test_resuming_and_removing_pack_no_other_entity_again(monkeypatch):
+    monkeypatch.setattr("transport.hde.keyed.kernel", reference)
+    link = Link()
+    link.sweep(["vm-0"], arrives=True)  # the next template is not the youngest entity
+    link.send(reports(0, [1]))
+    link.out.encode_unit(unit_of([(b"host", b'{"another":"template"}')]))
+    with monkeypatch.context() as patch:
+        patch.delattr("transport.hde.kernel.cache.write_edits")
+        assert link.reconnect(["vm-99"])
+
+    assert link.send(reports(1)) < 8
+
+
+def test_delta_may_begin_once_the_session_has_sent_much_more_than_is_kept():
+    link = Link()
+    assert not link.out.affords_delta
+    for seed in range(60):
+        link.send(unit_of([(b"noise", random.Random(seed).randbytes(10_000).hex().encode())]))
+    assert link.out.affords_delta
+    link.reconnect()
+
+    assert not link.out.affords_delta
+
+
 def test_another_cache_with_as_many_steps_is_not_resumed():
     link = Link()
     link.decoder = Link().decoder
@@ -102,7 +139,7 @@ def test_another_cache_with_as_many_steps_is_not_resumed():
 
 def test_a_receiver_refuses_a_sweep_of_another_cache():
     link = Link()
-    sweep = link.encoder.sweep([True] * len(FLEET), MIB)
+    sweep = link.encoder.sweep((), MIB)
 
     with pytest.raises(BadUnitError, match="not held here"):
         Link().decoder.sweep(sweep)
@@ -131,17 +168,19 @@ def test_more_in_flight_than_memory_allows_starts_afresh():
     assert link.send(reports(1)) > 100
 
 
-def test_a_swept_entity_is_left_in_no_template_or_journal():
+def test_a_swept_entity_is_left_in_no_template_or_journal(monkeypatch):
     def remembered():
-        cache = end._cache
-        return repr((cache.entries, cache.numbers, cache.templates, cache.journal.steps))
+        cache = encoder._end._cache
+        return repr((vars(cache), cache.journal.steps))
 
-    end = reference.Encoder(event_headers())
+    monkeypatch.setattr("transport.hde.keyed.kernel", reference)
+    encoder = KeyedEncoder(NodeMemory())
+    encoder.open(b"token")
     for load_percent in range(2):
-        end.encode(reports(load_percent, range(3)), MIB)
+        encoder.encode(reports(load_percent, range(3)), MIB)
     traces = ("vm-0", text(0).decode())
     assert all(trace in remembered() for trace in traces)
-    end.sweep(bytes([0b110]), MIB)
+    encoder.sweep(encoder.names()[:1], MIB)
 
     assert not any(trace in remembered() for trace in traces)
 

@@ -97,6 +97,7 @@ class EncodingController:
         self.reason = "the link has not been a limit" if modes[1:] else "set by the configuration"
         self.switches = 0
         self.known_bytes_s = 0.0
+        self._allowed = self.modes
         self._threshold = threshold
         self._pending = _Totals()
         self._measured: dict[Mode, _Totals] = {}
@@ -114,6 +115,14 @@ class EncodingController:
         self._pending.raw_bytes += raw_bytes
         self._pending.encoded_bytes += encoded_bytes
         self._pending.cpu_ns += cpu_ns
+
+    def allow_delta(self, *, is_allowed: bool) -> None:
+        """Rule `delta` in or out, unless it is the only mode."""
+        has_choice = len(self.modes) > 1 and self.modes[-1].encoding is Encoding.DELTA
+        self._allowed = self.modes[:-1] if has_choice and not is_allowed else self.modes
+        if self.mode not in self._allowed:
+            self._pending = _Totals()
+            self._switch(self._allowed[-1], f"{self.mode} would send every entity whole again")
 
     def note_in_flight(self, size_bytes: int) -> None:
         """Leave `raw` at once for a burst that the link is not known to carry.
@@ -169,11 +178,11 @@ class EncodingController:
     def _cheapest(self, demand: float, room: float) -> Mode:
         """Return the cheapest mode that fits, else the one that carries the most."""
         current = self.modes.index(self.mode)
-        for index, mode in enumerate(self.modes):
+        for index, mode in enumerate(self._allowed):
             margin = _RETURN_MARGIN if index < current else 1.0
             if demand * margin <= self._throughput(mode, self._threshold * room):
                 return mode
-        throughputs = {mode: self._throughput(mode, room) for mode in self.modes}
+        throughputs = {mode: self._throughput(mode, room) for mode in self._allowed}
         throughputs[self.mode] *= _GAIN_MIN
         return max(throughputs, key=throughputs.__getitem__)
 

@@ -5,7 +5,7 @@ begins with a key unit and ends by `reset`, which the session does when the peer
 unit. See docs/internals/encoding.md for the encodings and the rule that chooses.
 """
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -138,9 +138,9 @@ class FlowEncoder:
             encoding, body = Encoding.RAW, raw
         return self._pack(raw, encoding, body)
 
-    def sweep(self, stays: Sequence[bool], mode: Mode) -> bytes | None:
+    def sweep(self, unwanted: Container[bytes], mode: Mode) -> bytes | None:
         """Return `KeyedEncoder.sweep` as a unit; heavy."""
-        content = self.keyed.sweep(stays, self.granted_bytes or 0)
+        content = self.keyed.sweep(unwanted, self.granted_bytes or 0)
         if content is None:
             return None
         self._follow_level(mode)

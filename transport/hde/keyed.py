@@ -7,15 +7,17 @@ budget travels with every unit, so both ends forget the same entities at the sam
 A cache may outlive its session. The receiver names its `CachePosition` in every ACK. In the next
 session the sender goes back to that position, and then both ends do the same *sweep*. That is a
 unit of these numbers: the cache's id, its step count, the budget in KiB; then one bit for each
-entry, set if it stays.
+entry and each template, set if it stays.
 """
 
+import contextlib
 import functools
 import threading
-from collections.abc import Sequence
+from collections.abc import Container
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
 import numpy as np
+import orjson
 
 from schemas.errors import BadUnitError
 from schemas.kernels import select
@@ -50,7 +52,13 @@ def content_bytes_max(raw_bytes: int) -> int:
 
 def entity_of(name: bytes) -> str:
     """Return the entity's id or record's key with which the name of an entry begins."""
-    return Reader(name).string().decode(errors="replace") if name else ""
+    reader = Reader(name)
+    entity_id = reader.string().decode(errors="replace")
+    is_opaque = reader.at == len(name) - 1  # see `opaque_name`, which leaves JSON's escapes in
+    if is_opaque and "\\" in entity_id:
+        with contextlib.suppress(orjson.JSONDecodeError):
+            return str(orjson.loads(f'"{entity_id}"'))
+    return entity_id
 
 
 class CachePosition(NamedTuple):
@@ -78,6 +86,11 @@ class KeyedEnd(Generic[_Kernel]):
     def has_cache(self) -> bool:
         """Tell whether the next unit builds on earlier ones."""
         return self._end is not None
+
+    @property
+    def size_bytes(self) -> int:
+        """About how much memory the cache takes."""
+        return self._share.used_bytes
 
     @property
     def is_open(self) -> bool:
@@ -148,31 +161,28 @@ class KeyedEncoder(KeyedEnd[reference.Encoder]):
             self._share.used_bytes += end.confirm(self._confirmed_steps(position) or 0, spare_bytes)
             return content
 
-    def prepare_sweep(self) -> list[bytes]:
-        """Return the entries' names; a suspended cache first goes back to `confirmed`, or goes."""
+    def names(self) -> list[bytes]:
+        """Return the names whose texts are held, as entries or as templates."""
         with self._working:
-            end, position = self._end, self.position
-            if end is None or position is None:
-                return []
-            if self.is_suspended:
-                step_count = self._confirmed_steps(position)
-                if step_count is None or not end.rewind(step_count):
-                    self.forget()
-                    return []
-            return end.names()
+            end = self._end
+            return list(filter(None, end.names())) if end else []
 
-    def sweep(self, stays: Sequence[bool], granted_bytes: int) -> bytes | None:
-        """Forget entries, and return what makes the receiver do so; None without a cache.
+    def sweep(self, unwanted: Container[bytes], granted_bytes: int) -> bytes | None:
+        """Forget some `names`, and return what makes the receiver do so; None without a cache.
 
-        Args:
-            stays: For each name of `prepare_sweep`; False for an empty one.
-            granted_bytes: As for `encode`.
+        A suspended cache first goes back to `confirmed`, or is freed if it cannot.
         """
         token = self._token
         with self._working:
             end, position = self._end, self.position
             if end is None or position is None:
                 return None
+            if self.is_suspended:
+                step_count = self._confirmed_steps(position)
+                if step_count is None or not end.rewind(step_count):
+                    self.forget()
+                    return None
+            stays = [name != b"" and name not in unwanted for name in end.names()]
             budget_kib = min(granted_bytes, self._share.renew()) >> 10
             kept = np.packbits(np.array(stays, bool), bitorder="little").tobytes()
             content = _numbers(position.cache_id, end.step_count(), budget_kib) + kept

@@ -1,6 +1,6 @@
 """The end of a session that ships its log."""
 
-from collections.abc import Sequence
+from collections.abc import Container
 from types import MappingProxyType
 from typing import Final
 
@@ -37,6 +37,7 @@ from transport.session.events import (
 from transport.session.nodes import read_nodes
 
 _STATELESS: Final = (FrameType.RECEIVED, FrameType.BUCKET, FrameType.NODES)
+_DELTA_START_SHARE: Final = 0.2  # of what the session has sent
 
 
 class OutboundSession(ControlConnection):
@@ -155,10 +156,16 @@ class OutboundSession(ControlConnection):
         """Tell whether the peer reads sweeps, and has said which cache it holds."""
         return self.cache.is_open and self._encoder.granted_bytes is not None
 
-    def encode_sweep(self, stays: Sequence[bool], mode: Mode) -> bytes | None:
+    @property
+    def affords_delta(self) -> bool:
+        """Tell whether to let `delta`, which begins empty, send the kept entities whole again."""
+        start_bytes_max = _DELTA_START_SHARE * self.encoded_bytes
+        return not self.cache.is_open or self.cache.size_bytes < start_bytes_max
+
+    def encode_sweep(self, unwanted: Container[bytes], mode: Mode) -> bytes | None:
         """As `encode_unit`, for `FlowEncoder.sweep`."""
         assert self.has_credit, "no credit"
-        unit = self._encoder.sweep(stays, mode)
+        unit = self._encoder.sweep(unwanted, mode)
         return unit and self._spend(unit, read_unit_header(unit).raw_bytes)
 
     def _spend(self, unit: bytes, raw_bytes: int) -> bytes:

@@ -260,6 +260,18 @@ GUARDS: Final = {
         "unit/test_hde_resuming.py", "test_another_cache_with_as_many_steps_is_not_resumed"
     ),
     Mutant(
+        "keyed: a template that got lost is resumed",
+        "transport.hde.kernel.cache:Cache.rewind",
+        "source.step_count < step_count",
+        "True",
+    ): GuardTest("unit/test_hde_resuming.py", "test_both_kernels_go_back_and_sweep_alike"),
+    Mutant(
+        "keyed: templates stay after a lost sweep has packed entries again",
+        "transport.hde.kernel.cache:Cache._drop_templates",
+        "if dropped:",
+        "if False:",
+    ): GuardTest("unit/test_hde_resuming.py", "test_both_kernels_go_back_and_sweep_alike"),
+    Mutant(
         "keyed: a sweep of another cache is followed",
         "transport.hde.keyed:KeyedDecoder._sweep",
         " or position != self.position",

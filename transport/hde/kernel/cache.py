@@ -20,6 +20,7 @@ TEMPLATES: Final = 4_093  # numbered from 1
 ENTRY_BYTES: Final = 48  # what C needs beside an entry's name and text
 _PACKED_BYTES_MIN: Final = 96
 _TEMPLATE_SHARE: Final = 8  # templates take at most an eighth
+_ELDERS: Final = 256  # the first entries give new templates, for young entities are deleted sooner
 _CLOCK_MASK: Final = (1 << 32) - 1
 
 
@@ -38,6 +39,13 @@ class Entry(NamedTuple):
 
 
 _BLANK: Final = Entry(b"", b"", 0, 0)
+
+
+class Source(NamedTuple):
+    """The entry whose text became a template, and the count of steps at that moment."""
+
+    name: bytes
+    step_count: int
 
 
 class StepKind(enum.Enum):
@@ -75,6 +83,11 @@ class Journal:
         self.step_count -= 1
         return self.steps.pop()
 
+    def blank(self) -> None:
+        """Forget the texts; undoing one of these steps then leaves a blank entry."""
+        self.steps = deque(step._replace(old=_BLANK) for step in self.steps)
+        self.size_bytes = len(self.steps) * ENTRY_BYTES
+
     def trim(self, step_count: int = 0, size_bytes_max: int = 0) -> None:
         """Forget the steps up to a count, and more until the rest is small enough."""
         wanted_count = self.step_count - step_count
@@ -87,6 +100,10 @@ def _unpack(entry: Entry, templates: dict[int, bytes]) -> bytes:
         return entry.stored
     stored = Reader(entry.stored)
     return read_edits(templates[entry.template], Script(*[stored] * 4), MASK)
+
+
+def _has_bit(bits: bytes, number: int) -> bool:
+    return bool(bits[number // 8] >> number % 8 & 1)
 
 
 def template_for(text: bytes) -> int:
@@ -102,6 +119,7 @@ class Cache:
         self.entries: list[Entry] = []
         self.numbers: dict[bytes, int] = {}
         self.templates: dict[int, bytes] = {}
+        self.sources: dict[int, Source] = {}  # by template; only the sender needs them
         self.journal = Journal()
         self.size_bytes = 0
         self._template_bytes = self._budget_bytes = self._clock = self._dice = 0
@@ -113,6 +131,7 @@ class Cache:
             self._remove(len(self.entries) - 1)
         if self.size_bytes > budget_bytes:
             self.templates.clear()
+            self.sources.clear()
             self.size_bytes = self._template_bytes = 0
             self.journal.trim()  # its entries need the templates
 
@@ -124,7 +143,7 @@ class Cache:
         """Remember the text of an entity, which has no number if it is new, if there is room."""
         self._clock = (self._clock + 1) & _CLOCK_MASK
         template = 0 if number is None else self.entries[number].template
-        entry = Entry(name, *self._pack(text, template or self._template(text)), self._clock)
+        entry = Entry(name, *self._pack(text, template or self._template(name, text)), self._clock)
         if number is None:
             if self.size_bytes + entry.size_bytes > self._budget_bytes:
                 self._evict_if_idle()
@@ -145,6 +164,11 @@ class Cache:
         journal, entries = self.journal, self.entries
         if not 0 <= journal.step_count - step_count <= len(journal.steps):
             return False
+        self.sources = {
+            template: source
+            for template, source in self.sources.items()
+            if source.step_count < step_count  # the receiver may lack a later template
+        }
         while journal.step_count > step_count:
             old, number, kind = journal.pop()
             if kind is StepKind.ADDED:
@@ -158,23 +182,34 @@ class Cache:
         self.size_bytes = self._template_bytes + sum(entry.size_bytes for entry in entries)
         return True
 
-    def sweep(self, kept: bytes, budget_bytes: int) -> None:
-        """Keep the entries whose bit is set, lowest bit first, and derive all else from them.
+    def names(self) -> list[bytes]:
+        """Return the name of each entry, then of each template's source; empty if it must go."""
+        sources = map(self.sources.get, range(1, TEMPLATES + 1))
+        return [named.name if named else b"" for named in (*self.entries, *sources)]
 
-        So ends with the same texts are alike afterwards, and no template holds a forgotten one.
-        Nor does the journal: `rewind` brings such an entry back blank.
+    def sweep(self, kept: bytes, budget_bytes: int) -> None:
+        """Keep those of `names` whose bit is set, lowest bit first. Both ends are alike afterwards.
+
+        Only the entries that lose their template are packed again, or all if no template stays.
         """
-        if len(kept) != (len(self.entries) + 7) // 8:
-            raise ValueError("it has not one bit for each entity")
-        templates, self.templates = self.templates, {}
-        self.journal.trim()
-        self.size_bytes = self._template_bytes = self._clock = 0
+        if len(kept) != (len(self.entries) + TEMPLATES + 7) // 8:
+            raise ValueError("it has not one bit for each name")
+        dropped = self._drop_templates(kept)
+        packs_all = not self.templates
+        self.journal.blank()
+        self.size_bytes, self._clock = self._template_bytes, 0
         self._budget_bytes, self._dice = budget_bytes, self.journal.step_count
+        for number, elder in enumerate(self.entries[:_ELDERS]):
+            stays = _has_bit(kept, number) and elder is not _BLANK
+            if stays and (packs_all or elder.template in dropped):
+                self._template(elder.name, _unpack(elder, dropped))
         for number in reversed(range(len(self.entries))):
-            old, entry = self.entries[number], _BLANK
-            if kept[number // 8] >> number % 8 & 1:
-                text = _unpack(old, templates)
-                entry = Entry(old.name, *self._pack(text, self._template(text)), old.used_at)
+            old = self.entries[number]
+            entry = old if _has_bit(kept, number) else _BLANK
+            if entry is not _BLANK and (packs_all or old.template in dropped):
+                text = _unpack(old, dropped)
+                template = self._template(old.name, text)
+                entry = Entry(old.name, *self._pack(text, template), old.used_at)
             if self.size_bytes + entry.size_bytes > budget_bytes:
                 entry = _BLANK
             self.entries[number] = entry
@@ -183,8 +218,21 @@ class Cache:
             if entry is _BLANK:
                 self.numbers.pop(old.name, None)
                 self._remove(number)
+        self.limit(budget_bytes)
 
-    def _template(self, text: bytes) -> int:
+    def _drop_templates(self, kept: bytes) -> dict[int, bytes]:
+        dropped: dict[int, bytes] = {}
+        for template in list(self.templates):
+            if not _has_bit(kept, len(self.entries) + template - 1):
+                dropped[template] = self.templates.pop(template)
+                self.sources.pop(template, None)
+                self._template_bytes -= ENTRY_BYTES + len(dropped[template])
+        if dropped:  # packing cannot be undone, so no template stays if this sweep is lost
+            for template, source in self.sources.items():
+                self.sources[template] = Source(source.name, self.journal.step_count)
+        return dropped
+
+    def _template(self, name: bytes, text: bytes) -> int:
         """Return a text's template, which may be the text itself from now on; 0 for none."""
         template, size_bytes = template_for(text), ENTRY_BYTES + len(text)
         if template not in self.templates:
@@ -194,6 +242,7 @@ class Cache:
             ):
                 return 0
             self.templates[template] = text
+            self.sources[template] = Source(name, self.journal.step_count)
             self._template_bytes += size_bytes
             self.size_bytes += size_bytes
         return template

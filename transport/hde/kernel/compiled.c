@@ -446,7 +446,13 @@ typedef struct {
 } Journal;
 
 typedef struct {
+    size_t name_size; /* the name lies behind the template's text */
+    u64 step_count;
+} Source;
+
+typedef struct {
     Journal journal; /* only the sender keeps the steps */
+    Source sources[TEMPLATES + 1];
     Entry *entries;
     u32 *buckets; /* as many as there is room for entries; only the sender looks names up */
     u32 count, room, clock;
@@ -591,16 +597,20 @@ static Text last_text(const Cache *cache, u32 number, Buffer *scratch) {
     return unpack(cache->entries + number, cache->templates, scratch);
 }
 
-static u32 choose_template(Cache *cache, Text text, bool *failed) {
+static u32 choose_template(Cache *cache, Text name, Text text, bool *failed) {
     u32 template = template_for(text);
     u64 size = ENTRY_BYTES + text.size;
     if (cache->templates[template].at) return template;
     if (cache->template_size + size > cache->budget / TEMPLATE_SHARE ||
         cache->size + size > cache->budget)
         return 0;
-    u8 *copy = malloc(text.size + 1);
+    if (!cache->has_index) name = EMPTY;
+    u8 *copy = malloc(text.size + name.size + 1);
     if (!copy) return !(*failed = true);
-    cache->templates[template] = (Text){memcpy(copy, text.at, text.size), text.size};
+    memcpy(copy, text.at, text.size);
+    memcpy(copy + text.size, name.at, name.size);
+    cache->templates[template] = (Text){copy, text.size};
+    cache->sources[template] = (Source){name.size, cache->journal.step_count};
     cache->template_size += size, cache->size += size;
     return template;
 }
@@ -616,7 +626,7 @@ static void evict_if_idle(Cache *cache) {
 
 /* The entry has no `content` if something has failed. */
 static Entry pack(Cache *cache, u32 template, Text name, Text text, Buffer *scratch) {
-    if (!template) template = choose_template(cache, text, scratch->failed);
+    if (!template) template = choose_template(cache, name, text, scratch->failed);
     scratch->size = 0;
     ScriptWriter script = {scratch, scratch, scratch, scratch};
     if (template && text.size >= PACKED_BYTES_MIN)
@@ -659,6 +669,8 @@ static void keep(Cache *cache, u32 number, Text name, Text text, Buffer *scratch
 static bool rewind_cache(Cache *cache, u64 step_count) {
     Journal *journal = &cache->journal;
     if (journal->step_count - step_count > journal->count) return false;
+    for (int template = 1; template <= TEMPLATES; template++)
+        if (cache->sources[template].step_count >= step_count) cache->sources[template].name_size = 0;
     for (; journal->step_count > step_count; journal->step_count--) {
         Step step = journal->steps[--journal->count];
         Entry *entry = cache->entries + step.number;
@@ -681,35 +693,73 @@ static bool rewind_cache(Cache *cache, u64 step_count) {
     return true;
 }
 
+enum { ELDERS = 256 };
+
+static bool has_bit(Text bits, size_t number) { return bits.at[number / 8] >> number % 8 & 1; }
+
+static void blank_journal(Journal *journal) {
+    for (size_t n = 0; n < journal->count; n++) {
+        free(journal->steps[n].old.content);
+        journal->steps[n].old = (Entry){0};
+    }
+    journal->size = journal->count * ENTRY_BYTES;
+}
+
+static void drop_templates(Cache *cache, Text kept, Text *dropped) {
+    u64 size_before = cache->template_size;
+    for (int template = 1; template <= TEMPLATES; template++) {
+        if (!cache->templates[template].at || has_bit(kept, cache->count + template - 1)) continue;
+        dropped[template] = cache->templates[template];
+        cache->templates[template] = (Text){0};
+        cache->template_size -= ENTRY_BYTES + dropped[template].size;
+    }
+    for (int template = 1; template <= TEMPLATES && cache->template_size < size_before; template++)
+        cache->sources[template].step_count = cache->journal.step_count;
+}
+
 static void sweep_cache(Cache *cache, Text kept, u64 budget, Buffer *text, Buffer *scratch) {
-    Text *templates = kept.size == (cache->count + 7) / 8 ? malloc(sizeof cache->templates) : NULL;
-    if (!templates) {
+    bool fits = kept.size == ((size_t)cache->count + TEMPLATES + 7) / 8;
+    Text *dropped = fits ? calloc(1, sizeof cache->templates) : NULL;
+    if (!dropped) {
         *scratch->failed = true;
         return;
     }
-    memcpy(templates, cache->templates, sizeof cache->templates);
-    memset(cache->templates, 0, sizeof cache->templates);
-    trim_journal(&cache->journal, 0, 0);
-    cache->size = cache->template_size = cache->clock = 0;
+    drop_templates(cache, kept, dropped);
+    bool packs_all = !cache->template_size;
+    blank_journal(&cache->journal);
+    cache->size = cache->template_size, cache->clock = 0;
     cache->budget = budget, cache->dice = cache->journal.step_count;
-    for (u32 number = cache->count; number--;) {
-        Entry *old = cache->entries + number, entry = {0};
-        if (kept.at[number / 8] >> number % 8 & 1)
-            entry = pack(cache, 0, name_of(old), unpack(old, templates, text), scratch);
-        entry.used_at = old->used_at, entry.next = old->next;
-        if (!entry.content || cache->size + size_of(&entry) > budget) {
-            drop_from_index(cache, number);
-            free(entry.content);
-            entry = (Entry){0};
-        }
-        free(old->content);
-        *old = entry;
-        cache->size += size_of(&entry);
-        if (entry.used_at > cache->clock) cache->clock = entry.used_at;
-        if (!entry.content) remove_entry(cache, number);
+    for (u32 number = 0; number < cache->count && number < ELDERS; number++) {
+        Entry *elder = cache->entries + number;
+        if (has_bit(kept, number) && elder->content && (packs_all || dropped[elder->template].at))
+            choose_template(cache, name_of(elder), unpack(elder, dropped, text), scratch->failed);
     }
-    for (int template = 1; template <= TEMPLATES; template++) free((void *)templates[template].at);
-    free(templates);
+    for (u32 number = cache->count; number--;) {
+        Entry *entry = cache->entries + number;
+        bool stays = has_bit(kept, number) && entry->content;
+        if (stays && (packs_all || dropped[entry->template].at)) {
+            Entry packed = pack(cache, 0, name_of(entry), unpack(entry, dropped, text), scratch);
+            packed.used_at = entry->used_at, packed.next = entry->next;
+            stays = packed.content != NULL;
+            if (stays) free(entry->content), *entry = packed;
+        }
+        if (!stays || cache->size + size_of(entry) > budget) {
+            drop_from_index(cache, number);
+            free(entry->content);
+            *entry = (Entry){0};
+        }
+        cache->size += size_of(entry);
+        if (entry->used_at > cache->clock) cache->clock = entry->used_at;
+        if (!entry->content) remove_entry(cache, number);
+    }
+    for (int template = 1; template <= TEMPLATES; template++) free((void *)dropped[template].at);
+    free(dropped);
+    limit(cache, budget);
+}
+
+static Text source_name(const Cache *cache, u32 template) {
+    Text text = cache->templates[template];
+    return text.at ? (Text){text.at + text.size, cache->sources[template].name_size} : EMPTY;
 }
 
 /* records.py */
@@ -1199,8 +1249,9 @@ static PyObject *names(PyObject *self, PyObject *unused) {
     PyObject *list = PyList_New(0); /* first: it may run the collector, and so other threads */
     Cache *cache = list ? cache_of(self) : NULL;
     if (!cache) Py_CLEAR(list);
-    for (u32 number = 0; list && number < cache->count; number++) {
-        Text name = name_of(cache->entries + number);
+    for (u32 number = 0; list && number < cache->count + TEMPLATES; number++) {
+        Text name = number < cache->count ? name_of(cache->entries + number)
+                                          : source_name(cache, number - cache->count + 1);
         PyObject *bytes = PyBytes_FromStringAndSize((const char *)name.at, name.size);
         if (!bytes || PyList_Append(list, bytes)) Py_CLEAR(list);
         Py_XDECREF(bytes);
@@ -1227,7 +1278,7 @@ static PyObject *sweep(PyObject *self, PyObject *args) {
     end->time_ms = end->stamp = end->number = 0;
     end->is_unusable = job.failed;
     end->size_after_unit = end->cache.size;
-    if (job.failed) PyErr_SetString(PyExc_ValueError, "it has not one bit for each entity");
+    if (job.failed) PyErr_SetString(PyExc_ValueError, "it has not one bit for each name");
     return finish(&job, job.failed ? NULL : Py_NewRef(Py_None));
 }
 

@@ -58,8 +58,8 @@ class _End(Generic[_Column]):
         return self._cache.journal.step_count
 
     def names(self) -> list[bytes]:
-        """Return the names of the entries, by number. A blank one's is empty."""
-        return [entry.name for entry in self._cache.entries]
+        """See `Cache.names`."""
+        return self._cache.names()
 
     def sweep(self, kept: bytes, budget_bytes: int, /) -> None:
         """See `Cache.sweep`; after a ValueError, this end is of no more use."""
@@ -93,7 +93,7 @@ class Encoder(_End[Writer]):
         return self._cache.journal.size_bytes
 
     def rewind(self, step_count: int, /) -> bool:
-        """See `Cache.rewind`. Both ends must then `sweep`, and keep no blank entry."""
+        """See `Cache.rewind`. Both ends must then `sweep`, and keep no empty name."""
         return self._cache.rewind(step_count)
 
     def encode(self, raw: bytes, budget_bytes: int, /) -> tuple[bytes, ...] | None:

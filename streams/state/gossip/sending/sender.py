@@ -121,6 +121,7 @@ class StateSender(Channel):
             self._announcer.announce()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._relay.run())
+            tasks.create_task(self._sweeper.run(self._wake))
             tasks.create_task(self._check_and_give())
             tasks.create_task(self._send_epochs())
             while True:
@@ -194,6 +195,9 @@ class StateSender(Channel):
         """Forget what was read but not sent. After a rewind the peer subscribes again."""
         self._outbox = Outbox()
         self._forwarder = Forwarder(self._exchange, self._status, self._outbox, self._on_obstacle)
+
+    def _wake(self) -> None:
+        self._outbox.add([], is_backlog=False)
 
     def _subscribe(self, wanted: Record) -> None:
         subscription = Subscription(
@@ -368,12 +372,14 @@ class StateSender(Channel):
                 await self._announcer.rules_stored()
             if self._interrupted.is_set():
                 return
+            self._controller.allow_delta(is_allowed=self._port.session.affords_delta)
             if self._sweeper.is_due:
                 async with self._encoding:
                     await self._sweeper.sweep(self._controller.mode)
                 continue
             ranges, is_backlog = outbox.take()
-            await self._send_unit(ranges, Traffic.CATCH_UP if is_backlog else Traffic.STATE)
+            if ranges:
+                await self._send_unit(ranges, Traffic.CATCH_UP if is_backlog else Traffic.STATE)
 
     async def _send_unit(self, ranges: list[RecordRange], traffic: Traffic) -> None:
         session, status = self._port.session, self._status
