@@ -1,16 +1,21 @@
 """A link uses what works: it replaces what a proxy has lost, and returns to the better path."""
 
+import asyncio
 import math
 import time
+from functools import partial
 from unittest.mock import patch
 
 import pytest
 
 from streams import topics
+from streams.mirror.routes.tunnel import SERVICE as MIRROR
+from streams.service_logs.io.regions import TRANSFER, WATCH
 from streams.state.gossip.receiving.replica_writer import ReplicaWriter
 from tests.harness.simulated.nodes.proxy import Proxy
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s
+from transport.messages import PROBES
 from transport.session import events
 
 STALL_S_MAX = 5
@@ -27,8 +32,9 @@ async def world():
 
 @pytest.fixture(params=["current", "older"])
 def _either_release(request):
-    """Let nodes also speak as those that know no capabilities."""
-    announced = events.supported_capabilities if request.param == "current" else frozenset
+    """Let nodes also speak as those that know only probes."""
+    older = partial(frozenset, {PROBES})
+    announced = events.supported_capabilities if request.param == "current" else older
     with patch.object(events, "supported_capabilities", announced):
         yield
 
@@ -156,14 +162,20 @@ async def test_a_lost_control_connection_is_replaced_while_state_goes_on(world, 
         await pause_s(0.3)
 
 
-@pytest.mark.parametrize(("stream_count", "bytes_per_s"), [(1, 6_000), (4, 16_000), (16, 32_000)])
-async def test_a_thin_link_behind_a_proxy_is_not_taken_for_lost(world, stream_count, bytes_per_s):
+@pytest.mark.parametrize(
+    ("stream_count", "bytes_per_s", "busy_s"),
+    [(1, 6_000, 14), (4, 16_000, 14), (16, 8_000, 27), (16, 32_000, 14)],
+)
+async def test_a_thin_link_behind_a_proxy_is_not_taken_for_lost(
+    world, stream_count, bytes_per_s, busy_s
+):
     proxy = Proxy(world["west"])
     await start(world, stream_count)
     proxy.bytes_per_s = bytes_per_s
     dial_count = len(proxy.connections)
 
-    await crossing_s(world, 14 * bytes_per_s)
+    await crossing_s(world, busy_s * bytes_per_s)
+    await pause_s(1)  # for the last reports, and what the sender concludes from them
 
     counters = sessions(world)[0].keeper.streams.scheduler.counters
     assert sum(counters.again.values()) < 0.25 * sum(counters.reported.values())
@@ -258,5 +270,66 @@ async def test_during_a_move_only_state_changes_to_the_better_path(world):
         await pause_s(8)
         await session_takes(world, backup, 0)
         assert await crossing_s(world) < 0.25
+
+    await session_takes(world, main, 12)
+
+
+async def start_on(world, first, second):
+    second.cut()
+    await start(world)
+    second.heal()
+    await world.until(lambda: len(data_streams(world)) == 2, 8, "stream on each path")
+    await session_takes(world, first, 0)
+
+
+@pytest.mark.parametrize(("doomed_count", "bytes_per_s"), [(math.inf, None), (0, 8_000)])
+async def test_a_nearer_path_has_to_carry_data_too(world, doomed_count, bytes_per_s):
+    main, nearer = Proxy(world["west"], 100), Proxy(world["west"], 5)
+    await start_on(world, main, nearer)
+    nearer.doomed_count, nearer.bytes_per_s = doomed_count, bytes_per_s
+
+    await pause_s(8)
+
+    assert logged(world, "path.better") == 0
+    assert await crossing_s(world, 3_000) < 0.3
+
+
+async def test_state_leaves_the_nearest_path_while_that_is_too_thin(world):
+    thin, wide = Proxy(world["west"], 5), Proxy(world["west"], 50)
+    await start_on(world, thin, wide)
+    thin.bytes_per_s = 8_000
+
+    crossings = []
+    for _ in range(40):
+        crossings.append(asyncio.ensure_future(crossing_s(world, 4_000)))
+        await pause_s(0.25)
+
+    assert max(await asyncio.gather(*crossings)) < 2.5
+
+
+async def test_a_lost_control_connection_is_noticed_when_only_copies_arrive(world):
+    main, backup = Proxy(world["west"], 10), Proxy(world["west"], 50)
+    await start_on(world, main, backup)
+    lost_s = time.monotonic()
+
+    for connection in main.connections:
+        main.lose(connection, backward=False)
+
+    while logged(world, "link.up") == 1:
+        assert time.monotonic() - lost_s < 10
+        await crossing_s(world)
+
+
+async def test_a_change_of_path_waits_for_a_request_but_not_for_standing_tunnels(world):
+    backup, main = Proxy(world["west"], 300), Proxy(world["west"], 10)
+    await start_on(world, backup, main)
+    tunnels = {}
+    for service in (MIRROR, WATCH, TRANSFER):
+        world["east"].node.exchange.tunnels.services[service] = lambda tunnel: tunnel.receive()
+        tunnels[service] = world["west"].node.exchange.tunnels.open("east", service)
+
+    await pause_s(6)
+    await session_takes(world, backup, 0)
+    tunnels[TRANSFER].close()
 
     await session_takes(world, main, 12)

@@ -25,6 +25,7 @@ _COUNT: Final = struct.Struct(">Q")
 _CHUNK_BYTES: Final = 16_384
 _PARTS: Final = 8  # of one write: TLS delivers only whole records
 _PACKET_BYTES: Final = 1_400
+_SAMPLE_BYTES: Final = 3 * _PACKET_BYTES
 _TURN_BYTES: Final = 256 << 10  # read in one turn of the loop
 _RTT_PER_CONNECTION_S: Final = 0.012  # Linux's default buffers then hold 1 Gbit/s
 _CONNECTION_BYTES_S: Final = 250_000  # more handshakes at once would delay state
@@ -81,6 +82,24 @@ async def send_probe(
         raise LinkClosedError("its bytes did not arrive in time") from None
     result = probe.result()
     return result._replace(is_lower_bound=True, lacked_cpu=True) if cpu.lacked_cpu() else result
+
+
+async def delivers_within(pool: StreamPool, path: str, limit_s: float) -> bool:
+    """Tell whether a few full packets are answered in time. Some paths pass only handshakes.
+
+    Raises:
+        LinkError: The path does not lead to the session's node.
+    """
+    wire, rtt_s = await pool.connect(path, PROBE_STREAM, blind_attempts=1)
+    with contextlib.closing(wire), contextlib.suppress(TimeoutError):
+        if rtt_s < limit_s:
+            wire.write(os.urandom(_SAMPLE_BYTES))
+            counts = b""
+            async with asyncio.timeout(limit_s):
+                while not counts.endswith(_COUNT.pack(_SAMPLE_BYTES)):
+                    counts = counts[-_COUNT.size :] + await wire.read()
+            return True
+    return False
 
 
 async def answer_probe(wire: Wire) -> None:

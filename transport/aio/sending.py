@@ -328,19 +328,25 @@ class SendStreams:
         """
         queue_bytes, doubted = self.scheduler.queue_bytes, self.scheduler.doubt.doubted
         is_light = sum(queue_bytes.values()) < STRIPED_BYTES_MIN
-        is_aside = False
+        is_aside, rank = False, self._rank(stream)
         for other in list(self.streams.values()):  # the loop changes them without the lock
             if other.is_retiring or other.number in doubted:
                 continue
             if other.path == stream.path:
-                is_better = other.is_idle and other.number < stream.number
+                is_before = other.is_idle and other.number < stream.number
+                is_better = is_before and self._rank(other) <= rank  # or they defer in a circle
             else:
-                is_better = other.path == self.best_path
+                is_better = self._rank(other) < rank
                 is_aside |= is_better
             if is_light and is_better and self.scheduler.has_room(other.number):
                 return list(Traffic)
         urgent = (Traffic.CONTROL, Traffic.STATE) if is_aside else ()
         return [traffic for traffic in urgent if queue_bytes[traffic] < URGENT_BYTES_MAX]
+
+    def _rank(self, stream: SendStream) -> tuple[bool, bool]:
+        """Return less for a better stream. The nearest path may be too thin for the traffic."""
+        is_behind = self.scheduler.is_behind(stream.number, time.monotonic_ns())
+        return is_behind, stream.path != self.best_path
 
     def _end(self, stream: SendStream) -> None:
         if self._is_closed:

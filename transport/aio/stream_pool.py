@@ -118,13 +118,6 @@ class StreamPool:
         """Look again which streams are missing, because others are doubted or trusted again."""
         self._changed.set()
 
-    async def measure_s(self, path: str) -> float:
-        """Return a path's round trip, on a connection of its own; raises `LinkError`."""
-        self._number += 1
-        wire, rtt_s = await self.connect(path, self._number)
-        wire.close()
-        return rtt_s
-
     def on_stream_end(self, stream: SendStream) -> None:
         """Replace a stream that died; for `SendStreams`."""
         self._lost_count += stream.has_stalled
@@ -213,7 +206,9 @@ class StreamPool:
     async def _attach(self, path: str, blind_attempts: int = BLIND_ATTEMPTS) -> None:
         self._number += 1
         number = self._number
-        wire, _ = await self.connect(path, number, blind_attempts)
+        wire, rtt_s = await self.connect(path, number, blind_attempts)
+        if path == self.paths[0]:  # before a backlog can delay the first heartbeats
+            self.round_trip.observe(rtt_s, is_loaded=True)
         self.streams.add(number, wire.detach(), path)
 
     async def connect(

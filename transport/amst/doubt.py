@@ -7,7 +7,7 @@ So silence only raises a doubt, and a race decides it:
 1. A stream stays silent although the peer has answered a later heartbeat. It is doubted, and so are
    the other quiet ones, because a proxy tends to lose idle connections together.
 2. A trusted stream, newly dialled if need be, sends a copy of one frame: the trial.
-3. If the silent stream delivers first, the doubt is over. If the trial does, the doubted are lost.
+3. If a silent stream delivers first, the doubt is over. If the trial does, the doubted are lost.
 """
 
 from collections.abc import Mapping
@@ -40,7 +40,7 @@ class Doubt:
         self.waiting_since_ns: int | None = None
         self._streams = streams
         self._limits = limits
-        self._first_silent: int | None = None
+        self._silent: set[int] = set()
         self._trial: Piece | None = None
         self._raised_count = 0
         self._raised_ns = 0
@@ -64,7 +64,7 @@ class Doubt:
         if state.reported_ns > state.opened_ns >= self._raised_ns:  # replacing has helped
             self._raised_count = 0
         if stream in self.doubted:
-            self.doubted = frozenset() if stream == self._first_silent else self.doubted - {stream}
+            self.doubted = frozenset() if stream in self._silent else self.doubted - {stream}
         if not self.doubted:  # writing a trial ends no stall
             self.waiting_since_ns = None
 
@@ -77,7 +77,8 @@ class Doubt:
         if not self.doubted or stream in self.doubted or self._has_trial():
             return None
         # On a link that is only slow, the last of the largest frames cannot win.
-        self._trial = max(reversed(self.frames_without(stream)), key=len, default=None)
+        frames = self.frames_without(stream)
+        self._trial = max(frames, key=lambda piece: (len(piece), piece.sequence), default=None)
         return self._trial
 
     def frames_without(self, stream: int) -> list[Piece]:
@@ -111,12 +112,13 @@ class Doubt:
         return state.is_late(now_ns - patience_ns) or any(piece.copies for piece in state.held)
 
     def _raise(self, silent: int, now_ns: int) -> None:
-        if self._first_silent not in self.doubted:
-            self._first_silent = silent
+        streams, late_ns = self._data_streams(), now_ns - self._limits.overdue_ms * _MS
+        if self._silent.isdisjoint(self.doubted):
+            self._silent = {silent} | {n for n, state in streams.items() if state.is_late(late_ns)}
         quiet = {
             number
-            for number, state in self._data_streams().items()
-            if max(state.opened_ns, state.delivered_ns) <= now_ns - self._limits.overdue_ms * _MS
+            for number, state in streams.items()
+            if max(state.opened_ns, state.delivered_ns) <= late_ns
         }
         self.doubted |= quiet | {silent}
         self._trial = None

@@ -27,7 +27,7 @@ class OwnRoundTrip:
         return max(0.0, least_s - max(_GAIN_S, _GAIN_SHARE * least_s))
 
     def observe(self, rtt_s: float, *, is_loaded: bool) -> None:
-        """Take a heartbeat's round trip."""
+        """Take the round trip of a heartbeat or an ATTACH."""
         self._recent_s.append(min([rtt_s, *self._recent_s]) if is_loaded else rtt_s)
 
 

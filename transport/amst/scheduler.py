@@ -149,6 +149,11 @@ class SendScheduler:
         """Tell whether a stream waits for a report."""
         return bool(self._streams[stream].held)
 
+    def is_behind(self, stream: int, now_ns: int) -> bool:
+        """Tell whether a stream's frames wait much longer than the session's path explains."""
+        allowed_ns = max(self.limits.overdue_ms * 1_000_000, 3 * self.window.rtt_ns)
+        return self._streams[stream].is_late(now_ns - allowed_ns)
+
     def retire_stream(self, stream: int) -> None:
         """Give a stream nothing more; `may_close` says when it is done."""
         if stream in self._streams:
@@ -300,6 +305,8 @@ class SendScheduler:
         if (trial := self.doubt.choose_trial(stream)) is not None:
             trial.copies = max(trial.copies, len(trial.holders))
             return trial
+        if not self.has_room(stream):
+            return None
         for at, piece in enumerate(self._copies):
             if piece.holders & doubted:
                 continue
@@ -357,7 +364,9 @@ class SendScheduler:
             self._streams[stream].heard_ns = now_ns
             if piece.takes == 1:  # else nobody knows which stream delivered it
                 self._streams[stream].reported_ns = now_ns
-                self.arrived_ns = max(self.arrived_ns, piece.sent_ns)
+        taken_ns = (self._streams[stream].held[piece] for stream in piece.holders)
+        if len(piece.holders) == piece.takes:  # else a stream that has ended sent it even earlier
+            self.arrived_ns = max(self.arrived_ns, min(taken_ns))
         self.counters.reported[piece.traffic] += len(piece)
         piece.is_reported = True
         if piece.is_queued:

@@ -10,7 +10,7 @@ class OutgoingStream:
     """What a scheduler knows of one stream.
 
     Attributes:
-        held: Its unreported frames, in the order they were taken.
+        held: Its unreported frames and when it took each, in that order.
         heard_ns: When its bytes last moved, or one of its frames was reported.
         reported_ns: When a frame was last reported that was sent only once.
         delivered_ns: When it last showed that it works.
@@ -18,7 +18,7 @@ class OutgoingStream:
             that another stream also holds shows nothing.
     """
 
-    held: dict[Piece, None] = field(default_factory=dict)
+    held: dict[Piece, int] = field(default_factory=dict)
     held_bytes: int = 0
     opened_ns: int = 0
     heard_ns: int = 0
@@ -29,14 +29,14 @@ class OutgoingStream:
 
     def hold(self, piece: Piece, now_ns: int) -> None:
         """Note that it has taken a frame."""
-        self.held[piece] = None
+        self.held[piece] = now_ns
         self.held_bytes += len(piece)
         if self.silent_since_ns is None:
             self.silent_since_ns = now_ns
 
-    def is_late(self, late_ns: int) -> bool:
-        """Tell whether it holds a frame that was last sent at that time or before."""
-        return any(piece.sent_ns <= late_ns for piece in self.held)
+    def is_late(self, late_ns: float) -> bool:
+        """Tell whether it holds a frame that it took at that time or before."""
+        return bool(self.held) and next(iter(self.held.values())) <= late_ns
 
     def is_writing_oldest(self, unsent_bytes: int) -> bool:
         """Tell whether part of its oldest frame may still be here, given the kernel's backlog."""

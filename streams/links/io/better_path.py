@@ -1,8 +1,7 @@
 """Compares a further path of a session with its own, until the session should move there.
 
 Acknowledgements and confirmations take the control connection, so choosing data streams is not
-enough. The round trip is that of an ATTACH, which every release answers. TCP's own would end at
-the first proxy.
+enough. The round trip is that of a small probe, because TCP's own would end at the first proxy.
 """
 
 import asyncio
@@ -11,11 +10,15 @@ import time
 
 from schemas.errors import DwcpError
 from streams.links.io.outbound_settings import LinkSession
+from transport.aio.probing import delivers_within
 from transport.amst.path_choice import LOOK_S, PathTrial
 
 
 async def wait_until_better(session: LinkSession, path: str, trial: PathTrial) -> bool:
     """Return True when the session should move to the path, or False as soon as it has ended."""
+    if not session.takes_probes:
+        await session.ended.wait()
+        return False
     comparing = asyncio.ensure_future(_compare(session, path, trial))
     ending = asyncio.ensure_future(session.ended.wait())
     try:
@@ -40,7 +43,7 @@ async def _compare(session: LinkSession, path: str, trial: PathTrial) -> None:
         elif time.monotonic() >= looked_s + trial.pause_s:
             looked_s, is_better = time.monotonic(), False
             with contextlib.suppress(DwcpError):  # the pool reports a path that is down
-                is_better = await pool.measure_s(path) < pool.round_trip.to_beat_s
+                is_better = await delivers_within(pool, path, pool.round_trip.to_beat_s)
             trial.observe(looked_s, is_better=is_better)
             if trial.has_won(looked_s):
                 pool.streams.best_path = path

@@ -18,6 +18,8 @@ from transport.frame import FrameType
 
 TUNNELS_MAX: Final = 4_096  # of one session
 UNREAD_BYTES_MAX: Final = 32 << 20  # of one tunnel; its reader does not wait for anything else
+# Their callers keep a tunnel open for ever, and go on with a new one when it closes.
+STANDING_SERVICES: Final = frozenset({"mirror", "service-log-watch"})
 
 
 class Tunnel:
@@ -77,6 +79,11 @@ class TunnelTable:
         self.port = port
         self.open_tunnels: dict[int, Tunnel] = {}
         self._numbers = itertools.count()
+
+    @property
+    def has_requests(self) -> bool:
+        """Whether the session's end would fail a request, such as a log's takeover."""
+        return any(tunnel.service not in STANDING_SERVICES for tunnel in self.open_tunnels.values())
 
     def open(self, opening: Record) -> Tunnel:
         """Open a tunnel to the session's peer."""

@@ -128,6 +128,10 @@ class StateSender(Channel):
                 tunnel = await self._opened_tunnels.get()
                 tasks.create_task(self._exchange.tunnels.serve(tunnel, self._port.peer))
 
+    def needs_session(self) -> bool:
+        """See `Channel`."""
+        return self._tunnels.has_requests
+
     async def finish(self) -> None:
         """Read no more, and wait for the unit that is being encoded."""
         self._is_finishing = True
