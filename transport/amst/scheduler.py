@@ -183,12 +183,13 @@ class SendScheduler:
 
     def take(self, stream: int, now_ns: int, *, leaves: Container[Traffic] = ()) -> Piece | None:
         """Return a free data stream's next frame, if any; of classes it `leaves`, only a copy."""
-        state = self._streams.get(stream)
-        if state is None or state.is_retiring or self.doubt.is_relieved(stream):
+        if (
+            stream not in self._streams
+            or not self.has_room(stream)
+            or self.doubt.is_relieved(stream)
+        ):
             return None
         if (piece := self._take_copy(stream, now_ns)) is None:
-            if not self.has_room(stream):
-                return None
             waiting = [kind for kind, queue in self._queues.items() if queue and kind not in leaves]
             for traffic in self.shares.order(waiting):
                 if (piece := self._pop(traffic)) is not None:
@@ -305,8 +306,6 @@ class SendScheduler:
         if (trial := self.doubt.choose_trial(stream)) is not None:
             trial.copies = max(trial.copies, len(trial.holders))
             return trial
-        if not self.has_room(stream):
-            return None
         for at, piece in enumerate(self._copies):
             if piece.holders & doubted:
                 continue

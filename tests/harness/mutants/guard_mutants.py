@@ -58,9 +58,9 @@ GUARDS: Final = {
     ): GuardTest("unit/test_queue_control.py", "test_a_route_that_changes_is_filled_again"),
     Mutant(
         "a stream that retires takes frames",
-        "transport.amst.scheduler:SendScheduler.take",
-        "state is None or state.is_retiring",
-        "state is None",
+        "transport.amst.scheduler:SendScheduler.has_room",
+        "not state.is_retiring and ",
+        "",
     ): GuardTest("unit/test_amst_scheduler.py", "test_a_stream_that_retires_takes_no_copy"),
     Mutant(
         "what is reported while it waits is sent all the same",
