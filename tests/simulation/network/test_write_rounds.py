@@ -219,6 +219,29 @@ async def test_only_encrypted_writes_wait_for_their_keys(tmp_path, headers):
         assert await secret == 200
 
 
+async def test_a_transaction_that_hangs_slows_no_later_one(node):
+    number = node.region.partition_of("e")
+    other = next(name for name in "abcd" if node.region.partition_of(name) != number)
+    released = asyncio.Event()
+
+    async def hang(call):
+        if "append" in call.name and call.arguments[:2] == (topics.STATE, number):
+            await released.wait()
+
+    node.on_call = hang
+    hanging = []
+    for limit_s in (0.5, 0.1, 0.1):
+        hanging.append(node.region.world.spawn(post(node, put("e", {}))))
+        await asyncio.sleep(0.05)
+        async with asyncio.timeout(limit_s):
+            assert await post(node, put(other, {})) == 200
+        await asyncio.sleep(0.5)
+
+    assert not hanging[0].done()
+    released.set()
+    assert await asyncio.gather(*hanging) == [200] * 3
+
+
 async def test_each_write_of_a_round_keeps_its_own_trace(node):
     traces = [f"00-{number:032}-{number:016}-01" for number in range(1, 7)]
     headers = [{"traceparent": t} | (new_key() if n % 2 else {}) for n, t in enumerate(traces)]
