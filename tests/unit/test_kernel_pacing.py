@@ -33,3 +33,7 @@ def test_only_a_queueing_path_is_paced_and_bbr_restarts_once_it_is_drained(monke
         now_s += 1
         pacing.observe(streams)
     assert restarts == [("queueing", 3), ("queueing", 8)]
+    pacing.observe([*streams, SimpleNamespace(number=9, connection="queueing", path="queueing")])
+    restarts.clear()
+    pacing.observe(streams)
+    assert restarts == [("queueing", now_s)], "it takes over from the stream that ended"

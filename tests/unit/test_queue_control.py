@@ -26,7 +26,7 @@ def settled(sender=None, **shape):
         ({"rtt_s": 0.5, "buffer_s": 0.5}, 0.04),
         ({"loss": 0.05}, 0.01),
         ({"jitter_s": 0.01}, 0.01),
-        ({"jitter_s": 0.1}, 0.05),
+        ({"jitter_s": 0.1}, 0.075),
         ({"bytes_s": 125e3, "buffer_s": 2}, 0.15),
         ({"bytes_s": 30e3, "buffer_s": 2}, 0.5),
     ],

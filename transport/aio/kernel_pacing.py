@@ -57,6 +57,8 @@ class KernelPacing:
         That idles a line of 500 ms for 8 % of the time. A restart puts the pause off.
         """
         now_s = time.monotonic()
+        if self._restarted_s.keys() - {stream.number for stream in streams}:
+            self._restarted_s.clear()  # a fresh bbr takes up an ended stream's part at once
         self._restarted_s = {n: s for n, s in self._restarted_s.items() if now_s < s + _RESTART_S}
         drained = {path for path, control in self._controls.items() if control.is_queue_short}
         for stream in streams:

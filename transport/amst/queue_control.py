@@ -38,6 +38,7 @@ _SHORT_COST_MAX: Final = 0.04
 _QUICK_ROUNDS: Final = 2
 _SLOW_ROUNDS: Final = 6
 _GROWTH: Final = 0.005  # in the first round without a queue; it doubles in each further one
+_UNUSED_MAX: Final = 1.15  # a limit far above the rate would flood the queue once TCP follows
 _EMPTY_ROUNDS_MAX: Final = 8
 _CALM_ROUNDS_MAX: Final = 20
 _RECENT_STEPS: Final = 12
@@ -108,7 +109,8 @@ class _Hold:
         is_calm = step.standing_s <= _CALM_TARGETS * step.target_s
         self.calm_rounds = self.calm_rounds + step.rounds if is_calm else 0.0
         if step.queue_s < _EMPTY_TARGETS * step.target_s or self.calm_rounds > _CALM_ROUNDS_MAX:
-            self.line_bytes_s *= 1 + _GROWTH * 2**self.empty_rounds * step.rounds
+            if self.line_bytes_s < _UNUSED_MAX * step.delivered_bytes_s:
+                self.line_bytes_s *= 1 + _GROWTH * 2**self.empty_rounds * step.rounds
             self.empty_rounds += step.rounds
             return
         self.empty_rounds = 0.0
