@@ -80,6 +80,8 @@ class ForecastResult:
     """Saturated seconds that the node has learnt from."""
     predicted_mbit_s: float | None
     """None if the link was never saturated."""
+    lacked_cpu: bool = False
+    """The rate is only a lower bound, because the machine was too busy."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ from dwcp.demo.result import (
 from dwcp.demo.run import POLL_S, STALL_S
 from schemas.errors import NodeError
 from streams.move.status import MoveOrder
+from transport.amst.capacity import Evidence
 
 LOG_PATH: Final = "/logs/scheduler"
 ENTRY_COUNT: Final = 100
@@ -94,9 +95,10 @@ async def _read_forecast(source: DemoRegion, target: DemoRegion, mbit_s: float) 
     (forecast,) = (forecast for forecast in forecasts if forecast["peer"] == target.name)
     rates = {horizon["horizon_s"]: horizon["predicted_mbit_s"] for horizon in forecast["horizons"]}
     samples = forecast["sample_count"]
-    # Without samples the node shows TCP's estimate, which is no forecast.
-    predicted = rates[HORIZON_S] if samples else None
-    return ForecastResult(source.name, target.name, mbit_s, samples, predicted)
+    lacked_cpu = forecast["is_lower_bound"] and forecast["evidence"] == Evidence.SATURATION
+    # Of a link that was never saturated, the node shows TCP's estimate, which is no forecast.
+    predicted = rates[HORIZON_S] if samples or lacked_cpu else None
+    return ForecastResult(source.name, target.name, mbit_s, samples, predicted, lacked_cpu)
 
 
 async def gossip_counter(cluster: DemoCluster, *, cut: bool) -> GossipResult:

@@ -186,6 +186,9 @@ def _stages(result: DemoResult) -> Iterator[tuple[str, Text]]:
         link = f"a link limited to {forecast.link_mbit_s:g} Mbit/s"
         if forecast.predicted_mbit_s is None:
             yield "forecast", Text(f"none: {link} was never full", style="yellow")
+        elif forecast.lacked_cpu:
+            bound = f"at least {forecast.predicted_mbit_s:.3g} Mbit/s"
+            yield "forecast", Text(f"{bound} for {link}: short of CPU", style="yellow")
         else:
             rate = f"{forecast.predicted_mbit_s:.3g} Mbit/s"
             yield "forecast", Text(f"{rate} for {link}, from {forecast.samples} samples")

@@ -18,6 +18,7 @@ _SPARE_S: Final = 1.0  # an optional transfer must fit into the spare capacity o
 # With queues, loss and a commit, an acknowledgement takes four; a partition gets a quarter.
 _WINDOW_ROUND_TRIPS: Final = 16
 _PAUSE_S: Final = 0.1  # how long a node may wait for a core: the period of a CPU quota
+_HELD_BACK_SHARE_MIN: Final = 0.9
 _AT_LIMIT: Final = 0.9
 _HEARTBEAT_DELAY_MS: Final = 5  # in the two nodes
 
@@ -136,10 +137,14 @@ class LinkControl:
             controller.decide(elapsed_s, room, is_behind=self._estimator.is_saturated)
 
     def _was_surely_full(self, sample: LinkSample) -> bool:
-        """Tell whether the rate limit was reached, or the kernel had enough to bridge a pause."""
+        """Tell whether the rate limit was reached, or the kernel had data all the time."""
         goodput = sample.goodput_bytes_per_s
         is_at_limit = self.limit_bytes_s is not None and goodput >= _AT_LIMIT * self.limit_bytes_s
-        return is_at_limit or sample.unsent_bytes > _PAUSE_S * goodput
+        # Behind a proxy, the queue is in the proxy, and its closed window is all that TCP sees.
+        was_held_back = (
+            sample.is_backlogged and sample.receive_window_limited_share >= _HELD_BACK_SHARE_MIN
+        )
+        return is_at_limit or was_held_back or sample.unsent_bytes > _PAUSE_S * goodput
 
     def _trusted(self, sample: LinkSample) -> LinkSample:
         """Leave out what describes only the way to a proxy, or the wait behind our own probe."""

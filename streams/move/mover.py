@@ -188,7 +188,7 @@ class Mover:
 
     async def _estimate(self, move: MoveStatus) -> None:
         answer = await self.ask_capacity(move.order.to, Question(transfer_bytes=move.size_bytes))
-        if answer.capacity is not None and not answer.capacity.is_lower_bound:
+        if answer.capacity is not None and answer.capacity.is_limit:
             move.transfer_s = round(move.size_bytes / answer.capacity.bytes_s, 1)
         if answer.obstacle:
             move.warnings.append(f"the link was not measured now: {answer.obstacle}")

@@ -34,7 +34,8 @@ def link_rates(
 
     Args:
         forecasts: The stored ones. One that has expired is still the best assumption.
-        capacities: What a running node knows. A lower bound can only raise an assumption.
+        capacities: What a running node knows. A lower bound can only raise an assumption,
+            unless it is all that a node without CPU got through.
         now_ms: Unix time.
         last_measured: What that node remembers, for links whose stored forecast was not read.
     """
@@ -49,8 +50,9 @@ def link_rates(
                     measured.add(link)
     known = {link: capacity for link, capacity in capacities.items() if capacity is not None}
     for link, capacity in known.items():
-        if not capacity.is_lower_bound:
+        if capacity.is_limit:
             rates[link] = capacity.bytes_s
+        if not capacity.is_lower_bound:
             measured.add(link)
     typical = Links.measured((*link, rate) for link, rate in rates.items()).default_bytes_per_s
     for link, capacity in known.items():

@@ -243,6 +243,12 @@ FORECAST = ForecastResult("a", "b", 20, 9, 19.4)
 GOSSIP = GossipResult(was_cut=True, path=("a", "b", "c"), has_sum={"c": True})
 
 
+def test_a_lower_bound_is_shown_as_one():
+    result = replace(RESULT, forecast=replace(FORECAST, lacked_cpu=True))
+
+    assert "at least 19.4" in line_with("forecast", draw(render_result(result)))
+
+
 @pytest.mark.parametrize(
     ("stage", "fields"),
     [

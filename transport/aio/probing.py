@@ -80,8 +80,7 @@ async def send_probe(
         raise errors.exceptions[0] from None
     except* TimeoutError:
         raise LinkClosedError("its bytes did not arrive in time") from None
-    result = probe.result()
-    return result._replace(is_lower_bound=True, lacked_cpu=True) if cpu.lacked_cpu() else result
+    return probe.result(lacked_cpu=cpu.lacked_cpu())
 
 
 async def delivers_within(pool: StreamPool, path: str, limit_s: float) -> bool:

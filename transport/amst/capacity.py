@@ -227,7 +227,12 @@ class CapacityEstimator:
             return None
         age_s = max(0.0, now_s - best.at_s)
         return Capacity(
-            best.bytes_s, best.bytes_s, is_lower_bound=True, age_s=age_s, evidence=best.evidence
+            best.bytes_s,
+            best.bytes_s,
+            is_lower_bound=True,
+            age_s=age_s,
+            evidence=best.evidence,
+            lacked_cpu=best.lacked_cpu,
         )
 
     def _carried_since(self, limit: Measurement) -> float:

@@ -6,6 +6,7 @@ So it speeds up until the link is full, and then adds less than one round trip t
 Source: the rate samples are those of BBR (draft-cheng-iccrg-delivery-rate-estimation).
 """
 
+import itertools
 import math
 from collections import deque
 from typing import Final, NamedTuple
@@ -27,12 +28,18 @@ _QUEUED: Final = 1.15  # round trips: a write that took less has met no queue
 _FULL_S_MIN: Final = 0.2
 _PERIOD_S_MIN: Final = 0.01  # for both nodes to get round to their sockets
 _WINDOW_BYTES_MIN: Final = 3_000
+_BUFFERED_BYTES: Final = 64 << 10  # what the kernel surely takes in one turn of the loop
+_UNFED_SHARE_MAX: Final = 0.2
 _UNKNOWN_BYTES_S: Final = 2e6
 _START_SHARE: Final = 1 / 8  # of the expected rate, which may be far too high by now
 
 
 class ProbeResult(NamedTuple):
-    """What the link carried, other traffic included; a lower bound unless it was steady."""
+    """What the link carried, other traffic included; a lower bound unless it was steady.
+
+    Attributes:
+        lacked_cpu: It was steady, but the node paused too much to keep the link full.
+    """
 
     bytes_s: float
     is_lower_bound: bool
@@ -131,7 +138,7 @@ class Probe:
             self._writes.append(_Write(self.sent_bytes, self._arrivals[-1]))
         return size_bytes
 
-    def result(self) -> ProbeResult:
+    def result(self, *, lacked_cpu: bool = False) -> ProbeResult:
         """Return what was found, once it `is_done`."""
         assert self._stopped_s is not None, "it is still sending"
         end_s = min(self._stopped_s + self.period_s, self.duration_s)  # then the link runs empty
@@ -141,9 +148,20 @@ class Probe:
         arrived_bytes = bytes_at(self._arrivals, end_s) - bytes_at(self._arrivals, start_s)
         arrived_bytes += bytes_at(self._other, end_s) - bytes_at(self._other, start_s)
         rate = max(arrived_bytes / (end_s - start_s), _WINDOW_BYTES_MIN / self.duration_s)
-        return ProbeResult(
-            rate, is_lower_bound=since_s is None or self._stalled_s < self._stopped_s
+        if since_s is None or self._stalled_s < self._stopped_s:
+            return ProbeResult(rate, is_lower_bound=True)
+        fell_short = lacked_cpu and self._unfed_share(rate, start_s, end_s) > _UNFED_SHARE_MAX
+        return ProbeResult(rate, is_lower_bound=fell_short, lacked_cpu=fell_short)
+
+    def _unfed_share(self, bytes_s: float, start_s: float, end_s: float) -> float:
+        """Return for how much of a time our pauses may have outlasted the link's queue."""
+        queue_s = min(_GAIN * self.period_s - self.rtt_s, _BUFFERED_BYTES / bytes_s)
+        bridged_s = queue_s / 2  # a count may wait through two pauses
+        unfed_s = sum(
+            max(0.0, min(after.at_s, end_s) - max(before.at_s + bridged_s, start_s))
+            for before, after in itertools.pairwise(self._arrivals)
         )
+        return unfed_s / (end_s - start_s)
 
     def _note_progress(self, now_s: float) -> None:
         """A cut link is not a narrow one. But on a thin link, a single packet takes long."""

@@ -67,7 +67,6 @@ class LinkCapacities:
         self._turns: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._uplink = asyncio.Lock()  # two probes at once would each measure half of it
         self._failures: dict[str, tuple[float, str]] = {}  # when, and why
-        self._shortfalls: dict[str, str] = {}  # why the last probe gave only a lower bound
 
     @property
     def peers(self) -> list[str]:
@@ -127,7 +126,7 @@ class LinkCapacities:
         if any(session.status.control.is_known_since(oldest_s) for session in sessions):
             is_measured = knowledge_of(capacity) is Knowledge.MEASURED
             lacked_cpu = capacity is not None and capacity.lacked_cpu
-            obstacle = _NO_CPU if lacked_cpu else self._shortfalls.get(peer, _NOT_FULL)
+            obstacle = _NO_CPU if lacked_cpu else _NOT_FULL
             return CapacityAnswer(obstacle="" if is_measured else obstacle)
         failed_s, obstacle = self._failures.get(peer, (-math.inf, ""))
         if failed_s >= max(oldest_s, time.monotonic() - _RETRY_S):
@@ -175,10 +174,12 @@ class LinkCapacities:
         except LinkError as error:
             return self._failed(peer, f"the probe failed: {error}")
         log.info("link.probed", peer=peer, sent_bytes=probe.sent_bytes, **result._asdict())
-        measurement = Measurement(result.bytes_s, time.monotonic(), Evidence.PROBE)
+        measurement = Measurement(
+            result.bytes_s, time.monotonic(), Evidence.PROBE, result.lacked_cpu
+        )
         control.measure(measurement, is_lower_bound=result.is_lower_bound)
-        self._shortfalls[peer] = _NO_CPU if result.lacked_cpu else _NOT_FULL
-        obstacle = self._shortfalls[peer] if result.is_lower_bound else ""
+        shortfall = _NO_CPU if result.lacked_cpu else _NOT_FULL
+        obstacle = shortfall if result.is_lower_bound else ""
         return CapacityAnswer(obstacle=obstacle, probe_bytes_s=result.bytes_s)
 
     def _failed(self, peer: str, obstacle: str) -> CapacityAnswer:

@@ -3,17 +3,21 @@
 import asyncio
 import contextlib
 import time
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
+from dwcp.demo import stages
+from dwcp.demo.result import forecast_failure
 from streams import topics
 from streams.links.io.probe_budget import ProbeBudget
 from streams.links.questions import Question
 from streams.links.shaping import Shape
 from streams.move.status import MoveOptions, MoveOrder
+from streams.placement.rates import link_rates
 from tests.harness.faults.proxied import MIB
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.simulated.mirror_clusters import Cluster
@@ -267,6 +271,55 @@ async def test_a_move_and_a_probe_leave_the_saved_share_alone(tmp_path):
     assert status.encoded_bytes < status.payload_wire_bytes
 
 
+def busy_machine():
+    return patch("transport.aio.cpu_watch.waited_ns", lambda: time.monotonic_ns() * 0.7)
+
+
+def long_pauses():
+    return patch("transport.amst.probe.Probe._unfed_share", return_value=0.5)
+
+
+async def test_a_busy_machine_still_measures_a_narrow_link():
+    async with Sender().linked(4) as sender:
+        with busy_machine():
+            answer = await sender.ask()
+        assert (sender.shown()["knowledge"], answer.obstacle) == ("measured", "")
+
+
+async def test_moves_and_placement_reckon_with_what_a_starved_node_got_through(tmp_path):
+    sender = Sender()
+    for region in ("ams", "iad"):
+        (tmp_path / region).mkdir()
+        sender[region].configure(move={"folder": tmp_path / region})
+    with (tmp_path / "ams/disk").open("wb") as image:
+        image.truncate(80 * MBIT)
+    async with sender.linked(4):
+        mover = sender.ams.node.module("move").mover
+        with busy_machine(), long_pauses():
+            move = mover.start(MoveOrder("disk", "iad"), MoveOptions(dry_run=True))
+            await until(lambda: move.state == "done", 30, "the dry run")
+        rates = link_rates([], {("ams", "iad"): sender.capacities.capacity("iad")}, 0)
+
+    assert move.transfer_s == pytest.approx(20, rel=0.1)
+    assert "lacked CPU" in move.warnings[0]
+    assert rates.rows[0] == ("ams", "iad", pytest.approx(4 * MBIT, rel=0.1))
+    assert rates.measured == []
+
+
+async def test_the_demo_accepts_the_lower_bound_of_a_starved_node():
+    async with Sender().linked(4) as sender:
+        with busy_machine():
+            await sender.write(6_000_000)
+            await asyncio.sleep(2)
+        answer = sender.forecasts.to_json(sender.capacities.known())
+    ends = (SimpleNamespace(name=name, url="") for name in ("ams", "iad"))
+    with patch.object(stages, "get_json", return_value=answer):
+        forecast = await stages._read_forecast(*ends, 4)
+
+    assert forecast_failure(forecast) is None
+    assert forecast.lacked_cpu
+
+
 @pytest.mark.parametrize(
     ("evidence", "size_bytes"), [("probe", 0), ("burst", 700_000), ("saturation", 6_000_000)]
 )
@@ -277,7 +330,7 @@ async def test_a_node_that_lacks_cpu_reports_a_lower_bound(evidence, size_bytes)
         return answer, sender.shown()
 
     async with Sender().linked(4) as sender:
-        with patch("transport.aio.cpu_watch.waited_ns", lambda: time.monotonic_ns() * 0.7):
+        with busy_machine(), long_pauses():
             answer, starved = await shown_after_load()
         assert (starved["knowledge"], starved["sample_count"]) == ("lower_bound", 0)
         assert sender.status.to_json()["capacity_is_lower_bound"]
