@@ -142,6 +142,12 @@ class Directory:
         self._held.pop(name, None)
         self._hits.pop(name, None)
 
+    def expire(self, oldest_ms: int) -> None:
+        """Let the trained ones go that were made before a time."""
+        for name, held in list(self._held.items()):
+            if held.created_ms < oldest_ms and POSTED not in held.node:
+                self.forget(name)
+
     def to_json(self) -> list[dict[str, Any]]:
         """List what is held."""
         return [

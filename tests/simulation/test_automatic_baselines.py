@@ -2,6 +2,8 @@
 
 import asyncio
 import random
+import time
+from unittest.mock import patch
 
 import pytest
 
@@ -86,3 +88,39 @@ async def test_real_nodes_train_and_use_one_once_the_peer_keeps_restarting():
     assert (made[0], made[1], made[-1]) == (0, 0, 1)
     assert flow.baseline_units
     assert not flow.nacks
+
+
+async def test_both_ends_forget_a_trained_one_after_a_day():
+    async with web_world(["east", "west"]) as world:
+        east, _ = world
+        await world.start()
+        ours, theirs = (region.node.module("links")._baselines for region in world)
+        await east.node.write(put("vm-1", {"owner": "erased later"}))
+        await ours.make()
+        await until(lambda: theirs.to_json()["held"], 60, "the baseline")
+        await asyncio.sleep(10)
+
+        for baselines in (ours, theirs):
+            await baselines.review()
+            assert baselines.to_json()["held"]
+            with patch("time.time_ns", return_value=time.time_ns() + 25 * 3_600 * 10**9):
+                await baselines.review()
+            assert not baselines.to_json()["held"]
+        assert (await ours.make())["baseline"] == ours.to_json()["held"][0]["name"]
+
+
+@pytest.mark.parametrize("is_posted", [True, False])
+async def test_an_absent_peer_gets_no_withdrawn_or_outdated_one(is_posted):
+    async with web_world(["east", "west"]) as world:
+        east, _ = world
+        await world.start("east")
+        links = east.node.module("links")
+        baselines, (sender,) = links._baselines, links.senders.senders
+        await east.node.write(put("vm-1", {"owner": "erased later"}))
+        await (baselines.post("vms", b"posted by mistake") if is_posted else baselines.make())
+        await baselines.review()
+        assert sender.links.baseline
+
+        await (baselines.withdraw() if is_posted else baselines.review())
+        await asyncio.sleep(10)
+        assert sender.links.baseline is None

@@ -32,6 +32,7 @@ log = structlog.get_logger(__name__)
 
 _SAMPLED_RECORDS: Final = 100  # of each partition, the last
 _KEPT_S: Final = 20 * 3_600  # after a day, a peer that restarts no longer finds it in its topic
+_HELD_MS: Final = 24 * 3_600_000  # as in the topic: the records in it may be erased by then
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,18 +52,22 @@ class BaselineSettings:
 
 @dataclass(slots=True)
 class _Peer:
-    """Kept while the peer has left. `chosen` names the last baseline that it got unasked."""
+    """Kept while the peer has left. `expiring` names an offer that the next review ends."""
 
     links: PeerLinks
     ledger: Ledger = field(default_factory=Ledger)
-    chosen: int | None = None
+    expiring: int | None = None
     offered_s: float = 0.0
     rewinds: int = 0
 
     def offer(self, name: int, value: bytes) -> None:
         self.offered_s = time.monotonic()
-        self.chosen = None
+        self.expiring = None
         self.links.offer_baseline(name, value)
+
+    def withdraw(self, name: int | None) -> None:
+        if self.links.baseline is not None and self.links.baseline[0] == name:
+            self.links.baseline = None
 
 
 class Baselines:
@@ -108,7 +113,7 @@ class Baselines:
         if value is None:
             self.directory.forget(int.from_bytes(key, "big"))
             if self._posted is not None and self._posted.key == key:
-                self._drop_posted()
+                self._drop_posted(key)
             return
         try:
             name, record = decode_event(value)
@@ -127,6 +132,7 @@ class Baselines:
         for sender in self._senders:
             by_peer[sender.status.peer].append(sender)
         async with self._making:
+            self._expire()
             with self._retries.occasion():  # the next interval tries again
                 for senders in by_peer.values():
                     await self._review(senders)
@@ -162,9 +168,9 @@ class Baselines:
     async def withdraw(self) -> None:
         """Go back from a posted baseline to trained ones; raises LogError."""
         async with self._making:
-            if self._posted is not None:
-                await self._log.append(topics.BASELINES, 0, [NewRecord(self._posted.key, None)])
-                self._drop_posted()
+            if (posted := self._posted) is not None:
+                await self._log.append(topics.BASELINES, 0, [NewRecord(posted.key, None)])
+                self._drop_posted(posted.key or b"")
 
     def baseline(self, sender: OutboundSettings) -> bytes:
         """Return the newest one that the peer has; empty: none."""
@@ -205,8 +211,8 @@ class Baselines:
         links = peer.links
         if time.monotonic() > peer.offered_s + _KEPT_S:
             links.taken = 0
-        if links.baseline is not None and links.baseline[0] == peer.chosen:
-            links.baseline = None  # its records may be erased before the link has room
+        peer.withdraw(peer.expiring)  # its records may be erased before the link has room
+        peer.expiring = links.baseline[0] if links.baseline else None
         self._offer_posted(peer)
         peer.ledger.observe(_use(senders))
         linked = [sender for sender in senders if sender.status.state == "up"]
@@ -225,7 +231,7 @@ class Baselines:
         self._ends = {}
         await self._keep(content)
         await self._offer_newest([peer])
-        peer.chosen = self._chain.newest.name
+        peer.expiring = self._chain.newest.name
 
     async def _make(self) -> None:
         ends = await self._log.end_offsets(topics.STATE)
@@ -276,8 +282,19 @@ class Baselines:
         if peer.links.taken != name or peer.links.baseline is not None:
             peer.offer(name, self._posted.value or b"")
 
-    def _drop_posted(self) -> None:
-        self._posted, self._ends = None, {}
+    def _drop_posted(self, key: bytes) -> None:
+        self._posted = None
+        for peer in self._peers.values():
+            peer.withdraw(int.from_bytes(key))
+        self._start_chain()
+
+    def _expire(self) -> None:
+        self.directory.expire(time.time_ns() // 1_000_000 - _HELD_MS)
+        if self._chain.names and not self.directory.content(self._chain.names[0]):
+            self._start_chain()
+
+    def _start_chain(self) -> None:
+        self._ends = {}
         self._chain = Chain(self._region, self._chain.node, self._settings.chain_max)
 
     async def _append(self, records: list[NewRecord]) -> None:
