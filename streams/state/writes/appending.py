@@ -27,6 +27,7 @@ from schemas.errors import (
 from schemas.ids import Dot
 from schemas.state_records import MARK
 from schemas.tokens import join_positions
+from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
 from streams.state.writes.deciding import Decision
@@ -70,6 +71,19 @@ class Part:
     indexes: list[int]
     records: list[NewRecord]
     last_offset: int | None = None
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether a patch needs the owner that decided it, and that has lost the partition."""
+        if self.partition is None or self.partition.phase is Phase.ACTIVE:
+            return False
+        needs_owner = self.decision.is_translated or self.partition in self.decision.awaited
+        changes = self.write.request.changes
+        return needs_owner and any(changes[index].is_patch for index in self.indexes)
+
+    def note_failure(self, error: DwcpError) -> None:
+        """Make an error the outcome of all its changes."""
+        self.write.result.outcomes.update(dict.fromkeys(self.indexes, Failed(error)))
 
     def note_place(self, index: int, place: Dot) -> None:
         """Note where Kafka has stored a change."""
@@ -131,6 +145,9 @@ class Appender:
         sent: list[tuple[Part, int, Awaitable[Dot]]] = []
         mark = None
         for part in parts:
+            if part.is_outdated:  # the next owner may have changed what it would overwrite
+                part.note_failure(not_active(part.number))
+                continue
             traceparent.set(part.write.trace)
             for index in part.indexes:
                 if (draft := part.drafts.get(index)) is None:
@@ -187,7 +204,7 @@ def _enter_verdicts(part: Part, partition: OwnedPartition, *, is_known: bool) ->
 
 def _fail(parts: list[Part], error: DwcpError) -> None:
     for part in parts:
-        part.write.result.outcomes.update(dict.fromkeys(part.indexes, Failed(error)))
+        part.note_failure(error)
     _answer(parts, {})
 
 

@@ -21,12 +21,13 @@ from streams.state.partitions.partition import OwnedPartition
 from streams.state.writes.appending import Part
 from streams.state.writes.gathering import Gathering
 from streams.state.writes.item import Steps, Wait, Write
+from streams.state.writes.slowness import Slowness
 
 # A round takes no further request once it has that much.
 CHANGES_MAX: Final = 256
 BYTES_MAX: Final = 256 << 10
 # A round stays with its waits, and then with its appends, for twice as long as a write usually
-# takes, within these bounds. It does not stay with a source that has a stalled call under way.
+# takes, within these bounds. It does not stay with a source that is slow, or has a stalled call.
 PATIENCE_S_MIN: Final = 0.02
 STALLED_S: Final = 0.25
 _WEIGHT: Final = 1 / 16  # of one write in that usual time
@@ -56,6 +57,8 @@ class Rounds:
         self._resumed: deque[_Item] = deque()  # their waits have ended
         self._was_full = False  # then waiting would not make the next round any cheaper
         self._usual_s = 0.0
+        self._slowness = Slowness(PATIENCE_S_MIN)
+        self._slow_partitions: set[int] = set()
         self._gathering = Gathering()
         self._gathered = asyncio.Event()
         self._running: asyncio.Task[None] | None = None
@@ -83,6 +86,7 @@ class Rounds:
     async def _run(self) -> None:
         while self._new or self._resumed:
             await self._gather()
+            self._slow_partitions = self._slowness.slow_partitions(_now_s())
             parts = await self._prepare()
             appends = self._begin_storing(parts)
             if appends and not self._was_full:
@@ -154,11 +158,17 @@ class Rounds:
             groups[part.number, part.partition].append(part)
         calls = []
         for (number, _), group in groups.items():
-            call = self._begin(number, self._store(group))
+            call = self._begin(number, self._store_timed(number, group))
             call.add_done_callback(partial(_end_if_failed, [part.write for part in group]))
             if self._is_prompt(number):
                 calls.append(call)
         return calls
+
+    async def _store_timed(self, number: int, parts: list[Part]) -> None:
+        began_s = _now_s()
+        await self._store(parts)
+        now_s = _now_s()
+        self._slowness.note_stored(number, now_s, min(now_s - began_s, STALLED_S))
 
     def _begin(self, source: Hashable, work: Awaitable[object]) -> _Call:
         call = asyncio.ensure_future(work)
@@ -167,10 +177,15 @@ class Rounds:
         return call
 
     def _is_prompt(self, source: Hashable) -> bool:
+        if source is None or source in self._slow_partitions:
+            return False
         oldest_s = next(iter(self._calls[source].values()))
-        return source is not None and _now_s() - oldest_s < STALLED_S
+        return _now_s() - oldest_s < STALLED_S
 
     def _note_answer(self, item: _Item) -> None:
+        slow = self._slow_partitions
+        if slow and any(change.partition in slow for change in item.write.request.changes):
+            return  # its time says nothing about the rounds
         now_s = _now_s()
         took_s = min(now_s - item.taken_s, STALLED_S)
         self._usual_s += _WEIGHT * (took_s - self._usual_s)

@@ -323,6 +323,12 @@ GUARDS: Final = {
         "False",
     ): GuardTest(_WRITES, "test_a_refused_write_fails_no_other"),
     Mutant(
+        "writes: a former owner appends the array that it has edited",
+        "streams.state.writes.appending:Appender._send",
+        "part.is_outdated",
+        "False",
+    ): GuardTest(_WRITES, "test_a_patch_is_decided_again_if_its_partition_moves_in_its_round"),
+    Mutant(
         "writes: ciphertext is appended before its key",
         "streams.state.writes.drafting:Drafter.waits",
         "any(map(encryption.covers, entity_ids))",

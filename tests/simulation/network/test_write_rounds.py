@@ -15,7 +15,7 @@ from streams.state.writes.path import WritePath
 from tests.harness.memory_region import new_cluster
 from tests.harness.random_changes import any_change, vm_change
 from tests.harness.simulated.nodes.seams import Timers
-from tests.harness.web_node import encrypted, one_node, put
+from tests.harness.web_node import encrypted, one_node, one_region, put
 
 KEYS = map(str, itertools.count())
 
@@ -203,6 +203,58 @@ async def test_a_stalled_partition_holds_up_no_other(node, fault):
     assert not stalled[-1].done()
     region.cluster.leaderless.clear()
     region.cluster.open_transactions.clear()
+
+
+@pytest.mark.parametrize("headers", [None, {}], ids=["open transaction", "slow leader"])
+async def test_a_slow_partition_slows_no_other(node, headers):
+    region, tp = node.region, (topics.STATE, node.region.partition_of("e"))
+    other = next(name for name in "abcd" if region.partition_of(name) != tp[1])
+    loop, times_s = asyncio.get_running_loop(), []
+
+    async def append_slowly(call):
+        if call.name == "append" and call.arguments[:2] == tp:
+            await asyncio.sleep(0.04)
+
+    if headers is None:
+        region.cluster.open_transactions[tp] = region.cluster.bounds(tp).high_watermark
+    else:
+        node.on_call = append_slowly
+    for _ in range(15):
+        slow = region.world.spawn(post(node, put("e", {}), headers))
+        await asyncio.sleep(0.01)
+        began_s = loop.time()
+        assert await post(node, put(other, {}), headers) == 200
+        times_s.append(loop.time() - began_s)
+        assert await slow == 200
+
+    region.cluster.open_transactions.clear()
+    assert max(times_s[5:]) < 0.015
+
+
+@pytest.mark.parametrize("rules", [1, 2])
+async def test_a_patch_is_decided_again_if_its_partition_moves_in_its_round(monkeypatch, rules):
+    has_moved, prepare = asyncio.Event(), rounds.Rounds._prepare
+
+    async def wait_for_others(own_rounds):
+        monkeypatch.setattr(rounds.Rounds, "_prepare", prepare)
+        parts = await prepare(own_rounds)
+        await has_moved.wait()
+        return parts
+
+    async with one_region(shares=[(0, 1, 2), (3,)], state={"merge_rules": rules}) as region:
+        old, new = region.nodes
+        names = {region.partition_of(name): name for name in "abcdefghijkl"}
+        await old.write(put(names[0], {"a": [0, 0]}))
+        first, second = ({"entity": names[0], "patch": {path: 1}} for path in ("/a/0", "/a/1"))
+        monkeypatch.setattr(rounds.Rounds, "_prepare", wait_for_others)
+        late = region.world.spawn(post(old, first, {}))
+        await asyncio.sleep(0.1)
+        await region.move(0)
+        await new.write(second)
+        has_moved.set()
+
+        assert await late == 200
+        assert await region.document(names[0]) == {"a": [1, 1]}
 
 
 @pytest.mark.parametrize("headers", [None, {}], ids=["key", "no key"])
