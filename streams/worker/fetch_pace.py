@@ -13,6 +13,7 @@ from typing import Final
 from transport.aio.pace import Pace
 
 ROUND_S: Final = 0.035  # the default of `state.round_ms`
+PAUSE_MAX_S: Final = 0.25  # its largest value, which no load stretches further
 
 
 class FetchPace:
@@ -21,13 +22,13 @@ class FetchPace:
     def __init__(self, round_s: float = ROUND_S) -> None:
         self.round_s = round_s
         self._usual = Pace(credit_s=2 * ROUND_S)
-        self._chosen = Pace(credit_s=2 * round_s)
+        self._chosen = Pace(credit_s=2 * round_s, pause_max_s=PAUSE_MAX_S)
 
     def add_round(self, *, has_own_records: bool) -> None:
         """Note a round that has left no backlog."""
         self._usual.add_round(min(self.round_s, ROUND_S))
         if has_own_records and self.round_s > ROUND_S:
-            self._chosen.add_pause(self.round_s)
+            self._chosen.add_round(self.round_s)
 
     def hurry(self) -> None:
         """Let the next round begin at once, because somebody waits for it."""

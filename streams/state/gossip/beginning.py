@@ -31,6 +31,7 @@ class Beginning:
         self._log = log_
         self._partitions = range(partition_count)
         self._view = SettingsView(log_)
+        self._partition_keys = {f"{_PARTITION}{number}" for number in self._partitions}
         self._prefix = ""
         self._settings: Mapping[str, int] = {}
 
@@ -42,8 +43,9 @@ class Beginning:
     @property
     def is_open(self) -> bool:
         """Whether a record could still meet rules 1 in a log that may begin under rules 2."""
-        is_possible = _EMPTY in self._settings and self.rules in (None, MERGE_RULES)
-        return is_possible and bool(self._unfinished(self._partitions))
+        if self._settings.keys() >= self._partition_keys:  # first, because every write asks
+            return False
+        return _EMPTY in self._settings and self.rules in (None, MERGE_RULES)
 
     async def load(self, setting: int) -> None:
         """Find out whether the log is new, before this node writes to it."""
