@@ -18,7 +18,7 @@ _SPARE_S: Final = 1.0  # an optional transfer must fit into the spare capacity o
 # With queues, loss and a commit, an acknowledgement takes four; a partition gets a quarter.
 _WINDOW_ROUND_TRIPS: Final = 16
 _PAUSE_S: Final = 0.1  # how long a node may wait for a core: the period of a CPU quota
-_HELD_BACK_SHARE_MIN: Final = 0.9
+_QUEUED_S: Final = 0.5  # well above the delay with which a busy node reads reports
 _AT_LIMIT: Final = 0.9
 _HEARTBEAT_DELAY_MS: Final = 5  # in the two nodes
 
@@ -117,11 +117,16 @@ class LinkControl:
         return self.flows[flow]
 
     def observe(
-        self, sample: LinkSample, forecast: Capacity | None = None, *, lacked_cpu: bool = False
+        self,
+        sample: LinkSample,
+        forecast: Capacity | None = None,
+        *,
+        lacked_cpu: bool = False,
+        in_flight_bytes: int = 0,
     ) -> None:
         """Take a sample, and let each flow choose its mode for what the others leave."""
         self._forecast = forecast
-        self._lacked_cpu = lacked_cpu and not self._was_surely_full(sample)
+        self._lacked_cpu = lacked_cpu and not self._was_surely_full(sample, in_flight_bytes)
         self._estimator.observe(self._trusted(sample), forecast, lacked_cpu=self._lacked_cpu)
         self._was_probing = self._is_probing
         if self.is_measuring:
@@ -136,15 +141,13 @@ class LinkControl:
             elapsed_s = sample.duration_ns / SAMPLE_NS
             controller.decide(elapsed_s, room, is_behind=self._estimator.is_saturated)
 
-    def _was_surely_full(self, sample: LinkSample) -> bool:
-        """Tell whether the rate limit was reached, or the kernel had data all the time."""
+    def _was_surely_full(self, sample: LinkSample, in_flight_bytes: int) -> bool:
+        """Tell whether the rate limit was reached, or enough was queued to bridge a pause."""
         goodput = sample.goodput_bytes_per_s
         is_at_limit = self.limit_bytes_s is not None and goodput >= _AT_LIMIT * self.limit_bytes_s
-        # Behind a proxy, the queue is in the proxy, and its closed window is all that TCP sees.
-        was_held_back = (
-            sample.is_backlogged and sample.receive_window_limited_share >= _HELD_BACK_SHARE_MIN
-        )
-        return is_at_limit or was_held_back or sample.unsent_bytes > _PAUSE_S * goodput
+        # A proxy takes all that the kernel has, so its queue shows only in the peer's reports.
+        is_queued_on_path = in_flight_bytes > (self.least_rtt_ms / 1_000 + _QUEUED_S) * goodput
+        return is_at_limit or is_queued_on_path or sample.unsent_bytes > _PAUSE_S * goodput
 
     def _trusted(self, sample: LinkSample) -> LinkSample:
         """Leave out what describes only the way to a proxy, or the wait behind our own probe."""

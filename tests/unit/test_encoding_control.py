@@ -195,23 +195,23 @@ def test_burst_is_sent_raw_only_over_a_link_known_to_carry_it(encoding, delivere
 
 
 @pytest.mark.parametrize(
-    ("unsent_bytes", "limit", "held_us", "is_bound"),
-    [(0, None, 0, True), (50_000, None, 0, False), (0, 1e5, 0, False), (1, None, 10**6, False)],
+    ("unsent_bytes", "limit", "in_flight", "is_bound"),
+    [
+        (0, None, 20_000, True),
+        (50_000, None, 0, False),
+        (0, 1e5, 0, False),
+        (0, None, 90_000, False),
+    ],
 )
-def test_without_cpu_only_a_surely_full_link_is_measured(unsent_bytes, limit, held_us, is_bound):
+def test_without_cpu_only_a_surely_full_link_is_measured(unsent_bytes, limit, in_flight, is_bound):
     control, sampler = LinkControl(), LinkSampler(0)
     control.limit_bytes_s = limit
     controller = control.controller(STATE, SETTINGS.modes)
     for second in range(1, 9):
-        reading = StreamReading(
-            acked_bytes=second * 95_000,
-            unsent_bytes=unsent_bytes,
-            busy_us=second * held_us,
-            receive_window_limited_us=second * held_us,
-        )
+        reading = StreamReading(acked_bytes=second * 95_000, unsent_bytes=unsent_bytes)
         sample = sampler.sample(second * SAMPLE_NS, {1: reading}, queue_bytes=10**6)
         controller.note(DEMAND, 95_000, DEMAND)
-        control.observe(sample, lacked_cpu=True)
+        control.observe(sample, lacked_cpu=True, in_flight_bytes=in_flight)
 
     together = combined([Capacity(5_000, 5_000), control.capacity])
     assert (together.bytes_s, together.is_lower_bound) == (100_000, is_bound)

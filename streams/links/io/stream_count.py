@@ -126,7 +126,11 @@ class LinkSteering:
         status.rate_bytes_s = max(one.goodput_bytes_per_s for one in last)
         status.repeated_share = sum(one.repeated_share for one in last) / len(last)
         forecast = self._steered.forecast(self._steered.peer)
-        status.control.observe(sample, forecast, lacked_cpu=lacked_cpu)
+        counters = session.keeper.streams.scheduler.counters
+        in_flight_bytes = sum(map(counters.in_flight_bytes, Traffic))
+        status.control.observe(
+            sample, forecast, lacked_cpu=lacked_cpu, in_flight_bytes=in_flight_bytes
+        )
         self._limited.append(sample.is_saturated)
         status.limited_share = sum(self._limited) / _MINUTE
         limits = self._steered.limits

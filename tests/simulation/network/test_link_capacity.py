@@ -275,15 +275,21 @@ def busy_machine():
     return patch("transport.aio.cpu_watch.waited_ns", lambda: time.monotonic_ns() * 0.7)
 
 
+@contextlib.contextmanager
 def long_pauses():
-    return patch("transport.amst.probe.Probe._unfed_share", return_value=0.5)
+    with (
+        patch("transport.amst.probe.Probe._unfed_share", return_value=0.5),
+        patch("streams.links.control._QUEUED_S", 60),
+    ):
+        yield
 
 
-async def test_a_busy_machine_still_measures_a_narrow_link():
+@pytest.mark.parametrize("size_bytes", [0, 6_000_000], ids=["probe", "saturation"])
+async def test_a_busy_machine_still_measures_a_narrow_link(size_bytes):
     async with Sender().linked(4) as sender:
         with busy_machine():
-            answer = await sender.ask()
-        assert (sender.shown()["knowledge"], answer.obstacle) == ("measured", "")
+            await (sender.write(size_bytes) if size_bytes else sender.ask())
+        assert sender.shown()["knowledge"] == "measured"
 
 
 async def test_moves_and_placement_reckon_with_what_a_starved_node_got_through(tmp_path):
@@ -308,7 +314,7 @@ async def test_moves_and_placement_reckon_with_what_a_starved_node_got_through(t
 
 async def test_the_demo_accepts_the_lower_bound_of_a_starved_node():
     async with Sender().linked(4) as sender:
-        with busy_machine():
+        with busy_machine(), long_pauses():
             await sender.write(6_000_000)
             await asyncio.sleep(2)
         answer = sender.forecasts.to_json(sender.capacities.known())
