@@ -8,7 +8,7 @@ would only be delayed. So a round waits only while most answers are soon followe
 from typing import Final
 
 WAIT_S_MAX: Final = 0.1
-_WRITER_S: Final = 0.002  # to send one answer, and to read one request, on a slow core
+_WRITER_S: Final = 0.0015  # to send one answer, and to read one request, on a slow core
 _ROUND_SHARE: Final = 0.25  # of the time that the answers took, which a further round would cost
 _ROUNDS_MAX: Final = 2  # else a dense stream of random writers would pass for returning ones
 _RETURNING_SHARE_MIN: Final = 0.75
