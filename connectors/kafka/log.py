@@ -250,6 +250,7 @@ class KafkaLog:
         await self._say_so()
         producer = self._markers.new_producer()
         producer.together = together
+        producer.read_status = self.shared_reader.status
         with mapped(f"take {name}"):
             try:
                 async with asyncio.timeout(2 * self._client["request_timeout_ms"] / 1_000):

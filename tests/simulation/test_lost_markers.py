@@ -10,7 +10,7 @@ import pytest
 from connectors.errors import UndecidedTransactionError
 from connectors.kafka.producer.commit_markers import CommitMarkers
 from connectors.kafka.producer.outcomes import Purpose
-from connectors.log import Append, NewRecord, Outcome, TopicSpec
+from connectors.log import Append, NewRecord, Outcome, ReadStatus, TopicSpec
 from connectors.memory import MemoryLog
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, NodeError, WriterFencedError
@@ -595,3 +595,23 @@ async def test_a_failback_appends_each_record_once(mirrors, outcome, settings):
     assert (await loss.come_back()).ok
     await pause_s(0.1)  # for the marker of the last request's audit entry
     assert (loss.read("west"), mirrors.west.open_transactions) == ("x=old x=1 y=1", {})
+
+
+@pytest.mark.parametrize(
+    ("stable_offset", "fetched_after_s", "asks"),
+    [(2, 1, False), (0, 1, True), (2, -1_000, True)],
+    ids=["behind the marker", "held back", "before the commit"],
+)
+async def test_only_a_fetch_behind_its_marker_spares_a_commit_the_question(
+    broker, stable_offset, fetched_after_s, asks
+):
+    writer = await broker.open_writer("id")
+    await write(writer, "a", [CHANGES])
+    status = ReadStatus(2, stable_offset, asyncio.get_running_loop().time() + fetched_after_s)
+    writer.transactional.read_status = lambda _: status
+
+    with patch.object(broker, "send", wraps=broker.send) as send:
+        await pause_s(1)
+        await writer.transactional.check([CHANGES])
+
+    assert ("ListOffsets" in [type(call.args[1]).__name__ for call in send.call_args_list]) == asks

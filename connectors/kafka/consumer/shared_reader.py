@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from connectors.batches.record_batch import read_header
 from connectors.kafka.clients import FETCH_WAIT_MS
 from connectors.kafka.consumer.batch_reader import KafkaBatchReader, ReaderOptions
-from connectors.log import FetchedBatches, TopicPartition
+from connectors.log import FetchedBatches, ReadStatus, TopicPartition
 
 STALLED_S: Final = 0.2  # without a call of `read`, beyond `pause_s`; then the tails go on alone
 BEHIND_BYTES_MAX: Final = 256 << 10  # that wait for one tail, compressed
@@ -163,6 +163,10 @@ class SharedReader:
         for subscription in self._subscriptions:
             subscription.offer(results)
         return results
+
+    def status(self, tp: TopicPartition) -> ReadStatus:
+        """See `BatchReader`."""
+        return ReadStatus() if self._reader is None else self._reader.status(*tp)
 
     def subscribe(self, positions: Positions) -> Subscription | None:
         """Return None unless all that follows these positions is still to be read here."""

@@ -50,7 +50,7 @@ from connectors.kafka.producer.spare_ids import SpareIds, SupersededError
 from connectors.kafka.protocol.error_codes import broker_error, explain
 from connectors.kafka.protocol.requests import AddPartitionsToTxn, EndTxn, InitProducerId, by_topic
 from connectors.kafka.protocol.topic_ids import TopicQuestion
-from connectors.log import OpenTransaction, Outcome, TopicPartition, Undecided
+from connectors.log import OpenTransaction, Outcome, ReadStatus, TopicPartition, Undecided
 from schemas.errors import LogError, LogUnavailableError
 
 log = structlog.get_logger(__name__)
@@ -78,6 +78,7 @@ class Transactions(IdempotentProducer):
         together: Partitions that are checked for hanging transactions together, whichever of them
             is written next.
         spares: The ids of its name, if it must be the only writer of them all.
+        read_status: What a reader of this process knows, which may spare a request for markers.
         first_epoch: The one that it was started with.
         committed_s: When it sent its last commit that succeeded, by the event loop's clock.
     """
@@ -89,6 +90,7 @@ class Transactions(IdempotentProducer):
         self._outcomes = outcomes or Outcomes()
         self.together: Collection[TopicPartition] = ()
         self.spares: SpareIds | None = None
+        self.read_status: Callable[[TopicPartition], ReadStatus] = lambda _: ReadStatus()
         self._coordinator: Address | None = None
         self._is_blocked = False  # the coordinator's last answer was `ConcurrentTransactions`
         self._needs_new_epoch = False
@@ -96,6 +98,7 @@ class Transactions(IdempotentProducer):
         self._has_empty_commit = False  # perhaps open; its abort could lose committed records
         self._purpose = Purpose.RECORDS
         self._unmarked: dict[TopicPartition, int] = {}  # where its last commit's records begin
+        self._unmarked_s = math.inf  # when that commit was sent
         self._looking: asyncio.Future[None] | None = None
         self._committed_ends: dict[TopicPartition, int] = {}
         self._checked: set[TopicPartition] = set()
@@ -211,6 +214,7 @@ class Transactions(IdempotentProducer):
             loop = asyncio.get_running_loop()
             sent_s = loop.time()
             self._unmarked = {tp: sent[0].header.base_offset for tp, sent in self.receipts.items()}
+            self._unmarked_s = sent_s
             self._wake_timers.append(loop.call_later(LOOK_S, self._look_for_markers))
             self._outcomes.note_committing(*self._identity)
             try:
@@ -236,6 +240,7 @@ class Transactions(IdempotentProducer):
         """
         if self._looking is not None:
             await self._looking
+        self._drop_read_markers()
         doubtful = await missing_markers(self.cluster, self._unmarked)
         self._unmarked = {}
         self._needs_new_epoch |= bool(doubtful)
@@ -344,10 +349,20 @@ class Transactions(IdempotentProducer):
 
         async def look(unmarked: dict[TopicPartition, int]) -> None:
             for tp, stable in (await last_stable_offsets(self.cluster, [*unmarked])).items():
-                if isinstance(stable, int) and stable > unmarked[tp]:
+                if isinstance(stable, int) and stable > unmarked.get(tp, math.inf):
                     del unmarked[tp]
 
-        self._looking = shared_task(look(self._unmarked))
+        self._drop_read_markers()
+        if self._unmarked:
+            self._looking = shared_task(look(self._unmarked))
+
+    def _drop_read_markers(self) -> None:
+        """A fetch from before the commit proves nothing: the log may have been truncated since."""
+        for tp, first_offset in [*self._unmarked.items()]:
+            status = self.read_status(tp)
+            is_recent = status.answered_s is not None and status.answered_s > self._unmarked_s
+            if is_recent and (status.last_stable_offset or 0) > first_offset:
+                del self._unmarked[tp]
 
     def _wake_followers(self) -> None:
         """Send the coordinator a request whose answer does not matter.
