@@ -54,7 +54,14 @@ RECORDS: dict[FrameType, Record] = {
         "error": "",
     },
     FrameType.BUCKET: {"partition": 3, "bucket": 63},
-    FrameType.ACK: {"sequence": 3, "cursors": [], "credit_bytes": 9, "cache_bytes": 0},
+    FrameType.ACK: {
+        "sequence": 3,
+        "cursors": [],
+        "credit_bytes": 9,
+        "cache_bytes": 0,
+        "cache_id": 7,
+        "cache_steps": 2,
+    },
     FrameType.NACK: {"epoch": 1, "reason": "r", "cursors": [], "credit_bytes": 9},
     FrameType.HEARTBEAT: {
         "sent_ms": 1,
