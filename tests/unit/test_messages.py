@@ -59,8 +59,8 @@ RECORDS: dict[FrameType, Record] = {
         "cursors": [],
         "credit_bytes": 9,
         "cache_bytes": 0,
-        "cache_id": 7,
-        "cache_steps": 2,
+        "cache_id": 0,
+        "cache_steps": 0,
     },
     FrameType.NACK: {"epoch": 1, "reason": "r", "cursors": [], "credit_bytes": 9},
     FrameType.HEARTBEAT: {
