@@ -67,6 +67,7 @@ const Row = ({ link, most, nowMs }) => html`<tr class=${link.state === "down" ? 
 export function LinkTable({ overview: { links, now_ms: nowMs } }) {
   const most = Math.max(...links.map((link) => link.raw_bytes ?? 0), 1);
   const [raw, sent] = [sum(links, "raw_bytes"), sum(links, "sent_bytes")];
+  const moved = sent - sentForPayload(...links);
   return html`
     <h2 class="phone">Links, worst first</h2>
     <table class="list">
@@ -89,5 +90,9 @@ export function LinkTable({ overview: { links, now_ms: nowMs } }) {
         <td class="number wide">${bytes(sent)}</td><td class="wide">${bytes(raw)}</td>
         <td class="number">${savedShare(raw, sentForPayload(...links))}</td>
       </tr></tbody>
-    </table>`;
+    </table>
+    ${moved > sent / 10 &&
+    html`<p class="note">
+      Moves and state transfers took ${bytes(moved)} of what was sent. Payload and Saved leave them out.
+    </p>`}`;
 }
