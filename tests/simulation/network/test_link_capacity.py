@@ -49,8 +49,9 @@ class Sender(World):
         host, port = split_address(*self.iad.link_addresses)
         self.wan = FaultyLink(host, port, delay_ms=rtt_ms / 2, rate_bytes_per_s=mbit_s * MBIT)
         async with self:
-            # With time marks, as with baselines, the link would never be idle.
+            # Time marks, baselines and the sweep of stray records would keep the link from idling.
             self.enter_context(patch("streams.state.agents.MARK_MS", 3_600_000))
+            self.enter_context(patch("streams.state.gossip.sending.sweeper.SEARCH_PAUSE_S", 3_600))
             self.push_async_callback(self.wan.stop)
             self.ams.configure(peers={"iad": [f"127.0.0.1:{await self.wan.start()}"]})
             await self.start("iad")
