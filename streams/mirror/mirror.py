@@ -7,9 +7,11 @@ from functools import partial
 from typing import Final
 
 from connectors.log import Log
+from connectors.timing import wall_ms
 from schemas.errors import DwcpError, LogUnavailableError, first_error
 from schemas.registry import Record
 from streams.links.control import MIRROR, LinkControl
+from streams.links.io.queries import Queries
 from streams.mirror.cutover.acl_watch import AclWatch
 from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.departures import Departures
@@ -31,14 +33,12 @@ from streams.mirror.mirrormaker.checkpoints import CheckpointWriter
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.mirrormaker.heartbeats import write_heartbeats
 from streams.mirror.mirrormaker.takeover import Takeover
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.offset_sync.offset_lookup import OffsetLookup
 from streams.mirror.positions.store import PositionStores
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
-from streams.mirror.protocol.queries import Queries
 from streams.mirror.protocol.units import unit_modes
 from streams.mirror.registry.known_ids import KnownIds
 from streams.mirror.registry.schema_translator import LookedUp, SchemaTranslator

@@ -9,10 +9,10 @@ import pytest
 from aiokafka.errors import KafkaConnectionError
 
 from connectors.kafka.admin.acls import change_acls, describe_authorizer
+from connectors.timing import now_s
 from dwcp.config.kafka_client import KafkaClientConfig
 from dwcp.node.kafka_login import sasl_settings
 from schemas.errors import LogUnavailableError
-from streams.mirror.model.timing import now_s
 from tests.harness.acls import acls
 
 FENCE = [*acls("deny shop WRITE topic t")]

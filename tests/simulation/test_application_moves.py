@@ -8,11 +8,11 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
+from connectors.timing import now_s
 from schemas.errors import LogUnavailableError
 from streams.mirror.groups import stored_homes
 from streams.mirror.groups.home_positions import HomeGroup
 from streams.mirror.groups.homes import Home
-from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.movement import QUIET_S
 from streams.mirror.positions import offset_map as offsets
 from streams.settings_topic import save_setting

@@ -11,12 +11,12 @@ import pytest
 from connectors.log import TopicSpec
 from connectors.memory import MemoryGroups
 from schemas.errors import NodeError
+from streams.links.io.queries import QueryError
 from streams.mirror.groups.homes import Home
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.offset_sync import move_check
 from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.positions import offset_map as offsets
-from streams.mirror.protocol.queries import QueryError
 from streams.web.server.forwarding import SILENCE_S
 from tests.harness.simulated.mirror_commands import verify
 from tests.harness.waiting import pause_s

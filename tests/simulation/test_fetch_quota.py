@@ -8,7 +8,7 @@ import pytest
 from connectors.kafka.consumer.followed import FollowedPartitions
 from connectors.kafka.consumer.rounds import Round, Rounds
 from connectors.kafka.protocol.fetch import FetchResponse
-from streams.mirror.model.timing import now_s
+from connectors.timing import now_s
 
 
 async def test_the_allowed_rate_is_shown_until_the_quota_is_lifted():

@@ -11,12 +11,12 @@ import pytest
 from connectors.follower import CHECK_S, Follower
 from connectors.kafka.transfers import Inflow, Transfer
 from connectors.memory import MemoryLog
+from connectors.timing import now_s
 from dwcp.node.heap import QUIET_COUNT_S, QUIET_OBJECTS, Heap
 from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.topic import TopicLog, prepare_topics
 from streams.consensus.member import HEARTBEAT_MS, SILENCE_MS, Member
-from streams.mirror.model.timing import now_s
 from streams.state.partitions.maintenance import EXPIRY_S
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.queries.search import FREE_S, Search

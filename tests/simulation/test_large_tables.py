@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from connectors.timing import now_s, wall_ms
 from dwcp.client.tables import TableChecks
 from schemas.errors import LogUnavailableError
 from streams.mirror.cutover.answers import TableProof
@@ -13,7 +14,6 @@ from streams.mirror.cutover.report import Report
 from streams.mirror.inspection import table_scans
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.tables import TablePair
-from streams.mirror.model.timing import now_s, wall_ms
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_commands import verify
 from tests.harness.simulated.planned_move import cut_over

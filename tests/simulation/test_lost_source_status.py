@@ -6,9 +6,9 @@ import pytest
 
 from connectors.log import TopicSpec
 from connectors.memory import MemoryLog
+from connectors.timing import wall_ms
 from dwcp.cli.mirror.status import show_rows
 from streams import topics
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.rules.rule import Rule
 from streams.mirror.status.readiness import readiness
 from streams.mirror.status.region_view import region_view

@@ -14,8 +14,8 @@ from schemas.framing import frame
 from schemas.partitioning import partition_of
 from streams.clear_text.io.search import RemainsSearch
 from streams.clear_text.remains import is_readable
+from streams.links.io.queries import Queries
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import Queries
 from streams.mirror.settings import MirrorSettings
 from streams.security.residency import Residency
 from streams.state.merged import publisher as merged_publisher

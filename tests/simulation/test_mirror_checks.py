@@ -4,7 +4,7 @@ import pytest
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
-from streams.mirror.model.timing import wall_ms
+from connectors.timing import wall_ms
 from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.waiting import pause_s

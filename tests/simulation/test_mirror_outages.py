@@ -6,9 +6,9 @@ from connectors.batches.record_batch import build_batch, read_records, sealed
 from connectors.errors import CorruptBatchError
 from connectors.log import NewRecord, RecordRange, TopicSpec
 from connectors.memory import MemoryLog
+from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.rules.commands import plan_resume
 from streams.mirror.rules.rule import Rule
 from streams.mirror.settings import MirrorSettings

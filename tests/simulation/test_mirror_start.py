@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from connectors.log import TopicSpec
+from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError
 from streams.mirror.groups.homes import Home
 from streams.mirror.mirrormaker import takeover
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.protocol.mirrormaker_records import (
     CheckpointKey,
     GroupCheckpoint,

@@ -5,9 +5,9 @@ import random
 import pytest
 from click.testing import CliRunner
 
+from connectors.timing import wall_ms
 from dwcp.cli.mirror import translate as mirror_translate
 from schemas.errors import InvalidChangeError
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions import offset_map as offsets
 from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirror_commands import translated

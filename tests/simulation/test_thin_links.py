@@ -12,7 +12,7 @@ from connectors.kafka.connections import Lane
 from connectors.kafka.consumer.rounds import SPREAD
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
-from streams.mirror.model.timing import now_s
+from connectors.timing import now_s
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.rule import Rule
 from tests.harness.simulated.broker import FakeBroker

@@ -8,7 +8,7 @@ import pytest
 
 from connectors.kafka.transfers import Inflow, Transfer
 from connectors.stalls import stall_timeout
-from streams.mirror.model.timing import now_s
+from connectors.timing import now_s
 
 
 async def given_up_at(*, unsent=lambda: 0, receiving_s=0, arrival_s=0):

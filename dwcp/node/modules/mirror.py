@@ -8,12 +8,12 @@ from typing import Final
 
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import running, supervised
+from connectors.timing import now_s
 from dwcp.config.region import KafkaConfig
 from dwcp.node.health.mirror import TopicHealth, absent_home_remedy, unsynced_groups
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.source_check import RETRY_S, SourceCheck
-from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.routes.direct import DirectSource
 from streams.mirror.rules.naming import is_internal

@@ -7,9 +7,9 @@ from dwcp.node.health.service_logs import LogHealth
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
-from dwcp.node.region_queries import RegionQueries
 from dwcp.node.service_survey import ServiceSurvey
 from streams.clear_text.io.search import RemainsSearch
+from streams.links.io.region_queries import RegionQueries
 from streams.mirror.mirror import Mirror
 from streams.monitoring.problems import Problem
 from streams.resources.io.lending import Lending

@@ -10,8 +10,8 @@ from connectors.supervisor import supervised
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.preparation import prepare_topics
 from streams import topics
+from streams.links.io.queries import Queries
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import Queries
 from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.service import ServiceLogs
 from streams.web import keys, remains

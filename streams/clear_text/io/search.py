@@ -9,8 +9,8 @@ from connectors.records import records_until
 from schemas.errors import LogError
 from schemas.partitioning import key_space_of
 from streams.clear_text.remains import OWN_TOPICS, is_readable
+from streams.links.io.queries import Json, Queries
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import Json, Queries
 from streams.security.residency import is_merged
 
 QUERY: Final = "remains"

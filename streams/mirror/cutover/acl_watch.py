@@ -8,13 +8,13 @@ from typing import Final
 import structlog
 
 from connectors.acls import Resource
+from connectors.timing import now_s
 from schemas.errors import LogError
+from streams.links.io.queries import Json, QueryError
 from streams.mirror.cutover.clusters import Clusters
 from streams.mirror.cutover.standby_rights import READ_S, RETRY_S, pause_after
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import RegionAcl, VanishedAcl
-from streams.mirror.model.timing import now_s
-from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rights.comparison import acl_rows
 from streams.mirror.rights.ledger import Entry, Purpose
 from streams.mirror.rights.policy import Hints

@@ -8,9 +8,9 @@ from connectors.acls import Acl, Authorizer, Resource
 from connectors.log import GroupCommits, Log, TopicPartition
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
+from streams.links.io.queries import Json
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import AclRow
-from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.changes import AclChanges
 from streams.mirror.rights.comparison import acl_rows, acl_text
 from streams.mirror.rights.ledger import Ledger

@@ -6,7 +6,9 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from connectors.log import TopicPartition
+from connectors.timing import now_s, wall_ms
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
+from streams.links.io.queries import Json, QueryError
 from streams.mirror.cutover.answers import (
     NotCopied,
     TopicPromotion,
@@ -27,10 +29,8 @@ from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.model.copy_status import CATCHING_UP, UP
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import policies
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import Position
-from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, match_rules, selection
 from streams.mirror.rules.store import RuleStore

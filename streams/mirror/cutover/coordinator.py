@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from typing import Final
 
+from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError, LogUnavailableError
 from streams.mirror.cutover.answers import StepAnswer
 from streams.mirror.cutover.commands import promotable
@@ -27,7 +28,6 @@ from streams.mirror.cutover.standby_rights import standby_topics
 from streams.mirror.cutover.table_proof import prove_tables, tables_in_doubt
 from streams.mirror.groups.homes import matches, own_line, plain_name
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync import selection
 from streams.mirror.rules.rules import match_rules

@@ -9,8 +9,10 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from connectors.log import Log
+from connectors.timing import now_s
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError
+from streams.links.io.queries import Json, QueryError
 from streams.mirror.cutover.commands import QUIET_S, Status, stored_reversals
 from streams.mirror.cutover.plan import STRANDED_EXPIRED, Plan, Step
 from streams.mirror.cutover.reversal import OpenTransactionError, ReversalPlan, Reverser
@@ -20,10 +22,8 @@ from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import policies, replay_overrides
 from streams.mirror.model.seams import Reversal, ReversedPartition, StrayWrites
-from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import begun_reversal, due_reversal
-from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.rules.store import RuleStore

@@ -8,10 +8,10 @@ from typing import Final, NamedTuple
 
 from connectors.log import Log, TopicPartition
 from schemas.errors import ResidencyError
+from streams.links.io.queries import Json
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.seams import ReversedPartition
-from streams.mirror.protocol.queries import Json
 from streams.mirror.translation.translator import Copy, Translator, described, is_compacted
 
 QUERY: Final = "failback_ranges"

@@ -6,17 +6,17 @@ from typing import Final, NamedTuple
 
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
+from connectors.timing import wall_ms
 from schemas.errors import ResidencyError
+from streams.links.io.queries import Json
 from streams.mirror.cutover import failback_ranges
 from streams.mirror.inspection.table_scans import TableAnswers
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Before
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import Position, due_reversal, is_position_key
 from streams.mirror.positions.slot_contents import SlotContents
-from streams.mirror.protocol.queries import Json
 from streams.mirror.protocol.units import NO_EPOCH
 from streams.mirror.rules.naming import RESERVED
 from streams.mirror.rules.rule import Rule

@@ -6,12 +6,12 @@ import secrets
 from collections.abc import Iterator
 from typing import Final, cast
 
+from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError
+from streams.links.io.queries import Json, QueryError
 from streams.mirror.cutover.plan import ENDED, UNDOING, Record, Step
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.readiness_rows import LastDrill, RecentCutover
-from streams.mirror.model.timing import wall_ms
-from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rights.policy import Hints
 from streams.settings_topic import SettingsView
 

@@ -11,8 +11,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.log import TopicPartition
+from connectors.timing import now_s
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
+from streams.links.io.queries import Json
 from streams.mirror.cutover.reversal import Reverser
 from streams.mirror.groups.rounds import check_each
 from streams.mirror.inspection.alignment import Window, compare
@@ -23,11 +25,9 @@ from streams.mirror.model.group_rows import GroupPartition, GroupRow
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import OFFSETS_INCOMPARABLE
 from streams.mirror.model.readiness_rows import GroupOutcome, TopicLoss
-from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.move_check import RECORDS_AHEAD
 from streams.mirror.positions.records import Position
-from streams.mirror.protocol.queries import Json
 
 WRITING_S: Final = CATCHING_UP_S  # the lag up to which status says `up`
 READING_S: Final = 10.0  # two automatic commits, which also covers the age of synced offsets

@@ -13,17 +13,17 @@ from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import read_header
 from connectors.log import EpochOffset, TopicDescription, TopicPartition, TransactionalProducer
+from connectors.timing import wall_ms
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError
+from streams.links.io.queries import Json, QueryError
 from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
 from streams.mirror.cutover.settings_preview import SettingsPreview, preview_settings
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Reversal, ReversedPartition
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.records import Position
-from streams.mirror.protocol.queries import Json, QueryError
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.rule import AT_EARLIEST, Rule
 from streams.mirror.rules.rules import rule_for

@@ -3,10 +3,10 @@
 from typing import NamedTuple
 
 from connectors.log import SettingSource, TopicDescription, TopicInfo, broker_defaults
+from streams.links.io.queries import Json
 from streams.mirror.model.retention import POLICY, RETENTION_DEFAULTS, affects_cleanup
 from streams.mirror.model.setting_changes import SettingChange
 from streams.mirror.model.source_topic import SourceTopic
-from streams.mirror.protocol.queries import Json
 from streams.mirror.rules.rule import Rule
 from streams.mirror.topics.plan import SettingChanges, TargetCluster, TargetTopic, plan_topic
 from streams.topics import FOREIGN_TIMES

@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from connectors.timing import Wakeup, now_s
 from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import LogError
 from streams.mirror.cutover.clusters import Clusters
@@ -12,7 +13,6 @@ from streams.mirror.cutover.journal import Journal
 from streams.mirror.model.group_rows import GroupRow, SyncState
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import StandbyPermissions
-from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rights.comparison import Scope, Shortfall, Use, acl_rows, compare_rights
 from streams.mirror.rights.policy import Hints, Policy

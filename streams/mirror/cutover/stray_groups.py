@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from connectors.retries import Retries
 from connectors.supervisor import in_module
+from connectors.timing import now_s
 from streams.mirror.cutover.clusters import Clusters, Consumer
 from streams.mirror.cutover.standby_rights import standby_topics
 from streams.mirror.groups.homes import Homes
@@ -17,7 +18,6 @@ from streams.mirror.groups.verdict import stray_row
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.model.group_rows import GroupRow, SyncState
 from streams.mirror.model.origin import Origin
-from streams.mirror.model.timing import now_s
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import STALE_S
 from streams.mirror.translation.translator import Copy, NotTranslatableError, Translator, described

@@ -9,13 +9,13 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from connectors.log import TopicPartition
+from connectors.timing import now_s
 from schemas.errors import LogError
 from streams.mirror.cutover.answers import TableProof
 from streams.mirror.cutover.context import Node
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.inspection.tables import COMPARE_S, PARTITIONS_AT_ONCE, TablePair
 from streams.mirror.model.seams import Reversal, ReversedPartition
-from streams.mirror.model.timing import now_s
 from streams.mirror.positions.records import Position
 from streams.mirror.translation.translator import described, is_compacted
 

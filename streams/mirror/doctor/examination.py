@@ -13,8 +13,10 @@ from dataclasses import asdict
 from typing import Final
 
 from connectors.log import PartitionOffsets, TopicPartition
+from connectors.timing import now_s, wall_ms
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError, LogUnavailableError
+from streams.links.io.queries import Json, Queries
 from streams.mirror.doctor.comparison import CopyComparison, Counts, IncomparableError
 from streams.mirror.doctor.excerpts import PartitionPair, Side
 from streams.mirror.doctor.groups import read_groups
@@ -34,9 +36,7 @@ from streams.mirror.model.copy_status import total
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import policies
 from streams.mirror.model.seams import Before, Seam
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
-from streams.mirror.protocol.queries import Json, Queries
 from streams.mirror.rules.rule import AT_EARLIEST
 from streams.mirror.target.partition import Partition, Transitions
 from streams.mirror.topics.topic import MirroredTopic

@@ -5,12 +5,12 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from connectors.log import ConsumerGroups, GroupCommits, ListedGroup, Log
+from connectors.timing import now_s
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError
 from streams.mirror.groups.home_positions import OWN
 from streams.mirror.groups.homes import Homes, matches
 from streams.mirror.groups.internal_topics import InternalTopics
-from streams.mirror.model.timing import now_s
 from streams.security.kafka_access import group_of
 
 HIDDEN_S: Final = 60.0  # between questions about an unlisted group: Kafka logs each denial

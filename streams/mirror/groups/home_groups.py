@@ -11,7 +11,9 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.log import GroupCommits, Log
+from connectors.timing import now_s
 from schemas.errors import LogError, LogUnavailableError
+from streams.links.io.queries import Json
 from streams.mirror.groups.group_reader import GroupReader, GroupReading
 from streams.mirror.groups.home_positions import OWN, HomeGroup
 from streams.mirror.groups.homes import Homes, matches
@@ -20,8 +22,6 @@ from streams.mirror.groups.rotation import Rotation
 from streams.mirror.groups.rounds import Rounds
 from streams.mirror.groups.sent_reports import SentReports
 from streams.mirror.groups.state_check import INTERNAL_ENDS, answer_internal_ends
-from streams.mirror.model.timing import now_s
-from streams.mirror.protocol.queries import Json
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import Share
 

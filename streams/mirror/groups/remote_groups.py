@@ -8,13 +8,13 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
+from connectors.timing import now_s
 from schemas.registry import Record
+from streams.links.io.queries import Json, Queries
 from streams.mirror.groups.home_positions import HomeGroup, HomePosition, merge_replies
 from streams.mirror.groups.homes import matches
 from streams.mirror.model.origin import Origin
-from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.messages import SourceNode
-from streams.mirror.protocol.queries import Json, Queries
 from streams.mirror.sharing.workload import Workload
 from streams.ownership.assignment import Share
 

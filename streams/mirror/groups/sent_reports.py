@@ -4,8 +4,8 @@ import uuid
 from collections.abc import Sequence
 from typing import Final
 
+from streams.links.io.queries import Json
 from streams.mirror.groups.home_positions import HomeGroup
-from streams.mirror.protocol.queries import Json
 
 REPORTS_MAX: Final = 64
 

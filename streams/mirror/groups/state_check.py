@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicDescription
 from schemas.errors import LogError
+from streams.links.io.queries import Json
 from streams.mirror.groups.home_positions import IsMirrored
 from streams.mirror.groups.internal_topics import InternalTopic, is_changelog
 from streams.mirror.groups.rounds import check_each
@@ -17,7 +18,6 @@ from streams.mirror.inspection.inspector import LogRange, or_raise
 from streams.mirror.model.copy_status import PAUSED, STOPPED
 from streams.mirror.model.group_rows import StreamsTopic
 from streams.mirror.model.origin import Origin
-from streams.mirror.protocol.queries import Json
 from streams.mirror.translation.translator import Translator, described
 
 INTERNAL_ENDS: Final = "internal_ends"  # a kind of query

@@ -22,14 +22,14 @@ from typing import Any, Final, NamedTuple, TypeVar
 from connectors.batches.record_batch import pieces, read_header, read_records
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicDescription, TopicPartition
 from connectors.stalls import stall_timeout
+from connectors.timing import now_s
 from schemas.errors import LogError, LogUnavailableError, ResidencyError
+from streams.links.io.queries import Json, Queries
 from streams.mirror.inspection.alignment import Digest, Window
 from streams.mirror.inspection.checksums import checksum
 from streams.mirror.inspection.hashing import WHOLE, Hashing
 from streams.mirror.inspection.own_ids import without_registry
 from streams.mirror.inspection.reader_acls import readers
-from streams.mirror.model.timing import now_s
-from streams.mirror.protocol.queries import Json, Queries
 
 RECORDS_MAX: Final = 100_000  # of one window
 BYTES_PER_RECORD: Final = 2_000  # a window of larger records holds fewer

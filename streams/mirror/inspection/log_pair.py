@@ -8,10 +8,10 @@ import asyncio
 import contextlib
 
 from connectors.log import TopicPartition
+from streams.links.io.queries import QueryError
 from streams.mirror.inspection.alignment import Digest, Window
 from streams.mirror.inspection.hashing import LEGACY, WHOLE, WITHOUT_POSSIBLE_IDS, Hashing
 from streams.mirror.inspection.inspector import BYTES_PER_RECORD, RECORDS_MAX, Inspector, LogRange
-from streams.mirror.protocol.queries import QueryError
 
 
 class LogPair:

@@ -5,9 +5,9 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from connectors.timing import now_s
 from schemas.errors import SchemaRegistryError
 from streams.mirror.inspection.hashing import WHOLE, WITHOUT_POSSIBLE_IDS, Hashing, Ignored
-from streams.mirror.model.timing import now_s
 from streams.mirror.registry.client import TIMEOUT_S, Registry
 from streams.mirror.rules.rules import Rules
 

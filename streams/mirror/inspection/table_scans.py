@@ -13,12 +13,12 @@ from typing import Final, Generic, TypeVar
 
 from connectors.batches.record_batch import read_records
 from connectors.log import LogRecord
+from connectors.timing import now_s
 from schemas.errors import LogUnavailableError, ResidencyError
+from streams.links.io.queries import Json
 from streams.mirror.inspection.hashing import LEGACY, Hashing
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.inspection.table_sum import TablePass, TableSum, Terms, key_hash
-from streams.mirror.model.timing import now_s
-from streams.mirror.protocol.queries import Json
 
 QUERY: Final = "table_sum"
 LEGACY_QUERY: Final = "table"  # of release 0.5.0

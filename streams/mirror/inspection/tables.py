@@ -11,6 +11,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.log import LogRecord, TopicPartition
+from connectors.timing import now_s, wall_ms
 from schemas.errors import LogError, LogUnavailableError, SchemaRegistryError, first_error
 from streams.mirror.inspection.hashing import WHOLE
 from streams.mirror.inspection.inspector import Inspector, LogRange
@@ -18,7 +19,6 @@ from streams.mirror.inspection.log_pair import LogPair
 from streams.mirror.inspection.table_scans import RemoteScan, TableScan, Unfinished, own_records
 from streams.mirror.inspection.table_sum import TableSum, Terms
 from streams.mirror.model.retention import limit, limits_in_force
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.registry.schema_translator import LookedUp
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules

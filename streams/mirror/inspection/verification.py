@@ -5,12 +5,12 @@ from typing import Final
 
 from connectors.log import Log, TopicDescription, TopicPartition
 from connectors.topic_ids import may_be_same
+from streams.links.io.queries import Json
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Cause
 from streams.mirror.positions.overruns import is_service_log, read_loss
 from streams.mirror.positions.records import Position
 from streams.mirror.positions.store import PositionStore, PositionStores
-from streams.mirror.protocol.queries import Json
 from streams.mirror.rules.rules import Rules, rule_for, selection
 
 RANGES: Final = 16  # per partition

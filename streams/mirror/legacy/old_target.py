@@ -6,11 +6,11 @@ from typing import Any, Final, NoReturn
 
 from connectors.log import TopicPartition
 from connectors.retries import Retries
+from connectors.timing import now_s
 from schemas.registry import Record
 from streams.mirror.groups.home_positions import OWN, HomeGroup
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.exchange import PUSH_S, GroupSender
 from streams.mirror.protocol.units import NOTHING
 from streams.mirror.source.lag_reporter import LagReporter

@@ -8,11 +8,11 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple, NoReturn
 
 from connectors.log import TopicPartition
+from connectors.timing import now_s
 from connectors.topic_ids import may_be_same
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.seams import Before
-from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.carrier import Carried
 from streams.mirror.offset_sync.group_sync import LOOK_S, GroupSync
 from streams.mirror.offset_sync.stored_groups import CheckpointLog

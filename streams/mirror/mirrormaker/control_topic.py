@@ -6,9 +6,9 @@ from typing import Final, NoReturn
 
 from connectors.log import Log, NewRecord, TopicSpec
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, TopicMismatchError
-from streams.mirror.model.timing import ROUND_ERRORS
 
 DENIED_RETRY_S: Final = 60.0  # each attempt is a denial in the broker's audit log
 

@@ -2,9 +2,9 @@
 
 from typing import NoReturn
 
+from connectors.timing import wall_ms
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.model.copy_status import CATCHING_UP, UP
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.protocol.mirrormaker_records import heartbeat_record
 from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.target.task import MirrorTask

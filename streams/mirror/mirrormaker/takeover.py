@@ -14,6 +14,7 @@ from weakref import WeakKeyDictionary
 from connectors.batches.record_batch import read_records
 from connectors.log import Log, PartitionOffsets
 from connectors.records import records_until
+from connectors.timing import now_s
 from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.inspection.alignment import Digest
 from streams.mirror.inspection.inspector import Inspector, LogRange
@@ -29,7 +30,6 @@ from streams.mirror.mirrormaker.resume_offset import (
 )
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, Seam
-from streams.mirror.model.timing import now_s
 from streams.mirror.rules.rule import Rule
 from streams.mirror.target.context import Match, Outcome
 from streams.mirror.target.partition import Partition

@@ -7,10 +7,10 @@ from typing import Final, NoReturn
 
 from connectors.retries import Retries
 from schemas.registry import Record
+from streams.links.io.queries import CAPABILITY, QueryClient, QueryServer
 from streams.mirror.groups.homes import Home
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.protocol.messages import SourceNode, answer, request
-from streams.mirror.protocol.queries import CAPABILITY, QueryClient, QueryServer
 
 PUSH_S: Final = 1.0
 

@@ -10,6 +10,7 @@ import structlog
 
 from connectors.log import ConsumerGroups, GroupCommits, Log
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS, now_s
 from schemas.errors import LogError
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup, IsMirrored
@@ -27,7 +28,6 @@ from streams.mirror.model.group_rows import (
     SyncStatus,
     UnsyncedGroup,
 )
-from streams.mirror.model.timing import ROUND_ERRORS, now_s
 from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
 from streams.mirror.offset_sync.move_check import check_move
 from streams.mirror.offset_sync.movement import QUIET_S, OffsetWatch

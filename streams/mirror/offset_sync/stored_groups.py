@@ -10,6 +10,7 @@ from typing import Final
 
 from connectors.log import ConsumerGroups, GroupCommit, GroupCommits, Log, TopicPartition
 from connectors.records import records_until
+from connectors.timing import now_s
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
 from streams.mirror.groups.home_positions import HomePosition, IsMirrored
@@ -19,7 +20,6 @@ from streams.mirror.groups.state_check import Arrival
 from streams.mirror.inspection.inspector import Bounds, or_raise
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.seams import Before
-from streams.mirror.model.timing import now_s
 from streams.mirror.offset_sync.carrier import Carried, inspect_partitions
 from streams.mirror.offset_sync.results import GroupResult
 from streams.mirror.protocol.mirrormaker_records import (

@@ -17,10 +17,10 @@ import structlog
 from connectors.errors import NoTransactionsError, UndecidedTransactionError
 from connectors.log import Append, AtomicWriter, Log, NewRecord, TopicPartition, Written
 from connectors.retries import Retries
+from connectors.timing import now_s
 from schemas.errors import LogError, LogUnavailableError, WriterFencedError
 from streams import topics
 from streams.mirror.model.origin import Origin
-from streams.mirror.model.timing import now_s
 from streams.mirror.positions.hanging import end_hanging_in_slot, past_hanging
 from streams.mirror.positions.offset_map import OffsetMap, Span
 from streams.mirror.positions.reader import SlotReader

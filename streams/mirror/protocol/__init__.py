@@ -1,1 +1,1 @@
-"""Wire formats: the link's messages and units, queries, and MirrorMaker 2's records."""
+"""Wire formats: the link's messages and units, and MirrorMaker 2's records."""

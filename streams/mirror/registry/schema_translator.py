@@ -13,9 +13,9 @@ import structlog
 
 from connectors.batches.decompression import OPEN_BYTES
 from connectors.errors import UnreadableBatchError
+from connectors.timing import now_s
 from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
-from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.messages import request
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.known_ids import KnownIds, SourceId

@@ -11,7 +11,7 @@ from enum import StrEnum
 from typing import Any, Final, NamedTuple
 
 from connectors.acls import Acl, Resource
-from streams.mirror.model.timing import wall_ms
+from connectors.timing import wall_ms
 from streams.settings_topic import SettingsView
 
 ADDED_ACLS: Final = "mirror-acl/"

@@ -16,9 +16,11 @@ import structlog
 from connectors.log import Log, TopicDescription
 from connectors.regions import visible_partition_count
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS, Wakeup
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError
 from streams import topics
+from streams.links.io.queries import Json, Queries, QueryClient, QueryServer
 from streams.mirror.cutover.handover import Handovers
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup
@@ -27,11 +29,9 @@ from streams.mirror.groups.stored_homes import HOMES
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.origin import Origin
-from streams.mirror.model.timing import ROUND_ERRORS, Wakeup
 from streams.mirror.offset_sync.group_sync import LOOK_S
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.slot_contents import SlotContents
-from streams.mirror.protocol.queries import Json, Queries, QueryClient, QueryServer
 from streams.mirror.rights.ledger import ADDED_ACLS
 from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.routes.restore import LostTopics

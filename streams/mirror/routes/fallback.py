@@ -12,10 +12,10 @@ from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.regions import REGION_TOPIC, check_owner, region_of
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS
 from schemas.errors import DwcpError, LogError, first_error
 from schemas.registry import Record
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.timing import ROUND_ERRORS
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
 from streams.mirror.protocol.units import Range
 from streams.mirror.rules.rules import Rules

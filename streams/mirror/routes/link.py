@@ -4,11 +4,11 @@ from functools import partial
 from typing import Final
 
 from connectors.throughput import ROUND_BYTES_MIN
+from connectors.timing import now_s
 from schemas.errors import UnexpectedMessageError
 from schemas.registry import Record
 from streams.links.channel import Channel, InboundPort, OutboundPort
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.timing import now_s
 from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream

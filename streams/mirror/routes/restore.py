@@ -12,9 +12,9 @@ from typing import Final
 import structlog
 
 from connectors.log import Log, PartitionOffsets, TopicDescription
+from connectors.timing import now_s
 from connectors.topic_ids import may_be_same
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.timing import now_s
 from streams.security.kafka_access import group_of, sources_of_group
 
 log = structlog.get_logger(__name__)

@@ -11,12 +11,12 @@ from functools import partial
 from typing import Final
 
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS
 from schemas.errors import DwcpError, MalformedMessageError
 from schemas.registry import Record, decode_bare, encode_bare
+from streams.links.tunnel import Tunnel
 from streams.mirror.mirror import Mirror
-from streams.mirror.model.timing import ROUND_ERRORS
 from streams.mirror.protocol.messages import EVIDENCE, SourceNode
-from streams.mirror.protocol.tunnel import Tunnel
 from streams.mirror.rules.naming import is_control
 from streams.mirror.source.session import MirrorSource
 from streams.mirror.target.upstream import Upstream

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple, NoReturn
 
 from connectors.log import Log
 from connectors.retries import Retries
-from streams.mirror.model.timing import ROUND_ERRORS, Wakeup
+from connectors.timing import ROUND_ERRORS, Wakeup
 from streams.mirror.rules.rules import Rules
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.sharing.selection import Selection

@@ -7,6 +7,7 @@ from typing import Final
 import structlog
 
 from connectors.log import Log, TopicAcl, TopicDescription, TopicInfo, broker_defaults
+from connectors.timing import Wakeup, now_s
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError
 from schemas.registry import Record
@@ -15,7 +16,6 @@ from streams.mirror.inspection.reader_acls import literal_acls, readers
 from streams.mirror.model.marks import TopicRef
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.retention import COMPACTION_DEFAULTS
-from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.rules.patterns import PatternIndex, parse
 from streams.mirror.source.listing import left_out_topics, wanted_topics
 from streams.mirror.topics.mark_store import MarkStore

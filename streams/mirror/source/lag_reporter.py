@@ -5,10 +5,10 @@ from collections.abc import Mapping
 from typing import Final
 
 from connectors.log import Log, ReadStatus, TopicInfo, TopicPartition
+from connectors.timing import now_s, wall_ms
 from schemas.registry import Record
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.problems import Cause, Problem, slow_link
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.units import NOTHING
 from streams.mirror.source.lag import Lag
 from streams.mirror.source.peer_lags import WATCH_S, refresh_watermarks

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from connectors.log import FetchedBatches, TopicPartition
-from streams.mirror.model.timing import now_s
+from connectors.timing import now_s
 from streams.mirror.protocol.units import Range, split_first_batch, split_range
 from streams.mirror.source.lag import Lag
 from streams.mirror.source.send_window import PIECES, SendWindow, Sent

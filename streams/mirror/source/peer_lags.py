@@ -13,13 +13,13 @@ from typing import Final, NamedTuple
 
 from connectors.log import Log, NewRecord, TopicPartition
 from connectors.retries import Retries
+from connectors.timing import wall_ms
 from schemas.errors import LogError
 from streams import topics
 from streams.mirror.inspection.inspector import bounds_of
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.lag import Lag

@@ -7,9 +7,9 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from connectors.log import BatchReader, FetchedBatches, TopicPartition
+from connectors.timing import Wakeup, now_s, wall_ms
 from streams.links.control import LinkControl
 from streams.mirror.model.pacing import PROMPT_FLUSH_S, flush_intervals
-from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.protocol.messages import Start
 from streams.mirror.protocol.units import (
     NO_EPOCH,

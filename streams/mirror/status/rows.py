@@ -5,11 +5,11 @@ from collections.abc import Iterator, Mapping
 from difflib import get_close_matches
 
 from connectors.log import TopicPartition
+from connectors.timing import now_s, wall_ms
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.mirror.model.origin import Origin
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.rules.naming import RESERVED, is_internal, target_name
 from streams.mirror.rules.patterns import PatternIndex, regex_hint

@@ -24,10 +24,10 @@ from connectors.log import (
     Written,
     is_held_back,
 )
+from connectors.timing import now_s, wall_ms
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.mirror.inspection.inspector import Inspector, LogRange, Page, or_raise
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.hanging import past_hanging
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.stranded.comparison import Comparison

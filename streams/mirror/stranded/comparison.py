@@ -12,12 +12,12 @@ from typing import Final, NamedTuple
 
 from connectors.batches.record_batch import pieces, read_header
 from connectors.log import LogRecord, TopicDescription
+from connectors.timing import now_s, wall_ms
 from streams.mirror.inspection.inspector import Inspector, LogRange, Page
 from streams.mirror.inspection.tables import Translate
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import limit, limits_in_force, may_have_lost_tombstones
 from streams.mirror.model.seams import ReversedPartition
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
 from streams.mirror.registry.schema_translator import LookedUp
 from streams.mirror.rules.rule import AT_EARLIEST, BATCH_BYTES_MAX, Rule

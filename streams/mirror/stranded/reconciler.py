@@ -5,13 +5,13 @@ from collections.abc import Mapping
 from typing import Final
 
 from connectors.log import GroupOffsets, Log, TopicPartition
+from connectors.timing import now_s
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError, LogError
 from streams.mirror.groups.commits import committed_offsets
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.inspection.tables import Translate
 from streams.mirror.model.seams import Reversal
-from streams.mirror.model.timing import now_s
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import (
     Position,

@@ -12,10 +12,10 @@ from connectors.batches.record_batch import read_records
 from connectors.errors import LogDivergedError, OpenTransactionError, TopicIdChangedError
 from connectors.log import Log, LogRecord, PartitionOffsets, TopicPartition, is_held_back
 from connectors.stalls import stall_timeout
+from connectors.timing import now_s, wall_ms
 from schemas.errors import LogError, LogUnavailableError, NoLeaderError, UnknownPartitionError
 from streams.mirror.inspection.hashing import WHOLE, WITHOUT_POSSIBLE_IDS
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.store import PositionStores
 from streams.mirror.target.evidence import BeyondPosition, EndCheck, Scanned, foreign_records
 from streams.mirror.target.partition import Partition, Phase

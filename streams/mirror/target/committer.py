@@ -13,9 +13,9 @@ from typing import Final, NoReturn
 import structlog
 
 from connectors.log import TopicPartition
+from connectors.timing import Wakeup, now_s, wall_ms
 from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, WriterFencedError
 from streams.mirror.model.pacing import commit_intervals, is_prompt
-from streams.mirror.model.timing import Wakeup, now_s, wall_ms
 from streams.mirror.positions.slot_contents import PendingWrite, SlotContents
 from streams.mirror.positions.store import PositionStore
 from streams.mirror.target.checks import TargetChecks

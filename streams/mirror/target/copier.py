@@ -9,10 +9,10 @@ from typing import Final
 import structlog
 
 from connectors.log import TopicPartition
+from connectors.timing import Wakeup, now_s
 from streams.mirror.model import copy_status as status
 from streams.mirror.model.copy_status import CopyStatus
 from streams.mirror.model.problems import Problem
-from streams.mirror.model.timing import Wakeup, now_s
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.protocol.units import Range
 from streams.mirror.target.checks import TargetChecks

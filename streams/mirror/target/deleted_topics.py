@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from streams.mirror.model.timing import now_s
+from connectors.timing import now_s
 from streams.mirror.rules.naming import is_control, target_name
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import rule_for

@@ -6,11 +6,11 @@ from collections.abc import Callable, Container, Mapping, Sequence
 from hashlib import blake2b
 
 from connectors.log import TopicPartition
+from connectors.timing import now_s, wall_ms
 from schemas.registry import Record
 from streams.mirror.model.copy_status import FRESH_S, CopyStatus
 from streams.mirror.model.pacing import LATE_ACK_BYTES, LATE_ACK_S, is_prompt
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.protocol.messages import Listing, Start, state_record
 from streams.mirror.protocol.units import NOTHING
 from streams.mirror.target.partition import Partition, Transitions

@@ -16,6 +16,7 @@ import structlog
 
 from connectors.batches.record_batch import read_header
 from connectors.log import EpochOffset, PartitionOffsets
+from connectors.timing import now_s, wall_ms
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import LogError, LogUnavailableError
 from streams.mirror.inspection.inspector import LogRange
@@ -23,7 +24,6 @@ from streams.mirror.inspection.pairing import Pairing, pair
 from streams.mirror.inspection.same_topic import holds_other_records
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.seams import Before, ReversedPartition, Seam
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.decision import Decision
 from streams.mirror.positions.records import Position, begun_reversal, due_reversal
 from streams.mirror.rules.fields import start_time_ms

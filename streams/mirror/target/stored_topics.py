@@ -15,8 +15,8 @@ from typing import Final, NamedTuple, NoReturn
 
 from connectors.log import PartitionOffsets, TopicDescription, TopicInfo
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS
 from connectors.topic_ids import may_be_same
-from streams.mirror.model.timing import ROUND_ERRORS
 from streams.mirror.positions.reader import SlotReader
 from streams.mirror.positions.records import Position, is_position_key, read_positions
 from streams.mirror.protocol.messages import Listing

@@ -9,10 +9,10 @@ from typing import Final
 
 from connectors.log import TopicInfo, TopicPartition
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS, Wakeup, now_s
 from schemas.errors import LogError
 from streams.mirror.model.marks import Loop, loop_text, standby_text
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import ROUND_ERRORS, Wakeup, now_s
 from streams.mirror.positions.records import Position
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name

@@ -11,11 +11,11 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from connectors.log import Log
+from connectors.timing import now_s, wall_ms
 from schemas.errors import LogError
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.purges import confirm_purges
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.task import MirrorTask

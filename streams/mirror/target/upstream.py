@@ -9,11 +9,11 @@ import structlog
 
 from connectors.log import TopicPartition
 from connectors.throughput import RecentRate
+from connectors.timing import now_s, wall_ms
 from schemas.errors import DwcpError, SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.model.copy_status import FRESH_S
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.offset_sync.exchange import GroupReceiver
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.protocol.messages import (

@@ -6,9 +6,9 @@ from typing import Any, Final
 import structlog
 
 from connectors.log import Log
+from connectors.timing import wall_ms
 from schemas.changes import dump_text
 from schemas.errors import LogError
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.topics.plan import Change
 from streams.security.audit import CONTENT_MAX, write_act
 

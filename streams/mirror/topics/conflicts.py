@@ -6,7 +6,7 @@ from typing import Final
 
 from connectors.log import Log
 from connectors.retries import Retries
-from streams.mirror.model.timing import now_s
+from connectors.timing import now_s
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.sharing.roster import Roster

@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from connectors.log import Log, TopicPartition
+from connectors.timing import now_s, wall_ms
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
 from streams.mirror.model.marks import (
@@ -19,7 +20,6 @@ from streams.mirror.model.marks import (
     yields_first,
 )
 from streams.mirror.model.seams import Reversal
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.positions.records import Position
 from streams.mirror.rules.naming import target_name
 from streams.mirror.sharing.roster import Roster

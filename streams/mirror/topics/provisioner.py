@@ -10,6 +10,7 @@ from typing import Final
 import structlog
 
 from connectors.log import Log, PartitionOffsets, TopicAcl, TopicDescription, broker_defaults
+from connectors.timing import now_s
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import DwcpError, LogError, LogUnavailableError, TopicMismatchError
 from streams import topics as own_topics
@@ -23,7 +24,6 @@ from streams.mirror.model.retention import (
     describe_differences,
     expiring_settings,
 )
-from streams.mirror.model.timing import now_s
 from streams.mirror.topics.acl_store import AclStore
 from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.ownership import TopicOwnership

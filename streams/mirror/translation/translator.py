@@ -9,6 +9,7 @@ from connectors.batches.record_batch import BatchHeader, read_header, read_recor
 from connectors.log import TopicDescription, TopicPartition
 from connectors.topic_ids import NO_TOPIC_ID, may_be_same
 from schemas.errors import LogError
+from streams.links.io.queries import QueryError
 from streams.mirror.inspection import pairing
 from streams.mirror.inspection.alignment import align, first_unread
 from streams.mirror.inspection.inspector import Inspector, LogRange, or_raise
@@ -20,7 +21,6 @@ from streams.mirror.model.seams import Before, Reversal, ReversedPartition, Seam
 from streams.mirror.positions.offset_map import Hole, OffsetMap
 from streams.mirror.positions.records import Position, begun_reversal
 from streams.mirror.positions.slot_contents import SlotContents
-from streams.mirror.protocol.queries import QueryError
 from streams.mirror.sharing.workload import Workload
 
 HOLE_MAX: Final = 5_000_000  # offsets that are looked through at most

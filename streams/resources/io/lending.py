@@ -15,7 +15,7 @@ from connectors.producer import StateProducer
 from connectors.retries import Retries
 from schemas.consensus_errors import UnavailableError
 from schemas.errors import WriterFencedError
-from streams.mirror.protocol.queries import Json, Queries
+from streams.links.io.queries import Json, Queries
 from streams.resources import account
 from streams.resources.account import Grant, GrantRefusedError, Grants
 

@@ -9,8 +9,8 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from connectors.log import Log
+from connectors.timing import now_s
 from schemas.errors import InvalidChangeError, LogError
-from streams.mirror.model.timing import now_s
 from streams.security.residency import Residency
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import LogNotFoundError

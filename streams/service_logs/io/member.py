@@ -13,7 +13,7 @@ from typing import Final
 from pydantic import ValidationError
 
 from schemas.errors import LogError, MalformedMessageError
-from streams.mirror.protocol.queries import Queries
+from streams.links.io.queries import Queries
 from streams.service_logs.history import History
 from streams.service_logs.io import appends
 from streams.service_logs.io.catalog import FRESH_S, LogCatalog, topic_of

@@ -14,8 +14,8 @@ from typing import Final
 from pydantic import ValidationError
 
 from schemas.errors import DwcpError, LogError
+from streams.links.io.queries import WORKERS
 from streams.mirror.model.readiness_rows import LogReadiness, Verdict, finding
-from streams.mirror.protocol.queries import WORKERS
 from streams.service_logs.errors import ForceNeededError, NotOptedInError
 from streams.service_logs.io.catalog import FRESH_S
 from streams.service_logs.io.member import ANSWER_S, Member

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Collection
 from typing import Any, Final, NamedTuple, Protocol
 
+from streams.links.tunnel import Tunnel
 from streams.mirror.model.departure import Departures
-from streams.mirror.protocol.tunnel import Tunnel
 
 # One kind serves all releases: an older node ignores the keys that it does not know.
 QUERY: Final = "service-log"

@@ -9,9 +9,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import Final
 
+from connectors.timing import now_s
 from schemas.errors import DwcpError, LogError, first_error
-from streams.mirror.model.timing import now_s
-from streams.mirror.protocol.tunnel import Tunnel
+from streams.links.tunnel import Tunnel
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.regions import QUERY, WATCH, Tunnels

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 from typing import Final
 
-from streams.mirror.model.timing import Wakeup, now_s
+from connectors.timing import Wakeup, now_s
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import NotOriginError
 from streams.service_logs.io.member import Member

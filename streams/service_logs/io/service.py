@@ -3,8 +3,8 @@
 import asyncio
 from functools import partial
 
+from streams.links.io.queries import Queries
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import Queries
 from streams.ownership.assignment import LOG_FAILOVER, Assignment
 from streams.service_logs.io import transfer
 from streams.service_logs.io.catalog import LogCatalog

@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Final
 
+from connectors.timing import now_s
 from schemas.errors import LogError
 from streams.mirror.model.departure import IF_GONE, Departure
-from streams.mirror.model.timing import now_s
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import StaleTermError
 from streams.service_logs.halts import KEPT_FOR_STRANDED

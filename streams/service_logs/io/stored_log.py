@@ -11,6 +11,7 @@ from typing import Final
 
 from connectors.errors import LogDivergedError, TopicIdChangedError
 from connectors.log import Log, LogRecord, NewRecord
+from connectors.timing import now_s
 from schemas.errors import (
     DwcpError,
     LogError,
@@ -19,7 +20,6 @@ from schemas.errors import (
     OutcomeUnknownError,
 )
 from streams.mirror.inspection.purges import trim
-from streams.mirror.model.timing import now_s
 from streams.service_logs.errors import RecordsDeletedError
 from streams.service_logs.history import Cut, History, Remnant
 from streams.service_logs.io.changes import Changes

@@ -9,11 +9,11 @@ import math
 from dataclasses import replace
 from typing import Final
 
+from connectors.timing import now_s, wall_ms
+from streams.links.io.queries import Json
+from streams.links.tunnel import Tunnel
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.problems import Cause
-from streams.mirror.model.timing import now_s, wall_ms
-from streams.mirror.protocol.queries import Json
-from streams.mirror.protocol.tunnel import Tunnel
 from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import FRESH_S, topic_of
 from streams.service_logs.io.member import Member

@@ -9,7 +9,7 @@ from typing import Final
 
 from schemas.errors import LinkClosedError, ResidencyError
 from schemas.registry import Record
-from streams.mirror.protocol.tunnel import Tunnel
+from streams.links.tunnel import Tunnel
 from streams.service_logs.epochs import Overwrite, with_overwrite
 from streams.service_logs.errors import LogNotFoundError, RegionUnreachableError
 from streams.service_logs.history import History, Stretch

@@ -7,8 +7,8 @@ from weakref import WeakKeyDictionary
 
 from connectors.log import PartitionOffsets, TopicDescription
 from connectors.retries import Retries
+from connectors.timing import ROUND_ERRORS, Wakeup
 from schemas.errors import DwcpError, LogError
-from streams.mirror.model.timing import ROUND_ERRORS, Wakeup
 from streams.service_logs.io import appends
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog

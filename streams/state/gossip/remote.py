@@ -4,8 +4,8 @@ import json
 from typing import Any, Final
 
 from schemas.errors import MalformedMessageError
+from streams.links.io.tunnels import Tunnel
 from streams.state.gossip.exchange import Exchange
-from streams.state.gossip.tunnels import Tunnel
 from streams.state.repair.verifier import Verifier
 
 OFFSETS: Final = "state offsets"

@@ -20,6 +20,7 @@ from urllib.parse import urlencode
 
 from aiohttp import web
 
+from connectors.timing import now_s, wall_ms
 from schemas.errors import InvalidChangeError, LogError, NodeError
 from streams.mirror.model.older_rows import read_view
 from streams.mirror.model.readiness_rows import (
@@ -29,7 +30,6 @@ from streams.mirror.model.readiness_rows import (
     empty_view,
     no_services,
 )
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.rules import rule_for
 from streams.mirror.status.readiness import readiness

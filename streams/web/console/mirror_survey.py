@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from connectors.timing import now_s, wall_ms
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows
 from streams.mirror.model.group_rows import GroupRow, UnmatchedRule
 from streams.mirror.model.older_rows import read_groups, read_topics
-from streams.mirror.model.timing import now_s, wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, unmatched_rules
 from streams.web.answers.failover import NodeGroups

@@ -22,10 +22,10 @@ from typing import Any
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
+from streams.links.io.queries import QueryError
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.pairing import count_repeats
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import QueryError
 from streams.web.answers.mirror_offsets import RangeChecksum, RangeDuplicates
 from streams.web.mirror.failback_checks import add_failback_checks
 from streams.web.server.forwarding import FORWARDED, Forwarder

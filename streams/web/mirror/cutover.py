@@ -25,11 +25,11 @@ from aiohttp import web
 
 from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import InvalidChangeError, LogError
+from streams.links.io.queries import Json
 from streams.mirror.cutover.answers import REVERSAL
 from streams.mirror.cutover.commands import Order, promote, reverse, unreversed_topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.topic_rows import TopicRow
-from streams.mirror.protocol.queries import Json
 from streams.ownership.assignment import LOG_FAILOVER
 from streams.web.mirror.cutover_fields import confirm_cutover, read_options
 from streams.web.server.body import is_dry_run, read_fields

@@ -7,9 +7,9 @@ from aiohttp import web
 from pydantic import BaseModel, ValidationError
 
 from schemas.errors import InvalidChangeError
+from streams.links.io.queries import Json
 from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.policy import Hints
 from streams.web.server.body import read_fields
 

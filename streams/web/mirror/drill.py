@@ -14,7 +14,9 @@ from typing import Final, NamedTuple
 
 from aiohttp import web
 
+from connectors.timing import wall_ms
 from schemas.errors import DwcpError, InvalidChangeError, LogError
+from streams.links.io.queries import Json
 from streams.mirror.cutover.journal import hints_of
 from streams.mirror.cutover.rehearsal import (
     READING_S,
@@ -34,10 +36,8 @@ from streams.mirror.model.readiness_rows import (
     TopicLoss,
     Verdict,
 )
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, unmatched_rules
-from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import acl_rows, vanished_text
 from streams.mirror.rights.policy import Hints
 from streams.mirror.status.topic_readiness import topic_reason, topic_verdict

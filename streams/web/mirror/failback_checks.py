@@ -3,6 +3,7 @@
 import contextlib
 from collections.abc import Sequence
 
+from connectors.timing import now_s
 from schemas.errors import LogError
 from streams.mirror.cutover.failback_ranges import ask_failback_ranges
 from streams.mirror.groups.rounds import for_each
@@ -10,7 +11,6 @@ from streams.mirror.inspection.tables import COMPARE_S, PARTITIONS_AT_ONCE, Tabl
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.seams import Before
-from streams.mirror.model.timing import now_s
 from streams.web.answers.mirror_offsets import CopyProgress, EqualRange
 
 

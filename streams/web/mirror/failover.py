@@ -10,13 +10,13 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError
 from streams.mirror.cutover.promotion import acl_warnings
 from streams.mirror.groups.homes import Home, own_line, plain_name, spelled_group
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.group_rows import FailoverReport, GroupRow, GroupSurvey
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.offset_sync.selection import (
     BATCH_GROUPS,

@@ -29,13 +29,13 @@ from aiohttp import web
 
 from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import InvalidChangeError
+from streams.links.io.queries import Json
 from streams.mirror.cutover.answers import HandoverAnswer
 from streams.mirror.cutover.coordinator import Coordinator
 from streams.mirror.cutover.journal import hints_of
 from streams.mirror.cutover.plan import HandoverAction, HandoverRequest, Request, Step
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.mirror import Mirror
-from streams.mirror.protocol.queries import Json
 from streams.mirror.rights.comparison import acl_rows
 from streams.mirror.rights.fence import plan_fence
 from streams.mirror.rules.naming import is_internal

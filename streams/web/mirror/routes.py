@@ -26,12 +26,12 @@ from typing import Any, cast
 
 from aiohttp import web
 
+from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError, LogError
 from schemas.kernels import kernel_name
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows, legacy_row
 from streams.mirror.model.older_rows import read_topics
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import joined_not_synced
 from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings

@@ -5,8 +5,8 @@ import contextlib
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
+from connectors.timing import now_s
 from schemas.errors import LogError
-from streams.mirror.model.timing import now_s
 from streams.service_logs.errors import RegionUnreachableError
 from streams.service_logs.io.catalog import LogCatalog
 

@@ -6,10 +6,10 @@ from functools import partial
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
+from connectors.timing import wall_ms
 from dwcp.client.cutover import Cutover
 from schemas.errors import NodeError
 from streams.mirror.model.retention import RETENTION_DEFAULTS
-from streams.mirror.model.timing import wall_ms
 from tests.harness.oracles.round_trip import RoundTrip
 from tests.harness.simulated.mirror_regions import Regions
 from tests.harness.simulated.planned_move import post_to, readiness

@@ -8,10 +8,10 @@ from dataclasses import replace
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
+from connectors.timing import wall_ms
 from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.mirror.groups.stored_homes import HOMES
-from streams.mirror.model.timing import wall_ms
 from streams.mirror.rules.commands import plan_resume
 from streams.mirror.rules.rule import Rule
 from streams.security.audit import read_acts

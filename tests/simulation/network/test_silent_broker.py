@@ -14,9 +14,9 @@ from connectors.kafka.producer.partitions import Partitions
 from connectors.kafka.protocol.capabilities import Api
 from connectors.kafka.protocol.fetch import Fetch, PartitionFetch
 from connectors.kafka.protocol.requests import EndTxn, Produce
+from connectors.timing import now_s
 from connectors.topic_ids import NO_TOPIC_ID
 from schemas.errors import NoLeaderError
-from streams.mirror.model.timing import now_s
 from tests.harness.simulated.wire_brokers import ADDRESSES, BOOTSTRAP, WireBrokers
 from tests.harness.waiting import pause_s
 

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Mapping
 
 from schemas.registry import Record
 from streams.links.channel import Channel, InboundPort
+from streams.links.io.tunnels import TunnelTable
 from streams.state.crdt.store import Digest
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.forks import ForkCheck
@@ -13,7 +14,6 @@ from streams.state.gossip.receiving.relay import RelayTarget
 from streams.state.gossip.receiving.replica_writer import ReplicaWriter
 from streams.state.gossip.receiving.subscriber import Subscriber
 from streams.state.gossip.routes import Kind
-from streams.state.gossip.tunnels import TunnelTable
 from streams.state.repair.parcels import PARCELS, Order, encode_message
 from streams.state.repair.taker import StateTaker
 from transport.frame import FrameType

@@ -1,4 +1,4 @@
-"""Requests and replies between regions, carried in the mirror's link messages.
+"""Requests and replies between regions, carried in a session's messages or in a tunnel.
 
 Both are compressed JSON objects. Readers ignore keys that they do not know, and an unknown kind
 gets an error reply, so queries can grow without a new link capability.

@@ -1,4 +1,4 @@
-"""The clocks, the wake-up call and the errors that the mirror's loops share."""
+"""The clocks, the wake-up call and the errors that background loops share."""
 
 import asyncio
 import contextlib
@@ -8,7 +8,7 @@ from typing import Final
 from schemas.errors import LogError, WriterFencedError
 
 ROUND_ERRORS: Final = (LogError, WriterFencedError)
-"""They end only one round of a loop. Reading positions may claim a slot, and so be fenced.
+"""They end only one round of a loop. Even a read may claim a writer, and so be fenced.
 
 The next round cannot fence back: `Membership` allows no new writer until the group agrees.
 """

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from schemas.errors import DwcpError
-from streams.mirror.protocol.queries import (
+from streams.links.io.queries import (
     TIMEOUT_S,
     Json,
     Queries,
@@ -14,7 +14,7 @@ from streams.mirror.protocol.queries import (
     QueryError,
     QueryServer,
 )
-from streams.state.gossip.tunnels import Tunnel, Tunnels
+from streams.links.io.tunnels import Tunnel, Tunnels
 
 SERVICE: Final = "query"
 
