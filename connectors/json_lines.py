@@ -1,10 +1,10 @@
-"""Tells a whole answer of JSON lines from one that was cut off.
+"""Answers of JSON lines: their sizes and pace, and how to tell a whole one from one cut off.
 
 A proxy that speaks HTTP/1.0 to a node ends the body normally when the node dies. So a reader asks
 for an end marker with a header, and a node that will send one repeats that header.
 """
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable, Iterator
 from typing import Final
 
 import aiohttp
@@ -13,6 +13,23 @@ CONTENT_TYPE: Final = "application/x-ndjson"
 END_HEADER: Final = "Dwcp-End-Marker"
 WITH_END_MARKER: Final = {END_HEADER: "true"}
 END_MARKER: Final = b'{"end": true}\n'
+CHUNK_BYTES: Final = 256 << 10  # of a list
+WRITE_BYTES: Final = 64 << 10  # of a watch: thousands of connections may each buffer so much
+KEEP_ALIVE_S: Final = 15.0
+PROGRESS_S: Final = 2.0  # between the lines of a watch that has asked for frequent progress
+
+
+def in_chunks(pieces: Iterable[bytes]) -> Iterator[bytes]:
+    """Join small pieces and split large ones, so that a stalled connection holds little."""
+    chunk = bytearray()
+    for piece in pieces:
+        for start in range(0, len(piece), WRITE_BYTES):
+            chunk += piece[start : start + WRITE_BYTES]
+            if len(chunk) >= WRITE_BYTES:
+                full, chunk = bytes(chunk), bytearray()
+                yield full
+    if chunk:
+        yield bytes(chunk)
 
 
 async def read_lines(response: aiohttp.ClientResponse) -> AsyncGenerator[bytes, None]:

@@ -269,27 +269,27 @@ _PLACES: Final = {
         "those ids, of all watches with `from` and of all without; each may still keep 256",
     ),
     "http.watchers": (
-        "streams.web.state.routes:WATCHERS_MAX",
+        "streams.state.live.plain_watches:WATCHERS_MAX",
         "watching clients; more get 503",
     ),
     "http.watch_pending": (
-        "streams.web.state.watching:WATCH_PENDING_MAX",
+        "streams.state.live.plain_watch:WATCH_PENDING_MAX",
         "unread entities per watcher; then its watch ends",
     ),
     "http.watch_pending_bytes": (
-        "streams.web.state.watching:WATCH_PENDING_BYTES_MAX",
+        "streams.state.live.plain_watch:WATCH_PENDING_BYTES_MAX",
         "unread lines from other nodes per watcher; then its watch ends",
     ),
     "http.all_watch_pending_bytes": (
-        "streams.web.state.watching:SHARED_PENDING_BYTES_MAX",
+        "streams.state.live.plain_watch:SHARED_PENDING_BYTES_MAX",
         "unread lines of all those watchers; then each that is 64 KiB behind ends",
     ),
     "http.resumable_watchers": (
-        "streams.web.state.resuming:RESUMABLE_MAX",
+        "streams.state.live.resumable:RESUMABLE_MAX",
         "clients watching with `from`; more get 503",
     ),
     "http.watch_readers": (
-        "streams.web.state.live.feeds:FEEDS_MAX",
+        "streams.state.live.feeds:FEEDS_MAX",
         "Kafka readers that they share; further groups wait to catch up",
     ),
     "http.queue_s": ("streams.web.server.bounds:QUEUE_S", "wait for a place; then 429"),

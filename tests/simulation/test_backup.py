@@ -10,7 +10,7 @@ from dwcp.inputs.documents import read_jsonl
 from schemas.errors import InvalidChangeError, LogError
 from streams import topics
 from streams.state.admin.dump_restorer import DumpRestorer
-from streams.web.state.documents import entity_json
+from streams.state.reads.documents import entity_json
 from tests.harness.memory_region import (
     MemoryRegion,
     new_cluster,

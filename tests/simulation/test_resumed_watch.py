@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from schemas.errors import InvalidChangeError
+from streams.state.live.positions import Cursor, Position, PositionExpiredError, hash_of
 from streams.topics import MERGED, merged_spec
-from streams.web.state.positions import Cursor, Position, PositionExpiredError, hash_of
 from tests.harness.events import delete, put
 from tests.harness.simulated.merged import PARTITIONS, REGION, SETTINGS, add, new_region
 from tests.harness.simulated.merged_watch import changes, lines_of, until_caught_up, watched

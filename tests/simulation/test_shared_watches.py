@@ -13,12 +13,12 @@ from connectors.memory.reader import MemoryBatchReader
 from schemas.absence import Absence
 from schemas.errors import LogUnavailableError
 from schemas.partitioning import partition_of
+from streams.state.live import feed, watch
+from streams.state.live.positions import PositionExpiredError
 from streams.state.merged.records import VERSION_HEADER, encode_value, merged_record
 from streams.state.queries import client_table
 from streams.state.queries.filters import Filter
 from streams.topics import MERGED
-from streams.web.state.live import feed, watch
-from streams.web.state.positions import PositionExpiredError
 from tests.harness.memory_region import cancel
 from tests.harness.simulated.merged import PARTITIONS, new_region
 from tests.harness.simulated.merged_watch import lines_from, watches_of

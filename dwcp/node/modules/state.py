@@ -20,6 +20,7 @@ from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, NEW_LOGS, STATE, Member, Owner
 from streams.ownership.io.rejoin import request_rejoin
 from streams.state.agents import SnapshotTimes, add_agents, follow_group
+from streams.state.live.resumable import ResumableWatches
 from streams.state.merged.records import encode_value
 from streams.state.merged.topic import MergedTopic
 from streams.state.partitions.handover import Handover
@@ -33,7 +34,6 @@ from streams.web.console.deadletters import add_dead_letters
 from streams.web.console.entities import add_entities
 from streams.web.state.global_keys import GlobalKeys
 from streams.web.state.ownership import OwnershipCheck
-from streams.web.state.resuming import ResumableWatches
 from streams.web.state.routes import StateRoutes
 from streams.worker.app import follow_assignment
 

@@ -1,17 +1,11 @@
 """Answers that are one JSON object a line."""
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
-from typing import Final
+from collections.abc import Mapping
 
 from aiohttp import web
 
-from connectors.json_lines import CONTENT_TYPE, END_HEADER, END_MARKER, WITH_END_MARKER
-
-CHUNK_BYTES: Final = 256 << 10  # of a list
-WRITE_BYTES: Final = 64 << 10  # of a watch: thousands of connections may each buffer so much
-KEEP_ALIVE_S: Final = 15.0
-PROGRESS_S: Final = 2.0  # between the lines of a watch that has asked for frequent progress
+from connectors.json_lines import CONTENT_TYPE, END_HEADER, END_MARKER, PROGRESS_S, WITH_END_MARKER
 
 
 def wants_progress(request: web.Request) -> bool:
@@ -37,19 +31,6 @@ async def begin_lines(
         response.headers.update(WITH_END_MARKER)
     await response.prepare(request)
     return response
-
-
-def in_chunks(pieces: Iterable[bytes]) -> Iterator[bytes]:
-    """Join small pieces and split large ones, so that a stalled connection holds little."""
-    chunk = bytearray()
-    for piece in pieces:
-        for start in range(0, len(piece), WRITE_BYTES):
-            chunk += piece[start : start + WRITE_BYTES]
-            if len(chunk) >= WRITE_BYTES:
-                full, chunk = bytes(chunk), bytearray()
-                yield full
-    if chunk:
-        yield bytes(chunk)
 
 
 def end_marker(request: web.Request) -> bytes:

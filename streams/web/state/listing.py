@@ -14,20 +14,21 @@ from typing import Final
 
 from aiohttp import web
 
+from connectors.json_lines import CHUNK_BYTES, KEEP_ALIVE_S
 from schemas.errors import InvalidChangeError, NodeError, NotYetError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
 from streams.state.partitions.view import StateView
 from streams.state.queries.filters import Filter
 from streams.state.queries.search import Search
-from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder, OwnerAwayError
-from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S, begin_lines, end_marker, error_line
-from streams.web.state.documents import (
+from streams.state.reads.documents import (
     entity_json,
     entity_or_expired_json,
     entity_or_tombstone_json,
     merged_json,
 )
+from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder, OwnerAwayError
+from streams.web.server.lines import begin_lines, end_marker, error_line
 from streams.web.state.freshness import Freshness
 
 PAGE_MAX: Final = 10_000

@@ -16,8 +16,8 @@ from streams.state.crdt.entity import Entity
 from streams.state.crdt.expiry import Expiry
 from streams.state.crdt.packing import PLACES_MAX
 from streams.state.partitions.view import StateView
+from streams.state.reads.documents import entity_detail, write_json
 from streams.web.server.forwarding import Forwarder
-from streams.web.state.documents import entity_detail, write_json
 from streams.web.state.freshness import Demands, Freshness, least_number
 
 

@@ -9,7 +9,7 @@ GET  /state?prefix=&type=     all entities, one JSON object a line; with `merged
 POST /state                   one change or {"changes": [...]}, answered when durable;
                               with `?dry_run=true` only checked
 GET  /watch?prefix=           changes as they are applied, one JSON object a line; with `from=`
-                              they have versions and positions: `streams.web.state.resuming`
+                              they have versions and positions: `streams.state.live.resumable`
 ============================  ==========================================================
 
 A change is {"entity", "type", "document"} (document null deletes), or has some of "patch",
@@ -21,31 +21,33 @@ watches take `prefix`, `type` and `where`, lists also `limit` and `after`, and w
 Any node of a region answers for all of them (`streams.web.server.forwarding`).
 """
 
+import contextlib
 import functools
-from collections.abc import Collection, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 from typing import Final, NamedTuple
+from urllib.parse import parse_qs
 
 from aiohttp import web
 
 from connectors.producer import StateProducer
-from schemas.errors import InvalidChangeError
+from schemas.errors import DwcpError, InvalidChangeError, LogError
 from streams.state.crdt.partition import PartitionState
+from streams.state.live.plain_watches import PlainWatches
+from streams.state.live.positions import FROM, PositionExpiredError
+from streams.state.live.resumable import ResumableWatches
 from streams.state.partitions.manager import PartitionManager
 from streams.state.queries.search import Search
 from streams.web.server.access import json_error
 from streams.web.server.body import is_dry_run
 from streams.web.server.connection import cancelled_on_hang_up
-from streams.web.server.forwarding import FORWARDED, PARTITIONS, Forwarder
+from streams.web.server.forwarding import FILTERED, FORWARDED, PARTITIONS, Forwarder
+from streams.web.server.lines import begin_lines, error_line, wants_progress
 from streams.web.state.freshness import Demands, Freshness
 from streams.web.state.listing import Listing, filter_of
-from streams.web.state.plain_watches import PlainWatches
-from streams.web.state.positions import FROM
 from streams.web.state.reading import EntityReader
-from streams.web.state.resuming import ResumableWatches
-from streams.web.state.watching import Watching
 from streams.web.state.writing import StateWriter
 
-WATCHERS_MAX: Final = 20_000
+HOLDS: Final = "Dwcp-Holds"
 
 _Split = tuple[frozenset[int], dict[str, list[int]]]
 
@@ -129,16 +131,34 @@ class StateRoutes:
             if self.resumable is None:
                 text = f"`{FROM}` needs dwcp.merged: set `state.merged_topic: true` on all nodes"
                 return json_error(404, "ModuleOff", text)
-            return await self.resumable.serve(request, wanted)
-        if len(self._plain.watches) >= WATCHERS_MAX:
-            return json_error(503, "TooManyWatchers", f"{WATCHERS_MAX} watches are open: try later")
+            with self.resumable.serving():
+                try:
+                    chunks = await self.resumable.open(
+                        request.query[FROM],
+                        wanted,
+                        _held_ids(request),
+                        is_frequent=wants_progress(request),
+                    )
+                except PositionExpiredError as error:
+                    return json_error(410, error.reason, str(error))
+                except LogError as error:
+                    return json_error(503, error.reason, str(error))
+                return await _send(request, chunks)
         here, elsewhere = await self.forwarder.read(request, lambda: self._plan_watch(request))
         next_move = self.forwarder.moves.next()
-        watching = Watching(request, here, wanted, self._plain.budgets)
-        async with self._plain.serving(watching):
+
+        def lines_at(url: str, on_begun: Callable[[], None]) -> AsyncGenerator[bytes, None]:
+            return self.forwarder.lines(
+                url, request, elsewhere[url], is_filtered=not wanted.is_by_id, on_begun=on_begun
+            )
+
+        async with self._plain.serving(
+            wanted, here if PARTITIONS in request.query else None
+        ) as watch:
             await self._freshness.meet_in_region(request, here, elsewhere, may_forward=False)
             keep_bound = functools.partial(self._freshness.keep_bound, here, demands)
-            return await watching.run(self.forwarder, elsewhere, keep_bound, next_move)
+            async with watch.following(elsewhere, lines_at, keep_bound, next_move):
+                return await _send(request, watch.chunks(is_frequent=wants_progress(request)))
 
     async def _plan_watch(self, request: web.Request) -> _Split:
         """A partition that has lost its writer can be read, but would report no change."""
@@ -155,3 +175,25 @@ class StateRoutes:
         wanted = frozenset(range(store.partition_count)) if named is None else named
         here = wanted.intersection(held)
         return here, self.forwarder.plan(request, wanted - here)
+
+
+async def _send(request: web.Request, chunks: AsyncGenerator[bytes, None]) -> web.StreamResponse:
+    response = await begin_lines(request, {FILTERED: "true"})
+    try:
+        async with contextlib.aclosing(chunks):
+            async for chunk in chunks:
+                await response.write(chunk)
+    except DwcpError as error:
+        await response.write(error_line(error.reason, str(error)))
+    return response
+
+
+def _held_ids(request: web.Request) -> list[str] | None:
+    if (text := request.headers.get(HOLDS)) is None:
+        return None
+    fields = parse_qs(text)
+    held_ids = fields.get("id", [])
+    if fields.get("count") != [str(len(held_ids))]:
+        remedy = "name all ids of your table, URL-encoded: count=2&id=vm-1&id=vm-2"
+        raise InvalidChangeError(HOLDS, text, remedy)
+    return held_ids

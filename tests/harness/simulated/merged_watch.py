@@ -4,9 +4,9 @@ import contextlib
 import json
 
 from connectors.memory import MemoryLog
+from streams.state.live.resumable import ResumableWatches
 from streams.state.queries.filters import Filter
 from streams.web.server.forwarding import Forwarder, Neighbours
-from streams.web.state.resuming import ResumableWatches
 
 
 def watches_of(region):

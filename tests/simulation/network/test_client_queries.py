@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock
 import pytest
 from dwcp_client import Client, DwcpError, FakeClient
 
-from streams.web.state.positions import PositionExpiredError
+from streams.state.live.positions import PositionExpiredError
 from tests.harness.simulated.web_region import WebRegion
 
 

@@ -10,7 +10,7 @@ import pytest
 from dwcp.client.http import get_lines
 from schemas.errors import NodeError
 from streams.state.queries import client_table, search
-from streams.web.state import listing, watching
+from streams.web.state import listing, routes
 from streams.worker.fetch_pace import ROUND_S
 from tests.harness.oracles.json_document import JsonDocument
 from tests.harness.simulated.web_region import WebRegion
@@ -245,7 +245,7 @@ async def test_a_bad_query_is_refused(node, query):
 
 @pytest.mark.parametrize("path", ["/state", "/watch"])
 async def test_a_node_that_ignores_filters_is_not_trusted(two_nodes, monkeypatch, path):
-    for module in (listing, watching):
+    for module in (listing, routes):
         monkeypatch.setattr(module, "FILTERED", "Other")
 
     async with two_nodes[0].client.get(f"{path}?where=/n=1") as answer:

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
@@ -13,9 +12,8 @@ from dwcp_client import Client, DwcpError, FakeClient
 
 from dwcp.cli.state import watch
 from streams import topics
+from streams.state.live import feed, plain_watch, resumable
 from streams.state.queries.filters import Filter
-from streams.web.state import resuming, watching
-from streams.web.state.live import feed
 from tests.harness.waiting import until
 from tests.harness.web_node import one_node
 
@@ -111,7 +109,7 @@ async def test_watches_are_limited_and_one_that_left_makes_room(publishing, monk
     async def has_room():
         return await status() == 200
 
-    monkeypatch.setattr(resuming, "RESUMABLE_MAX", 1)
+    monkeypatch.setattr(resumable, "RESUMABLE_MAX", 1)
     monkeypatch.setattr(feed, "KEEP_ALIVE_S", 0.02)
     async with publishing.client.get("/watch?from=now"):
         assert await status() == 503
@@ -133,13 +131,13 @@ async def test_a_plain_watch_keeps_nothing_for_a_client_that_is_too_far_behind(
             yield b'{"entity": "%d"}\n' % number
 
     monkeypatch.setattr(
-        watching, "WATCH_PENDING_BYTES_MAX" if is_forwarded else "WATCH_PENDING_MAX", 30
+        plain_watch, "WATCH_PENDING_BYTES_MAX" if is_forwarded else "WATCH_PENDING_MAX", 30
     )
-    unread = watching.Watching(SimpleNamespace(query={}), frozenset(), Filter(), watching.Budgets())
+    unread = plain_watch.PlainWatch(Filter(), None, plain_watch.Budgets())
     if is_forwarded:
-        await unread._follow(SimpleNamespace(lines=lines), "url", [], asyncio.Event())
+        await unread._follow("url", lines, asyncio.Event())
     else:
         for number in range(50):
             unread.queue_own(0, f"vm-{number}", b"{}")
 
-    assert (unread._pending, unread._end[0]) == ({}, "TooSlow")
+    assert (unread._pending, unread._error.reason) == ({}, "TooSlow")

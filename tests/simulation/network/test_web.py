@@ -14,7 +14,7 @@ from yarl import URL
 from dwcp.node.region_node import RegionNode
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from streams import topics
-from streams.web.state import watching
+from streams.state.live import plain_watch
 from streams.worker.app import BODY_BYTES_MAX
 from tests.harness.memory_region import (
     wall_ms,
@@ -131,7 +131,7 @@ async def test_a_watch_tells_of_changes_as_they_come(node: WebNode) -> None:
 
 
 async def test_a_client_that_leaves_a_streamed_answer_is_no_error(node, monkeypatch, caplog):
-    monkeypatch.setattr(watching, "KEEP_ALIVE_S", 0.02)
+    monkeypatch.setattr(plain_watch, "KEEP_ALIVE_S", 0.02)
     own_count = len(node.manager.view.watchers)
     async with node.client.get("/watch"):
         pass
@@ -144,7 +144,7 @@ async def test_a_client_that_leaves_a_streamed_answer_is_no_error(node, monkeypa
 async def test_a_watcher_that_left_is_forgotten(
     node: WebNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watching, "KEEP_ALIVE_S", 0.02)
+    monkeypatch.setattr(plain_watch, "KEEP_ALIVE_S", 0.02)
     own_count = len(node.manager.view.watchers)
     async with node.client.get("/watch"):
         assert len(node.manager.view.watchers) == own_count + 1
@@ -153,7 +153,7 @@ async def test_a_watcher_that_left_is_forgotten(
 
 
 async def test_too_many_watchers_are_told_so(node, monkeypatch):
-    monkeypatch.setattr("streams.web.state.routes.WATCHERS_MAX", 1)
+    monkeypatch.setattr("streams.state.live.plain_watches.WATCHERS_MAX", 1)
     async with node.client.get("/watch"):
         status, body = await node.get("/watch")
 

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from streams.web.state import watching
+from streams.state.live import plain_watch
 from tests.harness.waiting import until
 from tests.harness.web_node import WebNode, entity
 
@@ -14,7 +14,7 @@ async def test_a_watcher_that_reads_too_slowly_is_told_so(
     node: WebNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It reads nothing while more is written than all buffers hold, and then 6 entities more."""
-    monkeypatch.setattr(watching, "WATCH_PENDING_MAX", 5)
+    monkeypatch.setattr(plain_watch, "WATCH_PENDING_MAX", 5)
     watchers = node.manager.view.watchers
     own = set(watchers)
     async with node.client.get("/watch") as response:

@@ -12,13 +12,13 @@ from collections.abc import AsyncGenerator, Iterable, Sequence
 from connectors.batches.record_batch import read_header, read_records
 from connectors.log import FetchedBatches
 from schemas.errors import LogUnavailableError
+from streams.state.live.feed import OUTAGE_S, STEP_WORK
+from streams.state.live.positions import Cursor
+from streams.state.live.source import Source, TopicEnds, batches_of, read_for, records_in
+from streams.state.live.watch import TopicWatch
 from streams.state.merged.records import entity_id_of
 from streams.state.queries.census import Census
 from streams.topics import MERGED
-from streams.web.state.live.feed import OUTAGE_S, STEP_WORK
-from streams.web.state.live.source import Source, TopicEnds, batches_of, read_for, records_in
-from streams.web.state.live.watch import TopicWatch
-from streams.web.state.positions import Cursor
 
 
 async def take_census(

@@ -5,12 +5,12 @@ import json
 from collections.abc import Iterator
 from typing import Any, Final
 
+from connectors.json_lines import PROGRESS_S, WRITE_BYTES, in_chunks
 from schemas.errors import DwcpError
+from streams.state.live.positions import Position
 from streams.state.queries.client_table import ClientTable
 from streams.state.queries.filters import Filter
 from streams.state.queries.watch_index import EntityChange
-from streams.web.server.lines import PROGRESS_S, WRITE_BYTES, in_chunks
-from streams.web.state.positions import Position
 
 _PULSE_S: Final = PROGRESS_S + 0.5  # a feed that keeps up confirms sooner
 _IMPATIENT_S: Final = 10.0

@@ -19,16 +19,16 @@ from typing import Final, NamedTuple
 import structlog
 
 from connectors.errors import CorruptBatchError
+from connectors.json_lines import KEEP_ALIVE_S
 from connectors.retries import Retries
 from connectors.supervisor import in_module
 from schemas.errors import DwcpError, EventError, NodeError
+from streams.state.live.feed import Feed
+from streams.state.live.source import Source
+from streams.state.live.topic_census import take_census
+from streams.state.live.watch import TopicWatch
 from streams.state.queries.census import GUESSING_MAX, is_census_due
 from streams.state.queries.watch_index import is_guessing
-from streams.web.server.lines import KEEP_ALIVE_S
-from streams.web.state.live.feed import Feed
-from streams.web.state.live.source import Source
-from streams.web.state.live.topic_census import take_census
-from streams.web.state.live.watch import TopicWatch
 
 log = structlog.get_logger(__name__)
 

@@ -1,29 +1,18 @@
-"""One watch: changed entities of this node and of others, as JSON lines, coalesced."""
+"""A watch without `from`: changed entities of this node and of others, as JSON lines, coalesced."""
 
 import asyncio
 import contextlib
 import json
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
 from typing import Final
 
-from aiohttp import web
-
+from connectors.json_lines import KEEP_ALIVE_S, PROGRESS_S, WRITE_BYTES, in_chunks
 from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.queries.client_table import ClientTable, IdBudget
 from streams.state.queries.filters import Filter
-from streams.web.server.forwarding import FILTERED, PARTITIONS, Forwarder
-from streams.web.server.lines import (
-    KEEP_ALIVE_S,
-    PROGRESS_S,
-    WRITE_BYTES,
-    begin_lines,
-    error_line,
-    in_chunks,
-    wants_progress,
-)
 
 WATCH_PENDING_MAX: Final = 10_000  # entities, not changes: what is not read yet is coalesced
 WATCH_PENDING_BYTES_MAX: Final = 32 << 20
@@ -32,6 +21,20 @@ _ENTRY_BYTES: Final = 100
 
 Line = bytes | Callable[[Filter], bytes]
 """The line of one of this node's entities is made when it is written: the entity is held anyway."""
+OwnersLines = Callable[[str, Callable[[], None]], AsyncIterator[bytes]]
+"""Watches at another node's address, and calls back once that watch has begun."""
+
+
+class TooSlowError(DwcpError):
+    """A watch's client has left more unread than the node keeps."""
+
+
+class PartitionsMovedError(DwcpError):
+    """A watch would miss the changes at a partition's new owner."""
+
+
+class NodeStoppedError(DwcpError):
+    """Another node has ended its part of a watch."""
 
 
 @dataclass(slots=True)
@@ -42,22 +45,22 @@ class Budgets:
     pending_bytes: int = 0
 
 
-class Watching:
-    """What one client has not read yet."""
+class PlainWatch:
+    """The changes that one client has not read yet, of all partitions or `only` of some.
 
-    def __init__(
-        self, request: web.Request, here: AbstractSet[int], wanted: Filter, budgets: Budgets
-    ) -> None:
+    It keeps each entity's newest line, and ends with an error rather than leave one out.
+    """
+
+    def __init__(self, wanted: Filter, only: AbstractSet[int] | None, budgets: Budgets) -> None:
         self.filter = wanted
         self.table = ClientTable(budgets.ids, is_empty=False)
-        self._request = request
-        self._only = here if PARTITIONS in request.query else None
+        self._only = only
         self._budgets = budgets
         self._pending: OrderedDict[str, Line] = OrderedDict()
         self._pending_bytes = 0
         self._is_writing = False
         self._arrived = asyncio.Event()
-        self._end = ("", "")
+        self._error: DwcpError | None = None
 
     def queue_own(self, partition: int, entity_id: str, line: Line) -> None:
         """Queue the line of an entity that changed at this node."""
@@ -67,9 +70,8 @@ class Watching:
     def fail(self, error: DwcpError) -> None:
         """End the watch, because a change cannot be shown."""
         if isinstance(error, PartitionNotHeldError):
-            self._on_moved()
-        else:
-            self._finish(error.reason, str(error))
+            error = PartitionsMovedError("partitions moved: dump and watch again")
+        self._finish(error)
 
     def close(self) -> None:
         """Return all memory to the budgets."""
@@ -78,7 +80,7 @@ class Watching:
 
     def _queue(self, entity_id: str, line: Line) -> None:
         """Keep nothing more once the watch has to end: its client may never read again."""
-        if self._end[0]:
+        if self._error is not None:
             return
         self._count_bytes(_held_bytes(line) - _held_bytes(self._pending.get(entity_id, b"")))
         self._pending[entity_id] = line
@@ -88,7 +90,7 @@ class Watching:
         if len(self._pending) > WATCH_PENDING_MAX or self._pending_bytes > bytes_max:
             self._drop_pending()
             limit = f"{WATCH_PENDING_MAX:,} entities or {bytes_max:,} bytes"
-            self._finish("TooSlow", f"the watch is more than {limit} behind: dump and watch again")
+            self.fail(TooSlowError(f"the watch is more than {limit} behind: dump and watch again"))
 
     def _take_lines(self) -> Iterator[bytes]:
         while self._pending:
@@ -107,61 +109,50 @@ class Watching:
         self._pending_bytes += change
         self._budgets.pending_bytes += change
 
-    async def run(
+    @contextlib.asynccontextmanager
+    async def following(
         self,
-        forwarder: Forwarder,
-        elsewhere: Mapping[str, list[int]],
+        urls: Iterable[str],
+        lines_at: OwnersLines,
         keep_bound: Callable[[], Awaitable[None]],
         next_move: asyncio.Event,
-    ) -> web.StreamResponse:
-        """Write lines until the client is too slow, partitions move, or something else fails."""
-        moved = asyncio.ensure_future(next_move.wait())
-        moved.add_done_callback(lambda it: None if it.cancelled() else self._on_moved())
-        begun = {url: asyncio.Event() for url in elsewhere}
-        tasks = [
-            asyncio.ensure_future(self._follow(forwarder, url, partitions, begun[url]))
-            for url, partitions in elsewhere.items()
-        ]
-        tasks.append(asyncio.ensure_future(self._end_with(keep_bound)))
+    ) -> AsyncIterator[None]:
+        """Queue the other owners' lines during a block, which begins once all of them watch."""
+        begun = {url: asyncio.Event() for url in urls}
+        jobs = [self._end_at(next_move), self._end_with(keep_bound)]
+        jobs += [self._follow(url, lines_at, has_begun) for url, has_begun in begun.items()]
+        tasks = [asyncio.ensure_future(job) for job in jobs]
         try:
-            for has_begun in begun.values():  # the client relies on all changes after our answer
+            for has_begun in begun.values():
                 await has_begun.wait()
-            response = await begin_lines(self._request, {FILTERED: "true"})
-            await self._write_all(response)
+            yield
         finally:
-            for task in (moved, *tasks):
+            for task in tasks:
                 task.cancel()
-            await asyncio.gather(moved, *tasks, return_exceptions=True)
-        return response
+            await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _write_all(self, response: web.StreamResponse) -> None:
-        silence_s = PROGRESS_S if wants_progress(self._request) else KEEP_ALIVE_S
-        while not self._end[0]:
+    async def chunks(self, *, is_frequent: bool) -> AsyncGenerator[bytes, None]:
+        """Yield lines, and finally raise the `DwcpError` that ends the watch."""
+        while self._error is None:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(silence_s):
+                async with asyncio.timeout(PROGRESS_S if is_frequent else KEEP_ALIVE_S):
                     await self._arrived.wait()
             self._arrived.clear()
             # An empty line when nothing came, so that a client that left is noticed.
             lines = self._take_lines() if self._pending else [b"\n"]
             self._is_writing = True
             for chunk in in_chunks(lines):
-                await response.write(chunk)
+                yield chunk
             self._is_writing = False
-        await response.write(error_line(*self._end))
+        raise self._error.with_traceback(None)  # many watches may share it
 
-    async def _follow(
-        self, forwarder: Forwarder, url: str, partitions: list[int], has_begun: asyncio.Event
-    ) -> None:
+    async def _follow(self, url: str, lines_at: OwnersLines, has_begun: asyncio.Event) -> None:
         try:
-            is_filtered = not self.filter.is_by_id
-            lines = forwarder.lines(
-                url, self._request, partitions, is_filtered=is_filtered, on_begun=has_begun.set
-            )
-            async for line in lines:
+            async for line in lines_at(url, has_begun.set):
                 self._queue(json.loads(line)["entity"], line)
-            self._finish("NodeStopped", f"{url} ended: dump and watch again")
+            self.fail(NodeStoppedError(f"{url} ended: dump and watch again"))
         except NodeError as error:
-            self._finish(error.reason, f"{error}: dump and watch again")
+            self.fail(NodeError(f"{error}: dump and watch again"))
         finally:
             has_begun.set()
 
@@ -169,13 +160,14 @@ class Watching:
         try:
             await keep_bound()
         except DwcpError as error:
-            self._finish(error.reason, str(error))
+            self._finish(error)
 
-    def _on_moved(self) -> None:
-        self._finish("PartitionsMoved", "partitions moved: dump and watch again")
+    async def _end_at(self, next_move: asyncio.Event) -> None:
+        await next_move.wait()
+        self.fail(PartitionNotHeldError())
 
-    def _finish(self, reason: str, message: str) -> None:
-        self._end = self._end if self._end[0] else (reason, message)
+    def _finish(self, error: DwcpError) -> None:
+        self._error = self._error or error
         self._arrived.set()
 
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from connectors.log import FetchedBatches
-from streams.web.state.positions import Cursor
+from streams.state.live.positions import Cursor
 
 BYTES_MAX: Final = 4 << 20
 RESULTS_MAX: Final = 1_000

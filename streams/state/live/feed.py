@@ -14,17 +14,17 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Final, NamedTuple
 
+from connectors.json_lines import CHUNK_BYTES, KEEP_ALIVE_S, PROGRESS_S
 from connectors.kafka.connections import shared_task
 from connectors.log import BatchReader, FetchedBatches, LogRecord
 from schemas.errors import DwcpError, LogError, LogUnavailableError
+from streams.state.live.audience import Audience
+from streams.state.live.positions import Cursor, Position, PositionExpiredError
+from streams.state.live.recent import RecentResults, size_bytes
+from streams.state.live.source import Source, TopicEnds, now_s, read_for, records_in
+from streams.state.live.watch import TopicWatch
 from streams.state.merged.records import entity_id_of
 from streams.topics import MERGED
-from streams.web.server.lines import CHUNK_BYTES, KEEP_ALIVE_S, PROGRESS_S
-from streams.web.state.live.audience import Audience
-from streams.web.state.live.recent import RecentResults, size_bytes
-from streams.web.state.live.source import Source, TopicEnds, now_s, read_for, records_in
-from streams.web.state.live.watch import TopicWatch
-from streams.web.state.positions import Cursor, Position, PositionExpiredError
 
 STEP_WORK: Final = 50  # records and lines in a turn of the event loop; a renewal needs dozens
 OUTAGE_S: Final = 30.0  # without the topic's ends; a broker's restart should end no watch

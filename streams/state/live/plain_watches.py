@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import json
 from collections.abc import AsyncIterator, Iterable
+from collections.abc import Set as AbstractSet
 from functools import partial
 from typing import Final
 
@@ -11,31 +12,43 @@ from connectors.retries import Retries
 from connectors.supervisor import in_module
 from schemas.errors import DwcpError, NodeError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
+from streams.state.live.plain_watch import Budgets, PlainWatch
 from streams.state.partitions.view import StateView
 from streams.state.queries.census import Census, is_census_due
 from streams.state.queries.filters import Filter
 from streams.state.queries.watch_index import EntityChange, WatchIndex, is_guessing
-from streams.web.state.documents import change_json
-from streams.web.state.watching import Budgets, Watching
+from streams.state.reads.documents import change_json
 
+WATCHERS_MAX: Final = 20_000
 STEP_WORK: Final = 100  # entities and lines, between which the node does other things
 
 
+class TooManyWatchersError(DwcpError):
+    """A node serves as many watches as it may."""
+
+    is_retryable = True
+
+
 class PlainWatches:
-    """Those of one node. It listens to the view only while there are any."""
+    """A node's watches without `from`. It listens to the view only while there are any."""
 
     def __init__(self, view: StateView) -> None:
-        self.budgets = Budgets()
-        self.watches: WatchIndex[Watching] = WatchIndex()
+        self._budgets = Budgets()
+        self.watches: WatchIndex[PlainWatch] = WatchIndex()
         self._view = view
         self._changed: dict[str, Entity] = {}
         self._has_work = asyncio.Event()
-        self._uncounted: dict[Watching, asyncio.Event] = {}
+        self._uncounted: dict[PlainWatch, asyncio.Event] = {}
         self._task: asyncio.Task[None] | None = None
 
     @contextlib.asynccontextmanager
-    async def serving(self, watch: Watching) -> AsyncIterator[None]:
-        """Pass changes to a watch during a block, which may have to wait for a census."""
+    async def serving(
+        self, wanted: Filter, only: AbstractSet[int] | None
+    ) -> AsyncIterator[PlainWatch]:
+        """Pass changes to a new watch during a block, which may have to wait for a census."""
+        if len(self.watches) >= WATCHERS_MAX:
+            raise TooManyWatchersError(f"{WATCHERS_MAX} watches are open: try later")
+        watch = PlainWatch(wanted, only, self._budgets)
         size = sum(len(state.entities) for state in self._view.store.partitions.values())
         is_due = bool(self._uncounted) or is_census_due(len(self.watches.guessing) + 1, size)
         if is_guessing(watch) and is_due:
@@ -49,7 +62,7 @@ class PlainWatches:
         try:
             if watch in self._uncounted:
                 await self._uncounted[watch].wait()
-            yield
+            yield watch
         finally:
             self._uncounted.pop(watch, None)
             self.watches.remove(watch)
@@ -138,7 +151,7 @@ class PlainWatches:
         census.finish(self.watches)
         self._let_begin(watches)
 
-    def _let_begin(self, watches: Iterable[Watching]) -> None:
+    def _let_begin(self, watches: Iterable[PlainWatch]) -> None:
         for watch in watches:
             if watch in self._uncounted:
                 self._uncounted.pop(watch).set()

@@ -8,9 +8,9 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 
 from schemas.errors import DwcpError
+from streams.state.live.positions import Cursor, Position, PositionExpiredError
+from streams.state.live.watch import TopicWatch, document_head, removal_head
 from streams.state.queries.watch_index import EntityChange, WatchIndex
-from streams.web.state.live.watch import TopicWatch, document_head, removal_head
-from streams.web.state.positions import Cursor, Position, PositionExpiredError
 
 
 @dataclass(frozen=True, slots=True)

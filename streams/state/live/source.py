@@ -5,7 +5,7 @@ import contextlib
 import json
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple, Protocol
 
 from connectors.batches.record_batch import read_records
 from connectors.ciphertext.encrypted_parts import open_document
@@ -23,13 +23,28 @@ from schemas.absence import absence_in
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 from schemas.framing import merged_entity
 from streams.state.crdt.documents import parse_value
+from streams.state.live.positions import Cursor, Position, PositionExpiredError, hash_of
 from streams.state.merged.records import entity_id_of, version_of
 from streams.state.partitions.view import StateView
 from streams.state.queries.watch_index import EntityChange
 from streams.topics import MERGED
-from streams.web.server.forwarding import KNOWN_S, Forwarder
-from streams.web.state.positions import Cursor, Position, PositionExpiredError, hash_of
 from transport.aio.shared_question import SharedQuestion
+
+_STATUS_S: Final = 3.0
+
+
+class Siblings(Protocol):
+    """The region's other nodes, which publish the partitions that this one does not."""
+
+    @property
+    def is_behind_group(self) -> bool:
+        """Whether one of them knows newer owners than our last assignment has."""
+
+    def owner_of(self, partition: int) -> str:
+        """Return the address of the one that holds a partition; empty if none does."""
+
+    async def ask_others(self, path: str, *, within_s: float) -> list[dict[str, Any]]:
+        """Return the answers that come in time."""
 
 
 class TopicEnds(NamedTuple):
@@ -88,12 +103,12 @@ class Source:
         self,
         log_: Log,
         view: StateView,
-        forwarder: Forwarder,
+        siblings: Siblings,
         status: Callable[[], dict[str, Any] | None],
     ) -> None:
         self._log = log_
         self._view = view
-        self._forwarder = forwarder
+        self._siblings = siblings
         self._status = status
         self.ends = SharedQuestion(self._ask_for_ends)
 
@@ -110,8 +125,8 @@ class Source:
         """Ask whether other nodes publish all partitions, even those that we take for ours."""
         if not self._cover_topic(await self._others_statuses()):
             return False
-        owners = map(self._forwarder.owner_of, range(self._view.store.partition_count))
-        return self._forwarder.is_behind_group or not all(owners)
+        owners = map(self._siblings.owner_of, range(self._view.store.partition_count))
+        return self._siblings.is_behind_group or not all(owners)
 
     async def diverged(
         self, partition: int, cursors: Iterable[Cursor], leader_epoch: int
@@ -157,7 +172,7 @@ class Source:
         return EntityChange(entity_id, entity["entity_type"], read_document, text=text), version
 
     async def _others_statuses(self) -> list[dict[str, Any]]:
-        others = await self._forwarder.ask_others("/status", within_s=KNOWN_S)
+        others = await self._siblings.ask_others("/status", within_s=_STATUS_S)
         return [status for other in others if (status := other.get("merged_topic"))]
 
     def _cover_topic(self, statuses: Iterable[dict[str, Any]]) -> bool:

@@ -5,36 +5,29 @@ It needs Kafka only: any node serves it, and it outlives a rebalance.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from typing import Any, Final
-from urllib.parse import parse_qs
-
-from aiohttp import web
 
 from connectors.log import Log
-from schemas.errors import DwcpError, InvalidChangeError, LogError
+from streams.state.live.feeds import Feeds
+from streams.state.live.plain_watches import TooManyWatchersError
+from streams.state.live.positions import FROM, NOW, START, Position, hash_of
+from streams.state.live.source import Siblings, Source
+from streams.state.live.watch import TopicWatch
 from streams.state.partitions.view import StateView
 from streams.state.queries.client_table import ClientTable, IdBudget
 from streams.state.queries.filters import Filter
-from streams.web.server.access import json_error
-from streams.web.server.forwarding import FILTERED, Forwarder
-from streams.web.server.lines import begin_lines, error_line, wants_progress
-from streams.web.state.live.feeds import Feeds
-from streams.web.state.live.source import Source
-from streams.web.state.live.watch import TopicWatch
-from streams.web.state.positions import FROM, NOW, START, Position, PositionExpiredError, hash_of
 
 RESUMABLE_MAX: Final = 20_000
-HOLDS: Final = "Dwcp-Holds"
 
 
 class ResumableWatches:
-    """The watches with `from` at one node.
+    """The watches with `from` at one node. None begins where it could miss a change.
 
     Args:
         log_: The region's log.
         view: Names the region, and decrypts.
-        forwarder: Asks the region's other nodes.
+        siblings: The region's other nodes.
         status: Returns this node's `merged_topic` of `/status`.
     """
 
@@ -42,28 +35,29 @@ class ResumableWatches:
         self,
         log_: Log,
         view: StateView,
-        forwarder: Forwarder,
+        siblings: Siblings,
         status: Callable[[], dict[str, Any] | None],
     ) -> None:
         self._region = view.region
-        self._source = Source(log_, view, forwarder, status)
+        self._source = Source(log_, view, siblings, status)
         self._feeds = Feeds(self._source)
         self._id_budget = IdBudget()
         self._handlers: set[asyncio.Task[Any] | None] = set()
 
-    async def serve(self, request: web.Request, wanted: Filter) -> web.StreamResponse:
-        """Send lines for as long as the client reads."""
+    @contextlib.contextmanager
+    def serving(self) -> Iterator[None]:
+        """Count the calling task as a watch during a block; `stop` cancels it."""
         if len(self._handlers) >= RESUMABLE_MAX:
             text = f"{RESUMABLE_MAX} watches with `{FROM}` are open: try later, or at another node"
-            return json_error(503, "TooManyWatchers", text)
+            raise TooManyWatchersError(text)
         handler = asyncio.current_task()
         self._handlers.add(handler)
         try:
-            return await self._serve(request, wanted)
+            yield
         finally:
             self._handlers.discard(handler)
 
-    async def stop(self, _: web.Application) -> None:
+    async def stop(self, _app: object) -> None:
         """End all watches: the web server would wait for them."""
         for handler in filter(None, self._handlers):
             handler.cancel()
@@ -97,32 +91,3 @@ class ResumableWatches:
         table = ClientTable(self._id_budget, is_empty=start == START or held_ids is not None)
         watch = TopicWatch(wanted, position, table, is_frequent=is_frequent)
         return self._feeds.chunks(watch, held_ids or ())
-
-    async def _serve(self, request: web.Request, wanted: Filter) -> web.StreamResponse:
-        try:
-            chunks = await self.open(
-                request.query[FROM], wanted, _held_ids(request), is_frequent=wants_progress(request)
-            )
-        except PositionExpiredError as error:
-            return json_error(410, error.reason, str(error))
-        except LogError as error:
-            return json_error(503, error.reason, str(error))
-        response = await begin_lines(request, {FILTERED: "true"})
-        try:
-            async with contextlib.aclosing(chunks):
-                async for chunk in chunks:
-                    await response.write(chunk)
-        except DwcpError as error:
-            await response.write(error_line(error.reason, str(error)))
-        return response
-
-
-def _held_ids(request: web.Request) -> list[str] | None:
-    if (text := request.headers.get(HOLDS)) is None:
-        return None
-    fields = parse_qs(text)
-    held_ids = fields.get("id", [])
-    if fields.get("count") != [str(len(held_ids))]:
-        remedy = "name all ids of your table, URL-encoded: count=2&id=vm-1&id=vm-2"
-        raise InvalidChangeError(HOLDS, text, remedy)
-    return held_ids

@@ -1,0 +1,1 @@
+"""Watches and live queries: from the applied changes, or resumably from `dwcp.merged`."""

@@ -1,0 +1,1 @@
+"""What readers get of the entities, and when an answer is fresh enough for them."""

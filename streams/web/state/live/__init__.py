@@ -1,1 +1,0 @@
-"""How the records of `dwcp.merged` reach the watches with `from`; start with `feeds`."""
