@@ -34,7 +34,7 @@ class SenderStatus:
         flows: What the units of each topic's flow were.
         copied_bytes: Of topics' batches, as producers compressed them.
         probes: Since the node started; their `probe_bytes` are not part of `wire_bytes`.
-        cuts: Sessions that broke.
+        cuts: Sessions that broke; `cut_error` says why the last one did.
         repeated_share: Of the bytes of the last minute, how many TCP sent again.
         encoding: Of the newest unit.
         control: The capacity estimate, and the encoding that each flow has chosen.
@@ -76,6 +76,14 @@ class SenderStatus:
     is_learned: bool = False
     resumed_sessions: int = 0
     payload_wire_bytes: int = 0
+    cut_error: str = ""
+
+    def note_failure(self, state: str, error: str) -> None:
+        """Take the end of a session or of an attempt. Only a session that was up is cut."""
+        if self.state == "up":
+            self.cuts += 1
+            self.cut_error = error
+        self.state, self.error = state, error
 
     def note(self, topic: str, unit: bytes, raw_bytes: int, cpu_ns: int) -> None:
         """Count a unit of a topic's flow, and the CPU that encoding it took."""

@@ -34,6 +34,16 @@ class Ancestor:
 
 
 @dataclass(frozen=True, slots=True)
+class Succession:
+    """A finished takeover. `at_ms` is the time of its last record, which all copies keep."""
+
+    at_ms: int
+    log: str
+    epoch: Epoch
+    taken: Ancestor
+
+
+@dataclass(frozen=True, slots=True)
 class Lineage:
     """Where a history comes from.
 

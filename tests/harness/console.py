@@ -14,6 +14,8 @@ def status(end: int, acked: int, state: str = "up", other: Json | None = None) -
         "wire_bytes": acked * 10,
         "payload_wire_bytes": acked * 8,
         "raw_bytes": acked * 100,
+        "cuts": 0,
+        "cut_error": "",
         "rtt_ms": 50.0,
         "acked": {0: acked},
     }

@@ -64,6 +64,7 @@ class ServicesModule(Module):
             )
             self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)
+            server.console.takeovers = self._logs.catalog.takeovers
             follow_assignment(server.app, self._logs.assign)
             server.app.task(supervised(self._logs.run))
             server.app.task(supervised(self._health.run))

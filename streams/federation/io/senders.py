@@ -172,9 +172,7 @@ async def _keep_sending(sender: OutboundSettings) -> None:
         try:
             await run_sender(sender)
         except Exception as error:
-            status.cuts += status.state == "up"
-            status.state = "down"
-            status.error = f"Unexpected: {error!r}; see this node's log"
+            status.note_failure("down", f"Unexpected: {error!r}; see this node's log")
             raise
 
     retries = Retries("link.failed", on=Exception, peer=status.peer, address=status.address)

@@ -40,13 +40,11 @@ async def run_sender(outgoing: OutboundSettings) -> None:
         except* DwcpError as group:
             error = first_error(group)
             is_refused = isinstance(error, PeerRefusedError | TlsError)
-            status.cuts += status.state == "up"
-            status.state = "refused" if is_refused else "down"
             text = f"{error.reason}: {error}"
             if text != status.error:  # said once, not at every attempt
                 report = log.error if is_refused else log.warning
                 report("link.down", peer=status.peer, error=text)
-            status.error = text
+            status.note_failure("refused" if is_refused else "down", text)
         if time.monotonic() - began > outgoing.settings.silence_ms / 1_000:
             failures = 0
         failures += 1

@@ -12,7 +12,7 @@ from connectors.log import Log
 from connectors.timing import now_s
 from schemas.errors import InvalidChangeError, LogError
 from streams.security.residency import Residency
-from streams.service_logs.epochs import Epoch
+from streams.service_logs.epochs import Epoch, Succession
 from streams.service_logs.errors import LogNotFoundError
 from streams.service_logs.history import History
 from streams.service_logs.io.changes import Changes
@@ -65,6 +65,10 @@ class LogCatalog:
     def all(self) -> list[StoredLog]:
         """Return all topics of logs."""
         return [stored for origins in self._logs.values() for stored in origins.values()]
+
+    def takeovers(self) -> list[Succession]:
+        """Return the takeovers that all topics tell of."""
+        return [takeover for stored in self.all() for takeover in stored.takeovers]
 
     def named(self, name: str) -> dict[str, StoredLog]:
         """Return the topics of a name, by origin."""

@@ -6,6 +6,7 @@ from that reader, so an append costs one produce and one fetch request.
 
 import asyncio
 import contextlib
+from collections import deque
 from collections.abc import Sequence
 from typing import Final
 
@@ -20,11 +21,12 @@ from schemas.errors import (
     OutcomeUnknownError,
 )
 from streams.mirror.inspection.purges import trim
+from streams.service_logs.epochs import LINEAGE_MAX, Succession
 from streams.service_logs.errors import RecordsDeletedError
 from streams.service_logs.history import Cut, History, Remnant
 from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.remnants import Remnants
-from streams.service_logs.records import Body, Stamp, encode, parse
+from streams.service_logs.records import Body, Open, Stamp, encode, parse
 from streams.service_logs.topic_reader import Gap, TopicReader
 
 IDLE_S: Final = 60.0
@@ -41,6 +43,7 @@ class StoredLog:
         writing: Held from a writer's check until its verdict.
         error: Why the reader has stopped.
         recent: The last small values by offset, for those who follow the log over HTTP.
+        takeovers: The last ones whose records it has read.
         lacks_start: The topic has lost records that this log needs.
         trim_error: Why the last trim failed.
     """
@@ -307,13 +310,20 @@ class StoredLog:
                 await asyncio.sleep(0)  # a long topic must not hold up the node
 
     def _take(self, record: LogRecord) -> None:
-        self.reader.apply(parse(record.value), record.offset)
+        parsed, history_before = parse(record.value), self.history
+        self.reader.apply(parsed, record.offset)
+        if isinstance(parsed.body, Open) and self.history is not history_before:
+            self._note_takeover(record.record_time_ms)
         if self.reader.refusal is not None and self._refusals is not None:
             self._refusals[record.offset] = self.reader.refusal
         if record.value and len(record.value) <= RECENT_BYTES_MAX:
             self.recent[record.offset] = record.value
             if len(self.recent) > RECENT_RECORDS:
                 del self.recent[next(iter(self.recent))]
+
+    def _note_takeover(self, at_ms: int) -> None:
+        if ancestors := self.history.lineage.ancestors:
+            self.takeovers.append(Succession(at_ms, self.name, self.history.epoch, ancestors[-1]))
 
     def _note_progress(self, loaded_offset: int) -> None:
         if self.reader.next_offset >= loaded_offset:
@@ -333,6 +343,7 @@ class StoredLog:
         self.reader = TopicReader(start_offset, remnant)
         self.start_offset = start_offset
         self.recent: dict[int, bytes] = {}
+        self.takeovers: deque[Succession] = deque(maxlen=LINEAGE_MAX)
         self.is_loaded = False
         self.lacks_start = False
         self._unread_end = 0  # of the last write that could not be read back

@@ -3,6 +3,7 @@
 All numbers are differences of counters that `/status` has anyway.
 """
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -69,11 +70,13 @@ class OutgoingLink:
         self._behind: Behind = (0, 0.0)
         self._missed = 0
         self._encoding = ""
+        self._cuts: list[tuple[int, str]] = []  # count and last error of each address
+        self._untold_cut = ""
 
     def observe(
         self, now_ms: int, seconds: float, links: Sequence[Json], sample: Json, behind: Behind
     ) -> TimelineEvent | None:
-        """Take one second; return an event if the state has changed.
+        """Take one second; return an event if the state has changed, or a session has broken.
 
         Args:
             now_ms: Unix milliseconds.
@@ -102,7 +105,12 @@ class OutgoingLink:
         self.series.add(now_ms // 1_000, row)
         self._missed = 0 if is_up else self._missed + 1
         is_restarting = 0 < self._missed < MISSED_SECONDS and self._state != "connecting"
-        return self._change_state(now_ms, _reason(links), is_up=is_up or is_restarting)
+        change = self._change_state(now_ms, _reason(links), is_up=is_up or is_restarting)
+        self._note_cuts(links)
+        if change is None and is_up and self._untold_cut:
+            text, self._untold_cut = self._untold_cut, ""
+            return TimelineEvent(now_ms, "warning", "was interrupted", text, *self._ends)
+        return change
 
     def to_json(self) -> Json:
         """Return state and totals of the last quarter of an hour."""
@@ -127,6 +135,15 @@ class OutgoingLink:
             "encoding": self._encoding,
             "picture": thinned(sent, _SPARKLINE_POINTS),
         }
+
+    def _note_cuts(self, links: Sequence[Json]) -> None:
+        """Only the counters tell of a session that broke and was replaced between two samples."""
+        before, self._cuts = self._cuts, [(link["cuts"], link["cut_error"]) for link in links]
+        if self._state == "down":
+            self._untold_cut = ""
+        elif sum(count for count, _ in self._cuts) > sum(count for count, _ in before):
+            _, error = max(Counter(self._cuts) - Counter(before))
+            self._untold_cut = _sentence(error)
 
     def _done_s(self) -> float | None:
         """Return when it will have caught up at the speed of the last seconds."""
@@ -237,7 +254,11 @@ class IncomingLink:
 
 
 def _reason(links: Sequence[Json]) -> str:
-    """Return why one of a peer's addresses fails, as a sentence: the error without its kind."""
-    text = next((link["error"] for link in links if link["error"]), "")
-    message = text.partition(": ")[2] or text
+    """Return why one of a peer's addresses fails."""
+    return _sentence(next((link["error"] for link in links if link["error"]), ""))
+
+
+def _sentence(error: str) -> str:
+    """Leave out the error's kind."""
+    message = error.partition(": ")[2] or error
     return f"{message[:1].upper()}{message[1:]}." if message else ""

@@ -3,11 +3,12 @@
 A view of a region has the form of a view of a node, so both steps begin with the same pieces.
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from streams.web.console.links import BEHIND_S
 from streams.web.console.mirrors import join_node_rows, summary
+from streams.web.console.timeline import newest
 
 Json = dict[str, Any]
 
@@ -113,11 +114,6 @@ def _routes(views: Sequence[Json]) -> list[Json]:
     rows.sort(key=lambda row: row["staleness_s"] or 0)
     distinct = {(row["to"], row["origin"], *row["path"]): row for row in rows}
     return [distinct[key] for key in sorted(distinct)]
-
-
-def newest(events: Iterable[Json]) -> list[Json]:
-    """Return events in the order of a timeline."""
-    return sorted(events, key=lambda event: event["at_ms"], reverse=True)
 
 
 def join_columns(parts: Sequence[Mapping[str, list[Any]]]) -> dict[str, list[Any]]:

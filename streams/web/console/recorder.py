@@ -1,15 +1,18 @@
 """The console's memory on one node: takes the node's status once a second. Pure."""
 
-from collections.abc import Iterable, Mapping, Sequence
+import heapq
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from streams.mirror.model.topic_rows import TopicRow
 from streams.monitoring.problems import ProblemRow
+from streams.service_logs.epochs import Succession
+from streams.web.console.feature_events import move_events, takeover_event
 from streams.web.console.links import Behind, IncomingLink, Json, OutgoingLink
 from streams.web.console.mirrors import brief_rows, state_changes
 from streams.web.console.problems import placed, problem_events
 from streams.web.console.series import Positions
-from streams.web.console.timeline import Timeline, TimelineEvent
+from streams.web.console.timeline import EVENTS_MAX, Timeline, TimelineEvent, newest
 
 if TYPE_CHECKING:  # a node that only mirrors does not import state
     from streams.state.crdt.store import Digest
@@ -26,12 +29,20 @@ class Recorder:
         region: Its region.
         now_ms: Unix milliseconds.
         retention_s: How long its Kafka keeps what a peer lacks.
+        takeovers: Returns those of service logs. Their topics keep them, so they are not sampled.
 
     Attributes:
         timeline: What happened.
     """
 
-    def __init__(self, region: str, now_ms: int, retention_s: int) -> None:
+    def __init__(
+        self,
+        region: str,
+        now_ms: int,
+        retention_s: int,
+        takeovers: Callable[[], Iterable[Succession]] = tuple,
+    ) -> None:
+        self._takeovers = takeovers
         self.timeline = Timeline(region)
         self._region = region
         self._out: dict[str, OutgoingLink] = {}
@@ -128,8 +139,14 @@ class Recorder:
             ],
             "problems": placed(self._problems, self._region, self._last["node"]),
             "mirrors": self._mirrors or [],
-            "events": self.timeline.to_json(EVENTS_SHOWN),
+            "events": self.events(EVENTS_SHOWN),
         }
+
+    def events(self, count: int = EVENTS_MAX) -> list[Json]:
+        """Return the newest events that this node knows of, newest first."""
+        takeovers = heapq.nlargest(count, self._takeovers(), key=lambda takeover: takeover.at_ms)
+        stored = [takeover_event(takeover).to_json(takeover.epoch.origin) for takeover in takeovers]
+        return newest([*self.timeline.to_json(count), *stored])[:count]
 
     def history(self, origin: str, target: str, span_s: int, since_s: int) -> Json | None:
         """Return what this node knows of a link over time; None when it is at neither end."""
@@ -149,6 +166,9 @@ class Recorder:
     def _note_changes(self, now_ms: int, status: Json) -> None:
         """Say what is new since the last second, beside the links."""
         last, self._last = self._last, status
+        if "moves" in status:
+            for event in move_events(now_ms, status["node"], last.get("moves"), status["moves"]):
+                self.timeline.note(event)
         if not last:
             return
         for reason, count in _grown(last["deadletters"], status["deadletters"]):

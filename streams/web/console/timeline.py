@@ -1,6 +1,7 @@
 """What happened, for the timeline: the last few hundred events of one node. Pure."""
 
 from collections import deque
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass
 from typing import Any, Final, Literal
 
@@ -28,6 +29,10 @@ class TimelineEvent:
     origin: str = ""
     target: str = ""
 
+    def to_json(self, region: str) -> dict[str, Any]:
+        """Return it as an event of a region."""
+        return asdict(self) | {"region": region}
+
 
 class Timeline:
     """The events of one node.
@@ -49,8 +54,26 @@ class Timeline:
 
     def to_json(self, count: int = EVENTS_MAX) -> list[dict[str, Any]]:
         """Return the newest events, newest first."""
-        newest = list(self._events)[-count:][::-1]
-        return [asdict(event) | {"region": self._region} for event in newest]
+        return [event.to_json(self._region) for event in list(self._events)[-count:][::-1]]
+
+
+def newest(events: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
+    """Return the events of several nodes, newest first. What several of them saw comes once."""
+    distinct = []
+    later_by_subject: dict[tuple[str, ...], dict[str, Any]] = {}
+    for event in sorted(events, key=lambda event: event["at_ms"], reverse=True):
+        # Each node has its own sessions of a link, and so its own time and figures.
+        is_of_link = bool(event["target"])
+        names = ("region", "origin", "target") if is_of_link else ("region", "title", "text")
+        subject = tuple(event[name] for name in names)
+        later = later_by_subject.get(subject)
+        if later is not None and later["title"] == event["title"]:
+            apart_ms = later["at_ms"] - event["at_ms"]
+            if apart_ms == 0 or (is_of_link and apart_ms < SAME_MS):
+                continue
+        later_by_subject[subject] = event
+        distinct.append(event)
+    return distinct
 
 
 def _is_same(last: TimelineEvent, event: TimelineEvent) -> bool:

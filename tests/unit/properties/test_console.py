@@ -11,6 +11,7 @@ from streams.state.crdt.store import Digest, PartitionDigest
 from streams.web.console.merging import join_columns, join_nodes, join_regions
 from streams.web.console.recorder import Recorder
 from streams.web.console.series import SECONDS_MAX, Positions, Series
+from streams.web.console.timeline import TimelineEvent, newest
 from streams.web.server.paging import page_of
 from tests.harness.console import status
 
@@ -164,3 +165,51 @@ def test_nodes_of_a_region_are_added_up() -> None:
     assert region["entities"] == 6
     assert (region["links"][0]["state"], region["links"][0]["sent_bytes"]) == ("down", 20)
     assert columns == {"at_s": [1, 2, 3], "sent_bytes_s": [5, 12, None]}
+
+
+def titles_after(samples):
+    recorder = Recorder("east", BEGAN_MS, 3_600)
+    for second, sample in enumerate(samples, start=1):
+        recorder.observe(BEGAN_MS + 1_000 * second, sample, digest(0), {}, {})
+    return [event["title"] for event in reversed(recorder.events())]
+
+
+@pytest.mark.parametrize(
+    ("down_s", "titles"),
+    [(0, ["was interrupted"]), (1, ["was interrupted"]), (2, ["went down", "is back"])],
+)
+def test_a_break_of_any_length_is_told_once(down_s, titles):
+    later = [status(0, 0, state) for state in ["down"] * down_s + ["up"] * 20]
+    for sample in later:
+        sample["links_out"][0] |= {"cuts": 1, "cut_error": "LinkClosed: reset"}
+
+    assert titles_after([status(0, 0), *later]) == titles
+
+
+def test_a_resumed_move_does_not_begin_again_and_no_end_goes_untold():
+    def sample(active, failed="", failed_count=0):
+        def rows(names, state):
+            return [{"id": n, "path": n, "to": "west", "state": state, "reason": ""} for n in names]
+
+        moves = {"active": rows(active, "moving"), "recent": rows(failed, "failed")}
+        return status(0, 0, other={"moves": moves | {"ended": {"failed": failed_count}}})
+
+    samples = [sample("a"), sample("ab"), sample("b", "a", 1), *[sample("", "b", 9)] * 2]
+
+    assert titles_after(samples) == [
+        "The move of b to west began",
+        "The move of a to west failed",
+        "The move of b to west failed",
+        "More moves ended",
+    ]
+
+
+def test_two_nodes_tell_of_a_link_once_but_a_second_outage_stays():
+    titles = ["went down", "is back", "went down"]
+    events = [
+        TimelineEvent(2_000 * step + late_ms, "info", title, "", "east", "west").to_json("east")
+        for late_ms in (0, 700)
+        for step, title in enumerate(titles)
+    ]
+
+    assert [event["title"] for event in newest(events)] == titles
