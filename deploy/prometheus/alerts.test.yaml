@@ -166,3 +166,8 @@ tests:
     promql_expr_test:
       - {eval_time: 29m, expr: 'count(ALERTS{alertname="DwcpWarning", alertstate="firing"})', exp_samples: []}
       - {eval_time: 30m, expr: 'count(ALERTS{alertname="DwcpWarning", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+  - interval: 1m
+    input_series: [{series: 'dwcp_problem{kind="move_in_doubt", severity="unknown"}', values: _x20 1x15}]
+    promql_expr_test:
+      - {eval_time: 20m, expr: 'count(ALERTS{alertname="DwcpMoveInDoubt", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 21m, expr: 'count(ALERTS{alertname="DwcpMoveInDoubt", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}

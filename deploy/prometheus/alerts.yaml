@@ -126,3 +126,8 @@ groups:
         for: 3m
         labels: {severity: warning}
         annotations: {summary: "{{ $labels.peer }} gets no entries of the log {{ $labels.log }} from {{ $labels.origin }}"}
+      - alert: DwcpMoveInDoubt
+        expr: dwcp_problem{kind="move_in_doubt"} == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations: {summary: "A guest that {{ $labels.instance }} has handed over may run nowhere"}

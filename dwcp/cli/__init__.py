@@ -27,7 +27,9 @@ _SECTIONS: Final = {
         "mirror": "Mirror topics, fail consumer groups over, replace MirrorMaker.",
         "state": "Read, change, watch or dump shared state.",
         "produce": "Write entity documents (JSONL) into a region.",
+        "log": "List, read and take over the consensus logs of services.",
         "move": "Move disk images and running guests to another region.",
+        "moves": "List and cancel the moves of a region.",
     },
     "Run nodes": {
         "start": "Run a region's node.",
@@ -44,7 +46,7 @@ _SECTIONS: Final = {
         "support": "Write a diagnostics bundle without secrets.",
     },
     "Coordinate and plan": {
-        "kv": "Get, put and compare-and-set linearizable keys.",
+        "kv": "Get, put, dump and load linearizable keys; list locks.",
         "lock": "Run a command while holding a lock.",
         "place": "Place a task graph so that few bytes cross the WAN.",
         "balance": "Compare the regions' load, and move tasks.",

@@ -1,9 +1,6 @@
 """`dwcp federation`: regions join and leave while nodes run."""
 
 import asyncio
-import contextlib
-import os
-import sys
 from typing import Any
 from urllib.parse import urlencode
 
@@ -11,6 +8,7 @@ import click
 from rich.table import Table
 
 from connectors.urls import named_path
+from dwcp.cli import terminal
 from dwcp.cli.client import access_options, asks_node, default_url_option, node_options
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from dwcp.client import resources
@@ -91,29 +89,15 @@ def evict(
     Tombstones are no longer kept for it. It can return only under a new name, with an empty Kafka
     cluster. At a terminal, the command asks first, unless you give --yes or --json.
     """
-    if not (yes or as_json) and _is_at_terminal():
+    if not (yes or as_json) and terminal.is_at_terminal():
         click.echo(_sign_of_life(region, url, access), err=True)
         question = f"Evict {region}? It can return only under a new name, with an empty Kafka."
-        with contextlib.suppress(click.Abort):
-            yes = click.confirm(question, err=True)
-        if not yes:
-            click.echo(f"{region} was not evicted.", err=True)
-            raise SystemExit(FAILED)
+        terminal.confirm(question, f"{region} was not evicted.")
     body: dict[str, object] = {"region": region}
     if if_silent:  # earlier releases refuse the field
         body["if_silent"] = True
     found = asyncio.run(post_json(url, "/federation/evict", body, access))
     _report(found, as_json=as_json)
-
-
-def _is_at_terminal() -> bool:
-    """A script passes its terminal on, but may capture our output or run in the background."""
-    if not all(stream and stream.isatty() for stream in (sys.stdin, sys.stdout, sys.stderr)):
-        return False
-    try:
-        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
-    except OSError:  # it is the terminal of another session
-        return False
 
 
 def _sign_of_life(region: str, url: str, access: NodeAccess) -> str:

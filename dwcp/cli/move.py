@@ -52,7 +52,8 @@ def move(
     resume an interrupted copy.
 
     For a guest, start a QEMU with the same options and `-incoming defer` at the target, on disks of
-    the same sizes. Ctrl-C cancels the move, and the guest stays where it is.
+    the same sizes. Ctrl-C cancels the move, and the guest stays where it is. To see or cancel
+    the moves that others began, use `dwcp moves`.
     """
     from dwcp.client.moves import move_image  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.move.status import QUEUED, MoveOrder  # noqa: PLC0415

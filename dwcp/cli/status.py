@@ -12,12 +12,15 @@ from rich.text import Text
 
 from dwcp.cli.client import access_options, urls_option
 from dwcp.cli.literal import styled
+from dwcp.cli.log.listing import show_logs
+from dwcp.cli.moves import show_moves
 from dwcp.cli.output import FAILED, check_option, console, emit_json, json_option, report_silent
 from dwcp.client.http import NodeAccess, get_from_all
 from dwcp.node.health.older_nodes import verdict_in
 from streams.monitoring.health import OK
 from streams.monitoring.problems import Severity, number_ranges
 
+ENDED_MOVES_SHOWN: Final = 3
 _GOOD: Final = ("up", "path")  # path: another way to the same node, kept open
 _VERDICTS: Final = {OK: styled("healthy", "green"), "unknown": styled("in doubt", "yellow")}
 _TLS: Final[dict[bool | None, str | Text]] = {True: "yes", False: styled("NO", "red"), None: "-"}
@@ -38,7 +41,7 @@ Warnings change no exit code."""
 @check_option
 @json_option
 def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: bool) -> None:
-    """Show the health of nodes, their links, and gossip routes."""
+    """Show the health of nodes, their links, gossip routes, service logs and moves."""
     nodes, silent = asyncio.run(get_from_all(urls, "/status", access))
     if as_json:
         emit_json({"nodes": nodes, "silent": silent})
@@ -65,7 +68,9 @@ def _show(nodes: list[dict[str, Any]]) -> None:
         if node.get("origins"):
             console.print(_origin_table(node))
         if logs := node.get("service_logs"):
-            _show_logs(logs)
+            show_logs(logs)
+        if moves := node.get("moves"):
+            show_moves([*moves["recent"][-ENDED_MOVES_SHOWN:], *moves["active"]])
 
 
 def _show_verdict(node: dict[str, Any]) -> None:
@@ -78,35 +83,6 @@ def _show_verdict(node: dict[str, Any]) -> None:
             colour = "yellow" if row["severity"] in (Severity.WARNING, Severity.UNKNOWN) else "red"
             console.print(f"  {row['module']} {row['severity']}: {row['cause']}", style=colour)
         console.print(f"    remedy: {remedy}")
-
-
-def _show_logs(logs: list[dict[str, Any]]) -> None:
-    table = Table("service log", "origin", box=None)
-    for name in ("epoch", "snapshot", "last index", "ignored", "lag"):
-        table.add_column(name, justify="right")
-    for row in logs:
-        no_snapshot = "unknown" if row["last_index"] is None else "-"
-        lags = (f"{peer}: {_count(lag['lag_entries'])}" for peer, lag in row["regions"].items())
-        table.add_row(
-            row["log"],
-            row["origin"],
-            "-" if row["epoch"] == 0 else _count(row["epoch"]),
-            _count(row["snapshot"]["index"]) if row["snapshot"] else no_snapshot,
-            _count(row["last_index"]),
-            _count(row["ignored_records"]),
-            ", ".join(lags) or "-",
-        )
-    for column in table.columns:
-        column.overflow = "fold"
-    console.print(table)
-    for row in logs:
-        if tail := row["stranded"]:
-            text = "entries {first_index:,} to {last_index:,} of epoch {epoch} are stranded here"
-            console.print(f"  {row['log']}: {text.format(**tail)}", style="yellow")
-
-
-def _count(number: int | None) -> str:
-    return "unknown" if number is None else f"{number:,}"
 
 
 def _show_rules(rules: dict[str, Any] | None) -> None:

@@ -53,5 +53,6 @@ def idle_status() -> dict[str, Any]:
         "drills": [],
         "copies": [],
         "service_logs": [],
+        "moves": {"active": [], "recent": [], "ended": {}, "sent_bytes": {}},
         "consensus_usage": [],
     }

@@ -71,6 +71,7 @@ class ProblemKind(StrEnum):
     GROUP_STOPPED = auto()
     GROUP_FILLING = auto()
     PLACEMENT_FAILED = auto()
+    MOVE_IN_DOUBT = auto()
     KAFKA_UNREADABLE = auto()
     SETTINGS_LOST = auto()
     KEYS_AT_RISK = auto()

@@ -27,11 +27,12 @@ from streams.move.images.sending import SendingMove
 from streams.move.link.session import MoveLink
 from streams.move.link.sessions import Sessions
 from streams.move.model.phases import Phase
+from streams.move.monitoring import MoveTally
 from streams.move.receiver import MoveReceiver
 from streams.move.source.departure import Departure
 from streams.move.source.ordering import Line, Place
 from streams.move.source.withdrawal import resume_withdrawal
-from streams.move.status import MoveOptions, MoveOrder, MoveStatus
+from streams.move.status import Move, MoveOptions, MoveOrder, MoveStatus, NodeMoves
 from streams.move.target.arrivals import Arrivals
 
 MOVES_MAX: Final = 100  # that have not ended, and that are remembered
@@ -57,6 +58,7 @@ class Mover:
         self._arrivals = Arrivals(folder)
         self._sessions = Sessions()
         self._line = Line()
+        self._tally = MoveTally()
         self._moves: dict[str, MoveStatus] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sending: dict[str, SendingMove] = {}
@@ -87,7 +89,8 @@ class Mover:
                 return found
         if len(self._tasks) >= MOVES_MAX:
             raise MoveError(f"{MOVES_MAX} moves are queued: try later")
-        for old in [m for m in self._moves.values() if m.state in status.ENDED][: -MOVES_MAX + 1]:
+        settled = [m for m in self._moves.values() if m.state in status.ENDED and not m.is_in_doubt]
+        for old in settled[: -MOVES_MAX + 1]:
             del self._moves[old.id]
         move = MoveStatus(uuid.uuid4().hex[:12], order, options=options)
         self._begin(
@@ -130,13 +133,21 @@ class Mover:
             await asyncio.wait((task,))
         return self._moves[move_id]
 
-    def to_json(self) -> list[dict[str, Any]]:
+    def to_json(self) -> list[Move]:
+        """Return `statuses` as JSON values."""
+        return [move.to_json() for move in self.statuses()]
+
+    def summary(self) -> NodeMoves:
+        """Return the `moves` of the node's status."""
+        return self._tally.summary(self.statuses())
+
+    def statuses(self) -> list[MoveStatus]:
         """Return the moves that are remembered, the oldest first."""
         for move_id, sending in self._sending.items():
             self._moves[move_id].remaining_s = sending.remaining_s()
         for move_id, began_s in self._began_s.items():
             self._moves[move_id].duration_s = round(time.monotonic() - began_s, 3)
-        return [move.to_json() for move in self._moves.values()]
+        return list(self._moves.values())
 
     def open_link(self, peer: str, node: str, submit: Callable[[bytes], None]) -> MoveLink:
         """Note that a session is open; it must be closed by `close_link`."""
@@ -185,6 +196,7 @@ class Mover:
             move.remaining_s = 0.0 if move.state == status.DONE else None
             self._sending.pop(move.id, None)
             del self._tasks[move.id]
+            self._tally.note_end(move)
 
     async def _estimate(self, move: MoveStatus) -> None:
         answer = await self.ask_capacity(move.order.to, Question(transfer_bytes=move.size_bytes))

@@ -1,7 +1,10 @@
 """What is known of a move."""
 
+import time
 from dataclasses import asdict, dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Final, Literal, NamedTuple, NotRequired, cast
+
+from typing_extensions import TypedDict
 
 from streams.move.model.phases import Phase
 
@@ -13,6 +16,8 @@ DONE: Final = "done"
 FAILED: Final = "failed"
 CANCELLED: Final = "cancelled"
 ENDED: Final = frozenset({DONE, FAILED, CANCELLED})
+ACTIVE: Final = (QUEUED, WAITING, MOVING, CHECKING)
+HANDOVER_S: Final = 10.0  # it needs one round trip, so a longer one is in doubt
 
 
 class MoveOrder(NamedTuple):
@@ -48,6 +53,56 @@ class MoveOptions(NamedTuple):
     slow_down: bool = False
 
 
+class Move(TypedDict):
+    """An image or guest on its way to another region; `reason` says why it waits or has failed."""
+
+    id: str
+    path: str
+    to: str
+    node: str
+    target_path: str
+    state: Literal["queued", "waiting", "moving", "checking", "done", "failed", "cancelled"]
+    reason: str
+    size_bytes: int
+    done_bytes: int
+    sent_bytes: int
+    breaks: int
+    is_given: bool
+    sha256: str
+    duration_s: float
+    remaining_s: float | None
+    warnings: NotRequired[list[str]]
+    dry_run: NotRequired[bool]
+    slow_down: NotRequired[bool]
+    phase: NotRequired[str | None]
+    """Of a guest: check, disks, memory, switchover, handover, arrived; or undo, stayed"""
+    pause_s: NotRequired[float | None]
+    """How long a guest that has arrived ran nowhere; null if not known"""
+    transfer_s: NotRequired[float | None]
+    """Of a dry run: how long the link needs for `size_bytes`; null if it was not measured"""
+    is_in_doubt: NotRequired[bool]
+    """The guest was handed over, and it is not known whether it runs at the target"""
+    source_node: NotRequired[str]
+    """With `scope=region`: the node that sends it"""
+
+
+class NodeMoves(TypedDict):
+    """The `moves` of a node's status, without dry runs. The counts are since its start."""
+
+    active: list[Move]
+    recent: list[Move]
+    """The last that have ended, in that order"""
+    ended: dict[str, int]
+    """By state"""
+    sent_bytes: dict[str, int]
+    """By target region"""
+
+
+def is_cut_off(state: str, *, is_given: bool) -> bool:
+    """Tell whether a guest's handover has lost touch with its target."""
+    return is_given and state in (WAITING, FAILED)
+
+
 @dataclass
 class MoveStatus:
     """One move.
@@ -68,6 +123,7 @@ class MoveStatus:
         phase: Of a guest.
         pause_s: How long a guest that has arrived ran nowhere; None if not known.
         transfer_s: Of a dry run: how long the link needs for `size_bytes`; None if not measured.
+        given_s: When this process gave the guest away, by the monotonic clock.
     """
 
     id: str
@@ -87,9 +143,17 @@ class MoveStatus:
     phase: Phase | None = None
     pause_s: float | None = None
     transfer_s: float | None = None
+    given_s: float | None = None
 
-    def to_json(self) -> dict[str, Any]:
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether the guest is paused here, and may or may not run at the target."""
+        is_recent = self.given_s is not None and time.monotonic() - self.given_s < HANDOVER_S
+        is_overdue = self.phase is Phase.HANDOVER and not is_recent
+        return is_overdue or is_cut_off(self.state, is_given=self.is_given)
+
+    def to_json(self) -> Move:
         """Return it as JSON values."""
-        found = asdict(self)
-        del found["order"], found["options"]
-        return found | self.order._asdict() | self.options._asdict()
+        row = asdict(self) | self.order._asdict() | self.options._asdict()
+        del row["order"], row["options"], row["given_s"]
+        return cast("Move", row | {"is_in_doubt": self.is_in_doubt})

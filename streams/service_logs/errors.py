@@ -1,6 +1,10 @@
 """Why a call about a service log fails."""
 
+from typing import Final
+
 from schemas.errors import DwcpError
+
+FORCE: Final = '--force ("force": true)'  # remedies reach both operators and programs
 
 
 class LogNotFoundError(DwcpError):

@@ -28,6 +28,6 @@ class Halt:
         """Return the refusal of whatever needs the records from here on."""
         return LogIncompleteError(
             f"{topic or 'the log'} has the unknown schema {self.schema} at offset {self.offset}. "
-            "Upgrade if a later release wrote it. Otherwise correct its producer, and promote "
-            'the log at its origin with {"force": true} to continue from the entries before it'
+            "Upgrade if a later release wrote it. Otherwise correct its producer, and run "
+            "`dwcp log promote --force` at its origin to continue from the entries before it"
         )

@@ -5,7 +5,7 @@ from collections.abc import Mapping
 from pydantic import BaseModel, ConfigDict
 
 from streams.service_logs.epochs import Epoch, Lineage
-from streams.service_logs.errors import ForceNeededError
+from streams.service_logs.errors import FORCE, ForceNeededError
 from streams.service_logs.history import History
 
 
@@ -146,7 +146,7 @@ class Survey(Message):
 
         The origin may be unreachable: it confirms nothing without a target.
         """
-        remedy = 'send {"force": true} to accept their loss'
+        remedy = f"promote with {FORCE} to accept their loss"
         for region in sorted(self.unreachable.keys() & self.membership.members - {origin}):
             raise ForceNeededError(
                 f"{region} does not answer ({self.unreachable[region]}), and may hold or still "

@@ -59,9 +59,17 @@ def check_after_loss(name: str, survey: Survey, lost: Collection[str], region: s
     remaining.check_lossless(best, origin)
 
 
-def without_origin(name: str, origin: str) -> str:
+def promote_command(name: str, region: str) -> str:
+    """Return the command that takes a log over, for a remedy."""
+    arguments = f"--to {region} -- {name}" if name.startswith("-") else f"{name} --to {region}"
+    return f"`dwcp log promote {arguments}`"
+
+
+def without_origin(name: str, origin: str, region: str) -> str:
     """Say what a log with failover needs once its origin is evicted."""
-    return f"its origin {origin} was evicted: take the log over with POST /logs/{name}/promote"
+    return (
+        f"its origin {origin} was evicted: take the log over with {promote_command(name, region)}"
+    )
 
 
 def no_target(name: str, region: str) -> NotOriginError:

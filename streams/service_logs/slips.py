@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import Iterator
 
 from streams.service_logs.errors import (
+    FORCE,
     EntryMismatchError,
     ForceNeededError,
     IndexGapError,
@@ -38,5 +39,5 @@ def check_discard_lossless(history: History) -> None:
     if any(index.entry_count for index in later):
         raise ForceNeededError(
             f"entries follow the empty snapshot at {snapshot_index}: store a snapshot that "
-            'includes them, or add "force": true to strand them'
+            f"includes them, or add {FORCE} to strand them"
         )

@@ -12,6 +12,7 @@ from streams.monitoring.problems import ProblemRow
 from streams.web.consensus_metrics import consensus_metrics
 from streams.web.deprecated import deprecated_metrics
 from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metrics
+from streams.web.move_metrics import move_metrics
 from streams.web.service_log_metrics import service_log_metrics
 from streams.web.state.merged_metrics import merged_metrics
 
@@ -142,6 +143,7 @@ class StatusCollector(Collector):
         yield from merged_metrics(status.get("merged_topic"))
         yield from service_log_metrics(status.get("service_logs", ()))
         yield from consensus_metrics(status.get("consensus_usage", ()))
+        yield from move_metrics(status.get("moves"))
         yield from _flows(status)
         yield from deprecated_metrics(status)
         yield from _clear_text(status.get("clear_text", {}))

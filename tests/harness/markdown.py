@@ -13,6 +13,15 @@ def fenced(text, *languages):
     return [body for language, body in _BLOCK.findall(text) if language in languages]
 
 
+def shell_blocks(text):
+    """Return each `sh` block with the nearest heading above it."""
+    return [
+        (section.partition("\n")[0], block)
+        for section in re.split(r"\n###? ", text)
+        for block in fenced(section, "sh")
+    ]
+
+
 def saved_files(text):
     """Return the blocks that a page tells its reader to save, by file name."""
     return dict(re.findall(r"\sas\s`(\w+\.\w+)`:\n\n```\w+\n(.*?)```", text, re.DOTALL))

@@ -14,7 +14,7 @@ from confluent_kafka import KafkaError, KafkaException
 
 from connectors.kafka.admin.access import Access
 from tests.harness.acl_table import documented_access
-from tests.harness.markdown import fenced
+from tests.harness.markdown import fenced, shell_blocks
 from tests.harness.mirror_run import WAIT_S, TwoClusters
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.polling import eventually
@@ -25,6 +25,7 @@ from tests.harness.stock import StockKafka
 
 RUNBOOK = (ROOT / "docs" / "runbook.md").read_text()
 (FLOW,) = fenced(RUNBOOK, "properties")
+LINKED = "state, keys and logs"  # tests/simulation/network/test_linked_runbook.py follows these
 QUICK_FLUSH = "B.offset.flush.interval.ms = 1000"
 TOPICS, TABLE, GROUP = ("orders", "payments"), "accounts", "billing"
 PARTITIONS = [*itertools.product(TOPICS, range(2))]
@@ -60,9 +61,7 @@ class Operator:
 
     def __init__(self, clusters, logins, services):
         self.blocks = [
-            (section.partition("\n")[0], block)
-            for section in RUNBOOK.split("\n## ")
-            for block in fenced(section, "sh")
+            (heading, block) for heading, block in shell_blocks(RUNBOOK) if LINKED not in heading
         ]
         back = FLOW.replace("A->B", "B->A") + "A->B.enabled = false\n"
         self._files = {
@@ -210,7 +209,7 @@ def test_the_runbook_works_as_written(secured, tmp_path):
 
         a.broker.kill()
         call(a.broker.stop())
-        operator.types("Lose a region")
+        operator.types("Fail over topics and groups")
         in_b.produce(b"away")
         in_b.update(z=b"away")
         assert in_b.consume() == [b"unread", b"away"]

@@ -7,6 +7,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 from click.testing import CliRunner
 
+from dwcp.cli import terminal
 from schemas.errors import NodeError
 
 commands = import_module("dwcp.cli.federation")
@@ -31,7 +32,7 @@ def post(monkeypatch):
     ],
 )
 def test_a_person_is_told_whether_it_answers(monkeypatch, post, known, said, reply, is_evicted):
-    monkeypatch.setattr(commands, "_is_at_terminal", lambda: True)
+    monkeypatch.setattr(terminal, "is_at_terminal", lambda: True)
     monkeypatch.setattr(commands, "get_json", AsyncMock(side_effect=[known]))
 
     result = CliRunner().invoke(commands.federation, WORDS, input=reply)
@@ -43,7 +44,7 @@ def test_a_person_is_told_whether_it_answers(monkeypatch, post, known, said, rep
 
 def test_nobody_is_asked_without_a_terminal_or_with_yes(monkeypatch, post):
     assert CliRunner().invoke(commands.federation, WORDS).exit_code == 0
-    monkeypatch.setattr(commands, "_is_at_terminal", lambda: True)
+    monkeypatch.setattr(terminal, "is_at_terminal", lambda: True)
     assert CliRunner().invoke(commands.federation, [*WORDS, "--yes"]).exit_code == 0
     assert CliRunner().invoke(commands.federation, [*WORDS, "--json"]).exit_code == 0
 
@@ -55,10 +56,10 @@ def test_only_a_foreground_job_without_redirections_is_at_a_terminal(monkeypatch
     names = ("stdin", "stdout", "stderr")
     streams = {name: Mock(isatty=Mock(return_value=name != script)) for name in names}
     foreground = {"background": -1, "detached": OSError()}.get(script, os.getpgrp())
-    monkeypatch.setattr(commands, "sys", Mock(**streams))
+    monkeypatch.setattr(terminal, "sys", Mock(**streams))
     monkeypatch.setattr(os, "tcgetpgrp", Mock(side_effect=[foreground]))
 
-    assert commands._is_at_terminal() == (script is None)
+    assert terminal.is_at_terminal() == (script is None)
 
 
 @pytest.mark.parametrize(("command", "field"), [("evict", "if_silent"), ("join", "from_file")])

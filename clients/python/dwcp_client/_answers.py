@@ -28,6 +28,7 @@ _FIELDS: Final = {
     "/kv/*": ("value",),
     "/links": ("links",),
     "/links/shape": ("shapes",),
+    "/logs": ("logs",),
     "/logs/*": ("log", "last_index"),
     "/mirror": ("topics", "target"),
     "/mirror/checksum": ("sum",),

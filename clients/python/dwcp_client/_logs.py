@@ -75,11 +75,12 @@ class Logs:
         return await self._nodes.ask(request)
 
     async def read_log(
-        self, log: str, from_index: int = 0, *, origin: str = ""
+        self, log: str, from_index: int = 0, *, origin: str = "", epoch: int | None = None
     ) -> AsyncIterator[LogEntry]:
         """Yield the entries that the node's region holds of a log, from an index to the end.
 
-        Index 0 means the first entry held, which may follow a snapshot.
+        Index 0 means the first entry held, which may follow a snapshot. `origin` and `epoch` choose
+        an earlier history, such as one with stranded entries.
 
         Raises:
             DwcpError: `NotFound`; `EntriesGone`: load the snapshot, and read on after it;
@@ -89,7 +90,8 @@ class Logs:
         """
         cursor = _Cursor(from_index, origin)
         while True:
-            page = await self._nodes.ask(Request(_path(log), params=cursor.params))
+            params = cursor.params | {"epoch": epoch}
+            page = await self._nodes.ask(Request(_path(log), params=params))
             for entry in cursor.advance(page):
                 yield entry
             if page["next_index"] > page["last_index"]:
@@ -111,9 +113,12 @@ class Logs:
             for entry in cursor.advance(await self._follower_nodes.ask(request)):
                 yield entry
 
-    async def describe_log(self, log: str, *, origin: str = "") -> dict[str, Any]:
+    async def describe_log(
+        self, log: str, *, origin: str = "", epoch: int | None = None
+    ) -> dict[str, Any]:
         """Return a log's `origin`, `epoch`, `last_index`, `snapshot` and `stranded` tail."""
-        page = await self._nodes.ask(Request(_path(log), params={"origin": origin, "limit": 0}))
+        params = {"origin": origin, "epoch": epoch, "limit": 0}
+        page = await self._nodes.ask(Request(_path(log), params=params))
         return {name: value for name, value in page.items() if name != "entries"}
 
     async def put_log_snapshot(  # noqa: PLR0913 - the fields of the request
@@ -171,16 +176,24 @@ class Logs:
         return answer
 
     async def get_log_snapshot(
-        self, log: str, file: IO[bytes], *, index: int | None = None
+        self,
+        log: str,
+        file: IO[bytes],
+        *,
+        index: int | None = None,
+        origin: str = "",
+        epoch: int | None = None,
     ) -> LogSnapshot:
         """Stream a log's newest snapshot into a file, and verify it. After an error, discard that.
 
-        `index` chooses the earlier snapshot that `describe_log` lists as `covered`.
+        `index` chooses the earlier snapshot that `describe_log` lists as `covered`; `origin` and
+        `epoch` are as in `read_log`.
 
         Raises:
             DwcpError: `NotFound`: there is none; `BadAnswer`: it does not match its SHA-256.
         """
-        request = Request(f"{_path(log)}/snapshot", params={"index": index})
+        params = {"index": index, "origin": origin or None, "epoch": epoch}
+        request = Request(f"{_path(log)}/snapshot", params=params)
         async with self._nodes.stream(request) as response:
             return await download(response, file)
 

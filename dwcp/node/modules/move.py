@@ -1,8 +1,11 @@
 """The module that moves disk images and guests to other regions."""
 
+from collections.abc import Iterator
 from contextlib import AsyncExitStack
 
-from dwcp.node.module import Module, Node, Server
+from dwcp.node.module import Json, Module, Node, Server
+from streams.monitoring.problems import Problem
+from streams.move.monitoring import move_problems
 from streams.move.mover import Mover
 from streams.web.moves import add_routes
 
@@ -17,6 +20,14 @@ class MoveModule(Module):
         """Resume the moves that were in flight."""
         stack.push_async_callback(self.mover.close)
         self.mover.resume()
+
+    def status(self) -> Json:
+        """See `Module`."""
+        return {"moves": self.mover.summary()}
+
+    def problems(self) -> Iterator[Problem]:
+        """See `Module`."""
+        return move_problems(self.mover.statuses())
 
     def routes(self, server: Server) -> None:
         """See `Module`."""

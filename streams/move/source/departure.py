@@ -125,6 +125,7 @@ class Departure:
             # In this task and without a wait, so that no cancel is under way once it is written.
             if not self._move.options.dry_run:
                 self._journal.record(is_given=True)
+                self._move.given_s = time.monotonic()
                 self._advance(Event.FINISHED)
 
     async def _copy(self, route: Route) -> None:

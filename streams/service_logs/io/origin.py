@@ -18,6 +18,7 @@ from streams.service_logs.io.member import Member
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.membership import Membership, Survey
+from streams.service_logs.promotion import promote_command
 from streams.service_logs.records import Mark, OptIn
 
 
@@ -141,7 +142,7 @@ class Origin:
             own.check_complete()
 
     def _not_origin(self, name: str, epoch: Epoch) -> NotOriginError:
-        promote = f"POST /logs/{name}/promote"
+        promote = promote_command(name, self._region)
         if epoch.origin == self._region:
             return NotOriginError(f"{epoch} is unfinished or its topic is lost: repeat {promote}")
         return NotOriginError(

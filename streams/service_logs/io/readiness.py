@@ -137,7 +137,7 @@ class PromotionCheck:
                 return _unreported(name, origin, target, min(silent))
             return _refused(name, origin, target, error)
         if origin in self._member.directory.evicted():
-            row = finding(origin, target, Verdict.AT_RISK, without_origin(name, origin))
+            row = finding(origin, target, Verdict.AT_RISK, without_origin(name, origin, target))
             return {**row, "log": name, "refusal": ""}
         return {**finding(origin, target, Verdict.READY), "log": name, "refusal": ""}
 

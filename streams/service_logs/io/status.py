@@ -15,7 +15,7 @@ from streams.service_logs.io.replica import Replica
 from streams.service_logs.io.replicas import Replicas
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.io.upkeep import Upkeep
-from streams.service_logs.promotion import without_origin
+from streams.service_logs.promotion import promote_command, without_origin
 from streams.service_logs.summary import LogStatus, topic_troubles
 from streams.service_logs.topic_reader import Gap
 
@@ -99,9 +99,9 @@ class StatusRows:
         )
 
     def _deleted_row(self, name: str) -> LogStatus:
+        command = promote_command(name, self._catalog.region)
         trouble = (
-            f"{topic_of(name)} was deleted: restore it with POST /logs/{name}/promote, "
-            "or delete its copies too"
+            f"{topic_of(name)} was deleted: restore it with {command}, or delete its copies too"
         )
         return LogStatus(
             log=name,
@@ -139,7 +139,8 @@ class StatusRows:
         if later := catalog.successor(stored.name, stored.history):
             yield f"the history of {later} is not here yet; if that takeover failed, promote again"
         elif catalog.epoch_of(stored) and stored.origin in self._directory.evicted():
-            yield f"{without_origin(stored.name, stored.origin)}, or delete {stored.topic}"
+            remedy = without_origin(stored.name, stored.origin, catalog.region)
+            yield f"{remedy}, or delete {stored.topic}"
         elif stored.origin == catalog.region and not catalog.settings.targets(stored.name):
             yield f'it has no targets: name them by POST /logs/{stored.name} {{"regions": [...]}}'
         is_written_here = stored.origin == catalog.region and not later

@@ -18,6 +18,7 @@ from schemas.errors import MalformedMessageError
 from streams.service_logs import slips
 from streams.service_logs.epochs import Ancestor, Epoch
 from streams.service_logs.errors import (
+    FORCE,
     ForceNeededError,
     NotOptedInError,
     NotOriginError,
@@ -67,8 +68,8 @@ class Takeover:
             if halted := await self._halted_without_failover(name):
                 if not is_forced:
                     raise ForceNeededError(
-                        f"{halted.topic} has a record of an unknown schema: send "
-                        '{"force": true} to opt in to failover, and continue without it'
+                        f"{halted.topic} has a record of an unknown schema: add "
+                        f"{FORCE} to opt in to failover, and continue without it"
                     )
                 first, survey = await self._origin.opt_in_halted(name, is_dry_run=is_dry_run)
                 if is_dry_run:

@@ -1,9 +1,10 @@
 """Answers about placed task graphs and moved images."""
 
-from typing import Literal, NotRequired
+from typing import NotRequired
 
 from typing_extensions import TypedDict
 
+from streams.move.status import Move
 from streams.web.answers.common import MayBeOff
 
 
@@ -60,35 +61,6 @@ class GraphAccepted(TypedDict):
     tasks: int
     is_dry_run: NotRequired[bool]
     warnings: NotRequired[list[str]]
-
-
-class Move(TypedDict):
-    """An image or guest on its way to another region; `reason` says why it waits or has failed."""
-
-    id: str
-    path: str
-    to: str
-    node: str
-    target_path: str
-    state: Literal["queued", "waiting", "moving", "checking", "done", "failed", "cancelled"]
-    reason: str
-    size_bytes: int
-    done_bytes: int
-    sent_bytes: int
-    breaks: int
-    is_given: bool
-    sha256: str
-    duration_s: float
-    remaining_s: float | None
-    warnings: NotRequired[list[str]]
-    dry_run: NotRequired[bool]
-    slow_down: NotRequired[bool]
-    phase: NotRequired[str | None]
-    """Of a guest: check, disks, memory, switchover, handover, arrived; or undo, stayed"""
-    pause_s: NotRequired[float | None]
-    """How long a guest that has arrived ran nowhere; null if not known"""
-    transfer_s: NotRequired[float | None]
-    """Of a dry run: how long the link needs for `size_bytes`; null if it was not measured"""
 
 
 class Moves(MayBeOff):

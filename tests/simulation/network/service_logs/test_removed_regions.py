@@ -96,7 +96,7 @@ async def test_the_logs_of_an_evicted_origin_need_only_a_takeover(opted_in):
     await evict(a, b, c)
 
     (text,) = await problems(c)
-    assert f"POST /logs/raft/promote, or delete a.{TOPIC}" in text
+    assert f"`dwcp log promote raft --to c`, or delete a.{TOPIC}" in text
     (log,) = (await c.node.read("/mirror/readiness"))["logs"]
     assert (log["verdict"], "a was evicted" in log["reason"]) == ("at risk", True)
 

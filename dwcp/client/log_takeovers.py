@@ -1,0 +1,203 @@
+"""Plans the takeover of service logs by dry runs, and carries it out.
+
+The node decides whether a log may be taken over. One log's refusal holds up no other.
+"""
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+from http import HTTPStatus
+from typing import TYPE_CHECKING, Any, Final
+
+from dwcp.client.logs import RegionLogs
+from dwcp.client.shared import ClientError
+from schemas.errors import ConfigError
+
+if TYPE_CHECKING:
+    from streams.service_logs.summary import LogEpoch, LogSummary
+
+PARALLEL_MAX: Final = 16  # each waits some seconds for a silent region
+COPY_S: Final = 900.0  # a takeover copies the snapshot before it answers
+_NO_FAILOVER: Final = "it has not opted in to failover at its origin; its copy stays readable"
+
+
+class TakeoverOutcome(StrEnum):
+    """How far the takeover of a log has got."""
+
+    POSSIBLE = auto()
+    PROMOTED = auto()
+    ALREADY_HERE = auto()
+    REFUSED = auto()  # nothing was changed
+    UNFINISHED = auto()  # the log may have no origin
+
+
+@dataclass(slots=True)
+class TakeoverReport:
+    """The plan for one log, and then its result. What is not known is None.
+
+    Attributes:
+        origin: The region that wrote the log until now.
+        last_index: The last entry that is kept, from the copy of `taken_from`.
+        unreachable: The regions that take no part, each with the reason.
+        needs_force: Why confirmed entries may be lost; empty if none can be.
+        reason: The name of the error that `message` explains.
+    """
+
+    log: str
+    outcome: TakeoverOutcome = TakeoverOutcome.POSSIBLE
+    origin: str | None = None
+    epoch: int | None = None
+    last_index: int | None = None
+    taken_from: str | None = None
+    unreachable: Mapping[str, str] = field(default_factory=dict)
+    needs_force: str = ""
+    reason: str = ""
+    message: str = ""
+
+    def note_answer(self, answer: Mapping[str, Any]) -> None:
+        """Take over what a promotion or its dry run has answered."""
+        self.epoch = answer["epoch"]
+        self.last_index = answer["last_index"]
+        self.taken_from = answer["taken_from"]
+        self.unreachable = answer["unreachable"]
+
+    def fail(
+        self, reason: str, message: str, outcome: TakeoverOutcome = TakeoverOutcome.REFUSED
+    ) -> None:
+        """Note that the log is not promoted."""
+        self.outcome, self.reason, self.message = outcome, reason, message
+
+
+@dataclass(frozen=True, slots=True)
+class LogTakeovers:
+    """One command's takeovers. Only `carry_out` changes anything.
+
+    Attributes:
+        source: If given, no log is taken from any other region.
+    """
+
+    logs: RegionLogs
+    source: str | None
+    is_forced: bool
+    discards_empty_snapshot: bool
+
+    async def plan(self, names: Iterable[str]) -> list[TakeoverReport]:
+        """Plan for these logs, or without any for all that `source` writes."""
+        if self.source is not None and self.source not in self.logs.other_regions:
+            known = ", ".join(sorted(self.logs.other_regions)) or "there is none"
+            raise ConfigError("--from", self.source, f"name another region: {known}")
+        reports = [*map(TakeoverReport, dict.fromkeys(names))] or await self._of_source()
+        await _for_each_possible(reports, self._plan)
+        return reports
+
+    async def carry_out(
+        self, reports: Iterable[TakeoverReport], on_end: Callable[[TakeoverReport], None]
+    ) -> None:
+        """Promote the logs for which that is possible, and update their reports."""
+
+        async def promote(report: TakeoverReport) -> None:
+            try:
+                report.note_answer(await self._ask(report, force=self.is_forced, dry_run=False))
+                report.outcome = TakeoverOutcome.PROMOTED
+            except ClientError as error:
+                report.fail(error.reason, str(error), TakeoverOutcome.UNFINISHED)
+            on_end(report)
+
+        self.logs.allow_silence(COPY_S)
+        await _for_each_possible(reports, promote)
+
+    async def _of_source(self) -> list[TakeoverReport]:
+        held = await self.logs.names()
+        origin_counts = Counter(name for name, _ in held)
+        reports = []
+        for name, origin in held:
+            summary = await self._summary(name, origin)
+            writer = _latest_epoch(summary)["origin"] if summary else origin
+            if self.source not in (origin, writer):
+                continue
+            report = TakeoverReport(name, origin=writer)
+            # The node would promote the other log of this name.
+            if origin_counts[name] > 1 and not (summary and summary["failover"]):
+                report.fail("NotOptedIn", _NO_FAILOVER)
+            reports.append(report)
+        return reports
+
+    async def _summary(self, name: str, origin: str = "") -> "LogSummary | None":
+        """Without a readable copy here, a takeover may still fetch another region's."""
+        try:
+            return await self.logs.summary(name, origin)
+        except ClientError as error:
+            if not _is_about_log(error):
+                raise
+            return None
+
+    async def _plan(self, report: TakeoverReport) -> None:
+        summary = await self._summary(report.log)
+        known = _latest_epoch(summary) if summary else None
+        if known is not None:
+            report.origin = known["origin"]
+        try:
+            await self._dry_run(report)
+        except ClientError as error:
+            if not _is_about_log(error):
+                raise
+            report.fail(error.reason, _NO_FAILOVER if error.reason == "NotOptedIn" else str(error))
+            return
+        if report.origin == self.logs.region and summary and report.epoch == summary["epoch"]:
+            report.outcome = TakeoverOutcome.ALREADY_HERE
+        elif self.source is not None and not self._is_from_source(report, known):
+            text = f"another region than {self.source} may write it: name it without --from"
+            report.fail("OtherOrigin", text)
+        elif report.needs_force and not self.is_forced:
+            report.fail("ForceNeeded", report.needs_force)
+
+    async def _dry_run(self, report: TakeoverReport) -> None:
+        try:
+            report.note_answer(await self._ask(report, force=False, dry_run=True))
+        except ClientError as error:
+            if error.reason != "ForceNeeded":
+                raise
+            report.needs_force = str(error)
+            report.note_answer(await self._ask(report, force=True, dry_run=True))
+
+    def _is_from_source(self, report: TakeoverReport, known: "LogEpoch | None") -> bool:
+        """A skipped epoch is a takeover of which only other regions have heard."""
+        next_epoch = max(known["epoch"] if known else 0, 1) + 1  # the opt-in begins epoch 1
+        return report.origin in (self.source, self.logs.region) and report.epoch == next_epoch
+
+    async def _ask(self, report: TakeoverReport, *, force: bool, dry_run: bool) -> dict[str, Any]:
+        return await self.logs.promote_log(
+            report.log,
+            force=force,
+            discard_empty_snapshot=self.discards_empty_snapshot,
+            dry_run=dry_run,
+        )
+
+
+def _latest_epoch(summary: "LogSummary") -> "LogEpoch":
+    return summary["superseded_by"] or {"epoch": summary["epoch"], "origin": summary["origin"]}
+
+
+def _is_about_log(error: ClientError) -> bool:
+    """Tell a node's answer about one log from what would fail for every log."""
+    is_denied = error.status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN)
+    return bool(error.details) and not is_denied and error.reason != "ModuleOff"
+
+
+async def _for_each_possible(
+    reports: Iterable[TakeoverReport], step: Callable[[TakeoverReport], Awaitable[None]]
+) -> None:
+    waiting = (report for report in reports if report.outcome is TakeoverOutcome.POSSIBLE)
+
+    async def work() -> None:
+        for report in waiting:
+            await step(report)
+
+    try:
+        async with asyncio.TaskGroup() as workers:
+            for _ in range(PARALLEL_MAX):
+                workers.create_task(work())
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None

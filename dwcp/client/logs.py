@@ -1,0 +1,71 @@
+"""The client's calls about service logs, as the commands use them."""
+
+import contextlib
+from collections.abc import AsyncIterator
+from typing import TYPE_CHECKING, cast
+
+from connectors.urls import named_path
+from dwcp.client.http import NodeAccess, NodeClient, connected, get_json
+from dwcp.client.shared import ClientError, Logs, Request
+from schemas.errors import NodeError
+
+if TYPE_CHECKING:
+    from streams.service_logs.summary import LogStatus, LogSummary
+
+
+class RegionLogs(Logs):
+    """The service logs that one region holds. Its methods raise the client's errors.
+
+    Attributes:
+        region: The node's own, whatever name its URL was saved under.
+        other_regions: All that it knows, evicted ones included.
+    """
+
+    def __init__(self, node: NodeClient, region: str, other_regions: set[str]) -> None:
+        self._nodes = self._follower_nodes = node
+        self.region = region
+        self.other_regions = other_regions
+
+    def allow_silence(self, seconds: float) -> None:
+        """Wait that long for an answer from now on."""
+        self._nodes.silence_s = seconds
+
+    async def names(self) -> list[tuple[str, str]]:
+        """Return the name and the origin of each log."""
+        answer = await self._nodes.ask(Request("/logs"))
+        return [(row["log"], row["origin"]) for row in answer["logs"]]
+
+    async def summary(self, name: str, origin: str = "", epoch: int | None = None) -> "LogSummary":
+        """Describe a log, once the node has read it to its end."""
+        answer = await self.describe_log(name, origin=origin, epoch=epoch)
+        if "epoch" not in answer:
+            raise NodeError("this node runs a release before 0.5.0: upgrade it")
+        newest_tail = [answer["stranded"]] if answer["stranded"] else []  # all that 0.5.0 reports
+        return cast("LogSummary", {"stranded_tails": newest_tail} | answer)
+
+    async def rows(self) -> "list[LogStatus]":
+        """Return the status of each log, also of those that the node had not read yet."""
+        for name, origin in await self.names():
+            try:
+                await self.summary(name, origin)
+            except ClientError as error:  # the row says what is wrong with the log
+                if not error.status:
+                    raise
+        status = await self._nodes.ask(Request("/status"))
+        return cast("list[LogStatus]", status.get("service_logs", []))
+
+    async def unconfirming_targets(self, name: str) -> list[str]:
+        """Return the targets of this region's log that are silent, or do not take its entries."""
+        answer = await self._nodes.ask(Request(f"{named_path('/logs', name)}/regions"))
+        targets = answer["regions"].items()
+        return [region for region, row in targets if row["holds_all"] is None or row["reason"]]
+
+
+@contextlib.asynccontextmanager
+async def region_logs(url: str, access: NodeAccess) -> AsyncIterator[RegionLogs]:
+    """Give the logs of a node's region, and raise what the block lets through as `NodeError`."""
+    federation = await get_json(url, "/federation", access)
+    region = federation["region"]
+    known = {row["region"] for row in (*federation["peers"], *federation.get("regions", ()))}
+    async with connected(url, "/logs", access) as node:
+        yield RegionLogs(node, region, known - {region})
