@@ -1,12 +1,4 @@
-"""Lets the console of a demo's nodes cut links and heal them: a small HTTP server on loopback.
-
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-GET  /links                   {"links": [{"from", "to", "is_cut"}]}
-POST /links                   the same, after {"from", "to", "is_cut"}
-============================  ==========================================================
-"""
+"""Lets the console of a demo's nodes cut links and heal them: a small HTTP server on loopback."""
 
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -15,7 +7,9 @@ from aiohttp import web
 
 from connectors.embedded.host import free_port, port_in_use
 from dwcp.demo.shaper import ShapedLink
-from streams.web.server.access import Access, AccessSettings, json_error
+from streams.web.server.access import Access, AccessSettings
+from streams.web.server.dispatcher import dispatcher_of
+from streams.web.server.statuses import json_error
 
 Links = Mapping[tuple[str, str], Sequence[ShapedLink]]
 
@@ -39,7 +33,7 @@ class LinkControl:
     async def start(self) -> None:
         """Listen on loopback, for this machine only."""
         app = web.Application()
-        Access(AccessSettings("demo", {}), lambda _: None).add_to(app)
+        dispatcher_of(app).access = Access(AccessSettings("demo", {}))
         app.router.add_get("/links", self._show)
         app.router.add_post("/links", self._change)
         self._runner = web.AppRunner(app, access_log=None)

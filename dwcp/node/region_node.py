@@ -14,7 +14,7 @@ from prometheus_client import CollectorRegistry, ProcessCollector
 
 import dwcp
 from connectors.kafka.log import KafkaLog
-from connectors.supervisor import Supervisor, in_module, supervised
+from connectors.supervisor import Supervisor, in_module, running, supervised
 from dwcp.config.region import RegionConfig
 from dwcp.node.access import kafka_client, neighbours_of, web_guard, web_tls
 from dwcp.node.app_settings import app_settings, console_settings
@@ -39,11 +39,14 @@ from streams.monitoring.health import Verdict, module_health, task_problems, ver
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
 from streams.ownership.namesakes import describe, distinct_name
+from streams.settings_topic import SettingsView
 from streams.web import faust_pages, routes
+from streams.web.api.node import AUDIT
 from streams.web.console import Console, Sources
 from streams.web.metrics import StatusCollector
-from streams.web.modules import add_config_route, add_off_routes
-from streams.web.server.audit import add_audit
+from streams.web.modules import add_off_routes
+from streams.web.server.audit import Auditor
+from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder
 from streams.worker.app import build_app, follow_assignment, nodes, owners, watch_for_crash
 from streams.worker.faust_credentials import use_credentials
@@ -83,13 +86,11 @@ class RegionNode:
             members_only=config.link.members_only,
             has_links=config.link.enabled,
         )
-        self._node = Node(config, client, self._log, peers, self._fail)
-        self._modules = build_modules(self._node)
+        self._node = Node(config, client, self._log, SettingsView(self._log), peers, self._fail)
+        self._build_modules()
         self._web_tls = web_tls(config.web)
         self._guard = web_guard(config, self._web_tls)
         self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)
-        self._probe = SettingsProbe(self._log)
-        self._lost_settings = LostSettings(self._log)
         self._reporters = Reporters()
 
     async def run(self, stop: asyncio.Event) -> None:
@@ -108,6 +109,7 @@ class RegionNode:
             await self._load_until(stop)
             if stop.is_set():  # joining the group would only interrupt the other nodes
                 return
+            await stack.enter_async_context(running([self._node.settings.follow]))
             for module in self._modules:
                 with in_module(module.health_name):
                     await module.start(stack)
@@ -165,14 +167,20 @@ class RegionNode:
         if self._web_tls is not None:
             yield from web_certificate_problems(self._web_tls)
 
+    def _build_modules(self) -> None:
+        self._modules = build_modules(self._node)
+        self._probe = SettingsProbe(self._node.settings)
+        self._lost_settings = LostSettings(self._node.settings)
+
     async def _keep_partition_count(self) -> None:
         state, count = self._config.state, await count_in_use(self._log)
         if count not in (None, state.partition_count):
             log.info("state.partition_count_kept", used=count, configured=state.partition_count)
             state = state.model_copy(update={"partition_count": count})
             self._config = self._config.model_copy(update={"state": state})
-            self._node = replace(self._node, config=self._config)
-            self._modules = build_modules(self._node)
+            unsubscribed = SettingsView(self._log)
+            self._node = replace(self._node, config=self._config, settings=unsubscribed)
+            self._build_modules()
 
     async def _load(self) -> None:
         if self._config.state.keep_partition_count:
@@ -248,8 +256,11 @@ class RegionNode:
         registry = CollectorRegistry()
         registry.register(StatusCollector(self.status))
         ProcessCollector(registry=registry)
-        routes.add_routes(server.web, self.status, registry, neighbours.residency, self._is_serving)
-        add_config_route(server.web, config.model_dump(mode="json"))
+        dispatcher = dispatcher_of(server.web)
+        dispatcher.forwarder = server.forwarder
+        registry.register(dispatcher)
+        shown_config = config.model_dump(mode="json")
+        routes.add_routes(server.web, self.status, registry, shown_config, self._is_serving)
         faust_pages.add_routes(server.web, app)
         follow_assignment(app, self._note_namesakes)
         app.task(supervised(self._probe.run))
@@ -262,8 +273,9 @@ class RegionNode:
                 add_off_routes(server.web, f"{name}.enabled", *_PATHS.get(name, ()))
         announce_mirror(app, self._log, is_enabled=config.mirror.enabled)
         Console(console, neighbours, console_settings(config)).add_to(server.web)
-        names = (config.region, config.node_name)
-        add_audit(server.web, self._log, names, self._guard.access.right_of)
+        right_of = self._guard.access.right_of
+        dispatcher.auditor = Auditor(self._log, config.region, config.node_name, right_of)
+        bind(server.web, AUDIT, dispatcher.auditor.show)
         self._guard.add_to(app.web)
         return server
 

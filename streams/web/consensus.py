@@ -49,8 +49,8 @@ from streams.consensus.machine import Answer, Command
 from streams.consensus.numbering import NO_SESSION
 from streams.consensus.scopes import KeySpaces, Place, Scope
 from streams.resources.io.lending import ACCOUNTS
-from streams.web.answers.common import Problem
 from streams.web.answers.keys import Key, KeyPage, KeyRefusedError, Session
+from streams.web.api.common import Problem
 from streams.web.key_lists import KeyQuery, group_page, merged_page
 from streams.web.key_waits import KeyWaits
 from streams.web.leader_calls import ANSWER_S, Call, LeaderCalls, Renewal

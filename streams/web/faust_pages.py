@@ -13,7 +13,10 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from streams.web.server.access import json_error
+from streams.web.api.node import ASSIGNMENT, GRAPH, GraphQuery
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
+from streams.web.server.statuses import json_error
 
 DRAW_S: Final = 30.0
 
@@ -22,17 +25,17 @@ def add_routes(server: web.Application, app: Any) -> None:
     """Add the pages of a Faust app to its web server."""
     drawing = asyncio.Lock()
 
-    async def assignment(_: web.Request) -> web.Response:
+    async def assignment(_: Call) -> dict[str, object]:
         actives = defaultdict(list)
         for topic, partition in sorted(assigned_partitions(app)):
             actives[topic].append(partition)
-        return web.json_response({"actives": actives, "standbys": {}})  # there are no tables
+        return {"actives": actives, "standbys": {}}  # there are no tables
 
-    async def graph(request: web.Request) -> web.Response:
+    async def graph(call: Call[GraphQuery]) -> web.Response:
         source = io.StringIO()
         (app.beacon.root or app.beacon).as_graph().to_dot(source)
         program = shutil.which("dot")
-        if program is None or request.query.get("format") == "dot":
+        if program is None or call.query.format == "dot":
             return web.Response(text=source.getvalue())
         try:
             async with drawing:
@@ -41,8 +44,8 @@ def add_routes(server: web.Application, app: Any) -> None:
             return json_error(500, "Graphviz", f"{error} Ask for ?format=dot instead")
         return web.Response(body=image, content_type="image/png")
 
-    server.router.add_get("/assignment/", assignment)
-    server.router.add_get("/graph/", graph)
+    bind(server, ASSIGNMENT, assignment)
+    bind(server, GRAPH, graph)
 
 
 def assigned_partitions(app: Any) -> set[Any]:

@@ -17,15 +17,6 @@ Json = dict[str, Any]
 _ONLY_MIRRORS: Final = "off at this node, which only mirrors: ask a node of `dwcp start`"
 
 
-def add_config_route(app: web.Application, config: dict[str, Any]) -> None:
-    """Answer with the effective configuration; it names secrets, it has none."""
-
-    async def show(_: web.Request) -> web.Response:
-        return web.json_response(config)
-
-    app.router.add_get("/config", show)
-
-
 def add_off_routes(app: web.Application, setting: str, *paths: str) -> None:
     """Answer 404 `ModuleOff` at the paths of a module, and below them.
 

@@ -23,7 +23,7 @@ from streams.links.io.outbound_settings import PeerLinks
 from streams.links.io.stream_count import LinkSteering
 from streams.links.questions import Question
 from streams.links.shaping import changed
-from streams.web.answers.node import LinkCapacity, LinkProbe
+from streams.web.api.node import LinkCapacity, LinkProbe
 from streams.web.server.body import is_dry_run, read_json
 from transport.amst.capacity import Capacity, knowledge_of
 

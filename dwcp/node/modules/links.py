@@ -7,7 +7,6 @@ from dataclasses import replace
 from functools import partial
 
 import structlog
-from aiohttp import web
 
 from connectors.retries import Retries
 from connectors.supervisor import in_module, supervised
@@ -57,8 +56,7 @@ from streams.state.gossip.status import (
 from streams.state.repair.digests import Gossip
 from streams.state.repair.verifier import Verifier
 from streams.web import federation, shaping
-from streams.web.server.access import Handler
-from streams.web.server.route_guards import Operation, add_route_guard
+from streams.web.server.dispatcher import dispatcher_of
 from streams.web.state import verify
 from streams.web.state.synchronising import SyncRoutes
 from streams.worker.app import follow_assignment, members
@@ -102,11 +100,13 @@ class LinksModule(Module):
         )
         self._tls = link_tls(config)
         self.senders = PeerSenders(
-            node.peers, node.log, link_shape(config.link), self._make_sender, self._on_peers
+            node.peers, node.settings, link_shape(config.link), self._make_sender, self._on_peers
         )
         self.senders.on_gone = self._forget_steering
         probes = ProbeLimits(config.link.probe_mib_per_day << 20, stream_limits(config.link).most)
-        self.capacities = LinkCapacities(self.senders.links, node.log, lambda: self._name, probes)
+        self.capacities = LinkCapacities(
+            self.senders.links, node.settings, lambda: self._name, probes
+        )
         mover.ask_capacity = self.capacities.ask
         self._baselines = make_baselines(node, self.senders.senders)
         self.exchange = exchange = Exchange(
@@ -168,8 +168,7 @@ class LinksModule(Module):
         with in_module("state"):
             server.app.task(supervised(self._switch.run))
         if self._switch.is_beginning:
-            guards = {Operation("POST", "/state"): self._hold_first_writes}
-            add_route_guard(server.web, guards.get)
+            dispatcher_of(server.web).preludes["POST /state"] = self._hold_first_writes
         with in_module("encoding"):
             add_baselines(node, server, self._baselines)
         shaping.add_samples_route(server.web, self._steerings, self.capacities)
@@ -268,13 +267,10 @@ class LinksModule(Module):
         routed = {row["region"] for row in directory_json(self.exchange) if row["has_route"]}
         return set(self.regions[1:]).difference(answering, self.exchange.linked, routed)
 
-    async def _hold_first_writes(
-        self, request: web.Request, handler: Handler
-    ) -> web.StreamResponse:
+    async def _hold_first_writes(self) -> None:
         """A writer that does not wait for readiness must not meet rules 1 either."""
         if self._switch.is_beginning:
             await self._switch.begun()
-        return await handler(request)
 
     async def _listen(self) -> None:
         config = self._node.config

@@ -4,7 +4,7 @@ from typing import Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from streams.web.answers.common import MayBeOff
+from streams.web.api.common import MayBeOff
 
 
 class PeerLink(TypedDict):

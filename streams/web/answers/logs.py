@@ -3,7 +3,7 @@
 from typing_extensions import TypedDict
 
 from streams.service_logs.summary import LogSummary
-from streams.web.answers.common import Error
+from streams.web.api.common import Error
 
 
 class LogName(TypedDict):

@@ -4,7 +4,7 @@ from typing import Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from streams.web.answers.common import Error, MayBeOff
+from streams.web.api.common import Error, MayBeOff
 
 
 class _Named(TypedDict):

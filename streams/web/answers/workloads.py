@@ -5,7 +5,7 @@ from typing import NotRequired
 from typing_extensions import TypedDict
 
 from streams.move.status import Move
-from streams.web.answers.common import MayBeOff
+from streams.web.api.common import MayBeOff
 
 
 class Placement(TypedDict):

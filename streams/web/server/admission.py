@@ -9,6 +9,7 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
+from functools import partial
 from typing import Final
 
 from streams.web.server.connection import Connection
@@ -24,22 +25,24 @@ _PARSING_TURNS: Final = 5  # of the event loop, from a request's bytes to its au
 
 
 class Admission:
-    """The connections of one server."""
+    """The connections of one server, which stay within its capacity.
+
+    Attributes:
+        crowded_out_count: The waiting connections that were closed for newer ones.
+    """
 
     def __init__(self, capacity: Capacity) -> None:
         self.capacity = capacity
+        self.crowded_out_count = 0
         self._waiting: AcceptQueue[Connection] = AcceptQueue(capacity.waiting)
         self._large: AcceptQueue[Connection] = AcceptQueue(LARGE_WAITING_MAX)
         self._deadlines: dict[Connection, asyncio.TimerHandle] = {}
         self._admitted: set[Connection] = set()
         self._idle_since_s: OrderedDict[Connection, float] = OrderedDict()
 
-    def __contains__(self, connection: object) -> bool:
-        return connection in self._admitted
-
     def add(self, connection: Connection) -> None:
         """Let a new connection wait."""
-        self._waiting.add(connection, connection.host, connection.hang_up)
+        self._waiting.add(connection, connection.host, partial(self._crowd_out, connection))
 
     def set_deadline(self, connection: Connection) -> None:
         """Give a waiting connection `WAITING_S` from now."""
@@ -52,11 +55,12 @@ class Admission:
         if connection in self._waiting and self._make_room():
             self.remove(connection)
             self._admitted.add(connection)
+            connection.is_admitted = True
 
     def note_data(self, connection: Connection) -> None:
         """Note that bytes have arrived."""
         self.note_busy(connection)
-        if connection.received_bytes > SMALL_BYTES:
+        if not connection.is_admitted and connection.received_bytes > SMALL_BYTES:
             self._count_as_large(connection, _PARSING_TURNS)
 
     def note_busy(self, connection: Connection) -> None:
@@ -73,9 +77,14 @@ class Admission:
         self._waiting.discard(connection)
         self._large.discard(connection)
         self._admitted.discard(connection)
+        connection.is_admitted = False
         self._idle_since_s.pop(connection, None)
         if deadline := self._deadlines.pop(connection, None):
             deadline.cancel()
+
+    def _crowd_out(self, connection: Connection) -> None:
+        self.crowded_out_count += 1
+        connection.hang_up()
 
     def _make_room(self) -> bool:
         if len(self._admitted) < self.capacity.admitted:
@@ -99,4 +108,4 @@ class Admission:
         if after_turns:
             asyncio.get_running_loop().call_soon(self._count_as_large, connection, after_turns - 1)
         elif not connection.is_authenticated:
-            self._large.add(connection, connection.host, connection.hang_up)
+            self._large.add(connection, connection.host, partial(self._crowd_out, connection))

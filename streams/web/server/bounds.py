@@ -1,25 +1,23 @@
-"""How much is served at once, and how long a body may take."""
+"""How much is served at once."""
 
 import asyncio
-import contextlib
 import enum
-import json
 import math
-from collections.abc import Callable
+import time
+from collections.abc import MutableMapping
 from dataclasses import dataclass
-from http import HTTPStatus
-from typing import Final, NamedTuple
+from typing import Final
 from weakref import WeakValueDictionary
 
-from aiohttp import web
-
 from schemas.partitioning import key_space_of
-from streams.web.server.access import PROBES, READING, Handler, json_error
-from streams.web.server.forwarding import FORWARDED, REGION
-from streams.web.server.log_queues import LogQueues
-from streams.web.server.statuses import CLIENT_CLOSED
+from streams.web.api.operation import (
+    Permission,
+    Queue,
+)
+from streams.web.server.body import BODY_S  # noqa: F401
+from streams.web.server.call import REGION, Call
+from streams.web.server.statuses import TryLaterError
 
-BODY_S: Final = 30.0
 SMALL_WRITES_MAX: Final = 256  # they share commits, so places per commit time are their rate
 QUEUE_S: Final = 3.0
 REFUSALS_PER_S: Final = 25
@@ -27,10 +25,7 @@ REFUSAL_S_MAX: Final = 4.0  # from arrival; a client that times out needs a new 
 _REFUSAL_BURST_S: Final = 4.0
 QUEUED_BYTES_MAX: Final = 128 << 20
 LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
-_BUFFERED_BYTES: Final = 512 << 10  # of a body, before aiohttp stops reading
-_SMALL_BYTES_MAX: Final = 4_096
-_SMALL_WRITES: Final = ("/state", "/kv/", "/sessions/")
-_READ_BY_HANDLER: Final = frozenset({"/logs/{log}", "/logs/{log}/snapshot"})  # large bodies
+LOG_SHARES: Final = 4  # one log gets a quarter of the places, because its topic can be stuck
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +45,7 @@ class WebLimits:
     small_writes_max: int | None = None
 
 
-class _Sender(enum.Enum):
+class _Sender(enum.IntEnum):
     """Two nodes that forward to each other must not wait for each other's places."""
 
     CLIENT = enum.auto()
@@ -59,177 +54,87 @@ class _Sender(enum.Enum):
     ANYBODY = enum.auto()  # needs no token
 
 
-class _Lane(NamedTuple):
-    """Requests that share places. A key-space whose group is stuck costs no other its locks."""
-
-    sender: _Sender
-    is_reading: bool
-    size: int
-    key_space: str | None
-
-
 class Bounds:
-    """A middleware that lets requests queue for a place, and answers 429 after `QUEUE_S`.
+    """The queues of one server. A request that finds no place within `QUEUE_S` gets 429.
 
-    Requests about a service log wait without that deadline, by route. Probes, renewals and
-    requests that only wait need no place: the number of connections bounds them.
+    Requests about a service log wait without that deadline: the number of connections bounds them.
     """
 
     def __init__(self, limits: WebLimits) -> None:
         self._limits = limits
-        self._places: WeakValueDictionary[_Lane, asyncio.Semaphore] = WeakValueDictionary()
+        self._shared: dict[object, asyncio.Semaphore] = {}
+        # Clients choose the names of logs and key-spaces, so these queues go when they are empty.
+        self._named: WeakValueDictionary[object, asyncio.Semaphore] = WeakValueDictionary()
         self._queued_bytes = 0
         self._last_refusal_s = -math.inf
-        self._log_queues = LogQueues()
 
-    def add_to(self, app: web.Application) -> None:
-        """Put it before all that the application has."""
-        app.middlewares.insert(0, self._check)
-        app.on_shutdown.append(self._log_queues.stop)
+    async def take_place(self, call: Call) -> None:
+        """Wait until a request may be served; raises `TryLaterError`."""
+        size = self._size_of(call)
+        if not call.is_small and self._queued_bytes >= QUEUED_BYTES_MAX:
+            raise _too_many(size)
+        sender = _sender_of(call)
+        call.queues = self._queues_of(call, sender, size)
+        self._queued_bytes += call.buffered_bytes
+        try:
+            if call.operation.queue is Queue.LOG or not call.queues[0].locked():
+                await call.queue_again()
+            else:
+                async with asyncio.timeout(0 if sender is _Sender.ANYBODY else QUEUE_S):
+                    await call.queue_again()
+        except TimeoutError:
+            raise _too_many(size) from None
+        finally:
+            self._queued_bytes -= call.buffered_bytes
 
-    @web.middleware
-    async def _check(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        is_key_write = is_small_key_write(request)
-        if is_key_write and (refusal := await refused_body(request)):
-            return refusal
-        may_pass = is_key_write or request.method in READING
-        if may_pass and (only_waits(request) or await is_urgent(request)):
-            return await handler(request)
-        deadline_s = asyncio.get_running_loop().time() + REFUSAL_S_MAX
-        response = await self._serve_in_place(request, handler)
-        if response.status == HTTPStatus.SERVICE_UNAVAILABLE:
-            await self._pace_refusal(request, deadline_s)
-        return response
-
-    async def _pace_refusal(self, request: web.Request, deadline_s: float) -> None:
+    async def pace_refusal(self, call: Call, arrived_s: float) -> None:
         """Slow a flood of them: a fleet's retries would starve the recovery that they await."""
-        if FORWARDED in request.headers or _buffered_bytes(request) > _SMALL_BYTES_MAX:
+        if call.is_forwarded or not call.is_small:
             return
-        now_s = asyncio.get_running_loop().time()
+        now_s = time.monotonic()
         due_s = max(self._last_refusal_s, now_s - _REFUSAL_BURST_S) + 1 / REFUSALS_PER_S
         self._last_refusal_s = min(due_s, now_s + REFUSAL_S_MAX)
-        await asyncio.sleep(min(self._last_refusal_s, deadline_s) - now_s)
+        await asyncio.sleep(min(self._last_refusal_s, arrived_s + REFUSAL_S_MAX) - now_s)
 
-    async def _serve_in_place(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        size_bytes = _buffered_bytes(request)
-        limit = self._limit_of(request, size_bytes)
-        try:
-            leave = await self._take_place(request, limit, size_bytes)
-        except (TimeoutError, asyncio.QueueFull):
-            return try_later(429, "TooManyRequests", f"{limit} requests are in progress")
-        try:
-            resource = request.match_info.route.resource
-            if resource is not None and resource.canonical in _READ_BY_HANDLER:
-                return await handler(request)
-            return await refused_body(request) or await handler(request)
-        finally:
-            leave()
-
-    def _limit_of(self, request: web.Request, size_bytes: int) -> int:
-        if request.method in READING:
+    def _size_of(self, call: Call) -> int:
+        if call.operation.is_read:
             return self._limits.reads_max
-        is_small = size_bytes <= _SMALL_BYTES_MAX
-        is_data = request.path.startswith(_SMALL_WRITES)
-        if is_small and is_data and self._limits.small_writes_max is not None:
+        is_data = call.operation.queue in (Queue.DATA, Queue.KEY_SPACE)
+        if call.is_small and is_data and self._limits.small_writes_max is not None:
             return self._limits.small_writes_max
         return self._limits.writes_max
 
-    async def _take_place(
-        self, request: web.Request, limit: int, size_bytes: int
-    ) -> Callable[[], None]:
-        """Wait for a place, and return what gives it up."""
-        if size_bytes > _SMALL_BYTES_MAX and self._queued_bytes >= QUEUED_BYTES_MAX:
-            raise asyncio.QueueFull
-        self._queued_bytes += size_bytes
-        try:
-            if "log" in request.match_info:
-                return await self._log_queues.take_place(request, limit)
-            lane = _lane_of(request, limit)
-            if (places := self._places.get(lane)) is None:
-                places = self._places[lane] = asyncio.Semaphore(limit)
-            if places.locked():
-                async with asyncio.timeout(0 if lane.sender is _Sender.ANYBODY else QUEUE_S):
-                    await places.acquire()
-            else:
-                await places.acquire()
-            return places.release
-        finally:
-            self._queued_bytes -= size_bytes
+    def _queues_of(self, call: Call, sender: _Sender, size: int) -> tuple[asyncio.Semaphore, ...]:
+        """A log or key-space that is stuck must leave places for the others."""
+        operation = call.operation
+        if operation.queue is Queue.LOG:
+            share = _queue(self._named, (operation, call.path["log"]), max(1, size // LOG_SHARES))
+            return share, _queue(self._shared, operation, size)
+        lane = (sender, operation.is_read, size)
+        if operation.queue is Queue.KEY_SPACE and call.is_small:
+            return (_queue(self._named, (lane, key_space_of(call.path["key"])), size),)
+        return (_queue(self._shared, lane, size),)
 
 
-async def is_urgent(request: web.Request) -> bool:
-    """Tell whether it is a probe, whose refusal restarts a node, or the renewal of a lease."""
-    if not is_small_key_write(request):
-        return request.method in READING and request.path in PROBES
-    if await refused_body(request):
-        return False
-    try:
-        command = json.loads(await request.read())
-    except (ValueError, RecursionError):
-        return False
-    return isinstance(command, dict) and "renew" in command
+def _queue(
+    queues: MutableMapping[object, asyncio.Semaphore], key: object, size: int
+) -> asyncio.Semaphore:
+    return queues.get(key) or queues.setdefault(key, asyncio.Semaphore(size))
 
 
-def try_later(status: int, reason: str, cause: str) -> web.Response:
-    """Refuse a request that has had no effect."""
-    response = json_error(status, reason, f"{cause}: try later")
-    response.headers["Retry-After"] = "1"
-    return response
+def _sender_of(call: Call) -> _Sender:
+    if call.operation.is_read:
+        if call.buffered_bytes:  # a slow body for a file of the console would hold a place
+            return _Sender.ANYBODY
+    elif call.operation.permission is Permission.ANYBODY:
+        return _Sender.ANYBODY
+    if call.is_forwarded:
+        return _Sender.NODE
+    return _Sender.REGION if REGION in call.request.headers else _Sender.CLIENT
 
 
-def is_small_key_write(request: web.Request) -> bool:
-    """Tell whether a request is about a key, and has a body no larger than a lock's."""
-    if request.method != "POST" or not request.path.startswith("/kv/"):
-        return False
-    is_small = 0 < (request.content_length or 0) <= _SMALL_BYTES_MAX
-    return is_small and "Content-Encoding" not in request.headers
+def _too_many(size: int) -> TryLaterError:
+    return TryLaterError(429, "TooManyRequests", f"{size} requests are in progress: try later")
 
 
-def only_waits(request: web.Request) -> bool:
-    """Tell whether it is a watch, or waits for a key or lock."""
-    if request.method not in READING:
-        return "waiter" in request.query and is_small_key_write(request)
-    is_key_watch = request.path.startswith("/kv/") and "changed_from" in request.query
-    return is_key_watch or request.path == "/watch"
-
-
-def _lane_of(request: web.Request, size: int) -> _Lane:
-    sender = _Sender.CLIENT
-    if request.path == "/login" or (request.method in READING and request.body_exists):
-        sender = _Sender.ANYBODY  # a slow body for a file of the console would hold a place
-    elif FORWARDED in request.headers:
-        sender = _Sender.NODE
-    elif REGION in request.headers:
-        sender = _Sender.REGION
-    key = request.path.removeprefix("/kv/")
-    key_space = key_space_of(key) if is_small_key_write(request) else None
-    return _Lane(sender, request.method in READING, size, key_space)
-
-
-def _buffered_bytes(request: web.Request) -> int:
-    """Return how much of a body may be in memory before its request has a place."""
-    if not request.body_exists:
-        return 0
-    if request.content_length is None or "Content-Encoding" in request.headers:
-        return _BUFFERED_BYTES
-    return min(request.content_length, _BUFFERED_BYTES)
-
-
-async def refused_body(request: web.Request, too_large: str = "") -> web.Response | None:
-    """Read the whole body, unpacked, and keep it in the request; or say what is wrong with it."""
-    try:
-        has_arrived = request.content.is_eof()  # usually with the headers; a timer is not free
-        async with contextlib.nullcontext() if has_arrived else asyncio.timeout(BODY_S):
-            await request.read()
-    except TimeoutError:
-        response = json_error(408, "BodyTooSlow", f"the body took more than {BODY_S:g} s")
-    except web.HTTPRequestEntityTooLarge as error:
-        response = json_error(413, "BodyTooLarge", too_large or str(error.text))
-    except web.RequestPayloadError as error:
-        response = json_error(400, "BadBody", f"the body cannot be read: {error}")
-    except ConnectionError:
-        response = web.Response(status=CLIENT_CLOSED)
-    else:
-        return None
-    response.force_close()
-    return response
+from streams.web.server.legacy import is_small_key_write, refused_body  # noqa: E402, F401

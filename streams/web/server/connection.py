@@ -4,8 +4,6 @@ import asyncio
 import contextlib
 import socket
 from collections.abc import Callable, Iterator
-from contextvars import ContextVar
-from typing import Any, Final
 
 
 class Connection(asyncio.Protocol):
@@ -13,7 +11,7 @@ class Connection(asyncio.Protocol):
 
     Attributes:
         received_bytes: After decryption.
-        waiting: The handler that is within `cancelled_on_hang_up`.
+        is_admitted: `Admission` has room for it, so it may stay after an answer.
     """
 
     def __init__(
@@ -29,10 +27,30 @@ class Connection(asyncio.Protocol):
         self.http = http
         self.received_bytes = 0
         self.is_authenticated = False
-        self.waiting: asyncio.Task[Any] | None = None
+        self.is_admitted = False
         self.transport: asyncio.BaseTransport | None = None
         self._on_data = on_data
         self._on_lost = on_lost
+        self._waits: list[Callable[[], object]] = []
+        self._has_ended = False
+
+    @contextlib.contextmanager
+    def on_end(self, callback: Callable[[], object]) -> Iterator[None]:
+        """Call back once if `end_waits` comes before or during a block."""
+        self._waits.append(callback)
+        try:
+            if self._has_ended:
+                callback()
+            yield
+        finally:
+            self._waits.remove(callback)
+
+    def end_waits(self) -> None:
+        """Tell its handler that the client has left, or that the server stops."""
+        if not self._has_ended:
+            self._has_ended = True
+            for callback in self._waits:
+                callback()
 
     def hang_up(self) -> None:
         """End it whoever reads from it now: that one sees its end."""
@@ -72,27 +90,10 @@ class Connection(asyncio.Protocol):
         self.transport = None
         self._on_lost(self)
         self.http.connection_lost(exc)
-        if self.waiting is not None:
-            self.waiting.cancel()
+        self.end_waits()
 
 
-CONNECTION: Final = ContextVar[Connection]("connection")
-"""Of the request that is being handled."""
+def cancelled_on_hang_up():  # noqa
+    from streams.web.server import legacy  # noqa
 
-
-@contextlib.contextmanager
-def cancelled_on_hang_up() -> Iterator[None]:
-    """Cancel the calling handler if its client leaves during a block, or the server stops.
-
-    Otherwise a handler runs to its end, because a write must not stop halfway.
-    """
-    if (connection := CONNECTION.get(None)) is None:
-        yield
-        return
-    if connection.transport is None:
-        raise ConnectionResetError("the client has left")
-    connection.waiting = asyncio.current_task()
-    try:
-        yield
-    finally:
-        connection.waiting = None
+    return legacy.cancelled_on_hang_up()

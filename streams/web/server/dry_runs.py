@@ -1,44 +1,24 @@
 """Recognises a request for a dry run, so that no route carries it out by mistake.
 
-A route takes a dry run in one place and one spelling, or not at all. Every other way of asking is
-refused. Honouring it would teach a spelling that a node of an older release ignores.
+An operation takes a dry run in one place and under one name, or not at all. Every other way of
+asking is refused. Honouring it would teach a name that a node of an older release ignores.
 """
 
 import contextlib
-import json
 import re
 from collections.abc import Iterator
 from typing import Final
 from urllib.parse import parse_qsl
 
-from aiohttp import web
-
-from schemas.errors import InvalidChangeError
+from schemas.errors import DwcpError, InvalidChangeError
 from schemas.registry import MAGIC
-from streams.web.server.body import is_dry_run
+from streams.web.api.fields import NO, YES
+from streams.web.api.operation import (
+    AnyOperation,
+    DryRun,
+)
+from streams.web.server.call import Call
 
-DRY_RUN_ROUTES: Final = (
-    "/state",
-    "/logs/{log}",
-    "/logs/{log}/promote",
-    "/links/shape",
-    "/placements",
-    "/mirror/failover",
-    "/mirror/failback",
-    "/mirror/promote",
-    "/mirror/reverse",
-    "/mirror/cutover",
-    "/mirror/fence",
-    "/mirror/handover",
-    "/mirror/reconcile",
-    "/deadletters/{number}/replay",
-)
-_TAKE_IT_IN_URL: Final = frozenset(f"POST {route}" for route in DRY_RUN_ROUTES)
-_TAKES_IT_IN_BODY: Final = "POST /moves"
-# These check their own fields, and are too busy to parse twice. A snapshot has only a user's bytes.
-DATA_WRITES: Final = frozenset(
-    {"POST /state", "POST /kv/{key}", "POST /logs/{log}", "PUT /logs/{log}/snapshot"}
-)
 _OPTION_GROUPS: Final = ("options", "params", "parameters", "flags")
 _NOT_LETTERS: Final = re.compile(r"[^a-z]")
 _NAMES: Final = re.compile(
@@ -47,10 +27,8 @@ _NAMES: Final = re.compile(
     r"|validateonly|checkonly|simulate|preview|pretend|whatif|noop"  # as other tools say
 )
 _ORDINARY_WORDS: Final = ("dry", "simulate", "preview", "pretend")  # a field may hold anything
-_YES: Final = ("true", "1", "yes", "on")
 _IN_TEXT: Final = re.compile(rb"dry[-_ ]?run(?!\W{0,8}(false|0|no|off)\b)", re.IGNORECASE)
 _NAME_CHARS_MAX: Final = 40
-_NO: Final = ("false", "0", "no", "off")
 
 
 def names_dry_run(name: str) -> bool:
@@ -59,44 +37,46 @@ def names_dry_run(name: str) -> bool:
     return _NAMES.fullmatch(letters) is not None
 
 
-def check_parameter(operation: str, name: str, value: str) -> None:
+def check_parameter(operation: AnyOperation, name: str, value: str) -> None:
     """Raise InvalidChangeError if a write would ignore this spelling of `dry_run` in its URL."""
-    is_honoured = operation in _TAKE_IT_IN_URL and (name, value) == ("dry_run", "true")
-    if not is_honoured and value.lower() not in _NO:
+    is_honoured = operation.dry_run is DryRun.IN_URL and name == "dry_run"
+    if value.lower() not in (YES + NO if is_honoured else NO):
         raise InvalidChangeError(name, value, _remedy(operation))
 
 
-async def check_body(operation: str, request: web.Request) -> None:
+def check_body(call: Call) -> None:
     """Raise InvalidChangeError if a write would ignore a dry run in its body."""
-    is_honoured = operation in _TAKE_IT_IN_URL and is_dry_run(request)
-    if request.body_exists and not is_honoured:
-        check_fields(operation, _parse(await request.read()))
+    if call.raw_body and not call.is_dry_run:
+        check_fields(call.operation, _parse(call))
 
 
-def add_remedy(operation: str, error: InvalidChangeError) -> None:
-    """Say how to ask for a dry run, if a route has refused one as just another unknown field."""
-    remedy = _remedy(operation)
-    if operation in _TAKE_IT_IN_URL and names_dry_run(error.field) and error.remedy != remedy:
-        error.args = (f"{error}; {remedy}",)
+def add_remedy(operation: AnyOperation, error: DwcpError) -> None:
+    """Say how to ask for a dry run, if one was refused as just another unknown field."""
+    if operation.dry_run is DryRun.IN_URL and isinstance(error, InvalidChangeError):
+        remedy = _remedy(operation)
+        if names_dry_run(error.field) and error.remedy != remedy:
+            error.args = (f"{error}; {remedy}",)
 
 
-def check_fields(operation: str, body: object) -> None:
+def check_fields(operation: AnyOperation, body: object) -> None:
     """As `check_body`, for a body that is already parsed."""
+    if operation.dry_run is DryRun.IN_BODY and isinstance(body, dict):
+        body = body | {"dry_run": None}  # the body's type checks this one
     for name, value in _fields(body):
-        if (operation, name) == (_TAKES_IT_IN_BODY, "dry_run") and value is True:
+        spelling = "" if isinstance(value, dict | list) else str(value).lower()
+        if name.lower() in _ORDINARY_WORDS and spelling not in YES:
             continue
-        if name.lower() in _ORDINARY_WORDS and str(value).lower() not in _YES:
-            continue
-        if value and names_dry_run(name) and str(value).lower() not in _NO:
+        if value and names_dry_run(name) and spelling not in NO:
             raise InvalidChangeError(name, value, _remedy(operation))
 
 
-def _parse(body: bytes) -> object:
+def _parse(call: Call) -> object:
     """A route that needs no body would also ignore a form, or JSON that a shell has mangled."""
+    body = call.raw_body
     if body.startswith(MAGIC):  # an Avro event has only a user's data
         return None
-    with contextlib.suppress(ValueError, RecursionError):
-        if isinstance(fields := json.loads(body), dict):
+    with contextlib.suppress(InvalidChangeError):
+        if isinstance(fields := call.json(), dict):
             return fields
     if _IN_TEXT.search(body):
         return {"dry_run": "true"}
@@ -112,9 +92,12 @@ def _fields(body: object) -> Iterator[tuple[str, object]]:
                 yield from group.items()
 
 
-def _remedy(operation: str) -> str:
-    if operation in _TAKE_IT_IN_URL:
+def _remedy(operation: AnyOperation) -> str:
+    if operation.dry_run is DryRun.IN_URL:
         return "nothing was changed; for a dry run, write ?dry_run=true in the URL instead"
-    if operation == _TAKES_IT_IN_BODY:
+    if operation.dry_run is DryRun.IN_BODY:
         return 'nothing was changed; for a dry run, write "dry_run": true in the body instead'
-    return f"{operation} has no dry run, so nothing was changed; leave this out to make the change"
+    return (
+        f"{operation.name} has no dry run, so nothing was changed; "
+        "leave this out to make the change"
+    )

@@ -13,6 +13,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, Final, TypeVar
+from urllib.parse import urlencode
 
 import aiohttp
 import structlog
@@ -25,14 +26,18 @@ from schemas.errors import NodeError, NotYetError, OutcomeUnknownError, Partitio
 from streams.ownership.assignment import MIRROR, STATE, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.security.residency import Residency
+from streams.web.api.operation import (
+    Answerer,
+    AnyOperation,
+)
+from streams.web.server.call import FORWARDED, REGION, Call, spell_query
 from streams.web.server.holding import Holding
+from streams.web.server.legacy import as_call
 from streams.web.server.lines import begin_lines, end_marker, error_line
 from streams.web.server.wanted import Addressee, WantedAnswers
 
 log = structlog.get_logger(__name__)
 
-FORWARDED: Final = "Dwcp-Forwarded"
-REGION: Final = "Dwcp-Region"  # of a node that asks in another region
 MET: Final = "Dwcp-Demands-Met"  # of a list; older releases ignore its token and bound
 FILTERED: Final = "Dwcp-Filtered"  # of a list or watch; they ignore `where` and pages, too
 PARTITIONS: Final = "partitions"
@@ -54,6 +59,16 @@ class OwnerAwayError(NodeError):
     def reason(self) -> str:
         """Clients see it as any `NodeError`."""
         return NodeError().reason
+
+
+class SilentNodesError(NodeError):
+    """Some nodes gave no answer, so nothing is known about the region as a whole."""
+
+    is_retryable = True
+
+    def __init__(self, nodes: list[str]) -> None:
+        super().__init__(f"no answer from {', '.join(nodes)}: try again")
+        self.nodes = nodes
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,11 +143,14 @@ class Forwarder:
 
         It may raise `PartitionNotHeldError` only if it has had no effect.
         """
-        if is_forwarded or self.lacks_state_nodes:
+        try:
             return await attempt()
+        except PartitionNotHeldError:
+            if is_forwarded or self.lacks_state_nodes or not self.holding.has_room:
+                raise
         return await self.holding.until_owned(attempt)
 
-    async def read(self, request: web.Request | None, attempt: Callable[[], Awaitable[_T]]) -> _T:
+    async def read(self, call: Call | None, attempt: Callable[[], Awaitable[_T]]) -> _T:
         """As `at_owner`, after `check_owners`; the node's own reads have no request."""
 
         async def checked_attempt() -> _T:
@@ -140,10 +158,10 @@ class Forwarder:
                 await self.check_owners()
             return await attempt()
 
-        is_forwarded = request is not None and FORWARDED in request.headers
+        is_forwarded = call is not None and as_call(call).is_forwarded
         return await self.at_owner(checked_attempt, is_forwarded=is_forwarded)
 
-    def plan(self, request: web.Request, partitions: Iterable[int]) -> dict[str, list[int]]:
+    def plan(self, call: Call, partitions: Iterable[int]) -> dict[str, list[int]]:
         """Return which partitions to fetch from which address.
 
         Raises:
@@ -155,25 +173,21 @@ class Forwarder:
             owner = owners.get(partition)
             if owner is None and self.lacks_state_nodes:
                 raise PartitionNotHeldError("no running node of this region has state.enabled")
-            if (
-                owner is None
-                or not self._neighbours.is_other(owner)
-                or FORWARDED in request.headers
-            ):
+            if owner is None or not self._neighbours.is_other(owner) or as_call(call).is_forwarded:
                 raise _moving(partition)
             urls.setdefault(owner.url, []).append(partition)
         return urls
 
-    async def fetch(self, request: web.Request, partition: int) -> web.Response:
+    async def fetch(self, call: Call, partition: int) -> web.Response:
         """Answer a request as the owner of a partition does.
 
         Raises:
             PartitionNotHeldError: As `plan`, or the owner cannot be reached.
         """
-        (url,) = self.plan(request, [partition])
+        (url,) = self.plan(call, [partition])
         try:
             async with self._ask_node(
-                Addressee(url, partition), "GET", str(request.rel_url)
+                Addressee(url, partition), "GET", str(as_call(call).url)
             ) as answer:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
@@ -207,34 +221,34 @@ class Forwarder:
         except (aiohttp.ClientError, TimeoutError) as error:
             raise NodeError(f"{url}: {error}") from error
 
-    async def fetch_from(self, region: str, request: web.Request) -> web.Response:
+    async def fetch_from(self, region: str, call: Call) -> web.Response:
         """Answer a read as another region does; it waits there for what it lacks itself.
 
         Raises:
             NotYetError: That region cannot be asked.
         """
         try:
-            async with self._ask_region(region, request) as answer:
+            async with self._ask_region(region, call) as answer:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise NotYetError(f"region {region} is ahead and cannot be asked: {error}") from error
         return _passed_on(answer, body)
 
-    async def lines_from(self, region: str, request: web.Request) -> web.StreamResponse:
+    async def lines_from(self, region: str, call: Call) -> web.StreamResponse:
         """As `fetch_from`, for an answer of any number of lines."""
         response = None
         try:
-            async with self._ask_region(region, request) as answer:
+            async with self._ask_region(region, call) as answer:
                 if not answer.ok:
                     return _passed_on(answer, await answer.read())
                 if MET not in answer.headers:
                     raise NotYetError(f"region {region} is ahead, but too old to list: upgrade it")
-                response = await begin_lines(request, {FILTERED: "true"})
+                response = await begin_lines(call, {FILTERED: "true"})
                 async for line in read_lines(answer):
                     await response.write(line)
                     if line.startswith(b'{"error":'):
                         return response
-                await response.write(end_marker(request))
+                await response.write(end_marker(call))
         except (aiohttp.ClientError, TimeoutError, ValueError) as error:
             failure = NotYetError(f"region {region} is ahead and cannot be asked: {error}")
             if response is None:
@@ -242,13 +256,11 @@ class Forwarder:
             await response.write(error_line(failure.reason, str(failure)))
         return response
 
-    def _ask_region(
-        self, region: str, request: web.Request
-    ) -> "aiohttp.client._RequestContextManager":
+    def _ask_region(self, region: str, call: Call) -> "aiohttp.client._RequestContextManager":
         url = self._neighbours.regions.get(region)
         if url is None:
             raise NotYetError(f"region {region} is ahead, and web.regions has no URL for it")
-        asked = request.rel_url.update_query(on_stale="wait")
+        asked = as_call(call).url.update_query(on_stale="wait")
         headers = WITH_END_MARKER | path_headers(asked.raw_path)
         return self.request("GET", f"{url.rstrip('/')}{asked}", is_here=False, headers=headers)
 
@@ -276,6 +288,46 @@ class Forwarder:
             raise OutcomeUnknownError(f"{url}: {error}") from error
         is_unwritten = not answer.ok and found["error"]["reason"] in _UNWRITTEN
         return None if is_unwritten else (answer.status, found)
+
+    async def ask_all(
+        self,
+        operation: AnyOperation,
+        query: Mapping[str, Any] | None = None,
+        *,
+        within_s: float = SILENCE_S,
+    ) -> list[dict[str, Any]]:
+        """Return the answers of all other nodes that an operation's `answerer` names.
+
+        Raises:
+            SilentNodesError: One has refused, or has not answered in time.
+        """
+        answers, silent = await self.survey(operation, query, within_s=within_s)
+        if silent:
+            raise SilentNodesError(silent)
+        return answers
+
+    async def survey(
+        self,
+        operation: AnyOperation,
+        query: Mapping[str, Any] | None = None,
+        *,
+        within_s: float = SILENCE_S,
+    ) -> tuple[list[dict[str, Any]], list[str]]:
+        """As `ask_all`, but return the names of the silent nodes, for an answer that shows them."""
+        target = f"{operation.path}?{urlencode(list(spell_query(query or {})))}".removesuffix("?")
+        nodes = sorted(filter(self._neighbours.is_other, self._nodes(operation.answerer)))
+        answers = await asyncio.gather(
+            *(self._answer(node.url + target, operation.method, within_s) for node in nodes)
+        )
+        silent = [node.node for node, answer in zip(nodes, answers, strict=True) if answer is None]
+        return [answer for answer in answers if answer is not None], silent
+
+    def _nodes(self, answerer: Answerer) -> set[Owner]:
+        roles = self._neighbours.nodes()
+        if answerer is Answerer.MIRROR_NODES:
+            return set(roles.get(MIRROR, self._neighbours.owners().values()))
+        owners = set(self.owners().values())
+        return owners.union(*roles.values()) if answerer is Answerer.ALL_NODES else owners
 
     async def ask_others(
         self, path: str, method: str = "GET", *, within_s: float = SILENCE_S
@@ -307,15 +359,15 @@ class Forwarder:
         try:
             async with asyncio.timeout(within_s):
                 status, body = await self.ask(url, method=method)
-        except (NodeError, TimeoutError) as error:
+            return json.loads(body) if status == HTTPStatus.OK else None
+        except (NodeError, TimeoutError, ValueError) as error:
             log.warning("node.silent", url=url, error=str(error))
             return None
-        return json.loads(body) if status == HTTPStatus.OK else None
 
     async def lines(
         self,
         url: str,
-        request: web.Request,
+        call: Call,
         partitions: Iterable[int],
         *,
         is_filtered: bool = False,
@@ -327,10 +379,14 @@ class Forwarder:
             NodeError: It cannot be reached, refuses, ends its lines with an error, or is too old
                 for a request that `is_filtered`.
         """
-        params = request.rel_url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
+        params = as_call(call).url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
         try:
             async with self._ask_node(
-                Addressee(url), "GET", request.path, params=params, headers=WITH_END_MARKER
+                Addressee(url),
+                "GET",
+                as_call(call).url.path,
+                params=params,
+                headers=WITH_END_MARKER,
             ) as answer:
                 if not answer.ok:
                     is_away = _is_not_held(answer.status, await answer.read())
@@ -360,8 +416,7 @@ class Forwarder:
         return addressee.url == self.owner_of(addressee.partition)
 
     def _member_urls(self) -> set[str]:
-        members = set(self.owners().values()).union(*self._neighbours.nodes().values())
-        return {member.url for member in members}
+        return {member.url for member in self._nodes(Answerer.ALL_NODES)}
 
     async def close(self) -> None:
         """Release all connections."""

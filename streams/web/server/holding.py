@@ -21,13 +21,13 @@ class Holding:
         self._count = 0
         self._is_stopping = False
 
+    @property
+    def has_room(self) -> bool:
+        """Whether another request may be held."""
+        return self._count < HELD_MAX and not self._is_stopping
+
     async def until_owned(self, attempt: Callable[[], Awaitable[_T]]) -> _T:
         """Repeat an attempt for up to `HOLD_S` after its first `PartitionNotHeldError`."""
-        try:
-            return await attempt()
-        except PartitionNotHeldError:
-            if self._count >= HELD_MAX or self._is_stopping:
-                raise
         self._count += 1
         try:
             return await self._repeat(attempt)

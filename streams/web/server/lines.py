@@ -6,38 +6,43 @@ from collections.abc import Mapping
 from aiohttp import web
 
 from connectors.json_lines import CONTENT_TYPE, END_HEADER, END_MARKER, PROGRESS_S, WITH_END_MARKER
+from streams.web.api.fields import YES
+from streams.web.server.call import Call
+from streams.web.server.legacy import as_call
 
 
-def wants_progress(request: web.Request) -> bool:
+def wants_progress(call: Call) -> bool:
     """Tell whether a client has asked for frequent progress, to notice a silent node."""
-    return request.headers.get("Dwcp-Progress") == "true"
+    return _is_set(as_call(call).request, "Dwcp-Progress")
 
 
-async def announce_progress(request: web.Request, response: web.StreamResponse) -> None:
+def announce_progress(request: web.Request, response: web.StreamResponse) -> None:
     """Promise such a client frequent lines in a watch, and prompt answers from `/ready`."""
-    if wants_progress(request):
+    if _is_set(request, "Dwcp-Progress"):
         response.headers["Dwcp-Progress-S"] = f"{PROGRESS_S:g}"
 
 
-async def begin_lines(
-    request: web.Request, headers: Mapping[str, str] | None = None
-) -> web.StreamResponse:
+async def begin_lines(call: Call, headers: Mapping[str, str] | None = None) -> web.StreamResponse:
     """Begin an answer of JSON lines. Its last one is `end_marker` or an `error_line`."""
     response = web.StreamResponse(headers=headers)
     response.content_type = CONTENT_TYPE
     response.headers["X-Accel-Buffering"] = "no"  # nginx would hold a watch's lines back
     response.headers["Vary"] = END_HEADER
-    if end_marker(request):
+    if end_marker(call):
         response.headers.update(WITH_END_MARKER)
-    await response.prepare(request)
+    await response.prepare(as_call(call).request)
     return response
 
 
-def end_marker(request: web.Request) -> bytes:
+def end_marker(call: Call) -> bytes:
     """Return the last line of a whole answer; it is empty unless the client has asked for it."""
-    return END_MARKER if request.headers.get(END_HEADER) == "true" else b""
+    return END_MARKER if _is_set(as_call(call).request, END_HEADER) else b""
 
 
 def error_line(reason: str, message: str) -> bytes:
     """Return an error as the last line of an answer, or as the whole of it."""
     return json.dumps({"error": {"reason": reason, "message": message}}).encode() + b"\n"
+
+
+def _is_set(request: web.Request, header: str) -> bool:
+    return header in request.headers and request.headers[header].lower() in YES

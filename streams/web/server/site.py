@@ -7,19 +7,21 @@ and other nodes' short requests are served, and anything else is told to come la
 import asyncio
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final
 
 import structlog
 from aiohttp import web
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
-from streams.web.server.access import Handler
+from streams.web.api.operation import (
+    Urgency,
+)
 from streams.web.server.admission import WAITING_MAX, WAITING_S, Admission
-from streams.web.server.bounds import is_urgent, only_waits, try_later
-from streams.web.server.connection import CONNECTION, Connection
+from streams.web.server.call import Call
+from streams.web.server.connection import Connection
 from streams.web.server.file_limit import Capacity, raise_file_limit
-from streams.web.server.forwarding import FORWARDED
-from streams.web.server.statuses import CLIENT_CLOSED
+from streams.web.server.statuses import CLIENT_CLOSED, AnsweredError, TryLaterError
 from transport.aio.listening import ACCEPTS_PER_TURN, Listening
 
 log = structlog.get_logger(__name__)
@@ -39,16 +41,6 @@ class BoundedSite(web.BaseSite):
         context: Returns how to encrypt, asked at each connection; None: plain.
     """
 
-    __slots__ = (
-        "_address",
-        "_admission",
-        "_connections",
-        "_context",
-        "_listening",
-        "_tasks",
-        "_web_server",
-    )
-
     def __init__(
         self,
         runner: "web.BaseRunner",
@@ -59,7 +51,8 @@ class BoundedSite(web.BaseSite):
         super().__init__(runner)
         self._web_server = runner.server
         self._address = address
-        self._admission = Admission(_capacity(connections_max))
+        self.admission = Admission(_capacity(connections_max))
+        self._refused_count = 0
         self._context = context
         self._connections: dict[asyncio.Protocol, Connection] = {}
         per_turn = ACCEPTS_PER_TURN if context is None else _HANDSHAKES_PER_TURN
@@ -80,48 +73,53 @@ class BoundedSite(web.BaseSite):
     async def stop(self) -> None:
         """Accept nothing more; the runner ends what there is."""
         await self._listening.stop()
-        waiting = (connection.waiting for connection in self._connections.values())
-        for task in (*self._tasks, *filter(None, waiting)):
+        for connection in self._connections.values():
+            connection.end_waits()
+        for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         await super().stop()
 
-    def let_in(self, request: web.Request) -> None:
-        """Note that a request is authenticated."""
-        if connection := self._connections.get(request.protocol):
-            self._admission.admit(connection)
-
-    async def serve_or_refuse(self, request: web.Request, handler: Handler) -> web.StreamResponse:
-        """Answer 503 on a connection for which there is no room; after `let_in`."""
+    def enter(self, request: web.Request, *, is_authenticated: bool) -> Connection:
+        """Return the connection of a request that begins, and admit it if it may stay."""
         if (connection := self._connections.get(request.protocol)) is None:
-            return web.Response(status=CLIENT_CLOSED)
-        if connection not in self._admission:
-            response = await self._serve_once(connection, request, handler)
-            response.force_close()  # its deadline would cut a later request off
-            return response
-        CONNECTION.set(connection)
-        self._admission.note_busy(connection)
-        try:
-            return await handler(request)
-        finally:
-            self._admission.note_idle(connection)
+            raise AnsweredError(CLIENT_CLOSED, "ClientClosed", "the client has left")
+        if is_authenticated and not connection.is_admitted:
+            self.admission.admit(connection)
+        self.admission.note_busy(connection)
+        return connection
 
-    async def _serve_once(
-        self, connection: Connection, request: web.Request, handler: Handler
-    ) -> web.StreamResponse:
-        is_public = not connection.is_authenticated  # otherwise `Access` would have refused it
-        is_for_region = FORWARDED in request.headers and not only_waits(request)
-        if is_public or is_for_region or request.path == "/metrics" or await is_urgent(request):
-            return await handler(request)
-        text = f"{self._admission.capacity.admitted} connections are open"
-        return try_later(503, "TooManyConnections", text)
+    def check_without_room(self, call: Call, *, is_authenticated: bool) -> None:
+        """Raise `TryLaterError`, unless a connection that is not admitted may have this answer."""
+        is_public = not is_authenticated  # otherwise `Access` would have refused it
+        is_for_region = call.is_forwarded and call.urgency is not Urgency.WAITING
+        if not (is_public or is_for_region or call.urgency in (Urgency.URGENT, Urgency.MONITORING)):
+            self._refused_count += 1
+            text = f"{self.admission.capacity.admitted} connections are open: try later"
+            raise TryLaterError(503, "TooManyConnections", text)
+
+    def metrics(self) -> Iterator[Metric]:
+        """Yield how many connections are open, allowed and refused."""
+        admitted_count = sum(connection.is_admitted for connection in self._connections.values())
+        opened = GaugeMetricFamily("dwcp_http_connections", "Open connections", labels=["state"])
+        opened.add_metric(["admitted"], admitted_count)
+        opened.add_metric(["waiting"], len(self._connections) - admitted_count)
+        yield opened
+        most = self.admission.capacity.admitted
+        yield GaugeMetricFamily("dwcp_http_connections_max", "Limit of admitted connections", most)
+        refused = CounterMetricFamily(
+            "dwcp_http_connections_refused", "Connections that found no room", labels=["reason"]
+        )
+        refused.add_metric(["full"], self._refused_count)
+        refused.add_metric(["crowded_out"], self.admission.crowded_out_count)
+        yield refused
 
     def _connected(self, accepted: socket.socket, host: str) -> None:
         server = self._web_server
         assert isinstance(server, web.Server), "the runner was set up"
-        connection = Connection(accepted, host, server(), self._admission.note_data, self._forget)
+        connection = Connection(accepted, host, server(), self.admission.note_data, self._forget)
         self._connections[connection.http] = connection
-        self._admission.add(connection)
+        self.admission.add(connection)
         task = asyncio.ensure_future(self._shake_hands(connection))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -139,11 +137,11 @@ class BoundedSite(web.BaseSite):
             connection.socket.close()
             log.debug("web.not_encrypted", peer=connection.host, error=str(error))
         else:
-            self._admission.set_deadline(connection)
+            self.admission.set_deadline(connection)
 
     def _forget(self, connection: Connection) -> None:
         self._connections.pop(connection.http, None)
-        self._admission.remove(connection)
+        self.admission.remove(connection)
 
 
 def _capacity(connections_max: int) -> Capacity:

@@ -1,8 +1,12 @@
-"""The HTTP status of each error."""
+"""The answer to each error: a status, and `{"error": {"reason", "message"}}`."""
 
+from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Final
 
+from aiohttp import web
+
+from schemas.access_errors import AccessDeniedError, UnauthorizedError
 from schemas.errors import (
     ConflictError,
     DwcpError,
@@ -10,6 +14,9 @@ from schemas.errors import (
     InvalidChangeError,
     LogError,
     PreconditionFailedError,
+)
+from streams.web.api.operation import (
+    AnyOperation,
 )
 
 CLIENT_CLOSED: Final = 499  # as nginx logs it; nobody receives it
@@ -21,8 +28,35 @@ _CLIENT_ERRORS: Final = {
 }
 
 
+class AnsweredError(DwcpError):
+    """An error that names its own status and reason. Its `details` stand beside `error`."""
+
+    def __init__(
+        self, status: int, reason: str, message: str, details: Mapping[str, object] | None = None
+    ) -> None:
+        super().__init__(message)
+        self.status = status
+        self.details = details or {}
+        self._reason = reason
+
+    @property
+    def reason(self) -> str:
+        """See `DwcpError`."""
+        return self._reason
+
+
+class TryLaterError(AnsweredError):
+    """The server is too busy for a request, which has had no effect."""
+
+
+class BodyError(AnsweredError):
+    """A body was not read to its end, so its connection can take no further request."""
+
+
 def status_of(error: DwcpError) -> int:
     """Return the status code that answers an error."""
+    if isinstance(error, AnsweredError | AccessDeniedError):
+        return error.status
     for kind, status in _CLIENT_ERRORS.items():
         if isinstance(error, kind):
             return status
@@ -31,3 +65,33 @@ def status_of(error: DwcpError) -> int:
     if isinstance(error, LogError):
         return HTTPStatus.REQUEST_ENTITY_TOO_LARGE
     return HTTPStatus.INTERNAL_SERVER_ERROR
+
+
+def json_error(status: int, reason: str, message: str, /, **details: object) -> web.Response:
+    """Return an error as our JSON."""
+    error = {"reason": reason, "message": message}
+    return web.json_response({"error": error, **details}, status=status)
+
+
+def error_response(error: DwcpError, operation: AnyOperation) -> web.Response:
+    """Answer an error with the status that an operation declares for it, or else its usual one."""
+    answers = operation.answers
+    declared = (status for status in answers if isinstance(error, answers[status].raised))
+    details = error.details if isinstance(error, AnsweredError) else {}
+    response = json_error(next(declared, status_of(error)), error.reason, str(error), **details)
+    if isinstance(error, UnauthorizedError):
+        response.headers["WWW-Authenticate"] = 'Bearer realm="dwcp"'
+    if isinstance(error, TryLaterError):
+        response.headers["Retry-After"] = "1"
+    if isinstance(error, AccessDeniedError | BodyError):
+        response.force_close()
+    return response
+
+
+def http_error_response(error: web.HTTPClientError, request: web.Request) -> web.Response:
+    """Answer one of aiohttp's refusals as our JSON."""
+    reason = error.reason.title().replace(" ", "")
+    response = json_error(error.status, reason, f"{request.method} {request.path}: {error.reason}")
+    if "Allow" in error.headers:
+        response.headers["Allow"] = error.headers["Allow"]
+    return response

@@ -1,0 +1,199 @@
+"""One request as its handler sees it."""
+
+import asyncio
+import contextlib
+import copy
+import json
+import time
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from functools import cache
+from typing import Any, Final, Generic, Self
+
+from aiohttp import web
+from multidict import MultiMapping
+from yarl import URL
+
+from streams.web.api.fields import NO, YES, Fields, Query
+from streams.web.api.operation import B_co, DryRun, H_co, Operation, Q_co, RawBody, Urgency
+from streams.web.api.parsing import names_of, names_of_type, parse
+from streams.web.server.body import buffered_bytes, chunks_of, decode
+from streams.web.server.connection import Connection
+
+FORWARDED: Final = "Dwcp-Forwarded"
+REGION: Final = "Dwcp-Region"  # of a node that asks in another region
+SMALL_BYTES_MAX: Final = 4_096
+
+
+class Call(Generic[Q_co, B_co, H_co]):
+    """A request to an operation. A handler gets it only after all guards and checks have passed.
+
+    Attributes:
+        request: For preparing a streamed answer.
+        path: The variable segments.
+        is_forwarded: A node of this region has sent it, so it is not forwarded again.
+        buffered_bytes: How much of the body may be in memory before it is read.
+        is_small: The body is known to be no larger than a lock's.
+        queues: In each of these it needs a place to do work.
+        waited_s: The time spent in `outside_queue`.
+        begun_s: When a streamed answer began.
+    """
+
+    query: Q_co
+    body: B_co
+    headers: H_co
+    raw_body = b""
+    is_parsed = False
+    is_dry_run = False
+    urgency = Urgency.ORDINARY
+    connection: Connection | None = None
+    queues: tuple[asyncio.Semaphore, ...] = ()
+    waited_s = 0.0
+    begun_s: float | None = None
+    _json: Any = None
+    _held_count = 0
+
+    def __init__(self, operation: Operation[Q_co, B_co, H_co], request: web.Request) -> None:
+        self.operation = operation
+        self.request = request
+        self.method = request.method
+        self.path: Mapping[str, str] = request.match_info
+        self.is_forwarded = FORWARDED in request.headers
+        self.buffered_bytes = buffered_bytes(request)
+        self.is_small = self.buffered_bytes <= SMALL_BYTES_MAX
+        self._url = url = request.rel_url
+        if url.raw_query_string and operation.dry_run is DryRun.IN_URL:
+            self.is_dry_run = any(text.lower() in YES for text in url.query.getall("dry_run", ()))
+
+    def parse(self) -> None:
+        """Set `query`, `headers` and `body`; raises `InvalidChangeError`."""
+        operation = self.operation
+        if self._url.raw_query_string:
+            self.query = _parse_query(operation.query, self._url.query)
+        else:
+            self.query = _defaults(operation.query)
+        sent = self.request.headers
+        given = {}
+        for name in names_of(operation.headers):
+            if name in sent:
+                given[name] = ", ".join(sent.getall(name))
+        self.headers = parse(operation.headers, given) if given else _defaults(operation.headers)
+        kind: Any = operation.body
+        if isinstance(kind, RawBody):
+            is_left_out = operation.is_body_optional and not self.raw_body
+            body = decode(b"{}" if is_left_out else self.raw_body, kind.parse)
+        else:
+            body = None if kind is None else parse(kind, self.json())
+        self.body = body
+        if operation.dry_run is DryRun.IN_BODY:
+            self.is_dry_run = body.dry_run
+        self._json = None
+        self.is_parsed = True
+
+    def json(self) -> Any:
+        """Return the unchecked body, which the guards share; raises `InvalidChangeError`."""
+        if self._json is None:
+            is_left_out = self.operation.is_body_optional and not self.raw_body
+            self._json = {} if is_left_out else decode(self.raw_body, json.loads)
+        return self._json
+
+    def drop_body(self) -> None:
+        """Free the body's memory."""
+        self.raw_body = b""
+        self._json = self.body = None  # type: ignore[assignment]
+
+    def chunks(self) -> AsyncIterator[bytes]:
+        """Yield a `STREAMED` body as it arrives. One that is cut off raises an error."""
+        return chunks_of(self.request)
+
+    @property
+    def url(self) -> URL:
+        """The path and query to forward. An older node understands only `true` and `false`."""
+        flags = names_of_type(self.operation.query, "boolean") | {"dry_run"}
+        given = list(self._url.query.items())
+        spelled = [(name, _canonical(text) if name in flags else text) for name, text in given]
+        return self._url if spelled == given else self._url.with_query(spelled)
+
+    def with_query(self, **changes: Any) -> Self:
+        """Return a copy to forward with other parameters; None leaves one out."""
+        kept = [(name, text) for name, text in self._url.query.items() if name not in changes]
+        url = self._url.with_query([*kept, *spell_query(changes)])
+        changed = copy.copy(self)
+        changed._url = url  # noqa: SLF001
+        changed.query = _parse_query(self.operation.query, url.query)
+        return changed
+
+    @property
+    def has_left(self) -> bool:
+        """Whether the client has hung up."""
+        transport = self.request.transport
+        return transport is None or transport.is_closing()
+
+    def on_hang_up(self, callback: Callable[[], object]) -> contextlib.AbstractContextManager[None]:
+        """Call back once if the client leaves or the server stops, before or during a block."""
+        if self.connection is None:
+            return contextlib.nullcontext()
+        return self.connection.on_end(callback)
+
+    @contextlib.contextmanager
+    def cancelled_on_hang_up(self) -> Iterator[None]:
+        """Cancel the calling task if its client leaves during a block, or the server stops.
+
+        Otherwise a handler runs to its end, because a write must not stop halfway.
+        """
+        if self.has_left:
+            raise ConnectionResetError("the client has left")
+        task = asyncio.current_task()
+        assert task is not None
+        with self.on_hang_up(task.cancel):
+            yield
+
+    @contextlib.asynccontextmanager
+    async def outside_queue(self) -> AsyncIterator[None]:
+        """Give up the place and the body for a wait, which `on_hang_up` cuts short."""
+        self.leave_queue()
+        self.drop_body()
+        began_s = time.monotonic()
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(None) as deadline:
+                    with self.on_hang_up(lambda: deadline.reschedule(0)):
+                        yield
+        finally:
+            self.waited_s += time.monotonic() - began_s
+
+    async def queue_again(self) -> None:
+        """Take a place in each of `queues` where it has none."""
+        for queue in self.queues[self._held_count :]:
+            await queue.acquire()
+            self._held_count += 1
+
+    def leave_queue(self) -> None:
+        """Give up the places that it has."""
+        while self._held_count:
+            self._held_count -= 1
+            self.queues[self._held_count].release()
+
+
+def spell_query(query: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Yield parameters as nodes of all releases read them. A list repeats its name."""
+    for name, given in query.items():
+        for value in given if isinstance(given, list | tuple) else [given]:
+            if value is not None:
+                yield name, json.dumps(value) if isinstance(value, bool) else str(value)
+
+
+def _canonical(flag: str) -> str:
+    return json.dumps(flag.lower() in YES) if flag.lower() in YES + NO else flag
+
+
+@cache
+def _defaults(model: type[Fields]) -> Any:
+    return parse(model, {}, "query")
+
+
+def _parse_query(model: type[Query], query: MultiMapping[str]) -> Any:
+    lists = names_of_type(model, "array")
+    given = {name: query.getall(name) if name in lists else query[name] for name in query}
+    if "dry_run" not in names_of(model):
+        given.pop("dry_run", None)  # `demands` checks it
+    return parse(model, given, "query")
