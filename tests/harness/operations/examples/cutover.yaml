@@ -1,0 +1,65 @@
+setup:
+  - topic: west/orders
+  - topic: east/lost
+  - group: billing
+  - POST /mirror: {from: west, topic: orders, same_name: true}
+  - POST /mirror/groups: {group: "*", home: west}
+  - west-0 POST /mirror: {from: east, topic: lost, same_name: true}
+  - wait_s: 12
+  - west-0 POST /mirror/promote: {from: east, topic: lost, force: true}
+  - topic: east/lost
+POST /mirror/forget-acls: {body: {}, fields: {to: east}, changes_nothing: true}
+POST /mirror/stranded:
+  body: {from: west, topic: lost, partition: 0, offset: 3}
+  fields: {to: east, ignore: ["User:a"]}
+  shows: [records]
+  changes_nothing: true
+POST /mirror/reconcile:
+  body: {home: west, choices: [skip], partitions: []}
+  parameters: {dry_run: true, only: schemas, cutover: west/east/orders}
+  fields: {to: east, moving: [billing]}
+  changes_nothing: true
+POST /mirror/settings/undo: {body: {from: west, topics: [orders]}, fields: {to: east, ignore: ["User:a"]}, changes_nothing: true}
+POST /mirror/reverse?dry_run=true&show=settings:
+  body: {from: west, topics: [lost]}
+  fields: {topics: [lost], keep_retention: [lost], ignore: ["User:a"], force: true}
+  is_brief: true
+  changes_nothing: true
+POST /mirror/cutover?dry_run=true:
+  body: {from: west, topic: orders}
+  fields: {to: east, step: fence, waiting: drain, stranded: skip, reverse: false, accept_warnings: true,
+    reconciled: true, delete_missing_keys: true, producers: ["User:a"], groups: [billing], moved: [billing],
+    unequal: [orders], tables: [orders], stranded_topics: [orders], ignore: ["User:a"], open: [east], closed: [west]}
+  is_brief: true
+  changes_nothing: true
+POST /mirror/handover:
+  body: {target: west, topic: t$n, action: begin}
+  parameters: {dry_run: true}
+  fields: {to: east, attempt: 0, is_new: true, topics: [t$n], groups: [billing]}
+POST /mirror/promote:
+  before: &mirrored [topic: west/t$n, POST /mirror: {from: west, topic: t$n, same_name: true}, wait_s: 1]
+  body: {from: west, topic: t$n, force: true}
+  parameters: {dry_run: true, cutover: west/east/orders}
+  fields: {to: east, only: [t$n]}
+  shows: [promoted]
+POST /mirror/reverse:
+  before:
+    - topic: east/t$n
+    - west-0 POST /mirror: {from: east, topic: t$n, same_name: true}
+    - wait_s: 1
+    - west-0 POST /mirror/promote: {from: east, topic: t$n, force: true}
+  body: {from: west, topic: t$n}
+  parameters: {dry_run: true, show: settings, cutover: east/west/orders}
+  fields: {to: east, force: true, only: [t$n]}
+  shows: [reversed]
+POST /mirror/cutover:
+  before: *mirrored
+  body: {from: west, topic: t$n, step: fence, begin: true}
+  parameters: {dry_run: true, handover: true}
+  shows: [step]
+POST /mirror/fence:
+  before: [authorizer: east, topic: east/t$n]
+  body: {region: east, topics: [t$n], producers: ["User:a"], open: [east]}
+  parameters: {dry_run: true, cutover: west/east/orders}
+  fields: {to: east, lift: true, ignore: ["User:b"]}
+  shows: [acls]

@@ -1,0 +1,234 @@
+"""Simulated real nodes, with tokens, at which the examples of HTTP operations work."""
+
+import asyncio
+import contextlib
+import json
+import re
+import time
+from functools import cached_property
+from string import Template
+from unittest.mock import Mock, patch
+
+from aiohttp import ClientResponseError
+
+from connectors.log import NewRecord, TopicSpec
+from dwcp.demo.control import LinkControl
+from schemas.clocks import pack_stamp
+from streams import topics
+from streams.placement.decide import decide
+from tests.harness import events
+from tests.harness.operations.examples import Request, Token, load
+from tests.harness.simulated.guest_move import GuestMove
+from tests.harness.simulated.nodes.seams import Timers
+from tests.harness.simulated.nodes.world import OFF
+from tests.harness.waiting import pause_s
+from tests.harness.web_node import ON, SCOPES, encrypted, web_world
+
+_ALL_MODULES = {"consensus": ON | {"scopes": SCOPES}, "mirror": ON, "forecast": ON, "placement": ON}
+_MODULES_BY_AREA = {  # idle modules cost time
+    "state": ("mirror",),
+    "keys": ("consensus", "mirror"),
+    "logs": ("mirror",),
+    "mirror": ("mirror",),
+    "cutover": ("mirror",),
+    "failover": ("mirror",),
+}
+_STATE_BY_AREA = {
+    "state": {"merge_rules": 2, "merged_topic": True},
+    "console": {"merge_rules": 1},  # later ones make no dead letter of a clock that is ahead
+}
+
+
+class Answer:
+    """What has arrived of a response; its `status` is None without valid headers."""
+
+    def __init__(self):
+        self.status = None
+        self.headers = {}
+        self.content = b""
+
+    def __repr__(self):
+        return f"{self.status} {self.content[:400]}"
+
+    @property
+    def is_refusal(self):
+        return self.status is not None and 400 <= self.status < 500
+
+    @property
+    def media_type(self):
+        return self.headers.get("Content-Type", "").partition(";")[0]
+
+    @cached_property
+    def json(self):
+        """Its value, or a list of those of its lines, or None."""
+        if self.media_type == "application/x-ndjson":
+            return [json.loads(line) for line in self.content.splitlines() if line]
+        is_json = self.content and self.status != 500 and self.media_type == "application/json"
+        return json.loads(self.content) if is_json else None
+
+
+class Stage:
+    """Sends requests to the nodes of a world, and runs an example's steps when they are due."""
+
+    def __init__(self, world):
+        self.world = world
+        self._variables = {"n": 100}
+        self._prepared = None
+
+    async def attempt(self, example, request):
+        """Send a variant of an example, in the situation that the example needs."""
+        await self.prepare(example)
+        answer = await self.send(request, example.read_s)
+        is_dry_run = re.search(rb'dry_run": ?true', answer.content)
+        if not (request.is_read or answer.is_refusal or example.changes_nothing or is_dry_run):
+            self._prepared = None
+        return answer
+
+    async def prepare(self, example):
+        if self._prepared is not example:
+            self._variables["n"] += 1
+            await self.run(example.before)
+            self._prepared = example
+
+    async def run(self, steps):
+        for step in steps:
+            ((name, argument),) = step.items()
+            if name.isidentifier():
+                await getattr(self, name)(self._filled(argument))
+                continue
+            answer = await self.send(Request.parse(name, argument))
+            assert answer.status in (200, 202), f"{step}: {answer}"
+            self._variables |= answer.json | {"etag": answer.headers.get("ETag")}
+
+    async def send(self, request, read_s=30):
+        node = next(node for node in self.world.lives if node.name == request.node)
+        headers = self._filled(request.headers)
+        if request.token is not Token.NONE:
+            reads = request.is_read == (request.token is Token.FITTING)
+            headers["Authorization"] = f"Bearer {_token('read' if reads else 'write')}"
+        body = self._filled(request.body)
+        sending = node.client.request(
+            request.method,
+            self._filled(request.path),
+            params=[(name, self._filled(value)) for name, value in request.query],
+            data=json.dumps(body).encode() if isinstance(body, dict) else body or None,
+            headers=headers,
+        )
+        answer = Answer()
+        with contextlib.suppress(TimeoutError, ClientResponseError):
+            async with asyncio.timeout(read_s), sending as response:
+                answer.status, answer.headers = response.status, response.headers
+                async for chunk in response.content.iter_any():
+                    answer.content += chunk
+                if request.method == "HEAD" or answer.status == 500:
+                    await vars(node).pop("client").close()  # the node may not be done with it
+        return answer
+
+    def _filled(self, value):
+        match value:
+            case dict():
+                return {name: self._filled(member) for name, member in value.items()}
+            case list():
+                return [*map(self._filled, value)]
+            case str() if value.startswith("$") and value[1:] in self._variables:
+                return self._variables[value[1:]]
+            case str():
+                return Template(value).safe_substitute(self._variables)
+        return value
+
+    async def wait_s(self, seconds):
+        await pause_s(seconds)
+
+    async def topic(self, place):
+        """Add three records to `REGION/TOPIC`, which is created if necessary."""
+        region, name = place.split("/")
+        log = self.world[region].open_log()
+        await log.create_topics([TopicSpec(name, 1)])
+        await log.append(name, 0, [NewRecord(b"key", b"value")] * 3)
+
+    async def group(self, name):
+        """Let a consumer group of west have read a record of `orders`."""
+        self.world["west"].cluster.group_offsets[name] = {("orders", 0): 1}
+
+    async def authorizer(self, region):
+        self.world[region].cluster.has_authorizer = True
+        self.world[region].cluster.is_open = True
+
+    async def image(self, name):
+        (self.world.folder / "east" / name).write_bytes(b"an image")
+
+    async def guest(self, name):
+        """Run a guest in east that takes long to move, and a QEMU in west that waits for it."""
+        GuestMove(name, self.world["east"].node, self.world["west"].node, page_s=60)
+
+    async def dead_letter(self, entity):
+        """Write a change whose clock is ahead; its letter is `$number`."""
+        east = self.world["east"]
+        self._variables["number"] = east.cluster.offsets(topics.DEADLETTER)[0][1]
+        stamp = pack_stamp(time.time_ns() // 1_000_000 + 60_000)
+        change = events.put(entity, hybrid_timestamp=stamp, origin_region="east", change_id=entity)
+        record = NewRecord(entity.encode(), events.event(change))
+        await east.open_log().append(topics.STATE, east.partition_of(entity), [record])
+        await pause_s(0.2)
+
+
+@contextlib.asynccontextmanager
+async def full_stage(area):
+    """East-0 owns all state of east and leads it, east-1 has to forward, and west-0 is a peer."""
+    rare = Timers.BESIDE_STATE if area == "state" else Timers.ALL
+    async with web_world(["east", "west"], rare) as world:
+        world.enter_context(patch("streams.placement.agent._decide", _decide_in_process))
+        demo = LinkControl({("east", "west"): [Mock(is_cut=False)]})
+        await demo.start()
+        world.push_async_callback(demo.stop)
+        modules = {name: _ALL_MODULES[name] for name in _MODULES_BY_AREA.get(area, _ALL_MODULES)}
+        for region in world:
+            urls = {peer: world[peer].urls[0] for peer in region.peers}
+            region.configure(**encrypted(world.folder, "patients") | modules)
+            region.configure(
+                web=_token_files(world) | {"regions": urls, "demo": demo.url},
+                state={"partition_count": 2} | _STATE_BY_AREA.get(area, {}),
+                link={"data_streams_max": 1, "probe_mib_per_day": 0},
+                move={"folder": world.folder / region.name},
+            )
+        east = world["east"]
+        east.place((0, 1))
+        east.node_count = 2
+        east.launch()
+        await world.start("west")
+        if "consensus" in modules:
+            await east.settled()
+            await east.elected()
+        await east.start()
+        await pause_s(5)
+        stage = Stage(world)
+        await stage.run(load(area)[0])
+        yield stage
+
+
+@contextlib.asynccontextmanager
+async def lone_stage(*, mirrors):
+    """One node that only mirrors, or that has every optional module off."""
+    async with web_world(["east"]) as world:
+        world["east"].configure(web=_token_files(world))
+        if mirrors:
+            sources = {"west": {"bootstrap": world.add_region("west").bootstrap}}
+            world["east"].configure(
+                mirror=ON | {"sources": sources}, state=OFF, group={"id": "from-west"}
+            )
+        await world.start("east")
+        yield Stage(world)
+
+
+async def _decide_in_process(request):
+    return decide(json.loads(json.dumps(request)))
+
+
+def _token(permission):
+    return f"the-example-token-with-which-to-{permission}"
+
+
+def _token_files(world):
+    for permission in ("read", "write"):
+        (world.folder / permission).write_text(_token(permission))
+    return {f"{name}_token": {"file": world.folder / name} for name in ("read", "write")}

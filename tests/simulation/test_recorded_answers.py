@@ -1,0 +1,48 @@
+"""What had a right answer over HTTP keeps it. See `tests/harness/operations/record.py`."""
+
+import re
+
+import pytest
+
+from tests.harness.operations import record
+
+# The wrong answers in the record: a pattern for `EXAMPLE; VARIANT; ANSWER`, and the right answer.
+CORRECTIONS = {
+    r".*; 500.*": "400 InvalidChange",
+    # The body of a GET followed the headers, so the client could not read the answer.
+    r".*; HEAD; nothing": "200 x-ndjson",
+    # A mistyped flag counted as false, so the answer lacked what had been asked for.
+    r"GET /state; \?(deleted|expired|merged)=x; 200.*": "400 InvalidChange",
+}
+# A flag in these spellings was ignored or refused.
+SPELLINGS = {"True": "true", "1": "true", "False": "false"}
+
+
+def expected_entry(recorded, example, variant):
+    parameter, _, value = variant.rpartition("=")
+    meant = (example, f"{parameter}={SPELLINGS.get(value)}")
+    entry = recorded.get(meant, recorded[example, variant])
+    for pattern, summary in CORRECTIONS.items():
+        if re.fullmatch(pattern, f"{example}; {variant}; {entry.summary}"):
+            return record.Entry(summary, {})
+    return entry
+
+
+@pytest.mark.parametrize("name", record.NAMES)
+async def test_nodes_answer_as_recorded(name):
+    recorded = record.read(name)
+
+    answers = await record.ask_all(name)
+
+    assert not answers.keys() ^ recorded.keys(), f"run python -m {record.__name__} {name}"
+    differences = []
+    for (example, variant), (answer, entry) in answers.items():
+        expected = expected_entry(recorded, example, variant)
+        if entry.summary != expected.summary:
+            remark = "" if answer.status == 200 else answer.content[:200]
+            change = f"was {expected.summary}, is {entry.summary} {remark}"
+            differences.append(f"{example}; {variant}: {change}")
+        elif lost := record.lacking(expected.shape, entry.shape):
+            differences.append(f"{example}; {variant}: lacks {lost}")
+    if differences:
+        pytest.fail("\n".join(differences), pytrace=False)
