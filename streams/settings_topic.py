@@ -5,9 +5,10 @@ It is compacted. A key is `<part>/<name>`, for example `peer/us-east`, a value J
 
 import asyncio
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import aclosing
-from typing import Any, NoReturn
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import aclosing, contextmanager
+from functools import partial
+from typing import Any, NamedTuple, NoReturn
 
 import structlog
 
@@ -44,7 +45,7 @@ async def save_settings(log_: Log, settings: Mapping[str, Any]) -> list[int]:
 
 
 async def load_settings(log_: Log, prefix: str, on_setting: OnSetting) -> None:
-    """Tell `on_setting` what stands in the topic now, of keys that begin with `prefix`.
+    """Read the whole topic for keys that begin with `prefix`, and are too large to keep in a view.
 
     Raises:
         LogError: Kafka is away.
@@ -52,41 +53,38 @@ async def load_settings(log_: Log, prefix: str, on_setting: OnSetting) -> None:
     starts = await log_.start_offsets(topics.SETTINGS)
     ends = await log_.end_offsets(topics.SETTINGS)
     async for _, record in records_until(log_, topics.SETTINGS, starts, ends):
-        _tell(record, prefix, on_setting)
+        if (record.key or b"").startswith(prefix.encode()):
+            _tell(prefix, on_setting, record)
 
 
-async def follow_settings(
-    log_: Log, prefix: str, on_setting: OnSetting, on_change: Callable[[], None]
-) -> NoReturn:
-    """Follow the keys that begin with `prefix` in a view of their own; see `SettingsView`."""
-    view = SettingsView(log_, on_change)
-    view.subscribe(prefix, on_setting)
-    await view.follow()
+class _Subscriber(NamedTuple):
+    prefix: bytes
+    on_record: Callable[[LogRecord], None]
+    on_reset: Callable[[], None]
 
 
 class SettingsView:
-    """Reads a cluster's settings for all who subscribe, and keeps only what they keep.
+    """The reader of a cluster's settings that a node's modules share. It keeps what they keep.
 
     `follow` brings it up to date soon. Whoever must not miss a setting calls `catch_up`, which
     needs no follower and raises what keeps it from reading. Subscribers are told nothing until the
     end is reached, so nobody acts on a value that has since been replaced.
 
-    Args:
-        on_change: Called after the subscribers have been told a group of settings.
-
     Attributes:
         is_loaded: Whether the topic has been read.
+        next_offset: Subscribers have been told all records before it.
+        listeners: Called after the subscribers have been told a group of settings.
     """
 
-    def __init__(self, log_: Log, on_change: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, log_: Log) -> None:
+        self.log = log_
         self.is_loaded = False
-        self._log = log_
-        self._on_change = on_change
-        self._subscribers: list[tuple[str, OnSetting, Callable[[], None]]] = []
-        self._deletion_subscribers: list[tuple[bytes, Callable[[str], object]]] = []
+        self.next_offset = 0
+        self.listeners: list[Callable[[], None]] = []
+        self._subscribers: list[_Subscriber] = []
+        self._latecomers: list[_Subscriber] = []  # told nothing until they have what they missed
         self._tables: dict[str, dict[str, Any]] = {}
-        self._next_offset = 0
-        self._is_followed = False
+        self._following = asyncio.Lock()
         self._reading = asyncio.Lock()
 
     def subscribe(
@@ -94,29 +92,56 @@ class SettingsView:
     ) -> None:
         """Have settings told in the log's order, named without `prefix`.
 
-        Subscribe before the first read, or before `follow`, which begins at the start.
-        `on_reset` is called before all are told again, because the topic may have lost records.
+        After the first read, a subscription begins at the next `load` or `catch_up`, which reads
+        the topic once more. `on_reset` is called before all are told again, because the topic may
+        have lost records.
         """
-        self._subscribers.append((prefix, on_setting, on_reset))
+        self.subscribe_records(prefix, partial(_tell, prefix, on_setting), on_reset)
+
+    def subscribe_records(
+        self, prefix: str, on_record: Callable[[LogRecord], None], on_reset: Callable[[], None]
+    ) -> None:
+        """Like `subscribe`, for the records as they are stored."""
+        subscribers = self._latecomers if self.is_loaded else self._subscribers
+        subscribers.append(_Subscriber(prefix.encode(), on_record, on_reset))
 
     def subscribe_deletions(self, prefix: str, on_deleted: Callable[[str], object]) -> None:
-        """Have the names of deleted settings told, after `subscribe` has told them as None."""
-        self._deletion_subscribers.append((prefix.encode(), on_deleted))
+        """Have the names of deleted settings told, after earlier subscribers were told None."""
+
+        def on_record(record: LogRecord) -> None:
+            if record.value is None:
+                on_deleted(key_of(record).removeprefix(prefix))
+
+        self.subscribe_records(prefix, on_record, lambda: None)
 
     def table(self, prefix: str) -> Mapping[str, Any]:
         """Subscribe once, and return the live last values, in the order of their first records."""
         if prefix not in self._tables:
             values = self._tables[prefix] = {}
             self.subscribe(prefix, values.__setitem__, values.clear)
+            self.subscribe_deletions(prefix, values.pop)
         return self._tables[prefix]
+
+    async def read(self, prefix: str, on_setting: OnSetting) -> None:
+        """Catch up, and tell the last values under `prefix` from a table; raises LogError."""
+        part, slash, start = prefix.partition("/")
+        table = self.table(part + slash)
+        await self.catch_up()
+        for name, value in table.items():
+            if name.startswith(start):
+                with _skipping_unreadable(part + slash + name):
+                    on_setting(name.removeprefix(start), value)
 
     async def load(self) -> None:
         """Read the settings, unless that is done; waits for Kafka."""
-        if not self.is_loaded:
+        if not self.is_loaded or self._latecomers:
             await Retries("settings.unknown").until_done(self.catch_up)
 
     async def follow(self) -> NoReturn:
-        """Read for ever. After an error it begins at the start: records may have been lost."""
+        """Read for ever. After an error it begins at the start: records may have been lost.
+
+        Of several callers one reads, and the others stand by.
+        """
         untold: list[RecordRange] = []  # of a reading that has not reached the end yet
 
         async def on_update(update: Update) -> None:
@@ -131,16 +156,13 @@ class SettingsView:
                 await self._read_again(untold)
                 untold.clear()
 
-        self._is_followed = True
-        try:
-            await Follower(self._log, topics.SETTINGS).run(on_update)
-        finally:
-            self._is_followed = False
+        async with self._following:
+            await Follower(self.log, topics.SETTINGS).run(on_update)
 
     async def catch_up(self, timeout_s: float | None = None) -> None:
         """Read all that is stored by now; raises LogError."""
-        read_to = self._next_offset
-        end = (await self._log.end_offsets(topics.SETTINGS))[0]
+        read_to = self.next_offset
+        end = (await self.log.end_offsets(topics.SETTINGS))[0]
         try:
             async with asyncio.timeout(timeout_s):
                 await (self._on_short_log() if end < read_to else self._read_until(end))
@@ -150,15 +172,15 @@ class SettingsView:
     async def save(self, settings: Mapping[str, Any]) -> None:
         """Write settings, and read them back with all that was written before; raises LogError."""
         if settings:
-            read_to = self._next_offset
-            offsets = await save_settings(self._log, settings)
+            read_to = self.next_offset
+            offsets = await save_settings(self.log, settings)
             is_short = offsets[0] < read_to
             await (self._on_short_log() if is_short else self._read_until(offsets[-1] + 1))
 
     async def delete(self, keys: Collection[str]) -> None:
         """Write tombstones, which unlike a saved None are compacted away; raises LogError."""
         if keys:
-            await self._log.append(topics.SETTINGS, 0, [NewRecord(k.encode(), None) for k in keys])
+            await self.log.append(topics.SETTINGS, 0, [NewRecord(k.encode(), None) for k in keys])
             await self.catch_up()
 
     async def _on_short_log(self) -> None:
@@ -166,54 +188,87 @@ class SettingsView:
 
         Going back to an old end could undo a promotion. A follower's fetch fails only for a loss.
         """
-        if self._is_followed:
+        if self._following.locked():
             raise LogUnavailableError(f"{topics.SETTINGS} ends before what was read of it")
         await self._read_again()
 
     async def _read_until(self, end: int) -> None:
-        if not self.is_loaded or self._next_offset < end:
-            async with self._reading:
-                if not self.is_loaded or self._next_offset < end:
-                    self._apply(await self._fetch(self._next_offset, end))
+        if self.is_loaded and self.next_offset >= end and not self._latecomers:
+            return
+        async with self._reading:
+            if not self.is_loaded or self.next_offset < end:
+                self._apply(await self._fetch(self.next_offset, end))
+            if self._latecomers:
+                await self._tell_latecomers()
+
+    async def _tell_latecomers(self) -> None:
+        ranges = await self._fetch(0, self.next_offset)
+        while ranges[-1].to_offset < self.next_offset:  # the follower has gone on meanwhile
+            ranges += await self._fetch(ranges[-1].to_offset, self.next_offset)
+        _deliver(ranges, range(self.next_offset), self._latecomers)
+        self._admit_latecomers()
+
+    def _admit_latecomers(self) -> None:
+        self._subscribers += self._latecomers
+        self._latecomers.clear()
 
     async def _read_again(self, first: Sequence[RecordRange] = ()) -> None:
         """Tell all settings anew. `catch_up` may have told later ones than those in `first`."""
         async with self._reading:
-            end = (await self._log.end_offsets(topics.SETTINGS))[0]
+            end = (await self.log.end_offsets(topics.SETTINGS))[0]
             ranges = [*first, *await self._fetch(first[-1].to_offset if first else 0, end)]
-            for _, _, on_reset in self._subscribers:
-                on_reset()
-            self._next_offset = 0
+            self._admit_latecomers()
+            for subscriber in self._subscribers:
+                subscriber.on_reset()
+            self.is_loaded = False  # listeners must hear of an empty topic, too
+            self.next_offset = 0
             self._apply(ranges)
 
     async def _fetch(self, offset: int, end: int) -> list[RecordRange]:
-        start = max(offset, (await self._log.start_offsets(topics.SETTINGS))[0])
+        start = max(offset, (await self.log.start_offsets(topics.SETTINGS))[0])
         ranges = [RecordRange(0, offset, start, [])]
-        async with aclosing(self._log.tail(topics.SETTINGS, {0: start})) as tail:
+        async with aclosing(self.log.tail(topics.SETTINGS, {0: start})) as tail:
             while ranges[-1].to_offset < end:
                 ranges += await anext(tail)
         return ranges
 
     def _apply(self, ranges: Sequence[RecordRange]) -> None:
         """The follower and `catch_up` may both have fetched a record: it is told once."""
-        if self.is_loaded and ranges[-1].to_offset <= self._next_offset:
+        if self.is_loaded and ranges[-1].to_offset <= self.next_offset:
             return
-        for record in (record for part in ranges for record in part.records):
-            if record.offset >= self._next_offset:
-                for prefix, on_setting, _ in self._subscribers:
-                    _tell(record, prefix, on_setting)
-                for start, on_deleted in self._deletion_subscribers:
-                    if record.value is None and record.key and record.key.startswith(start):
-                        on_deleted(record.key.removeprefix(start).decode(errors="replace"))
-        self._next_offset, self.is_loaded = ranges[-1].to_offset, True
-        self._on_change()
+        end = ranges[-1].to_offset
+        _deliver(ranges, range(self.next_offset, end), self._subscribers)
+        self.next_offset = end
+        self.is_loaded = True
+        for listener in self.listeners:
+            listener()
 
 
-def _tell(record: LogRecord, prefix: str, on_setting: OnSetting) -> None:
-    key = (record.key or b"").decode(errors="replace")
-    if not key.startswith(prefix):
-        return
-    try:
+def key_of(record: LogRecord) -> str:
+    """Return the key of a setting's record."""
+    return (record.key or b"").decode(errors="replace")
+
+
+def _deliver(
+    ranges: Sequence[RecordRange], offsets: range, subscribers: Sequence[_Subscriber]
+) -> None:
+    for record in (record for part in ranges for record in part.records):
+        if record.offset in offsets:
+            key = record.key or b""
+            for prefix, on_record, _ in subscribers:
+                if key.startswith(prefix):
+                    on_record(record)
+
+
+def _tell(prefix: str, on_setting: OnSetting, record: LogRecord) -> None:
+    key = key_of(record)
+    with _skipping_unreadable(key):
         on_setting(key.removeprefix(prefix), json.loads(record.value or b"null"))
+
+
+@contextmanager
+def _skipping_unreadable(key: str) -> Iterator[None]:
+    try:
+        yield
     except (TypeError, ValueError) as error:
         log.warning("settings.unreadable", key=key, error=str(error))

@@ -15,6 +15,7 @@ from schemas.registry import encode_event
 from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.records import BATCH
+from streams.settings_topic import SettingsView
 from streams.topics import SERVICE_LOGS
 
 LOG: Final = "aging"
@@ -101,7 +102,7 @@ async def _size(region: DemoRegion, topic: str) -> Size:
     async with KafkaLog({"bootstrap_servers": region.broker.bootstrap}) as log:
         offsets = (await log.end_offsets(topic))[0] - (await log.start_offsets(topic))[0]
         began_s = time.perf_counter()
-        stored = StoredLog(log, topic, region.name, LOG, Changes())
+        stored = StoredLog(SettingsView(log), topic, region.name, LOG, Changes())
         await stored.refresh()
         read_s = round(time.perf_counter() - began_s, 2)
         await stored.stop()

@@ -12,6 +12,7 @@ from dwcp.client.http import NodeAccess, get_json, get_lines
 from dwcp.config.region import RegionConfig
 from dwcp.inputs.documents import EntityDocument, read_jsonl
 from schemas.errors import ConfigError, InvalidChangeError, NodeError
+from streams.settings_topic import SettingsView
 from streams.state.admin.backup import TypedField
 from streams.state.admin.dump_matching import DELETED, WritePolicy, digest_of, has_ciphertext
 from streams.state.admin.dump_restorer import DumpRestorer
@@ -61,7 +62,7 @@ async def restore_dump(
         NodeError, LogError: It is not done; a repeat continues.
     """
     held = await _digests(url, access)
-    directory = DirectoryStore(config.region, log, lambda: None)
+    directory = DirectoryStore(config.region, SettingsView(log), lambda: None)
     await directory.load()
     residencies = {name: entry.residency for name, entry in directory.directory.entries.items()}
     residencies[config.region] = config.residency.rules()

@@ -30,6 +30,7 @@ from streams.mirror.doctor.report import Finding, FlowReport, Row
 from streams.mirror.doctor.rights import source_rights, target_rights
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.topics.plan import Change, TopicPlan
+from streams.settings_topic import SettingsView
 from streams.topics import MIRROR, REGION, SETTINGS
 
 RIGHTS_NAMED: Final = 3  # in a finding; `missing_rights` has all
@@ -122,7 +123,7 @@ class Doctor:
             await login.cluster.close()
 
     async def _examine_target(self, config: RegionConfig, target: _Login) -> None:
-        mirror = make_mirror(config, target.log, {})  # for its settings; it is never run
+        mirror = make_mirror(config, SettingsView(target.log), {})  # never run: for its settings
         settings, rules = mirror.settings, mirror.rules.configured
         target.needs += (
             access

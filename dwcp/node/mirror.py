@@ -13,10 +13,11 @@ from dwcp.node.registry_login import registry_of
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import publish_switch
 from streams.ownership.assignment import MIRROR
+from streams.settings_topic import SettingsView
 from streams.worker.app import nodes
 
 
-def make_mirror(config: RegionConfig, log_: Log, peers: dict[str, Any]) -> Mirror:
+def make_mirror(config: RegionConfig, view: SettingsView, peers: dict[str, Any]) -> Mirror:
     """Make a node's mirror; peers may come and go."""
     regions = ChainMap(peers, dict.fromkeys(config.mirror.sources))
     settings = replace(
@@ -29,7 +30,8 @@ def make_mirror(config: RegionConfig, log_: Log, peers: dict[str, Any]) -> Mirro
         node=config.node_name,
         group_id=config.group.id,
     )
-    return Mirror(settings, log_, config.mirror.rules(config.region), config.mirror.homes())
+    rules = config.mirror.rules(config.region)
+    return Mirror(settings, view.log, rules, config.mirror.homes(), view)
 
 
 def announce_mirror(app: Any, log_: Log, *, is_enabled: bool) -> None:

@@ -14,6 +14,7 @@ from streams.federation.peers import Peers
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
 from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.settings_topic import SettingsView
 from streams.web.console import Sources
 from streams.web.server.forwarding import Forwarder, Neighbours
 
@@ -26,6 +27,7 @@ class Node:
 
     Attributes:
         client: aiokafka's settings for the region's Kafka; `log` is connected by them.
+        settings: The view of `dwcp.settings`; it is followed before any module starts.
         peers: The neighbouring regions; they may come and go.
         fail: Told of errors that must end the node.
         rebalances: Signalled whenever the node's state partitions change.
@@ -35,6 +37,7 @@ class Node:
     config: RegionConfig
     client: Json
     log: KafkaLog
+    settings: SettingsView
     peers: Peers
     fail: Fail
     rebalances: RebalanceSignal = field(default_factory=RebalanceSignal)

@@ -1,19 +1,19 @@
-"""Reads `dwcp.settings` from time to time, so that health can say why a node cannot.
+"""Reads the last setting from time to time, so that health can say why a node cannot.
 
-Its followers retry for ever, and meanwhile the node goes by outdated rules. Each read opens a new
-connection, so it also shows a refused login or an unreachable broker.
+The view's follower retries for ever, and meanwhile the node goes by outdated rules. Each read opens
+a new connection, so it also shows a refused login or an unreachable broker.
 """
 
 import asyncio
 from collections.abc import Iterator
 from typing import Final
 
-from connectors.log import Log
+from connectors.records import records_until
 from connectors.retries import PAUSE_MAX_S
 from schemas.errors import LogError
 from streams import topics
 from streams.monitoring.problems import Problem, ProblemKind, Severity
-from streams.settings_topic import load_settings
+from streams.settings_topic import SettingsView
 
 INTERVAL_S: Final = 15.0
 TIMEOUT_S: Final = 30.0
@@ -22,9 +22,9 @@ TIMEOUT_S: Final = 30.0
 class SettingsProbe:
     """`trouble` says why the last read failed; it is empty after a good one."""
 
-    def __init__(self, log: Log) -> None:
+    def __init__(self, view: SettingsView) -> None:
         self.trouble = ""
-        self._log = log
+        self._view = view
 
     def problems(self) -> Iterator[Problem]:
         """Say why the last read failed."""
@@ -37,10 +37,18 @@ class SettingsProbe:
             await asyncio.sleep(PAUSE_MAX_S if self.trouble else INTERVAL_S)
             try:
                 async with asyncio.timeout(TIMEOUT_S):
-                    await load_settings(self._log, "", lambda *_: None)
+                    await self._read()
             except LogError as error:
                 self.trouble = f"{error.reason}: {topics.SETTINGS} cannot be read: {error}"
             except TimeoutError:
                 self.trouble = f"{topics.SETTINGS} could not be read within {TIMEOUT_S:g} s"
             else:
                 self.trouble = ""
+
+    async def _read(self) -> None:
+        view = self._view
+        await view.catch_up()
+        end = view.next_offset
+        start = (await view.log.start_offsets(topics.SETTINGS))[0]
+        async for _ in records_until(view.log, topics.SETTINGS, {0: max(start, end - 1)}, {0: end}):
+            pass

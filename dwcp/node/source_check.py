@@ -17,14 +17,13 @@ import structlog
 from aiokafka.conn import collect_hosts
 
 from connectors.kafka.log import KafkaLog
-from connectors.log import Log
 from dwcp.config.access import SecretConfig, sections_of
 from dwcp.config.key_stores import ca_paths
 from dwcp.config.region import KafkaConfig
 from dwcp.inputs.files import read_bytes
 from dwcp.node.access import kafka_client
 from schemas.errors import DwcpError, LogError, LogUnavailableError
-from streams.settings_topic import load_settings, save_setting
+from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)
 
@@ -89,7 +88,7 @@ class SourceCheck:
         source: str,
         node: str,
         kafka: KafkaConfig,
-        target: Log,
+        target: SettingsView,
         selected: Callable[[list[str]], Collection[str]],
     ) -> None:
         self.is_verified = False
@@ -120,13 +119,13 @@ class SourceCheck:
             self.trouble = text
 
     async def _check(self) -> None:
-        salt = f"{await self._target.cluster_id()}/{self._source}"
+        salt = f"{await self._target.log.cluster_id()}/{self._source}"
         ours = await asyncio.to_thread(fingerprint, self._kafka, salt)
         if ours == self._saved:
             return
         prefix = f"{VERIFIED}{self._source}/"
         by_node: dict[str, Any] = {}
-        await load_settings(self._target, prefix, by_node.__setitem__)
+        await self._target.read(prefix, by_node.__setitem__)
         stored = [entry for entry in by_node.values() if isinstance(entry, dict)]
         files = [entry.get("files") for entry in stored if entry.get("settings") == ours.settings]
         if not self.is_verified and files and (ours.files in files or await self._is_down()):
@@ -140,7 +139,7 @@ class SourceCheck:
             )
         entry = ours._asdict() | {"has_topics": has_topics}
         if entry != by_node.get(self._node):
-            await save_setting(self._target, prefix + self._node, entry)
+            await save_setting(self._target.log, prefix + self._node, entry)
         self.is_verified, self._saved = True, ours if has_topics else None
 
     async def _can_read_topics(self) -> bool:

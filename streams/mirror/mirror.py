@@ -76,7 +76,7 @@ TUNNEL_WINDOW_BYTES: Final = 1 << 20  # tunnels share the connection that carrie
 class Mirror:
     """Mirrors topics in both directions while `run` runs; sessions come and go.
 
-    `rules` and `homes` are those of the configuration.
+    `rules` and `homes` are those of the configuration. `view` is that of its node, if it has one.
 
     Attributes:
         replication_factor: Of topics that we create.
@@ -91,6 +91,7 @@ class Mirror:
         log_: Log,
         rules: Iterable[Rule] = (),
         homes: Iterable[Home] = (),
+        view: SettingsView | None = None,
     ) -> None:
         region = settings.region
         self.settings = settings
@@ -103,11 +104,13 @@ class Mirror:
         selection = Selection(self.rules.configured, settings.flows)
         self.label = Label(wall_ms(), selection.digest)
 
-        view = self._view = SettingsView(log_, self._on_rules)
+        view = self.settings_view = view or SettingsView(log_)
+        view.listeners.append(self._on_rules)
         view.subscribe(RULES, RuleLoader(self.rules, settings.follows_rules_for).load)
         view.subscribe(INHERITED, partial(settings.residency.inherit, region))
-        has_registry = settings.registry is not None
-        self.rule_store = RuleStore(region, log_, view, self.rules, has_registry=has_registry)
+        self.rule_store = RuleStore(
+            region, log_, view, self.rules, has_registry=settings.registry is not None
+        )
         self.marks = MarkStore(view, self.rules)
         self._acls = AclStore(log_, view)
         self._workload = Workload(log_, settings.partition_count, selection, self.rules, view)
@@ -155,16 +158,16 @@ class Mirror:
         self.verification_plan = partial(verification_plan, log_, stores, self.rules, copies)
         self._lags = PeerLags(log_, self._workload)
         self.status = MirrorStatus(region, log_, self._tasks, self._lags, self._targets)
-        self._trim_check = TrimCheck(log_, self.inspector, self._tasks)
+        self._trim_check = TrimCheck(view, self.inspector, self._tasks)
         self._schema_ids = KnownIds()
         self._mirrormaker_topics: dict[tuple[str, str], MirrorMakerTopic] = {}
 
     async def run(self) -> None:
         """Run the tasks, and follow the rules that commands change, until cancelled."""
-        await self._view.load()  # a command may have removed a configured rule
+        await self.settings_view.load()  # a command may have removed a configured rule
         self._new_tasks = asyncio.Queue()
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._view.follow())
+            tasks.create_task(self.settings_view.follow())
             tasks.create_task(self._lags.run())
             tasks.create_task(self.status.outlook.run())
             tasks.create_task(self.group_sync.run())
@@ -222,7 +225,7 @@ class Mirror:
             kind = MirrorSource if EVIDENCE in capabilities else LegacySource
             source = kind(settings, self.log, peer, lags, link, capabilities)
             begun(source)
-            await self._view.load()  # they say which of our topics are mirror topics
+            await self.settings_view.load()  # they say which of our topics are mirror topics
             await source.run()
 
     def source_settings(self) -> SourceSettings:
@@ -341,7 +344,7 @@ class Mirror:
             )
             task = self._tasks[source] = MirrorTask(source, context)
             self._new_tasks.put_nowait(task)
-            if self._view.is_loaded:
+            if self.settings_view.is_loaded:
                 task.on_rules()
         return self._tasks[source]
 

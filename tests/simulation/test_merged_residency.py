@@ -9,6 +9,7 @@ from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.rule import Rule
 from streams.mirror.source.chains import merged_refusal
 from streams.security.residency import Residency
+from streams.settings_topic import SettingsView
 from streams.topics import MERGED
 from tests.harness.simulated.mirror_routes import LINE, mirroring, row, values
 from tests.harness.simulated.topology import simulated
@@ -84,7 +85,7 @@ def test_unknown_rules_of_a_third_region_keep_it_back():
 @pytest.mark.parametrize("topic", [MERGED, COPY])
 def test_each_setting_that_keeps_state_back_keeps_the_topic_back(section, reason, topic):
     config = RegionConfig.model_validate({"region": "eu"} | section)
-    residency = make_mirror(config, None, {}).settings.residency
+    residency = make_mirror(config, SettingsView(None), {}).settings.residency
 
     assert residency.refusal(topic, "us").startswith(reason)
     assert not residency.refusal("orders", "us")

@@ -88,7 +88,7 @@ async def test_a_fenced_node_that_has_not_read_the_promotion_copies_nothing(regi
     await regions.add_node()
     await mirrored(regions)
     regions.silence(*regions.others)
-    view = regions.others[0]._view
+    view = regions.others[0].settings_view
     view._apply, view._fetch = lambda _: None, lambda *_: asyncio.Event().wait()
     await promote(regions, force=True)
     regions.produce(regions.east, "late", SECOND)

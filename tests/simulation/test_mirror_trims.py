@@ -12,6 +12,7 @@ from schemas.errors import OffsetOutOfRangeError
 from streams.mirror.inspection.purges import trim
 from streams.mirror.inspection.trim_notes import load_notes
 from streams.mirror.rules.rule import Rule
+from streams.settings_topic import SettingsView
 from streams.topics import SETTINGS, service_log_spec
 from tests.harness.simulated.mirror_commands import row_in, verify
 from tests.harness.simulated.mirror_regions import route
@@ -38,7 +39,7 @@ async def away_during(regions, words):
 
 async def trim_to(cluster, topic, word):
     (offset,) = (r.offset for r in cluster.records(topic) if r.value == word.encode())
-    await trim(MemoryLog(cluster), topic, offset)
+    await trim(SettingsView(MemoryLog(cluster)), topic, offset)
 
 
 async def outcome(regions):
@@ -69,9 +70,9 @@ async def test_trims_behind_a_tunnel():
     await line.until(lambda: values(line["c"], f"a.{LOG}"), 30, "the copy")
     for value in (b"b", b"c"):
         origin.append(LOG, 0, NewRecord(None, value))
-    await trim(MemoryLog(origin), LOG, 2)
+    await trim(SettingsView(MemoryLog(origin)), LOG, 2)
     await line.until(lambda: values(line["c"], f"a.{LOG}") == [b"a", b"c"], 30, "the gap")
-    await trim(MemoryLog(line["c"].cluster), f"a.{LOG}", 1)
+    await trim(SettingsView(MemoryLog(line["c"].cluster)), f"a.{LOG}", 1)
     await line.sleep(20)
 
     status = row(line["c"], LOG)
@@ -84,7 +85,7 @@ async def test_no_other_gap_is_passed(regions, noted):
     regions.east.create(service_log_spec(f"{LOG}2", 1))
     regions.east.write(f"{LOG}2", "a b c d")
     await trim_to(regions.east, f"{LOG}2", "d")
-    await trim(MemoryLog(regions.east), LOG, noted)
+    await trim(SettingsView(MemoryLog(regions.east)), LOG, noted)
     regions.east.truncate(LOG, 0, 3)
     regions.connect()
     assert await outcome(regions) == ("RetentionOverrun", "a")
@@ -100,9 +101,9 @@ async def test_a_note_about_an_earlier_topic_covers_nothing(regions):
     await away_during(regions, "b c d")
     east.truncate(LOG, 0, 3)
     with pytest.raises(TopicIdChangedError):
-        await trim(MemoryLog(east), LOG, 4, topic_id=old_id)
+        await trim(SettingsView(MemoryLog(east)), LOG, 4, topic_id=old_id)
     with pytest.raises(OffsetOutOfRangeError):
-        await trim(MemoryLog(east), LOG, 5)
+        await trim(SettingsView(MemoryLog(east)), LOG, 5)
     regions.connect()
     assert await outcome(regions) == ("RetentionOverrun", "a")
 
@@ -115,13 +116,15 @@ async def test_a_slow_node_does_not_lower_the_note(regions):
 
     east = regions.east
     await away_during(regions, "b c d e")
-    await asyncio.gather(trim(LateLog(east), LOG, 2), trim(MemoryLog(east), LOG, 3))
+    await asyncio.gather(
+        trim(SettingsView(LateLog(east)), LOG, 2), trim(SettingsView(MemoryLog(east)), LOG, 3)
+    )
     east.compact((SETTINGS, 0))
     regions.connect()
     assert await outcome(regions) == ("up", "a d e")
 
     await trim_to(east, LOG, "e")
-    assert [note.offset for note in await load_notes(MemoryLog(east))] == [4]
+    assert [note.offset for note in await load_notes(SettingsView(MemoryLog(east)))] == [4]
 
 
 async def test_a_copy_trims_while_its_origin_may_not(regions):

@@ -10,6 +10,7 @@ from schemas.errors import NotYetError
 from schemas.state_records import MARK
 from streams import topics
 from streams.ownership.assignment import NEW_LOGS
+from streams.settings_topic import SettingsView
 from streams.state.gossip.beginning import Beginning
 from streams.state.gossip.rules_switch import REACH_S
 from tests.harness.simulated.switches import OLD, launch, start, waits
@@ -105,13 +106,13 @@ async def test_a_log_that_had_records_is_not_new(topic):
     log = MemoryLog(cluster)
     await log.append(topic, 1, [NewRecord(b"key", MARK)])
     cluster.truncate(topic, 1, 1)
-    await (beginning := Beginning(log, 2)).load(2)
+    await (beginning := Beginning(SettingsView(log), 2)).load(2)
     assert not beginning.is_open
 
 
 async def test_nodes_that_vote_at_once_agree():
     log = MemoryLog(Federation(["ab"])["a"].cluster)
-    nodes = [Beginning(log, 2), Beginning(log, 2)]
+    nodes = [Beginning(SettingsView(log), 2), Beginning(SettingsView(log), 2)]
     await asyncio.gather(*(node.load(2) for node in nodes))
     await asyncio.gather(nodes[0].vote(1, "x"), nodes[1].vote(2, "y"))
     assert nodes[0].rules == nodes[1].rules

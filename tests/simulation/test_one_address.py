@@ -14,6 +14,7 @@ from streams.federation.io.known_nodes import KnownNodes
 from streams.federation.peers import Peer
 from streams.links.io.capacities import ProbeLimits
 from streams.links.reach import Direction, Gap
+from streams.settings_topic import SettingsView
 from tests.harness.simulated.nodes.balancer import Balancer, OwnAddresses, Policy
 from tests.harness.simulated.nodes.world import LEAN, LINK_PORT, Timers, World
 from tests.harness.waiting import pause_s
@@ -275,7 +276,7 @@ async def test_the_nodes_of_a_peer_that_was_rolled_back_are_forgotten(world):
 
     await assert_all_arrives(world)
     assert [link.address for link in links_of(east.node)] == west.listed
-    stored = KnownNodes(east.open_log())
+    stored = KnownNodes(SettingsView(east.open_log()))
     await stored.load()
     assert stored.get("west", tuple(west.listed)) == ()
 

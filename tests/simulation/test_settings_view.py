@@ -1,16 +1,20 @@
 """One view of `dwcp.settings` serves its follower and all who catch up. In virtual time."""
 
 import asyncio
+from contextlib import aclosing
 from unittest.mock import patch
 
 import pytest
 
 from connectors.memory import MemoryLog
+from dwcp.node.settings_probe import INTERVAL_S
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
 from streams.mirror.sharing.topic_order import TopicOrder
 from streams.settings_topic import SettingsView, save_setting
 from tests.harness.simulated.mirror_clusters import Cluster
+from tests.harness.simulated.nodes.seams import Timers
+from tests.harness.simulated.nodes.world import World
 from tests.harness.waiting import pause_s
 
 
@@ -81,3 +85,67 @@ async def test_a_lost_topic_number_is_noticed_although_the_log_has_grown_again(f
     with pytest.raises(LogUnavailableError, match="restart one node"):
         await order.register("east", {"t": 1, "u": 2})
     assert order.first_numbers == {("east", "t"): 0}
+
+
+async def test_a_late_subscriber_is_told_all_in_order_and_the_others_nothing_twice(followed):
+    await followed.view.save({"a/x": 0})
+    late, fetch = [], followed.view._fetch
+
+    async def overtaken_fetch(offset, end):
+        ranges = await fetch(offset, end)
+        if offset == 0:
+            await save_setting(followed.log, "a/x", 1)
+            await pause_s(1)
+        return ranges
+
+    followed.view.subscribe("a/", lambda _, value: late.append(value))
+    with patch.object(followed.view, "_fetch", overtaken_fetch):
+        await followed.view.load()
+    assert late == [0, 1]
+    await followed.view.save({"a/x": 2})
+    assert late == followed.told == [0, 1, 2]
+
+
+async def test_a_table_keeps_nothing_of_a_deleted_setting(followed):
+    await followed.view.save({"a/x": 1, "a/y": None})
+    await followed.view.delete(["a/x", "a/never-stored"])
+    assert followed.table == {"y": None}
+
+
+class CountingLog(MemoryLog):
+    """Counts the readers of `dwcp.settings`: those that are open, and those that began at 0."""
+
+    open_count = whole_count = 0
+
+    async def tail(self, topic, positions, **options):
+        is_counted = topic == topics.SETTINGS
+        self.open_count += is_counted
+        self.whole_count += is_counted and positions[0] == 0
+        try:
+            async with aclosing(super().tail(topic, positions, **options)) as tail:
+                async for ranges in tail:
+                    yield ranges
+        finally:
+            self.open_count -= is_counted
+
+
+async def test_a_node_with_all_modules_follows_its_settings_once_and_never_rereads_them():
+    async with World(["east", "west"], rare=Timers.ALL) as world:
+        east, logs = world["east"], []
+        east.make_log = lambda cluster: logs.append(CountingLog(cluster)) or logs[-1]
+        await world.start()
+
+        async def trim_a_log(index):
+            entries = [{"term": 1, "index": index}]
+            body = {"entries": entries, "failover": True, "wait": "all"}
+            assert (await east.node.post("/logs/raft", body))[0] == 200
+            url = f"{east.urls[0]}/logs/raft/snapshot?index={index}&term=1&trim=true"
+            async with world.http.put(url, data=b"state") as response:
+                assert (await response.json())["trim_error"] == ""
+
+        await trim_a_log(1)
+        at_first = sum(log.whole_count for log in logs)
+        await trim_a_log(2)
+        await pause_s(2 * INTERVAL_S)
+        assert sum(log.open_count for log in logs) == 1
+        assert sum(log.whole_count for log in logs) == at_first <= 4

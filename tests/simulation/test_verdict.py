@@ -249,7 +249,7 @@ async def test_a_restart_does_not_hide_lost_settings(loss, is_seen):
         for _ in range(2):
             await restart(west)
             assert ("peer/east" in causes(west.node)["settings_lost"]) == is_seen
-        with patch("dwcp.node.health.loss_record.SHOWN_MS", 1_000):
+        with patch("dwcp.node.health.lost_settings.SHOWN_MS", 1_000):
             assert "settings_lost" not in causes(west.node)
         async with west.client() as dwcp:
             await dwcp.leave("east")

@@ -5,7 +5,7 @@ import asyncio
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.node.settings_probe import SettingsProbe
 from streams import topics
-from streams.settings_topic import save_setting
+from streams.settings_topic import SettingsView, save_setting
 from tests.harness.statuses import health
 from tests.harness.waiting import pause_s
 
@@ -15,7 +15,7 @@ async def test_damaged_settings_degrade_health_until_they_are_readable_again():
     log = MemoryLog(cluster)
     await log.create_topics(topics.topic_specs(topics.TopicSettings(1)))
     await save_setting(log, "peer/us", {})
-    probe = SettingsProbe(log)
+    probe = SettingsProbe(SettingsView(log))
     probing = asyncio.create_task(probe.run())
     await pause_s(20)
     assert health(probe.problems()) == {}

@@ -38,7 +38,7 @@ class MirrorModule(Module):
 
     def __init__(self, node: Node) -> None:
         config = node.config
-        self.mirror = make_mirror(config, node.log, node.peers.known)
+        self.mirror = make_mirror(config, node.settings, node.peers.known)
         rules = self.mirror.rules
         if rules.configured and not any(
             rules.wants_transactions(r.source) for r in rules.configured
@@ -56,7 +56,7 @@ class MirrorModule(Module):
         for name, source in config.mirror.sources.items():
             kafka = KafkaConfig(bootstrap=source.bootstrap, client=source.client)
             selected = partial(self._selected, name)
-            self._checks[name] = SourceCheck(name, config.node_name, kafka, node.log, selected)
+            self._checks[name] = SourceCheck(name, config.node_name, kafka, node.settings, selected)
             log = self._source_logs[name] = KafkaLog(self._checks[name].client)
             prefix = f"{config.region}." if source.reverse_prefix is None else source.reverse_prefix
             self._sources.append(DirectSource(self.mirror, name, log, prefix))

@@ -54,7 +54,7 @@ class ServicesModule(Module):
         with in_module("consensus"):
             server.app.task(supervised(lending.run))
         # Topics that were mirrored while the mirror was on are searched, too; its rules name them.
-        mirror = self._mirror or make_mirror(node.config, node.log, node.peers.known)
+        mirror = self._mirror or make_mirror(node.config, node.settings, node.peers.known)
         search = RemainsSearch(region, node.log, mirror, queries, exchange.path_to)
         remains.add_routes(server.web, search.search, self._others)
         if self._mirror is not None:

@@ -62,7 +62,9 @@ class StateModule(Module):
         merges = load_merges(config.state.merges)
         count = config.state.partition_count
         settings = StateSettings(config.region, count, merges, self.encryption, ids)
-        self.partitions = manager = PartitionManager(settings, node.log, self._on_moved, node.fail)
+        self.partitions = manager = PartitionManager(
+            settings, node.log, self._on_moved, node.fail, node.settings
+        )
         self.view = manager.view
         self._handover = Handover(manager)
         resident = {*config.residency.key_spaces, *config.encryption.withheld}

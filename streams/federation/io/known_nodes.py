@@ -9,9 +9,8 @@ from typing import Final, NamedTuple, NoReturn
 
 from pydantic import TypeAdapter
 
-from connectors.log import Log
 from connectors.retries import Retries
-from streams.settings_topic import load_settings, save_setting
+from streams.settings_topic import SettingsView, save_setting
 from transport.session.nodes import NODES_MAX, NamedNode
 
 PREFIX: Final = "peer-nodes/"
@@ -29,15 +28,17 @@ _ENTRY: Final = TypeAdapter(_Entry)
 class KnownNodes:
     """What was learned of each peer. It holds while the addresses that led to it are listed."""
 
-    def __init__(self, log: Log) -> None:
-        self._log = log
+    def __init__(self, view: SettingsView) -> None:
+        self._view = view
+        self._log = view.log
+        view.table(PREFIX)  # now, so that `load` needs no read of its own
         self._entries: dict[str, _Entry] = {}
         self._unsaved: dict[str, _Entry] = {}
         self._changed = asyncio.Event()
 
     async def load(self) -> None:
         """Read what our region has stored; raises LogError."""
-        await load_settings(self._log, PREFIX, self._learn)
+        await self._view.read(PREFIX, self._learn)
 
     def get(self, peer: str, listed: tuple[str, ...]) -> tuple[NamedNode, ...]:
         """Return the nodes that these addresses last led to."""

@@ -8,7 +8,6 @@ from functools import partial
 
 import structlog
 
-from connectors.log import Log
 from connectors.retries import Retries
 from streams.federation.io.known_nodes import KnownNodes
 from streams.federation.peers import Peer, Peers
@@ -18,7 +17,7 @@ from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.reach import Unreached
 from streams.links.shaping import Shape
 from streams.links.status import FormerLinks
-from streams.settings_topic import follow_settings, load_settings, save_setting
+from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)
 
@@ -30,7 +29,7 @@ class PeerSenders:
 
     Args:
         peers: Whom to reach.
-        log_: The region's log; its topic `dwcp.settings` says who came and went.
+        view: The region's settings, which say who came and went.
         shape: What the links to each peer keep to at first.
         make: Makes the sender to an address of a peer.
         on_change: Told when peers came or went.
@@ -45,7 +44,7 @@ class PeerSenders:
     def __init__(
         self,
         peers: Peers,
-        log_: Log,
+        view: SettingsView,
         shape: Shape,
         make: Callable[[str, str, PeerLinks], OutboundSettings],
         on_change: Callable[[], None],
@@ -57,14 +56,15 @@ class PeerSenders:
         self.on_gone: Callable[[OutboundSettings], None] = lambda _: None
         self._listed: dict[str, list[OutboundSettings]] = {}
         self._learned: dict[str, LearnedSenders] = {}
-        self._known_nodes = KnownNodes(log_)
-        self._log = log_
+        self._known_nodes = KnownNodes(view)
+        self._view = view
         self._shape = shape
         self._former_shapes: dict[str, Shape] = {}
         self._make = make
         self._on_change = on_change
         self._known: dict[str, Peer] | None = None
         self._changed = asyncio.Event()
+        view.subscribe(PREFIX, peers.learn)
 
     async def load(self) -> None:
         """Learn what commands said before the node started.
@@ -72,8 +72,9 @@ class PeerSenders:
         Raises:
             LogError: Kafka is away.
         """
-        await load_settings(self._log, PREFIX, self.peers.learn)
+        await self._view.catch_up()
         await self._known_nodes.load()
+        self._view.listeners.append(self._update)  # not earlier: it needs the known nodes
         self._update()
 
     async def change(self, region: str, peer: Peer) -> None:
@@ -82,7 +83,7 @@ class PeerSenders:
         Raises:
             LogError: Kafka did not take it.
         """
-        await save_setting(self._log, PREFIX + region, self.peers.setting(region, peer))
+        await save_setting(self._view.log, PREFIX + region, self.peers.setting(region, peer))
 
     def unreached(self, held: frozenset[int]) -> Iterator[Unreached]:
         """Yield what no session reaches, of peers' nodes and the partitions that we hold."""
@@ -93,8 +94,7 @@ class PeerSenders:
         """Reach all peers and follow what commands say, until cancelled."""
         running: dict[OutboundSettings, asyncio.Task[None]] = {}
         async with asyncio.TaskGroup() as tasks:
-            following = follow_settings(self._log, PREFIX, self.peers.learn, self._update)
-            tasks.create_task(following)
+            tasks.create_task(self._view.follow())
             tasks.create_task(self._known_nodes.run())
             while True:
                 self._changed.clear()

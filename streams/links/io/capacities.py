@@ -10,11 +10,11 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from connectors.log import Log
 from schemas.errors import LinkError, LogError
 from streams.links.io.outbound_settings import LinkSession, PeerLinks
 from streams.links.io.probe_budget import ProbeBudget
 from streams.links.questions import CapacityAnswer, Question
+from streams.settings_topic import SettingsView
 from transport.aio.probing import send_probe
 from transport.amst.capacity import (
     Capacity,
@@ -48,7 +48,7 @@ class LinkCapacities:
 
     Args:
         links: By peer; they may come and go.
-        log_: The region's log, for the budget.
+        view: The region's settings, for the budget.
         node: Returns our name.
         limits: Of probes.
     """
@@ -56,13 +56,13 @@ class LinkCapacities:
     def __init__(
         self,
         links: Mapping[str, PeerLinks],
-        log_: Log,
+        view: SettingsView,
         node: Callable[[], str],
         limits: ProbeLimits,
     ) -> None:
         self.limits = limits
         self._links = links
-        self._log = log_
+        self._view = view
         self._node = node
         self._turns: dict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._uplink = asyncio.Lock()  # two probes at once would each measure half of it
@@ -105,7 +105,7 @@ class LinkCapacities:
         """Return what the region may still send today; None if Kafka does not tell."""
         try:
             async with asyncio.timeout(_KAFKA_S):
-                spent_bytes = await ProbeBudget(self._log, peer, self._node).spent_bytes()
+                spent_bytes = await ProbeBudget(self._view, peer, self._node).spent_bytes()
         except (LogError, TimeoutError):
             return None
         return max(0, self.limits.daily_bytes - spent_bytes)
@@ -142,7 +142,7 @@ class LinkCapacities:
         if session is None:
             too_old = f"{peer} is too old for probes: upgrade it"
             return CapacityAnswer(obstacle=too_old if sessions else "the link is down")
-        budget = ProbeBudget(self._log, peer, self._node)
+        budget = ProbeBudget(self._view, peer, self._node)
         try:
             async with asyncio.timeout(_KAFKA_S):
                 allowed_bytes = await budget.reserve(int(budget_share * self.limits.daily_bytes))

@@ -9,9 +9,7 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
-from connectors.log import Log, NewRecord
-from streams import topics
-from streams.settings_topic import load_settings, save_setting
+from streams.settings_topic import SettingsView
 
 PROBE_BYTES_MAX: Final = 128 << 20
 _PROBE_BYTES_MIN: Final = 64 << 10
@@ -21,8 +19,8 @@ _DAY_S: Final = 86_400
 class ProbeBudget:
     """The budget towards one peer. Use it for one probe at a time; it raises `LogError`."""
 
-    def __init__(self, log: Log, peer: str, node: Callable[[], str]) -> None:
-        self._log = log
+    def __init__(self, view: SettingsView, peer: str, node: Callable[[], str]) -> None:
+        self._view = view
         self._prefix = f"probes/{peer}/"
         self._node = node
         self._own_key = ""
@@ -51,21 +49,18 @@ class ProbeBudget:
 
     async def settle(self, sent_bytes: int) -> None:
         """Replace the reservation with what was sent."""
-        await save_setting(self._log, self._prefix + self._own_key, self._own_bytes + sent_bytes)
+        await self._view.save({self._prefix + self._own_key: self._own_bytes + sent_bytes})
 
     async def _read(self, day: int) -> dict[str, int]:
         """Return a day's bytes by `DAY/NODE`, and delete the counts from before yesterday."""
         stored: dict[str, tuple[int, int]] = {}
 
         def learn(key: str, sent_bytes: Any) -> None:
-            stored.pop(key, None)
-            if sent_bytes is not None:
-                stored[key] = int(key.partition("/")[0]), int(sent_bytes)
+            stored[key] = int(key.partition("/")[0]), int(sent_bytes)
 
-        await load_settings(self._log, self._prefix, learn)
-        if expired := [key for key, (its_day, _) in stored.items() if its_day < day - 1]:
-            tombstones = [NewRecord((self._prefix + key).encode(), None) for key in expired]
-            await self._log.append(topics.SETTINGS, 0, tombstones)
+        await self._view.read(self._prefix, learn)
+        expired = [key for key, (its_day, _) in stored.items() if its_day < day - 1]
+        await self._view.delete([self._prefix + key for key in expired])
         return {key: count for key, (its_day, count) in stored.items() if its_day == day}
 
 

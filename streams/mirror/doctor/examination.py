@@ -40,6 +40,7 @@ from streams.mirror.positions.records import Position
 from streams.mirror.rules.rule import AT_EARLIEST
 from streams.mirror.target.partition import Partition, Transitions
 from streams.mirror.topics.topic import MirroredTopic
+from streams.settings_topic import SettingsView
 
 WORKERS: Final = 8
 SHARED_WINDOW: Final = 500_000  # offsets; by default a flow's partitions share them
@@ -215,7 +216,7 @@ class Examination:
     async def _is_purged(self, tp: TopicPartition, start: int) -> bool:
         """Ask only if the source is known to have groups: see `read_groups`."""
         starts = {tp: start} if self._readers[tp] else {}
-        return (await confirm_purges(self._flow.source_log, starts)).get(tp) is True
+        return (await confirm_purges(SettingsView(self._flow.source_log), starts)).get(tp) is True
 
     async def _shows_takeover(
         self, topic: MirroredTopic, comparison: CopyComparison, copy: Side, stored: int

@@ -15,12 +15,13 @@ from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogError, LogUnavailableError, OffsetOutOfRangeError
 from streams.mirror.inspection.trim_notes import TrimNote, load_notes, save_note
 from streams.mirror.positions.overruns import application_ids, is_service_log
+from streams.settings_topic import SettingsView
 from streams.topics import SETTINGS
 
 TIMEOUT_S: Final = 10.0
 
 
-async def trim(log_: Log, topic: str, offset: int, *, topic_id: str = "") -> None:
+async def trim(view: SettingsView, topic: str, offset: int, *, topic_id: str = "") -> None:
     """Delete the records before an offset from a service log's topic, or from a copy of one.
 
     Nodes may repeat it, at the same time and with older offsets.
@@ -30,8 +31,9 @@ async def trim(log_: Log, topic: str, offset: int, *, topic_id: str = "") -> Non
         TopicIdChangedError: A `topic_id` is given, and the topic has another.
         LogError: It may or may not be done.
     """
+    log_ = view.log
     # Read before the id, so that a note with another id is about an earlier topic of this name.
-    notes = [note for note in await load_notes(log_) if note.topic == topic]
+    notes = [note for note in await load_notes(view) if note.topic == topic]
     wanted = TrimNote(topic, (await log_.topic_ids([topic]))[topic], offset)
     if topic_id and not may_be_same(topic_id, wanted.topic_id):
         raise TopicIdChangedError(topic, topic_id, wanted.topic_id)
@@ -44,7 +46,7 @@ async def trim(log_: Log, topic: str, offset: int, *, topic_id: str = "") -> Non
 
 
 async def confirm_purges(
-    log_: Log, starts: Mapping[TopicPartition, int]
+    view: SettingsView, starts: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, bool | LogError]:
     """Tell for each partition whether all before its start offset was deleted on purpose.
 
@@ -52,7 +54,7 @@ async def confirm_purges(
     """
     logs = {tp: start for tp, start in starts.items() if is_service_log(tp[0])}
     others = {tp: start for tp, start in starts.items() if tp not in logs}
-    return await _confirm_by_notes(log_, logs) | await _confirm_by_commits(log_, others)
+    return await _confirm_by_notes(view, logs) | await _confirm_by_commits(view.log, others)
 
 
 def explanation(topic: str, *, is_confirmed: bool) -> str:
@@ -65,14 +67,14 @@ def explanation(topic: str, *, is_confirmed: bool) -> str:
 
 
 async def _confirm_by_notes(
-    log_: Log, starts: Mapping[TopicPartition, int]
+    view: SettingsView, starts: Mapping[TopicPartition, int]
 ) -> dict[TopicPartition, bool | LogError]:
     if not starts:
         return {}
     try:
         async with asyncio.timeout(TIMEOUT_S):
-            notes = await load_notes(log_) if SETTINGS in await log_.list_topics() else set()
-            ids = await log_.topic_ids([topic for topic, _ in starts])
+            notes = await load_notes(view) if SETTINGS in await view.log.list_topics() else set()
+            ids = await view.log.topic_ids([topic for topic, _ in starts])
     except TimeoutError:
         return dict.fromkeys(starts, LogUnavailableError(f"{SETTINGS} cannot be read in time"))
     except LogError as error:

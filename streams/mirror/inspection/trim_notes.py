@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from connectors.log import Log, NewRecord
 from connectors.topic_ids import may_be_same
-from streams.settings_topic import load_settings
+from streams.settings_topic import SettingsView
 from streams.topics import SETTINGS
 
 _PREFIX: Final = "trimmed/"
@@ -33,19 +33,16 @@ class TrimNote(NamedTuple):
         return is_same_topic and self.offset >= other.offset
 
 
-async def load_notes(log_: Log) -> set[TrimNote]:
+async def load_notes(view: SettingsView) -> set[TrimNote]:
     """Return the notes about all topics; raises LogError."""
     notes: set[TrimNote] = set()
 
     def on_setting(name: str, value: object) -> None:
         topic, topic_id, offset = name.split("/")
-        note = TrimNote(topic, topic_id, int(offset))
-        if value is None:
-            notes.discard(note)
-        else:
-            notes.add(note)
+        if value is not None:
+            notes.add(TrimNote(topic, topic_id, int(offset)))
 
-    await load_settings(log_, _PREFIX, on_setting)
+    await view.read(_PREFIX, on_setting)
     return notes
 
 

@@ -278,7 +278,7 @@ class MirrorSource:
 
     async def _explain_purges(self, purges: Mapping[TopicPartition, _Purge]) -> None:
         starts = {tp: purge.start_offset for tp, purge in purges.items()}
-        for tp, is_confirmed in (await confirm_purges(self._log, starts)).items():
+        for tp, is_confirmed in (await confirm_purges(self._settings.marks.view, starts)).items():
             request_id, start_offset, overrun = purges[tp]
             if isinstance(is_confirmed, LogError):
                 problem = Problem.of(is_confirmed)

@@ -10,7 +10,6 @@ from collections.abc import Mapping
 from typing import Final
 from weakref import WeakKeyDictionary
 
-from connectors.log import Log
 from connectors.timing import now_s, wall_ms
 from schemas.errors import LogError
 from streams.mirror.inspection.inspector import Inspector
@@ -20,6 +19,7 @@ from streams.mirror.target.evidence import Trimmed
 from streams.mirror.target.partition import Partition
 from streams.mirror.target.task import MirrorTask
 from streams.mirror.topics.topic import MirroredTopic
+from streams.settings_topic import SettingsView
 
 CHECK_S: Final = 3.0
 FAILING_S: Final = 10.0  # before status shows it; a leader election takes less
@@ -29,8 +29,10 @@ CLOCK_SKEW_MS: Final = 60_000  # records this close to expiry do not count
 class TrimCheck:
     """A partition is asked about when its start moves, and while it lacks any."""
 
-    def __init__(self, log_: Log, inspector: Inspector, tasks: Mapping[str, MirrorTask]) -> None:
-        self._log = log_
+    def __init__(
+        self, view: SettingsView, inspector: Inspector, tasks: Mapping[str, MirrorTask]
+    ) -> None:
+        self._view = view
         self._inspector = inspector
         self._tasks = tasks
         self._harmless: WeakKeyDictionary[Partition, tuple[str, int]] = WeakKeyDictionary()
@@ -87,7 +89,7 @@ class TrimCheck:
         starts = {partition.target: partition.evidence.start_offset for partition in first_offsets}
         # This region trims its copy of a service log. An application that runs here, or ran here
         # before a reversal, purges its topics too.
-        purged = await confirm_purges(self._log, starts)
+        purged = await confirm_purges(self._view, starts)
         if all(is_purged is True for is_purged in purged.values()):  # even without a link
             for partition, offset in first_offsets.items():
                 self._note_harmless(partition, offset)

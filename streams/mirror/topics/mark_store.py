@@ -29,7 +29,7 @@ class MarkStore:
         self.marks = Marks()
         self.rules = rules
         self.saved_settings = SavedSettings(view)
-        self._view = view
+        self.view = view
         self.refresh, self.save = view.catch_up, view.save
         view.subscribe(MARKS, self.marks.load, self.marks.clear)
         view.subscribe(_SAME_NAMED, lambda name, _: rules.same_named.add(name))
@@ -57,7 +57,7 @@ class MarkStore:
                     keys += self.saved_settings.keys_of(name)
                 if self.rules.renamed.get(target) == (source, name):
                     keys.append(_RENAMED + target)
-        await self._view.delete(keys)
+        await self.view.delete(keys)
 
     def name_mark(self, topic: MirroredTopic) -> dict[str, Any]:
         """Return the setting that marks a mirror topic by name, if it needs one and has none."""

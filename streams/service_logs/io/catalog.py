@@ -8,7 +8,6 @@ from collections.abc import Callable
 from typing import Final
 from weakref import WeakValueDictionary
 
-from connectors.log import Log
 from connectors.timing import now_s
 from schemas.errors import InvalidChangeError, LogError
 from streams.security.residency import Residency
@@ -16,7 +15,7 @@ from streams.service_logs.epochs import Epoch, Succession
 from streams.service_logs.errors import LogNotFoundError
 from streams.service_logs.history import History
 from streams.service_logs.io.changes import Changes
-from streams.service_logs.io.remnants import Remnants
+from streams.service_logs.io.remnants import REMNANTS
 from streams.service_logs.io.settings import LogSettings
 from streams.service_logs.io.stored_log import IDLE_S, StoredLog
 from streams.service_logs.promotion import LOGS_MAX, too_many_logs
@@ -29,6 +28,7 @@ from streams.service_logs.summary import (
     stranded_tails,
     unknown_record,
 )
+from streams.settings_topic import SettingsView
 from streams.topics import SERVICE_LOGS, service_log_spec
 
 FRESH_S: Final = 1.0  # how old a list of topics may be for a read
@@ -47,13 +47,17 @@ class LogCatalog:
     """The logs that were written in a region or mirrored to it, as of the last listing."""
 
     def __init__(
-        self, region: str, log_: Log, residency: Residency, replication_factor: Callable[[], int]
+        self,
+        region: str,
+        view: SettingsView,
+        residency: Residency,
+        replication_factor: Callable[[], int],
     ) -> None:
         self.region = region
-        self.log = log_
+        self.log = view.log
         self.residency = residency
-        self.settings = LogSettings(region, log_, residency, lambda n: self.changes(n).notify())
-        self._remnants = Remnants(self.settings.view)
+        self.settings = LogSettings(region, view, residency, lambda n: self.changes(n).notify())
+        view.table(REMNANTS)  # now, so that the first log needs no read of its own
         self._replication_factor = replication_factor
         self._logs: dict[str, dict[str, StoredLog]] = {}  # by name and origin
         self._changes: WeakValueDictionary[str, Changes] = WeakValueDictionary()
@@ -239,9 +243,7 @@ class LogCatalog:
     def _add(self, topic: str, origin: str, name: str) -> StoredLog:
         origins = self._logs.setdefault(name, {})
         if origin not in origins:
-            origins[origin] = StoredLog(
-                self.log, topic, origin, name, self.changes(name), self._remnants
-            )
+            origins[origin] = StoredLog(self.settings.view, topic, origin, name, self.changes(name))
             origins[origin].changes.notify()
         return origins[origin]
 

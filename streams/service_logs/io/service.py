@@ -32,7 +32,10 @@ class ServiceLogs:
     ) -> None:
         settings = mirror.settings
         self.catalog = LogCatalog(
-            settings.region, mirror.log, settings.residency, lambda: mirror.replication_factor
+            settings.region,
+            mirror.settings_view,
+            settings.residency,
+            lambda: mirror.replication_factor,
         )
         self.member = Member(self.catalog, queries, directory)
         self.replicas = Replicas(self.member)
@@ -57,7 +60,6 @@ class ServiceLogs:
         try:
             async with asyncio.TaskGroup() as tasks:
                 if self._tunnels is not None:
-                    tasks.create_task(self.catalog.settings.view.follow())
                     tasks.create_task(self.replicas.run(self._tunnels))
                     tasks.create_task(self._upkeep.run())
                 await self.catalog.stop_idle_readers()

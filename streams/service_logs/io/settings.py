@@ -7,7 +7,6 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from connectors.log import Log
 from streams.security.residency import INHERITED, Residency
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.membership import Membership
@@ -28,9 +27,13 @@ class LogSettings:
     """Follows the settings while `view` does; `on_change` is told the name of a log."""
 
     def __init__(
-        self, region: str, log_: Log, residency: Residency, on_change: Callable[[str], None]
+        self,
+        region: str,
+        view: SettingsView,
+        residency: Residency,
+        on_change: Callable[[str], None],
     ) -> None:
-        self.view = SettingsView(log_)
+        self.view = view
         self.explicit = self.view.table(EXPLICIT)
         self.memberships: dict[str, Membership] = {}
         self._region = region

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from connectors.errors import LogDivergedError, TopicIdChangedError
-from connectors.log import Log, LogRecord, NewRecord
+from connectors.log import LogRecord, NewRecord
 from connectors.timing import now_s
 from schemas.errors import (
     DwcpError,
@@ -28,6 +28,7 @@ from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.remnants import Remnants
 from streams.service_logs.records import Body, Open, Stamp, encode, parse
 from streams.service_logs.topic_reader import Gap, TopicReader
+from streams.settings_topic import SettingsView
 
 IDLE_S: Final = 60.0
 STALL_S: Final = 20.0
@@ -53,15 +54,9 @@ class StoredLog:
     _trimmed: Cut | None
 
     def __init__(
-        self,
-        log_: Log,
-        topic: str,
-        origin: str,
-        name: str,
-        changes: Changes,
-        remnants: Remnants | None = None,
+        self, view: SettingsView, topic: str, origin: str, name: str, changes: Changes
     ) -> None:
-        self.log = log_
+        self.log = view.log
         self.topic = topic
         self.origin = origin
         self.name = name
@@ -72,7 +67,8 @@ class StoredLog:
         self.is_loaded = False
         self.trim_error = ""
         self.last_record_s = 0.0
-        self._remnants = remnants
+        self._view = view
+        self._remnants = Remnants(view)
         self._task: asyncio.Task[None] | None = None
         self._used_s = 0.0
         self._refusals: dict[int, DwcpError] | None = None  # by offset, while a writer waits
@@ -193,7 +189,7 @@ class StoredLog:
             if not self.is_trim_due:
                 self.trim_error = ""  # another node has done it, or a failback came first
             return
-        if topic_id is None or self._remnants is None:
+        if topic_id is None:
             return
         await present.refresh()
         await present.check_start()
@@ -234,7 +230,7 @@ class StoredLog:
 
     async def _delete_before(self, offset: int, topic_id: str) -> bool:
         try:
-            await trim(self.log, self.topic, offset, topic_id=topic_id)
+            await trim(self._view, self.topic, offset, topic_id=topic_id)
         except LogError as error:
             self.trim_error = f"{self.topic} is not trimmed: {error}"
             return False
@@ -242,7 +238,7 @@ class StoredLog:
         return True
 
     async def _remnant_at(self, topic_id: str | None, start_offset: int) -> Remnant | None:
-        if self._remnants is None or not start_offset:
+        if not start_offset:
             return None
         return await self._remnants.find(self.topic, topic_id, start_offset)
 

@@ -13,12 +13,12 @@ one after a crash, go on from these settings, under `beginning/<topic id>/`:
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from connectors.log import Log
 from schemas.amendments import MERGE_RULES
 from schemas.errors import LogError
 from streams.settings_topic import SettingsView
 from streams.topics import SNAPSHOTS, STATE
 
+_PREFIX: Final = "beginning/"
 _EMPTY: Final = "empty"
 _VOTE: Final = "vote/"
 _PARTITION: Final = "partition/"
@@ -27,13 +27,14 @@ _PARTITION: Final = "partition/"
 class Beginning:
     """One node's view of those settings. Its coroutines raise `LogError` if Kafka fails."""
 
-    def __init__(self, log_: Log, partition_count: int) -> None:
-        self._log = log_
+    def __init__(self, view: SettingsView, partition_count: int) -> None:
+        self._log = view.log
         self._partitions = range(partition_count)
-        self._view = SettingsView(log_)
+        self._view = view
         self._partition_keys = {f"{_PARTITION}{number}" for number in self._partitions}
         self._prefix = ""
         self._settings: Mapping[str, int] = {}
+        view.table(_PREFIX)  # now, so that `load` needs no read of its own
 
     @property
     def rules(self) -> int | None:
@@ -50,25 +51,32 @@ class Beginning:
     async def load(self, setting: int) -> None:
         """Find out whether the log is new, before this node writes to it."""
         topic_ids = await self._log.topic_ids([STATE])
-        self._prefix = f"beginning/{topic_ids[STATE]}/"
-        self._settings = self._view.table(self._prefix)
+        self._prefix = f"{_PREFIX}{topic_ids[STATE]}/"
         # In this order: a node whose marks we see has saved its setting before.
         is_empty = setting == MERGE_RULES and await self._is_empty()
         await self.catch_up()
         if is_empty and _EMPTY not in self._settings:
-            await self._view.save({self._prefix + _EMPTY: True})
+            await self._save({self._prefix + _EMPTY: True})
 
     async def catch_up(self) -> None:
         """Read what the region's other nodes have saved."""
-        await self._view.catch_up()
+        # A copy, because a later loss of these settings must not open the vote again.
+        settings: dict[str, int] = {}
+        await self._view.read(self._prefix, settings.__setitem__)
+        self._settings = settings
 
     async def vote(self, rules: int, vote_id: str) -> None:
         """Propose rules under a unique id; `rules` then tells which have won."""
-        await self._view.save({f"{self._prefix}{_VOTE}{vote_id}": rules})
+        await self._save({f"{self._prefix}{_VOTE}{vote_id}": rules})
 
     async def finish(self, partitions: Iterable[int]) -> None:
         """Tell all nodes not to wait for these partitions."""
-        await self._view.save({self._prefix + key: True for key in self._unfinished(partitions)})
+        await self._save({self._prefix + key: True for key in self._unfinished(partitions)})
+
+    async def _save(self, settings: Mapping[str, int]) -> None:
+        if settings:
+            await self._view.save(settings)
+            await self.catch_up()
 
     def _unfinished(self, partitions: Iterable[int]) -> list[str]:
         keys = (f"{_PARTITION}{number}" for number in partitions)

@@ -12,7 +12,7 @@ from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
 from streams import topics
-from streams.settings_topic import follow_settings, load_settings, save_setting
+from streams.settings_topic import SettingsView, save_setting
 from streams.state.gossip.directory import Directory, RegionEntry, Update
 from streams.state.repair.rulebook import Gaps
 
@@ -31,25 +31,27 @@ class DirectoryStore:
             it is durable before a record with such a gap is sent here.
     """
 
-    def __init__(self, region: str, log_: Log, on_change: Callable[[], None]) -> None:
+    def __init__(self, region: str, view: SettingsView, on_change: Callable[[], None]) -> None:
         self.directory = Directory()
         self.gaps: dict[str, Gaps] = {}
         self._region = region
-        self._log = log_
+        self._view = view
+        self._log = view.log
         self._on_change = on_change
         self._stored: dict[str, tuple[Update, Gaps | None]] = {}
         self._announced: RegionEntry | None = None
         self._saving = asyncio.Lock()
         self._changed = asyncio.Event()
+        view.subscribe(PREFIX, self._on_setting)
 
     async def load(self) -> None:
         """Read what is stored; raises `LogError` if Kafka is away."""
-        await load_settings(self._log, PREFIX, self._on_setting)
+        await self._view.catch_up()
 
     async def run(self) -> None:
         """Store changes and follow those of the other nodes, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(follow_settings(self._log, PREFIX, self._on_setting, lambda: None))
+            tasks.create_task(self._view.follow())
             while await self._changed.wait():
                 self._changed.clear()
                 await self.save()

@@ -42,6 +42,7 @@ from streams.ownership.assignment import Confirm
 from streams.ownership.io.membership import Membership
 from streams.ownership.moves import Steps
 from streams.security.kafka_access import group_of
+from streams.settings_topic import SettingsView
 from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
@@ -142,7 +143,9 @@ class PartitionManager:
         log_: Log,
         on_moved: Callable[[], None],
         fail: Callable[[BaseException], None],
+        settings_view: SettingsView | None = None,
     ) -> None:
+        self.settings_view = settings_view or SettingsView(log_)
         self._owned: dict[int, OwnedPartition] = {}
         self._assignments: dict[int, _Assignment] = {}
         store = StateStore(settings.region, settings.partition_count, _Readable(self._owned, {}))

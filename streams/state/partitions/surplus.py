@@ -27,7 +27,7 @@ from schemas.input_forms import Form, form_of, read_exact, read_faust, read_fram
 from schemas.log_trouble import PartitionCountChangedError
 from schemas.registry import encode_event
 from schemas.state_records import changes_of
-from streams.settings_topic import load_settings, save_setting
+from streams.settings_topic import save_setting
 from streams.state.partitions.manager import PartitionManager
 from streams.state.records.dead_letters import Place, read_dead_letter
 from streams.state.records.whole_changes import WholeChanges
@@ -95,7 +95,7 @@ class SurplusPartitions:
         if not filled:
             return []
         stored: dict[str, Any] = {}
-        await load_settings(self._log, PREFIX, stored.__setitem__)
+        await self._manager.settings_view.read(PREFIX, stored.__setitem__)
         offsets = await self._log.start_offsets(STATE, filled)
         for number in filled:
             match stored.get(str(number)):

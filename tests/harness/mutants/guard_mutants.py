@@ -212,6 +212,21 @@ GUARDS: Final = {
         "0",
     ): GuardTest("simulation/network/test_probe_budget.py", "test_the_probes_of_one_node_add_up"),
     Mutant(
+        "a load overwrites a key that was written after its comparison",
+        "dwcp.client.key_admin:DumpLoader._create",
+        '"expected": 0',
+        '"expected": None',
+    ): GuardTest("simulation/network/test_key_admin.py", "test_a_load_yields_to_a_racing_writer"),
+    Mutant(
+        "a late subscriber misses the settings that arrive while it reads",
+        "streams.settings_topic:SettingsView._tell_latecomers",
+        "ranges[-1].to_offset < self.next_offset",
+        "False",
+    ): GuardTest(
+        "simulation/test_settings_view.py",
+        "test_a_late_subscriber_is_told_all_in_order_and_the_others_nothing_twice",
+    ),
+    Mutant(
         "tickets ignore that the former leader's clock was ahead",
         "streams.consensus.lock_queues:LockQueues.next_ticket",
         "max(now_us, queue[-1].ticket + 1)",

@@ -18,6 +18,7 @@ from streams.links.questions import Question
 from streams.links.shaping import Shape
 from streams.move.status import MoveOptions, MoveOrder
 from streams.placement.rates import link_rates
+from streams.settings_topic import SettingsView
 from tests.harness.faults.proxied import MIB
 from tests.harness.faults.proxy import FaultyLink
 from tests.harness.simulated.mirror_clusters import Cluster
@@ -217,7 +218,7 @@ async def test_the_budget_holds_for_all_nodes_and_restarts_until_the_next_day():
     log = MemoryLog(Cluster())
 
     def reserve(node):
-        return ProbeBudget(log, "iad", lambda: node).reserve(200 * MIB)
+        return ProbeBudget(SettingsView(log), "iad", lambda: node).reserve(200 * MIB)
 
     allowed = await asyncio.gather(*map(reserve, ["ams-1", "ams-2", "ams-3"]))
     allowed += [await reserve("ams-1") for _ in range(3)]

@@ -15,6 +15,7 @@ from streams.links.control import LinkControl
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.shaping import Shape
 from streams.links.status import SenderStatus
+from streams.settings_topic import SettingsView
 from tests.harness.links import SETTINGS, Region, assert_same, has_all, shipping
 from tests.harness.waiting import until
 from transport.aio.options import SocketOptions
@@ -111,7 +112,7 @@ async def test_counters_and_limit_outlast_leaving_and_joining():
             lambda: ams.identity, SETTINGS, [], SenderStatus(peer, address), links=links
         )
 
-    senders = PeerSenders(peers, ams.log, Shape(), make, lambda: None)
+    senders = PeerSenders(peers, SettingsView(ams.log), Shape(), make, lambda: None)
 
     def counted():
         status = {

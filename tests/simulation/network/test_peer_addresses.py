@@ -13,6 +13,7 @@ from streams.federation.peers import Peer, Peers
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.shaping import Shape
 from streams.links.status import SenderStatus
+from streams.settings_topic import SettingsView
 from tests.harness.links import Region, arrived
 from tests.harness.memory_region import cancel
 from tests.harness.waiting import pause_s
@@ -31,7 +32,9 @@ class Pair:
         self.ams = Region("ams")
         self.iad = Region("iad")
         peers = Peers("ams", {})
-        self.senders = PeerSenders(peers, self.ams.log, Shape(), self._make, lambda: None)
+        self.senders = PeerSenders(
+            peers, SettingsView(self.ams.log), Shape(), self._make, lambda: None
+        )
 
     async def join(self, *hosts):
         addresses = tuple(self.iad.address.replace("127.0.0.1", host) for host in hosts)
@@ -57,6 +60,7 @@ async def pair(loopback):
     loopback.path.delay_ms_min = 25
     pair = Pair()
     await pair.ams.manager.recover_all()
+    await pair.senders.load()
     async with contextlib.AsyncExitStack() as stack:
         loop = asyncio.get_running_loop()
         stack.enter_context(patch.object(loop, "getaddrinfo", resolve_to_loopback))

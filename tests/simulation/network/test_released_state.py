@@ -16,6 +16,7 @@ import pytest
 from connectors.memory import MemoryCluster, MemoryLog
 from streams import topics
 from streams.links.io.probe_budget import ProbeBudget
+from streams.settings_topic import SettingsView
 from tests.harness.memory_region import wall_ms
 from tests.harness.releases import FIFTH, SIXTH
 from tests.harness.simulated.web_region import WebRegion
@@ -72,7 +73,8 @@ async def test_its_etags_and_deadlines_hold(region):
 async def test_receipts_of_batches_content_etags_and_probe_budgets_hold():
     cluster = MemoryCluster(wall_ms)
     await load_cluster(cluster, SIXTH, "state")
-    assert await ProbeBudget(MemoryLog(cluster), "us-east", lambda: "new").spent_bytes() == 3 << 20
+    budget = ProbeBudget(SettingsView(MemoryLog(cluster)), "us-east", lambda: "new")
+    assert await budget.spent_bytes() == 3 << 20
 
     async with WebRegion(merge_rules=1, cluster=cluster) as region:
         node = region.nodes[0]

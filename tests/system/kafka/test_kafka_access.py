@@ -33,6 +33,7 @@ from streams.security.kafka_access import (
     service_log_access,
     trimming_access,
 )
+from streams.settings_topic import SettingsView
 from streams.topics import TopicSettings, log_specs, topic_specs
 from tests.harness.clusters import new_topic, values
 from tests.harness.compliance import WHOLE
@@ -170,11 +171,11 @@ async def test_a_trim_names_the_right_that_it_lacks(kafka: SecuredKafka, log: Ka
     await log.append(topic, 0, [NewRecord(None, b"a"), NewRecord(None, b"b")])
 
     with pytest.raises(KafkaAccessError, match=f"DELETE on topic {topic}"):
-        await trim(log, topic, 1)
+        await trim(SettingsView(log), topic, 1)
     assert await log.start_offsets(topic) == {0: 0}
 
     await kafka.allow([*rights, *trimming_access([])])
-    await trim(log, topic, 1)
+    await trim(SettingsView(log), topic, 1)
     assert await log.start_offsets(topic) == {0: 1}
 
 

@@ -11,6 +11,7 @@ from connectors.memory import MemoryLog
 from dwcp.certs.authority import Authority
 from dwcp.config.region import KafkaConfig
 from dwcp.node.source_check import SourceCheck
+from streams.settings_topic import SettingsView
 from tests.harness.chart import Pod, render
 from tests.harness.memory_region import new_cluster
 from tests.harness.mirror_run import TwoClusters
@@ -44,7 +45,9 @@ def checked(source, tmp_path):
     async def checked(password=NODE_PASSWORD, bootstrap=source.bootstrap, **client):
         (tmp_path / "password").write_text(password)
         config = source.config(tmp_path / "password", **client) | {"bootstrap": bootstrap}
-        check = SourceCheck("a", "dr-0", KafkaConfig(**config), target, {"orders"}.intersection)
+        check = SourceCheck(
+            "a", "dr-0", KafkaConfig(**config), SettingsView(target), {"orders"}.intersection
+        )
         await check.check(60)
         return check
 

@@ -11,6 +11,7 @@ from streams.service_logs.io import appends
 from streams.service_logs.io.changes import Changes
 from streams.service_logs.io.stored_log import StoredLog
 from streams.service_logs.reader import LogReader, batch_of
+from streams.settings_topic import SettingsView
 from tests.harness import log_vectors
 from tests.harness.log_vectors import LOGS, batch, outcome
 
@@ -61,7 +62,10 @@ async def test_a_consumer_keeps_no_entry_of_a_deposed_leader(world, region, topi
     name = f"deposed-{region}"
     await world.east.client.append_log(name, [(1, 0, b"")], regions=[])
     racing = RacingLog(world.east.log)
-    nodes = [StoredLog(racing, f"dwcp.wal.{name}", "east", name, Changes()) for _ in range(2)]
+    nodes = [
+        StoredLog(SettingsView(racing), f"dwcp.wal.{name}", "east", name, Changes())
+        for _ in range(2)
+    ]
 
     async def append(node, index, term):
         with contextlib.suppress(AppendRefusedError):
