@@ -1,6 +1,6 @@
 """Errors of consensus groups; the rest of the tree is in `schemas.errors`."""
 
-from schemas.errors import DwcpError
+from schemas.errors import DwcpError, NodeError
 
 
 class LogGapError(DwcpError):
@@ -18,6 +18,15 @@ class AnswerLostError(DwcpError):
 
     is_retryable = True
     is_definite = False
+
+
+class LeaderError(NodeError):
+    """The node that leads a group answered with an error, which the client gets unchanged."""
+
+    @property
+    def reason(self) -> str:
+        """See `DwcpError`."""
+        return self.answered_reason
 
 
 class LockLostError(DwcpError):

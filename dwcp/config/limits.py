@@ -194,7 +194,7 @@ _PLACES: Final = {
         "records and changes per `delta` unit; a larger one uses `keyed` or `window`",
     ),
     "keys.value_chars": (
-        "streams.web.consensus:VALUE_CHARS_MAX",
+        "streams.consensus.commands:VALUE_CHARS_MAX",
         "linearizable key's value; a larger one is refused",
     ),
     "keys.state_chars": (
@@ -210,7 +210,7 @@ _PLACES: Final = {
         "pending requests per consensus group; more get 503",
     ),
     "keys.watching": (
-        "streams.web.consensus:WAITING_MAX",
+        "streams.consensus.io.region_keys:WAITING_MAX",
         "requests held for a key or lock; further watches get 503, and further waiters poll",
     ),
     "keys.queued": (
@@ -222,7 +222,7 @@ _PLACES: Final = {
         "decompressed request body; a larger one gets 413",
     ),
     "http.log_body_bytes": (
-        "streams.web.server.bounds:LOG_BODY_BYTES_MAX",
+        "streams.web.api.logs:LOG_BODY_BYTES_MAX",
         "body of an append to a service log; a larger one gets 413",
     ),
     "http.snapshot_bytes": (

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from dwcp.node.module import Json, Node
 from schemas.errors import LogError
 from streams import topics
+from streams.consensus.io.region_keys import RegionKeys
 from streams.consensus.scopes import Scope
 from streams.mirror.model.copy_status import longest, total
 from streams.mirror.model.readiness_rows import (
@@ -25,7 +26,6 @@ from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.status import origins_json
-from streams.web.consensus import KeyRoutes
 from streams.web.server.forwarding import KNOWN_S, Forwarder
 
 ANSWER_S: Final = KNOWN_S - 0.5  # the mirror's part of the view takes no longer
@@ -48,7 +48,7 @@ class ServiceSurvey:
         self,
         node: Node,
         exchange: Exchange,
-        keys: KeyRoutes,
+        keys: RegionKeys,
         logs: ServiceLogs | None,
         forwarder: Forwarder,
     ) -> None:
@@ -139,7 +139,7 @@ class ServiceSurvey:
 
     async def _key_counts(self) -> list[KeyCount]:
         counts: defaultdict[str, list[int | None]] = defaultdict(list)
-        for group in self._keys.to_json():
+        for group in self._keys.groups():
             is_recent = group["age_s"] is not None and group["age_s"] <= CURRENT_S
             is_known = is_recent and not group["trouble"]
             counts[group["scope"]].append(group["keys"] if is_known else None)

@@ -160,6 +160,10 @@ class GroupAgent:
                 while self._read_ms < self._started_ms:
                     await self.changed.wait()
 
+    def expires(self, key: str) -> bool:
+        """Tell whether a stored key has a lease."""
+        return self._group.machine.items[key].expires_ms > 0
+
     def is_leased(self, key: str) -> bool:
         """Tell whether a key's lease still runs, counting the time since the last entry too."""
         machine = self._group.machine

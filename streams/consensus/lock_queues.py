@@ -6,6 +6,7 @@ lock, only who may try. Waiters repeat their tickets, from which the next leader
 """
 
 import bisect
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -21,11 +22,13 @@ class Waiter:
         ticket: When it first arrived, in Unix microseconds.
         name: Chosen by its client.
         kept_until_s: When it loses the place, unless it has asked again.
+        holder: The start of the value that it would write, for operators.
     """
 
     ticket: int
     name: str
     kept_until_s: float = field(compare=False)
+    holder: str = field(default="", compare=False)
 
 
 class LockQueues:
@@ -36,11 +39,21 @@ class LockQueues:
         self._waiters: dict[tuple[str, str], Waiter] = {}
         self._swept_s = 0.0
 
+    @property
+    def is_full(self) -> bool:
+        """Whether a further waiter would get no place."""
+        return len(self._waiters) >= WAITERS_MAX
+
+    def waiting(self, now_s: float) -> Iterator[tuple[str, Waiter]]:
+        """Yield the key and place of each waiter that still asks, in the order of their turns."""
+        for key, queue in self._queues.items():
+            yield from ((key, waiter) for waiter in queue if waiter.kept_until_s > now_s)
+
     def join(self, key: str, name: str, ticket: int | None, now_us: int) -> Waiter | None:
         """Return a waiter's place: the one that it has, its ticket's, or the last; None if full."""
         if (waiter := self._waiters.get((key, name))) is not None:
             return waiter
-        if len(self._waiters) >= WAITERS_MAX:
+        if self.is_full:
             return None
         queue = self._queues.setdefault(key, [])
         if ticket is None:

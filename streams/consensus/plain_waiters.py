@@ -77,6 +77,11 @@ class PlainWaiters:
         self._forget_oldest(now_s)
         return self._first_expected(key, ticket, now_s) is not None
 
+    def expected_count(self, key: str, now_s: float) -> int:
+        """Return how many clients may still return for a lock."""
+        self._forget_oldest(now_s)
+        return sum(place.is_expected(now_s) for place in self._places.get(key, {}).values())
+
     def _first_expected(self, key: str, ticket: int | None, now_s: float) -> int | None:
         for sender, place in self._places.get(key, {}).items():
             if place.is_expected(now_s) and (ticket is None or place.ticket < ticket):

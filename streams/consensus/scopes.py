@@ -27,6 +27,20 @@ class Place(NamedTuple):
     scope: Scope
     group: int
 
+    @property
+    def group_name(self) -> str:
+        """As status and other nodes call the group."""
+        return f"regional-{self.group}" if self.scope is Scope.REGIONAL else self.scope.value
+
+
+def check_key(key: str) -> str:
+    """Return a key's key-space; raises InvalidChangeError if it is no valid key."""
+    space, _, name = key.partition("/")
+    if not space or not name:
+        raise InvalidChangeError("key", key, "write KEY-SPACE/NAME, such as locks/scheduler")
+    check_entity_id(key)
+    return space
+
 
 class KeySpaces:
     """The scopes of a region's key-spaces; a key-space is what a key has before its first `/`.
@@ -41,16 +55,8 @@ class KeySpaces:
         self._group_count = group_count
 
     def place(self, key: str) -> Place:
-        """Return where a key is.
-
-        Raises:
-            InvalidChangeError: The key has no key-space.
-        """
-        space, _, name = key.partition("/")
-        if not space or not name:
-            raise InvalidChangeError("key", key, "write KEY-SPACE/NAME, such as locks/scheduler")
-        check_entity_id(key)
-        return self.place_in(self.scope_of(space), key)
+        """Return where a key is; raises as `check_key`."""
+        return self.place_in(self.scope_of(check_key(key)), key)
 
     def is_at(self, key: str, place: Place) -> bool:
         """Tell whether a stored key is one that clients reach at a place."""

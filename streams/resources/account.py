@@ -1,10 +1,13 @@
 """What a region has lent of one kind of resource. Pure."""
 
 from collections.abc import Mapping
-from typing import Any, Final, TypedDict
+from typing import Any, Final
+
+from typing_extensions import TypedDict
 
 from schemas.errors import DwcpError
 
+ACCOUNTS: Final = "dwcp-accounts/"
 GRANTS_MAX: Final = 500  # an account is one consensus value
 
 
@@ -31,6 +34,18 @@ class GrantRefusedError(DwcpError):
     def reason(self) -> str:
         """See `DwcpError`."""
         return self._reason
+
+
+class NoSuchRequestError(DwcpError):
+    """This region does not know a request."""
+
+    reason = "NotFound"
+
+
+class NotAPartyError(DwcpError):
+    """Only the borrower and the lender may act on a grant."""
+
+    reason = "WrongRegion"
 
 
 def offered_amount(offer: Mapping[str, Any] | None) -> int:

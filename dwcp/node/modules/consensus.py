@@ -10,10 +10,12 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from streams import topics
 from streams.consensus.agent import GroupAgent
+from streams.consensus.io.region_keys import RegionKeys
 from streams.consensus.io.topic import TopicLog, prepare_topics
-from streams.consensus.scopes import KeySpaces, Scope
+from streams.consensus.scopes import KeySpaces, Place, Scope
 from streams.monitoring.problems import Problem
 from streams.web.consensus import KeyRoutes
+from streams.web.leader_calls import LeaderCalls
 
 APPEND_TIMEOUT_S: Final = 5.0
 """Then an entry is written again: only its first copy counts."""
@@ -32,7 +34,7 @@ class ConsensusModule(Module):
         self._state = state
         self._groups: dict[Scope, list[GroupAgent]] = {}
         spaces = KeySpaces(config.consensus.scopes, config.consensus.groups)
-        self.keys = KeyRoutes(spaces, self._groups, config.encryption.key_spaces)
+        self.keys = RegionKeys(spaces, self._groups, config.encryption.key_spaces)
 
     async def start(self, stack: AsyncExitStack) -> None:
         """Take part in all groups.
@@ -50,7 +52,8 @@ class ConsensusModule(Module):
         own = (config.node_name, config.web_url, config.consensus.scopes)
         await prepare_topics(log, count, node.replication_factor)
         self._groups[Scope.REGIONAL] = [
-            GroupAgent(f"regional-{n}", TopicLog(log, n), *own) for n in range(count)
+            GroupAgent(Place(Scope.REGIONAL, n).group_name, TopicLog(log, n), *own)
+            for n in range(count)
         ]
         local = config.consensus.local
         if local.listen is not None:
@@ -66,7 +69,8 @@ class ConsensusModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        self.keys.add_to(server.web, self._state.global_keys)
+        self.keys.leaders = LeaderCalls(server.forwarder)
+        KeyRoutes(self.keys, self._state.global_keys).add_to(server.web)
 
     def status(self) -> Json:
         """See `Module`."""

@@ -9,6 +9,8 @@ from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from dwcp.node.service_survey import ServiceSurvey
 from streams.clear_text.io.search import RemainsSearch
+from streams.consensus.io.own_keys import OwnKeys
+from streams.consensus.io.region_keys import RegionKeys
 from streams.links.io.region_queries import RegionQueries
 from streams.mirror.mirror import Mirror
 from streams.monitoring.problems import Problem
@@ -17,8 +19,6 @@ from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
 from streams.web import remains, resources
-from streams.web.consensus import KeyRoutes
-from streams.web.own_keys import OwnKeys
 from streams.web.service_logs import ServiceLogRoutes
 from streams.worker.app import follow_assignment
 
@@ -33,7 +33,7 @@ class ServicesModule(Module):
         node: Node,
         state: StateModule,
         exchange: Exchange,
-        keys: KeyRoutes,
+        keys: RegionKeys,
         mirror: Mirror | None,
     ) -> None:
         self._node = node

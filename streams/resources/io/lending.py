@@ -6,39 +6,34 @@ leaves at worst a reservation that expires.
 """
 
 import asyncio
+import json
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
 from connectors.producer import StateProducer
 from connectors.retries import Retries
+from schemas.changes import check_text
 from schemas.consensus_errors import UnavailableError
-from schemas.errors import WriterFencedError
+from schemas.errors import InvalidChangeError, WriterFencedError
+from streams.consensus.commands import NUMBER_MAX
+from streams.consensus.io.own_keys import OwnKeys
 from streams.links.io.queries import Json, Queries
 from streams.resources import account
-from streams.resources.account import Grant, GrantRefusedError, Grants
+from streams.resources.account import (
+    ACCOUNTS,
+    Grant,
+    GrantRefusedError,
+    Grants,
+    NoSuchRequestError,
+    NotAPartyError,
+)
 
-ACCOUNTS: Final = "dwcp-accounts/"
 PUBLISH_S: Final = 1.0
 ATTEMPTS: Final = 50
+NAME_CHARS_MAX: Final = 256  # as JSON, so that a full account fits one consensus value
 UNKNOWN_KIND: Final = "?"  # any kind will do for a release; nodes up to 0.4.0 refuse an empty one
-
-
-class Keys(Protocol):
-    """The region's linearizable keys."""
-
-    async def get(self, key: str) -> tuple[Any, int]:
-        """Return value and version."""
-
-    async def swap(self, key: str, value: Any, version: int) -> bool:
-        """Write a value if the key still has this version."""
-
-    def last_read(self, prefix: str) -> dict[str, Any]:
-        """Return the values below a key-space's prefix, as this node last read them."""
-
-    def led(self, prefix: str) -> dict[str, Any]:
-        """Return the values below a key-space's prefix; none unless this node leads its group."""
 
 
 class Request(NamedTuple):
@@ -56,7 +51,7 @@ class Lending:
     def __init__(
         self,
         region: str,
-        keys: Keys,
+        keys: OwnKeys,
         document: Callable[[str], Awaitable[Json | None]],
         producer: StateProducer,
         queries: Queries,
@@ -73,9 +68,55 @@ class Lending:
             "resource-lender": self._on_lender,
         }
 
-    async def grant(self, request: Request, lender: str, ttl_s: float) -> Json:
+    async def grant(self, name: str, lender: str, ttl_s: float, regions: Collection[str]) -> Json:
+        """Grant a request from the offer of one of `regions`; return its document and lender."""
+        request, document = await self._request(_name("id", name))
+        if lender not in regions:
+            raise InvalidChangeError("region", lender, f"known are {', '.join(sorted(regions))}")
+        self._check_place(request, lender)
+        return {**document, "id": name, **await self._grant(request, lender, ttl_s)}
+
+    async def release(self, name: str) -> bool:
+        """End a request's grant, whoever has lent it; returns whether it still held."""
+        _name("id", name)
+        try:
+            request, _ = await self._request(name)
+        except (NoSuchRequestError, InvalidChangeError):  # a grant outlives its request
+            if await self._release_anywhere(Request(name, self.region, UNKNOWN_KIND, 0)):
+                return True
+            raise
+        return await self._release_anywhere(request)
+
+    async def _request(self, name: str) -> tuple[Request, Json]:
+        entity = f"requests/{name}"
+        if (document := await self.document(entity)) is None:
+            raise NoSuchRequestError(f"there is no entity {entity!r} in this region")
+        borrower, kind = (
+            _name(f"{entity}: {key}", document.get(key)) for key in ("region", "kind")
+        )
+        amount = document.get("amount")
+        if type(amount) is not int or not 1 <= amount <= NUMBER_MAX:
+            remedy = f"give a whole number from 1 to {NUMBER_MAX}"
+            raise InvalidChangeError(f"{entity}: amount", amount, remedy)
+        return Request(name, borrower, kind, amount), document
+
+    async def _release_anywhere(self, request: Request) -> bool:
+        # Our own account first: a lender can take a grant back while the borrower is cut off.
+        if await self._release(request, self.region):
+            return True
+        if not (lender := await self._lender_of(request)):
+            return False
+        self._check_place(request, lender)
+        return await self._release(request, lender)
+
+    def _check_place(self, request: Request, lender: str) -> None:
+        if self.region not in (request.borrower, lender):
+            parties = f"{request.borrower} asked and {lender} grants"
+            raise NotAPartyError(f"{parties}: ask a node of one of them, not of {self.region}")
+
+    async def _grant(self, request: Request, lender: str, ttl_s: float) -> Json:
         """Return `granted_by` and, if that is `lender`, `expires_ms`; raises GrantRefusedError."""
-        chosen = await self.lender_of(request)
+        chosen = await self._lender_of(request)
         if chosen not in (None, lender):
             return {"granted_by": chosen}
         reply = await self._ask(lender, "reserve", request, ttl_s=ttl_s, is_new=chosen is None)
@@ -84,15 +125,15 @@ class Lending:
             raise GrantRefusedError(reply["refusal"], text)
         chosen = (await self._ask(request.borrower, "lender", request, propose=lender))["lender"]
         if chosen != lender:
-            await self.release(request, lender)
+            await self._release(request, lender)
             return {"granted_by": chosen}
         return {"granted_by": lender, "expires_ms": reply["expires_ms"]}
 
-    async def release(self, request: Request, lender: str) -> bool:
+    async def _release(self, request: Request, lender: str) -> bool:
         """End a grant; returns whether it still held."""
         return bool((await self._ask(lender, "release", request))["released"])
 
-    async def lender_of(self, request: Request) -> str | None:
+    async def _lender_of(self, request: Request) -> str | None:
         """Return the region that has granted a request, if any."""
         reply = await self._ask(request.borrower, "lender", request, propose=None)
         lender: str | None = reply["lender"]
@@ -100,6 +141,7 @@ class Lending:
 
     async def balance(self, lender: str, kind: str) -> Json:
         """Return an account: exactly in the lender's region, elsewhere as last replicated."""
+        _name("kind", kind)
         if lender == self.region:
             grants, _ = await self._keys.get(ACCOUNTS + kind)
         else:
@@ -178,7 +220,7 @@ class Lending:
 
     def _check_party(self, peer: str, party: str) -> None:
         if peer not in (self.region, party):
-            raise GrantRefusedError("WrongRegion", f"{peer} cannot act for {party}")
+            raise NotAPartyError(f"{peer} cannot act for {party}")
 
     async def _update(self, kind: str, change: Callable[[Grants], Grants]) -> tuple[Grants, Grants]:
         """Change an account atomically; returns its grants before and after."""
@@ -190,6 +232,12 @@ class Lending:
                 if after == before or await self._keys.swap(ACCOUNTS + kind, after, version):
                     return before, after
         raise UnavailableError(f"other nodes keep changing the account of {kind}: try again")
+
+
+def _name(field: str, value: Any) -> str:
+    if not check_text(field, value) or len(json.dumps(value, ensure_ascii=False)) > NAME_CHARS_MAX:
+        raise InvalidChangeError(field, value, f"give 1 to {NAME_CHARS_MAX - 2} characters")
+    return str(value)
 
 
 def _now_ms() -> int:

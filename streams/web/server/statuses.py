@@ -7,6 +7,7 @@ from typing import Final
 from aiohttp import web
 
 from schemas.access_errors import AccessDeniedError, UnauthorizedError
+from schemas.consensus_errors import LeaderError
 from schemas.errors import (
     ConflictError,
     DwcpError,
@@ -55,7 +56,7 @@ class BodyError(AnsweredError):
 
 def status_of(error: DwcpError) -> int:
     """Return the status code that answers an error."""
-    if isinstance(error, AnsweredError | AccessDeniedError):
+    if isinstance(error, AnsweredError | AccessDeniedError | LeaderError) and error.status:
         return error.status
     for kind, status in _CLIENT_ERRORS.items():
         if isinstance(error, kind):

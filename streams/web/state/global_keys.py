@@ -8,7 +8,9 @@ from aiohttp import web
 
 from connectors.urls import named_path
 from schemas.errors import InvalidChangeError, NodeError, PartitionNotHeldError
+from streams.consensus.views import Key
 from streams.state.partitions.manager import PartitionManager
+from streams.web.server.call import Call
 from streams.web.server.forwarding import Forwarder
 from streams.web.state.writing import StateWriter
 
@@ -18,33 +20,26 @@ _HARMLESS: Final = ("value", "session", "sequence")
 
 
 class GlobalKeys:
-    """Writable in every region at any time; of writes at the same time the later one wins.
-
-    Attributes:
-        region: Whose keys these are.
-        forwarder: As given.
-    """
+    """Writable in every region at any time; of writes at the same time the later one wins."""
 
     def __init__(
         self, partitions: PartitionManager, writer: StateWriter, forwarder: Forwarder
     ) -> None:
-        view = partitions.view
-        self.region = view.region
-        self._view = view
+        self._view = partitions.view
         self._writer = writer
-        self.forwarder = forwarder
+        self._forwarder = forwarder
 
-    async def get(self, request: web.Request, key: str) -> web.Response:
-        """Answer with what this region knows."""
-        return await self.forwarder.read(request, lambda: self._get(request, key))
+    async def get(self, call: Call, key: str) -> Key | web.Response:
+        """Return what this region knows, or the answer of the key's owner."""
+        return await self._forwarder.read(call, lambda: self._get(call, key))
 
-    async def _get(self, request: web.Request, key: str) -> web.Response:
+    async def _get(self, call: Call, key: str) -> Key | web.Response:
         partition = self._view.store.partition_of(key)
         if partition not in self._view.readable:
-            return await self.forwarder.fetch(request, partition)
+            return await self._forwarder.fetch(call, partition)
         entity = self._view.readable[partition].read(key)
         document = self._view.document(entity) if entity is not None else None
-        return web.json_response(_shown(key, (document or {}).get("value")))
+        return _shown(key, (document or {}).get("value"))
 
     async def document(self, entity_id: str) -> dict[str, Any] | None:
         """Return what this region knows of any entity.
@@ -52,17 +47,17 @@ class GlobalKeys:
         Raises:
             PartitionNotHeldError: No node can tell just now.
         """
-        return await self.forwarder.read(None, lambda: self._document(entity_id))
+        return await self._forwarder.read(None, lambda: self._document(entity_id))
 
     async def _document(self, entity_id: str) -> dict[str, Any] | None:
         partition = self._view.store.partition_of(entity_id)
         if partition in self._view.readable:
             entity = self._view.readable[partition].read(entity_id)
             return None if entity is None else self._view.document(entity)
-        if not (url := self.forwarder.owner_of(partition)):
+        if not (url := self._forwarder.owner_of(partition)):
             raise PartitionNotHeldError(f"partition {partition} has no owner right now: try again")
         try:
-            status, body = await self.forwarder.ask(url + named_path("/state", entity_id))
+            status, body = await self._forwarder.ask(url + named_path("/state", entity_id))
         except NodeError as error:
             raise PartitionNotHeldError(f"partition {partition}: {error}") from error
         if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
@@ -70,7 +65,7 @@ class GlobalKeys:
         found: dict[str, Any] | None = json.loads(body).get("document")
         return found
 
-    async def put(self, key: str, body: Any) -> web.Response:
+    async def put(self, key: str, body: Any) -> Key:
         """Write a value; answered when it is durable here, whatever the links do."""
         if not isinstance(body, dict) or "value" not in body:
             raise InvalidChangeError("body", body, 'send {"value": ...}')
@@ -83,11 +78,10 @@ class GlobalKeys:
             raise InvalidChangeError(next(iter(more)), next(iter(more.values())), remedy)
         value = body["value"]
         document = None if value is None else {"value": value}
-        change = {"entity": key, "type": ENTITY_TYPE, "document": document}
-        answer = await self._writer.write([change])
-        return web.json_response(_shown(key, value)) if answer.status == HTTPStatus.OK else answer
+        await self._writer.write([{"entity": key, "type": ENTITY_TYPE, "document": document}])
+        return _shown(key, value)
 
 
-def _shown(key: str, value: Any) -> dict[str, Any]:
+def _shown(key: str, value: Any) -> Key:
     """Return a key as other scopes show it, but without a version: nothing could rely on it."""
     return {"key": key, "scope": "global", "value": value, "version": None}

@@ -46,7 +46,7 @@ async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(tmp_path) ->
 
 @pytest.mark.parametrize("prefix", ["", "jo", "jobs/", "jobs/a", "jobs/a b&", "jobs/z", "/"])
 async def test_keys_are_listed_by_prefix(nodes: list[WebNode], prefix: str, monkeypatch) -> None:
-    monkeypatch.setattr("streams.web.key_lists.PAGE_CHARS_MAX", 100)
+    monkeypatch.setattr("streams.consensus.io.key_lists.PAGE_CHARS_MAX", 100)
     names = ["job/x", "jobs/a", "jobs/a b&c=+%2F", "jobs/a/../b", "jobs/ä", "other/a"]
     async with Keys(nodes[0].url) as leader, Keys(nodes[1].url) as follower:
         written = [(name, await follower.put(name, [name])) for name in names]
@@ -170,3 +170,17 @@ async def test_a_wrong_body_is_explained(leader: WebNode, body: Any) -> None:
     status, answer = await leader.post("/kv/jobs/a", body)
 
     assert (status, answer["error"]["reason"]) == (400, "InvalidChange")
+
+
+async def test_a_flag_means_what_it_says_and_a_slip_lists_nothing(leader: WebNode) -> None:
+    for flag in ("True", "1", "yes&wait_s=None"):
+        assert "age_s" in (await leader.get(f"/kv/jobs/a?stale={flag}"))[1]
+    for query, status in {"prefx=a/": 400, "Prefix=a/": 400, "prefx=": 200, "_=1": 200}.items():
+        assert (await leader.get(f"/kv?{query}"))[0] == status
+
+
+async def test_a_leaders_error_reaches_the_client_unchanged(nodes: list[WebNode]) -> None:
+    nodes[0].module("consensus").keys._encrypted = {"jobs"}
+    direct, forwarded = [await node.post("/kv/jobs/a", {"value": 1}) for node in nodes]
+
+    assert (forwarded[0], forwarded) == (400, direct)

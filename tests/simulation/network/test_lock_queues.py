@@ -10,8 +10,8 @@ from dwcp_client import Client, DwcpError
 
 from dwcp.client.keys import Keys
 from streams import topics
+from streams.consensus.io.lock_turns import ABSENCE_S, FRESH_S, HOLD_S_MAX
 from streams.consensus.plain_waiters import WATCHER_S
-from streams.web.lock_waits import ABSENCE_S, FRESH_S, HOLD_S_MAX
 from streams.web.server.bounds import WebLimits
 from tests.harness.memory_region import cancel
 
@@ -105,8 +105,8 @@ async def test_refused_tries_hold_a_lock_up_only_once(nodes, contenders, wait_s)
 
 @pytest.mark.parametrize(("count", "held_s"), [(5, 0), (5, 12), (20, 2)])
 async def test_the_order_is_that_of_arrival(nodes, contenders, count, held_s, monkeypatch):
-    monkeypatch.setattr("streams.web.consensus.WAITING_MAX", 12)
-    monkeypatch.setattr("streams.web.lock_waits.HELD_PER_LOCK_MAX", 8)
+    monkeypatch.setattr("streams.consensus.io.region_keys.WAITING_MAX", 12)
+    monkeypatch.setattr("streams.consensus.io.lock_turns.HELD_PER_LOCK_MAX", 8)
     async with held(nodes[0]):
         for number in range(count):
             await contenders.arrive(number, ttl_s=2)

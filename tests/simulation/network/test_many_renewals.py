@@ -8,9 +8,9 @@ import pytest
 from dwcp_client import Client
 
 from schemas.consensus_errors import UnavailableError
+from streams.consensus.io.leaders import ANSWER_S, FORWARD_S
 from streams.consensus.machine import Command
 from streams.consensus.member import HEARTBEAT_MS
-from streams.web.leader_calls import ANSWER_S, FORWARD_S
 
 PATH = "/kv/locks/a"
 APPEND_S = 0.01
@@ -110,7 +110,7 @@ async def test_renewals_of_long_leases_share_a_request(nodes, renewal, ttl_ms, r
 
 
 async def test_a_leader_that_knows_no_batches_gets_single_renewals(nodes, renewal, monkeypatch):
-    monkeypatch.setattr("streams.web.consensus.is_small_key_write", lambda _: False)
+    monkeypatch.setattr("streams.web.consensus._is_batch", lambda _: False)
 
     assert await renew_many(nodes[1], renewal) == 91
 

@@ -2,15 +2,12 @@
 
 import json
 from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple, Self
+from typing import Final, NamedTuple
 
-from aiohttp import web
-
-from schemas.errors import InvalidChangeError
 from streams.consensus.agent import GroupAgent
+from streams.consensus.machine import Answer
 from streams.consensus.scopes import KeySpaces, Place
-from streams.web.answers.keys import Key, KeyPage
-from streams.web.server.paging import LIMIT_MAX, whole_number
+from streams.consensus.views import Key, KeyPage
 
 PAGE_CHARS_MAX: Final = 1 << 20  # a page ends with the key that passes it
 
@@ -21,14 +18,6 @@ class KeyQuery(NamedTuple):
     prefix: str
     after: str
     limit: int
-
-    @classmethod
-    def of(cls, request: web.Request) -> Self:
-        """Read the parameters; raises InvalidChangeError."""
-        limit = whole_number(request, "limit", LIMIT_MAX, LIMIT_MAX)
-        if not limit:
-            raise InvalidChangeError("limit", limit, f"give a whole number from 1 to {LIMIT_MAX}")
-        return cls(request.query.get("prefix", ""), request.query.get("after", ""), limit)
 
 
 def group_page(query: KeyQuery, agent: GroupAgent, place: Place, spaces: KeySpaces) -> KeyPage:
@@ -47,10 +36,15 @@ def merged_page(pages: Sequence[KeyPage], limit: int) -> KeyPage:
     return KeyPage(keys=page["keys"], next=page["next"] or cut)
 
 
-def _key(agent: GroupAgent, place: Place, name: str) -> Key:
-    answer, _ = agent.look(name)
+def shown_key(name: str, place: Place, answer: Answer) -> Key:
+    """Return a group's answer as clients see it."""
     value = json.loads(answer.value or "null")
     return Key(key=name, scope=place.scope.value, value=value, version=answer.version)
+
+
+def _key(agent: GroupAgent, place: Place, name: str) -> Key:
+    key = shown_key(name, place, agent.look(name)[0])
+    return key | {"has_lease": True} if agent.expires(name) else key
 
 
 def _first_page(keys: Iterable[Key], limit: int) -> KeyPage:

@@ -15,7 +15,7 @@ _Waits = dict[asyncio.Event, tuple[str, int]]  # the key, and the version that i
 
 
 class KeyWaits:
-    """Those of one node."""
+    """A node's waits for keys. A group has its task only while somebody waits."""
 
     def __init__(self) -> None:
         self._groups: dict[GroupAgent, tuple[_Waits, asyncio.Task[None]]] = {}

@@ -10,20 +10,15 @@ A put that names no waiter has a turn too: see `plain_waiters`. Only the log ref
 import asyncio
 import contextlib
 import math
-import re
 import time
-from dataclasses import dataclass, field
-from typing import Final, Self
+from collections.abc import Awaitable, Callable
+from typing import Final, Protocol
 
-from aiohttp import web
-
-from schemas.errors import InvalidChangeError
 from streams.consensus.agent import GroupAgent
 from streams.consensus.lock_queues import LockQueues, Waiter
 from streams.consensus.machine import Answer, Command
 from streams.consensus.plain_waiters import POLLER_S, PlainWaiters
-from streams.web.server.fields import INTEGER_MAX
-from streams.web.server.paging import whole_number
+from streams.consensus.views import ConsensusGroup, HeldLock, LockWaiter
 
 HOLD_S_MAX: Final = 5.0
 FRESH_S: Final = 1.0
@@ -32,23 +27,38 @@ ABSENCE_S: Final = 3.0
 """How long a place is kept between two requests."""
 RETURN_S: Final = 1.0
 """How long a new leader lets the former one's waiters return, before it gives a lock to any."""
+ALL_RETURNED_S: Final = 12.0
+"""By then a waiter has given up its request to a former leader that fell silent."""
 LOOK_S: Final = 0.25
 HELD_PER_LOCK_MAX: Final = 96  # those further back poll, so that the first ones are always held
 PLAIN_HELD_MAX: Final = 16  # they count as writes, and must leave room for renewals
-_TICK_S: Final = 0.001  # a loop's timers are no finer, and would fire before their time
-_NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-_PREFERRED_WAIT: Final = re.compile(r"\bwait=([0-9]{1,9})\b")
+TICK_S: Final = 0.001  # a loop's timers are no finer, and would fire before their time
+_HOLDER_CHARS_MAX: Final = 200
 _ASKS_AGAIN: Final = ("Conflict", "SessionExpired")
 
 
-@dataclass(slots=True)
+class WaitingClient(Protocol):
+    """The sender of a request, who may hang up before the answer."""
+
+    @property
+    def has_left(self) -> bool:
+        """Whether it has hung up."""
+
+    def cancelled_on_hang_up(self) -> contextlib.AbstractContextManager[None]:
+        """Cancel the calling task if it hangs up during a block."""
+
+
 class LockRequest:
     """One request of a waiter.
 
-    Attributes:
-        http: The request itself.
+    Args:
         name: Of the waiter.
-        ticket: Its place, once it has one.
+        ticket: Its place, once it has one. The leader's answer replaces it.
+        hold_s: How long its sender lets a node keep the request.
+        wait_s: How long the waiter waits in all.
+        client: Its sender.
+
+    Attributes:
         arrived_s: When the request came.
         held_until_s: When it is answered at the latest.
         gives_up_s: When the waiter stops waiting.
@@ -57,40 +67,20 @@ class LockRequest:
         woken: Set when its turn may have come.
     """
 
-    http: web.Request
-    name: str
-    ticket: int | None
-    arrived_s: float
-    held_until_s: float
-    gives_up_s: float
-    is_invited: bool = False
-    is_taking: bool = False
-    woken: asyncio.Event = field(default_factory=asyncio.Event)
-
-    @classmethod
-    def of(cls, request: web.Request, command: Command, *, may_hold: bool) -> Self:
-        """Read a request that names a `waiter`; raises InvalidChangeError."""
-        name = request.query["waiter"]
-        if not _NAME.fullmatch(name):
-            raise InvalidChangeError("waiter", name, "give 1 to 64 letters, digits, - and _")
-        if not command.takes_lock:
-            remedy = 'only a lock is waited for: send a value, "expected": 0 and ttl_ms'
-            raise InvalidChangeError("waiter", name, remedy)
-        ticket = whole_number(request, "ticket", 0, INTEGER_MAX) or None
-        wait_s = _wait_s(request)
-        # A header, because a node up to 0.4.0 does not forward it, and could not wait so long.
-        preferred = _PREFERRED_WAIT.search(request.headers.get("Prefer", ""))
-        hold_s = int(preferred[1]) if preferred and may_hold else 0
+    def __init__(
+        self, name: str, ticket: int | None, hold_s: float, wait_s: float, client: WaitingClient
+    ) -> None:
+        self.name = name
+        self.ticket = ticket
+        self.client = client
+        self.arrived_s = time.monotonic()
         # A newcomer gets its ticket soon: without one, a change of leader would cost its place.
         hold_s_max = FRESH_S if ticket is None else HOLD_S_MAX
-        now_s = time.monotonic()
-        held_until_s = now_s + min(hold_s, hold_s_max, wait_s)
-        return cls(request, name, ticket, now_s, held_until_s, now_s + wait_s)
-
-    @property
-    def is_abandoned(self) -> bool:
-        """Whether its sender has hung up."""
-        return self.http.transport is None or self.http.transport.is_closing()
+        self.held_until_s = self.arrived_s + min(hold_s, hold_s_max, wait_s)
+        self.gives_up_s = self.arrived_s + wait_s
+        self.is_invited = False
+        self.is_taking = False
+        self.woken = asyncio.Event()
 
     @property
     def is_fresh(self) -> bool:
@@ -103,8 +93,11 @@ class LockRequest:
         return max(0.0, self.held_until_s - time.monotonic())
 
 
-class LockWaits:
-    """The queues of the groups that a node leads, and each waiter's newest request."""
+class LockTurns:
+    """The queues of the groups that a node leads, and each waiter's newest request.
+
+    It decides only whose put goes to the log next. The log decides who holds a lock.
+    """
 
     def __init__(self) -> None:
         self._queues = LockQueues()
@@ -112,7 +105,44 @@ class LockWaits:
         self._plain = PlainWaiters()
         self._plain_held_count = 0
 
-    async def take(
+    def ask(
+        self, agent: GroupAgent, command: Command, request: LockRequest | None, answer_s: float
+    ) -> Awaitable[Answer | None]:
+        """As `GroupAgent.ask`, but keep the order of turns if the command takes or frees a lock."""
+        if request is not None:
+            return self._take(agent, command, request, answer_s)
+        if command.takes_lock:
+            return self._take_plainly(agent, command, answer_s)
+        if command.operation == "put" and command.value is None:
+            return self._release(agent, command, answer_s)
+        return agent.ask(command, answer_s)
+
+    def with_waiters(
+        self, group: ConsensusGroup, agent: GroupAgent, has_key: Callable[[str], bool]
+    ) -> ConsensusGroup:
+        """Return a group that this node leads with each lock's waiters, or why they are unknown."""
+        now_s = time.monotonic()
+        self._queues.sweep(now_s)
+        if not agent.has_led_for(ALL_RETURNED_S):
+            return group | {"waiters_unknown": "the leader is new, and waiters are still returning"}
+        if self._queues.is_full:
+            return group | {"waiters_unknown": "more clients wait than the leader has places for"}
+        locks = {lock["name"]: lock for lock in group["locks"]}
+        for key, waiter in self._queues.waiting(now_s):
+            if has_key(key):
+                stored, _ = agent.look(key)  # if it has no lease, it is free or blocks for ever
+                unleased = HeldLock(
+                    name=key, holder=stored.value or "null", fence=stored.version, remaining_ms=0
+                )
+                waited_s = max(0.0, round(time.time() - waiter.ticket / 1e6, 1))
+                waiters = locks.setdefault(key, unleased).setdefault("waiters", [])
+                waiters.append(LockWaiter(holder=waiter.holder, waited_s=waited_s))
+        for key, lock in locks.items():
+            lock.setdefault("waiters", [])
+            lock["maybe_waiting"] = self._plain.expected_count(key, now_s)
+        return group | {"locks": list(locks.values()), "waiters_unknown": ""}
+
+    async def _take(
         self, agent: GroupAgent, command: Command, request: LockRequest, answer_s: float
     ) -> Answer | None:
         """As `GroupAgent.ask`, but in the waiter's turn. Sets the request's ticket."""
@@ -123,6 +153,7 @@ class LockWaits:
             request.ticket = None
             return await agent.ask(command, answer_s)
         request.ticket, waiter.kept_until_s = waiter.ticket, math.inf
+        waiter.holder = (command.value or "")[:_HOLDER_CHARS_MAX]
         if (former := self._requests.get(place)) is not None:
             request.is_taking = former.is_taking
             former.woken.set()
@@ -143,7 +174,7 @@ class LockWaits:
                 del self._requests[place]
                 self._keep_or_leave(key, waiter, request, answer)
 
-    async def take_plainly(
+    async def _take_plainly(
         self, agent: GroupAgent, command: Command, answer_s: float
     ) -> Answer | None:
         """As `GroupAgent.ask`, for a put that takes a lock and names no waiter."""
@@ -160,7 +191,7 @@ class LockWaits:
             self._plain.note_taken(command, time.monotonic())
         return answer
 
-    async def release(self, agent: GroupAgent, command: Command, answer_s: float) -> Answer | None:
+    async def _release(self, agent: GroupAgent, command: Command, answer_s: float) -> Answer | None:
         """As `GroupAgent.ask`, for a delete. The next waiter's put goes into the same entry."""
         request = self._first_request(command.key)
         if (
@@ -209,7 +240,7 @@ class LockWaits:
         self, agent: GroupAgent, key: str, waiter: Waiter, request: LockRequest
     ) -> bool:
         """Tell whether the request's put should go to the log now."""
-        while agent.is_leader and not request.is_abandoned:
+        while agent.is_leader and not request.client.has_left:
             if self._requests.get((key, waiter.name)) is not request:
                 return False
             now_s = time.monotonic()
@@ -229,7 +260,7 @@ class LockWaits:
             request.is_invited = False
             request.woken.clear()
             fresh_s = request.arrived_s + FRESH_S - now_s if is_first else math.inf
-            pause_s = max(_TICK_S, min(LOOK_S, request.hold_s, fresh_s))
+            pause_s = max(TICK_S, min(LOOK_S, request.hold_s, fresh_s))
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause_s):
                     await request.woken.wait()
@@ -239,7 +270,7 @@ class LockWaits:
         self, key: str, waiter: Waiter, request: LockRequest, answer: Answer | None
     ) -> None:
         asks_again = answer is None or answer.refusal in _ASKS_AGAIN
-        if asks_again and not request.is_abandoned:
+        if asks_again and not request.client.has_left:
             waiter.kept_until_s = min(time.monotonic() + ABSENCE_S, request.gives_up_s)
         else:
             self._queues.leave(key, waiter.name)
@@ -252,11 +283,3 @@ class LockWaits:
     def _first_request(self, key: str) -> LockRequest | None:
         waiter = self._queues.first(key, time.monotonic())
         return None if waiter is None else self._requests.get((key, waiter.name))
-
-
-def _wait_s(request: web.Request) -> float:
-    text = request.query.get("wait_s", "inf")
-    with contextlib.suppress(ValueError):
-        if float(text) >= 0:
-            return float(text)
-    raise InvalidChangeError("wait_s", text, "give seconds, or leave it out to wait for ever")

@@ -1,10 +1,8 @@
-"""Answers about linearizable keys and locks."""
+"""Keys, locks and groups as clients see them."""
 
 from typing import Any, NotRequired
 
 from typing_extensions import TypedDict
-
-from streams.web.api.common import Error, MayBeOff
 
 
 class Key(TypedDict):
@@ -18,6 +16,8 @@ class Key(TypedDict):
     """0 if the key is absent; null in a global key-space"""
     age_s: NotRequired[float]
     """With `stale` or `changed_from`: how old the answer may be"""
+    has_lease: NotRequired[bool]
+    """In a list: present if the key expires"""
 
 
 class KeyPage(TypedDict):
@@ -28,18 +28,11 @@ class KeyPage(TypedDict):
     """`after` for the next page; null on the last one"""
 
 
-class KeyRefusedError(Error):
-    """`Conflict`, `NotANumber`, `Full`, `SessionExpired` or `SequencePassed`."""
+class LockWaiter(TypedDict):
+    """A client in a lock's queue; `holder` is the start of the JSON text that it would write."""
 
-    version: int
-    ticket: NotRequired[int]
-    """With `waiter`: its place in the lock's queue, to be sent with its next request"""
-
-
-class Session(TypedDict):
-    """Send it with each write, and a `sequence` that rises with each new one."""
-
-    session: int
+    holder: str
+    waited_s: float
 
 
 class HeldLock(TypedDict):
@@ -48,7 +41,13 @@ class HeldLock(TypedDict):
     name: str
     holder: str
     fence: int
+    """0 for a lock that has waiters and no holder"""
     remaining_ms: int
+    """0 for a key that has waiters and no lease"""
+    waiters: NotRequired[list[LockWaiter]]
+    """In the order of their turns; absent unless they are asked for and known"""
+    maybe_waiting: NotRequired[int]
+    """With `waiters`: recently refused clients that do not say whether they wait"""
 
 
 class ConsensusGroup(TypedDict):
@@ -67,9 +66,7 @@ class ConsensusGroup(TypedDict):
     sessions: int
     locks: list[HeldLock]
     latency_ms: dict[str, float] | None
-
-
-class Consensus(MayBeOff):
-    """The region's consensus groups."""
-
-    groups: list[ConsensusGroup]
+    is_confirmed: NotRequired[bool]
+    """With `waiters`: false if no leader answered, so the locks may have changed since `age_s`"""
+    waiters_unknown: NotRequired[str]
+    """With `waiters`: why the locks show none; empty if they are known"""
