@@ -9,6 +9,7 @@ import click
 
 from dwcp.cli.client import asks_node
 from dwcp.cli.kafka_option import kafka_options
+from dwcp.cli.kv_admin import load, locks
 from dwcp.cli.literal import json_text
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess
@@ -27,10 +28,16 @@ Examples:
   dwcp kv get --prefix jobs/
   dwcp kv cas jobs/next 12 8     # only if its version is still 12
   dwcp kv dump --source eu-west --bootstrap kafka.us:9092 > keys.jsonl
+  dwcp kv load keys.jsonl --region us-east
+  dwcp kv locks
 """
 )
 def kv() -> None:
-    """Get, put and compare-and-set linearizable keys."""
+    """Get, put, dump and load linearizable keys; list locks."""
+
+
+kv.add_command(load)
+kv.add_command(locks)
 
 
 @kv.command()
@@ -87,7 +94,7 @@ def dump(source: str, client: dict[str, Any], *, as_json: bool) -> None:
     """Print all regional keys except locks as JSON lines.
 
     Reads Kafka directly, so it can recover a lost region's keys from the mirror of its log. With
-    --json, prints only their count.
+    --json, prints only their count. `dwcp kv load` reads the lines.
     """
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.consensus.io.topic import replay_all  # noqa: PLC0415
@@ -114,7 +121,9 @@ async def _list(prefix: str, url: str, access: NodeAccess, *, as_json: bool) -> 
     from dwcp.client.keys import Keys  # noqa: PLC0415 - `dwcp --help` stays fast
 
     async with Keys(url, access) as keys:
-        rows = [{"key": key, **found._asdict()} async for key, found in keys.scan(prefix)]
+        rows = await keys._rows(prefix)  # noqa: SLF001 - `Found` cannot show a lease to `kv load`
+    for row in rows:
+        del row["scope"]
     if as_json:
         emit_json({"keys": rows})
         return

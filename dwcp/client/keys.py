@@ -123,6 +123,10 @@ class Keys:
             async for key, found in self._commands.scan(prefix):
                 yield key, Found(*found)
 
+    async def _rows(self, prefix: str) -> list[dict[str, Any]]:
+        with _translated(prefix):
+            return [row async for row in self._commands.rows(prefix)]
+
     async def put(
         self, key: str, value: Any, *, expected: int | None = None, ttl_s: float = 0
     ) -> Found:

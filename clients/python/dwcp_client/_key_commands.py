@@ -40,6 +40,11 @@ class KeyCommands:
 
     async def scan(self, prefix: str) -> AsyncIterator[tuple[str, KeyValue]]:
         """Yield the keys with a prefix, a page at a time."""
+        async for row in self.rows(prefix):
+            yield row["key"], KeyValue(row["value"], row["version"])
+
+    async def rows(self, prefix: str) -> AsyncIterator[Json]:
+        """As `scan`, with all that a node says of each key."""
         segment(prefix)  # raises unless it is Unicode
         after: str | None = ""
         while after is not None:
@@ -51,8 +56,8 @@ class KeyCommands:
                     raise
                 text = f"this region cannot list keys: upgrade its nodes ({error})"
                 raise DwcpError("ModuleOff", text, error.status) from error
-            for found in page["keys"]:
-                yield found["key"], KeyValue(found["value"], found["version"])
+            for row in page["keys"]:
+                yield row
             after = page["next"]
 
     async def put(self, key: str, value: Any, expected: int | None, ttl_s: float = 0) -> KeyValue:

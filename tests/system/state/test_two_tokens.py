@@ -356,6 +356,7 @@ def test_every_command_and_call_works_under_two_tokens(regions, methods, tmp_pat
     for name, token in TOKENS.items():
         monkeypatch.setenv(f"DWCP_{name.upper()}", token)
     (tmp_path / "changes.jsonl").write_text('{"entity": "produced", "document": {}}\n')
+    (tmp_path / "keys.jsonl").write_text('{"key": "jobs/loaded", "value": 1}\n')
     prepare(regions)
     places = {name: region.url for name, region in regions.items()}
     places |= {"config": east.config, **TOKENS}
