@@ -27,6 +27,7 @@ BATCH: Final = "ServiceLogBatch"
 SPARSE_BATCH: Final = "ServiceLogSparseBatch"
 NODE_RECORD: Final = "ServiceLogRecord"
 PIECE_BYTES: Final = 1 << 19  # well within Kafka's default `max.message.bytes`
+PLAIN_BYTES_MAX: Final = 1_000_000  # of an append without failover, which has to fit one record
 BATCH_BYTES_MAX: Final = 10_000_000
 
 

@@ -20,9 +20,16 @@ from streams.service_logs.halts import KEPT_FOR_STRANDED
 from streams.service_logs.history import History
 from streams.service_logs.index import ENTRIES_MAX, LogIndex
 from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.records import BATCH_BYTES_MAX, PIECE_BYTES, Append, Body, Chunk, Snapshot
+from streams.service_logs.records import (
+    BATCH_BYTES_MAX,
+    PIECE_BYTES,
+    PLAIN_BYTES_MAX,
+    Append,
+    Body,
+    Chunk,
+    Snapshot,
+)
 
-PLAIN_BYTES_MAX: Final = 1_000_000  # of an append without failover, which has to fit one record
 ENTRY_OVERHEAD_BYTES: Final = 64  # also bounds the number of entries in a record
 SNAPSHOT_BYTES_MAX: Final = 1 << 30
 _KEPT_BEHIND_EMPTY: Final = (

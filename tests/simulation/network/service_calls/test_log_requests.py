@@ -12,7 +12,7 @@ import pytest
 from aiohttp import web
 
 from schemas.errors import LogError
-from streams.web.server.bounds import LOG_BODY_BYTES_MAX
+from streams.web.api.logs import LOG_BODY_BYTES_MAX
 from tests.harness.waiting import until
 from tests.harness.web_node import added_middleware
 

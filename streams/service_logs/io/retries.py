@@ -1,9 +1,9 @@
-"""Repeats the steps of a request that came a moment too early."""
+"""How a call about a log waits, and repeats a step that came a moment too early."""
 
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
 from connectors.timing import now_s
 from schemas.errors import LogError
@@ -13,6 +13,16 @@ from streams.service_logs.io.catalog import LogCatalog
 RETRY_S: Final = 0.25
 LISTING_S: Final = 2.0  # an outage of Kafka must not delay its own error
 T = TypeVar("T")
+
+
+class QueuedCall(Protocol):
+    """A call that holds one of a node's limited places while it works."""
+
+    def outside_queue(self) -> contextlib.AbstractAsyncContextManager[None]:
+        """Give up the place for a wait, which is cut short if the caller leaves."""
+
+    async def queue_again(self) -> None:
+        """Take a place for more work."""
 
 
 async def again_if_deleted(catalog: LogCatalog, name: str, step: Callable[[], Awaitable[T]]) -> T:

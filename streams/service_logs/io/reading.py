@@ -1,76 +1,93 @@
-"""Entries, snapshots, and what other regions hold."""
+"""The steps of reading a log: its entries, its snapshot, and what other regions hold."""
 
 import asyncio
 import base64
-import contextlib
+from collections.abc import AsyncGenerator
 from functools import partial
-from typing import Final
+from typing import NamedTuple
 
-from aiohttp import web
-
-from schemas.errors import DwcpError, LogUnavailableError
-from streams.service_logs.errors import EntriesGoneError, EntriesMissingError, LogNotFoundError
-from streams.service_logs.history import History, Stretch
-from streams.service_logs.index import LogIndex, checksum_after
-from streams.service_logs.io.reads import read_chunks, read_page
-from streams.service_logs.io.service import ServiceLogs
-from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.membership import Membership
-from streams.web.answers.logs import (
+from schemas.errors import LogUnavailableError
+from streams.service_logs.answers import (
     LogEntry,
     LogName,
     LogPage,
+    LogRefusal,
     LogReplica,
     LogReplicas,
     Logs,
     MissingEntries,
+    TrimmedLog,
 )
-from streams.web.server.bounds import BODY_S
-from streams.web.server.fields import INTEGER_MAX, known_fields
-from streams.web.server.log_queues import outside_queue, queue_again
-from streams.web.server.paging import whole_number
-from streams.web.service_logs import requests
-from streams.web.service_logs.retries import again_if_deleted
+from streams.service_logs.errors import EntriesGoneError, EntriesMissingError, LogNotFoundError
+from streams.service_logs.history import History, Stretch
+from streams.service_logs.index import LogIndex, checksum_after
+from streams.service_logs.io.reads import read_chunks, read_page
+from streams.service_logs.io.retries import QueuedCall, again_if_deleted
+from streams.service_logs.io.service import ServiceLogs
+from streams.service_logs.io.stored_log import StoredLog
+from streams.service_logs.membership import Membership
+from streams.service_logs.records import Chunk, Snapshot
+from streams.service_logs.summary import LogSummary
 
-PAGE_ENTRIES: Final = 1_000
-PAGE_ENTRIES_MAX: Final = 10_000
+
+class LogChoice(NamedTuple):
+    """Names a history of a log. Without `origin` and `epoch`, it is the latest."""
+
+    name: str
+    origin: str
+    epoch: int | None
+
+
+class SnapshotDownload(NamedTuple):
+    """A snapshot whose chunks are fetched as they are taken. The caller closes `chunks`."""
+
+    snapshot: Snapshot
+    epoch: int
+    chunks: AsyncGenerator[Chunk, None]
 
 
 class LogReads:
-    """The handlers."""
+    """A node's reads of service logs. Each sees all that the log's topic held when it began."""
 
     def __init__(self, logs: ServiceLogs) -> None:
         self._logs = logs
         self._catalog = logs.catalog
 
-    async def list_logs(self, _: web.Request) -> web.Response:
-        """Answer with the logs that this region holds; one with failover has one origin."""
+    async def list_logs(self) -> Logs:
+        """Return the logs that this region holds; one with failover has one origin."""
         catalog = self._catalog
         await catalog.list_topics()
         rows = [row for row in self._logs.status() if catalog.named(row["log"])]
         keys = sorted((row["origin"], row["log"]) for row in rows)
-        return web.json_response(Logs(logs=[LogName(origin=key[0], log=key[1]) for key in keys]))
+        return Logs(logs=[LogName(origin=origin, log=name) for origin, name in keys])
 
-    async def entries(self, request: web.Request) -> web.Response:
-        """Answer with entries from an index on, after waiting for one if asked."""
-        parameters = ("from", "limit", "origin", "epoch", "wait_s", "covered")
-        known_fields("query", dict(request.query), parameters)
-        from_index = whole_number(request, "from", 0, INTEGER_MAX)
-        limit = whole_number(request, "limit", PAGE_ENTRIES, PAGE_ENTRIES_MAX)
-        wait_s = requests.wait_s_in_query(request, 0)
-        stored, history = await self._find(request)
-        if requests.flag_in_query(request, "covered"):
-            if not history.covered:
-                raise LogNotFoundError("no empty snapshot covers entries: leave covered out")
-            index = history.covered[0].index
-            return web.json_response(await self._page(stored, history, index, from_index, limit))
+    def known_summary(self, name: str) -> LogSummary | None:
+        """Describe the history that a write is judged by, as far as it has been read."""
+        catalog = self._catalog
+        own = catalog.own(name)
+        has_failover = own is None or catalog.settings.membership(name).epoch
+        stored = catalog.latest(name) if has_failover else own
+        return catalog.summary(stored) if stored else None
+
+    async def covered_entries(self, log: LogChoice, from_index: int, limit: int) -> LogPage:
+        """Return entries that an empty snapshot has replaced."""
+        stored, history = await self._find(log)
+        if not history.covered:
+            raise LogNotFoundError("no empty snapshot covers entries: leave covered out")
+        return await self._page(stored, history, history.covered[0].index, from_index, limit)
+
+    async def entries(
+        self, log: LogChoice, from_index: int, limit: int, wait_s: float, call: QueuedCall
+    ) -> LogPage | LogRefusal:
+        """Return entries from an index on, after waiting up to `wait_s` for one."""
+        stored, history = await self._find(log)
         if wait_s and _is_beyond(history, from_index) and not self._is_halted(stored, history):
-            async with outside_queue():
+            async with call.outside_queue():
                 await self._wait_for_news(stored, from_index, wait_s)
-            await queue_again()  # one large entry wakes all followers
-            stored, history = await self._find(request)
+            await call.queue_again()  # one large entry wakes all followers
+            stored, history = await self._find(log)
         # An empty page would look like the log's end. A stranded tail is read by its epoch.
-        wants_more = wait_s or (limit and "epoch" not in request.query)
+        wants_more = wait_s or (limit and log.epoch is None)
         if wants_more and _is_beyond(history, from_index) and self._is_halted(stored, history):
             stored.check_complete()
         floor = history.index.floor
@@ -87,7 +104,7 @@ class LogReads:
 
     async def _answer(
         self, stored: StoredLog, history: History, from_index: int, limit: int
-    ) -> web.Response:
+    ) -> LogPage | LogRefusal:
         if from_index and history.index.is_gone(from_index):
             for index, bridge_index in history.bridged():
                 count = index.count_between(from_index, bridge_index - 1)
@@ -102,59 +119,32 @@ class LogReads:
             )
             if history.covered:
                 error = EntriesGoneError(f"{error}. That snapshot is empty: try covered=true")
-            fields = {**self._catalog.summary(stored, history), "snapshot_index": snapshot_index}
-            return requests.failure(410, error, fields)
+            summary = self._catalog.summary(stored, history)
+            return LogRefusal(error, TrimmedLog(**summary, snapshot_index=snapshot_index))
         return await self._entries(stored, history, history.index, from_index, limit)
 
     async def _entries(
         self, stored: StoredLog, history: History, index: LogIndex, from_index: int, limit: int
-    ) -> web.Response:
+    ) -> LogPage | LogRefusal:
         # Readers say 0 or 1 for the start. Without failover, any lower index has always meant it.
         if history.epoch and 1 < from_index <= index.floor.index:
             error = EntriesMissingError(
                 f"entries {from_index} to {index.floor.index} were never appended: "
                 f"read from {index.first_index}"
             )
-            return requests.failure(410, error, self._catalog.summary(stored, history))
-        return web.json_response(await self._page(stored, history, index, from_index, limit))
+            return LogRefusal(error, self._catalog.summary(stored, history))
+        return await self._page(stored, history, index, from_index, limit)
 
-    async def snapshot(self, request: web.Request) -> web.StreamResponse:
-        """Stream the newest snapshot, or one that an empty snapshot covers."""
-        known_fields("query", dict(request.query), ("origin", "epoch", "index"))
-        stored, history = await self._find(request)
-        stretch = history.newest
-        if "index" in request.query:
-            stretch = _with_snapshot_at(history, whole_number(request, "index", 0, INTEGER_MAX))
+    async def snapshot(self, log: LogChoice, index: int | None) -> SnapshotDownload:
+        """Return the newest snapshot, or the one at an index that an empty snapshot covers."""
+        stored, history = await self._find(log)
+        stretch = history.newest if index is None else _with_snapshot_at(history, index)
         if (snapshot := stretch.snapshot) is None:
             raise LogNotFoundError(f"{stored.name!r} has no snapshot in {self._catalog.region}")
-        response = web.StreamResponse(
-            headers={
-                "Content-Type": "application/octet-stream",
-                "DWCP-Snapshot-Index": str(snapshot.index),
-                "DWCP-Snapshot-Term": str(snapshot.term),
-                "DWCP-Snapshot-SHA256": snapshot.sha256,
-                "DWCP-Log-Epoch": str(history.epoch.number),
-            }
-        )
-        response.content_length = snapshot.size_bytes
-        if request.method == "HEAD":
-            return response
-        try:
-            async with contextlib.aclosing(read_chunks(stored, stretch)) as chunks:
-                async for chunk in chunks:
-                    await response.prepare(request)
-                    async with asyncio.timeout(BODY_S):
-                        await response.write(chunk.data)
-        except (DwcpError, ConnectionError, TimeoutError):
-            if not response.prepared:
-                raise
-            if request.transport is not None:
-                request.transport.abort()  # the client sees fewer bytes than were announced
-        return response
+        return SnapshotDownload(snapshot, history.epoch.number, read_chunks(stored, stretch))
 
-    async def compare(self, request: web.Request) -> web.Response:
-        """Answer with what each other region holds of a log."""
-        name = request.match_info["log"]
+    async def compare(self, name: str) -> LogReplicas:
+        """Return what each other region holds of a log."""
         catalog = self._catalog
         await catalog.settings.catch_up()
         has_failover = catalog.settings.membership(name).epoch
@@ -174,7 +164,7 @@ class LogReads:
         }
         if has_failover and not replicas:
             regions = await self._surveyed(name)
-        return web.json_response(LogReplicas(**catalog.summary(stored), regions=regions))
+        return LogReplicas(**catalog.summary(stored), regions=regions)
 
     async def _surveyed(self, name: str) -> dict[str, LogReplica]:
         """Without the origin, the regions are compared with the best copy."""
@@ -197,12 +187,11 @@ class LogReads:
         find = partial(self._catalog.find, name, origin)
         return await again_if_deleted(self._catalog, name, find)
 
-    async def _find(self, request: web.Request) -> tuple[StoredLog, History]:
-        name = request.match_info["log"]
-        stored = await self._stored(name, request.query.get("origin", ""))
+    async def _find(self, log: LogChoice) -> tuple[StoredLog, History]:
+        stored = await self._stored(log.name, log.origin)
         if stored.is_trim_due and not stored.trim_error:
             await stored.trim()  # so that all nodes agree on what is gone
-        epoch = whole_number(request, "epoch", stored.history.epoch.number, INTEGER_MAX)
+        epoch = stored.history.epoch.number if log.epoch is None else log.epoch
         for history in (stored.history, *stored.reader.earlier):
             if history.epoch.number == epoch:
                 return stored, history

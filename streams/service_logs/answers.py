@@ -1,9 +1,13 @@
 """Answers about the consensus logs of services."""
 
+from typing import Literal, NamedTuple
+
 from typing_extensions import TypedDict
 
+from schemas.errors import DwcpError
 from streams.service_logs.summary import LogSummary
-from streams.web.api.common import Error
+
+Quorum = Literal["none", "one", "majority", "all"]
 
 
 class LogName(TypedDict):
@@ -89,18 +93,17 @@ class PromoteDryRun(_Takeover):
     dry_run: bool
 
 
-class EntriesGoneError(Error, LogSummary):
-    """`EntriesGone`: load the snapshot, and read on after its index."""
+class TrimmedLog(LogSummary):
+    """A log whose entries up to `snapshot_index` are gone."""
 
     snapshot_index: int
 
 
-class LogMismatchError(Error, LogSummary):
-    """The call does not fit this log: `StaleTerm`, `IndexGap`, `NotOrigin` and others."""
+class LogRefusal(NamedTuple):
+    """A failed call, with the facts that its caller needs in order to go on."""
 
-
-class UnconfirmedError(Error, Appended):
-    """`NotYet` or `NotOrigin`: stored here, but confirmed by too few regions."""
+    error: DwcpError
+    facts: LogSummary
 
 
 class LogReplica(TypedDict):
