@@ -1,19 +1,15 @@
-"""What Faust's own monitor counts, by agent.
-
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-GET  /stats                   events, run times, commits and rebalances of each node
-============================  ==========================================================
-"""
+"""What Faust's own monitor counts, by agent."""
 
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
 from aiohttp import web
 
+from streams.web.api import console as api
 from streams.web.console.federation import Federation
 from streams.web.faust_pages import assigned_partitions
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 
 _RECENT: Final = 100
 
@@ -60,16 +56,11 @@ def _agent_json(app: Any, agent: Any) -> Json:
 def add_agents(app: web.Application, monitor: Callable[[], Json], federation: Federation) -> None:
     """Add the route; `monitor` returns region, node and `monitor_json`."""
 
-    async def show(request: web.Request) -> web.Response:
-        own = [monitor()]
-        scope = request.query.get("scope")
-        if scope != "node":
-            own += [node for one in await federation.nodes("/stats") for node in one["nodes"]]
-        if scope is None:
-            own += [node for one in await federation.others("/stats") for node in one["nodes"]]
-        return web.json_response({"nodes": own})
+    async def show(call: Call[api.ScopeQuery]) -> Json:
+        answers = await federation.within_scope("/stats", call.query)
+        return {"nodes": [monitor(), *(node for answer in answers for node in answer["nodes"])]}
 
-    app.router.add_get("/stats", show)
+    bind(app, api.STATS, show)
 
 
 def _quantiles(seconds: Iterable[float]) -> dict[str, float | None]:

@@ -1,14 +1,4 @@
-"""HTTP routes about dead letters.
-
-=================================  =====================================================
-route                              answer
-=================================  =====================================================
-GET  /deadletters                  the newest first, in pages
-GET  /deadletters/{number}         one of them with its whole content
-POST /deadletters/{number}/replay  writes the content to its topic once more; with
-                                   `?dry_run=true` only says what would be written
-=================================  =====================================================
-"""
+"""HTTP routes about dead letters."""
 
 import contextlib
 import json
@@ -25,24 +15,22 @@ from schemas.registry import Record, decode_event
 from streams import topics
 from streams.state.admin.operators import replay_letter
 from streams.state.records.dead_letters import read_dead_letter, replayed
-from streams.web.server.body import is_dry_run
-from streams.web.server.paging import LIMIT, whole_number
+from streams.web.api import console as api
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 
-LETTERS_MAX: Final = 200
 PIECE: Final = 64  # records held at once: each may have a megabyte
 EXCERPT_BYTES: Final = 300
-_OFFSET_MAX: Final = (1 << 63) - 1
 
 
 def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
     """Add the routes."""
 
-    async def show_all(request: web.Request) -> web.Response:
-        limit = whole_number(request, "limit", LIMIT, LETTERS_MAX)
-        before = whole_number(request, "page", _OFFSET_MAX, _OFFSET_MAX)
+    async def show_all(call: Call[api.LetterQuery]) -> dict[str, Any]:
+        limit = call.query.limit
         letters: list[dict[str, Any]] = []
         replayed_before: set[bytes | None] = set()
-        looking = newest_first(log, topics.DEADLETTER, 0, LETTERS_MAX, before)
+        looking = newest_first(log, topics.DEADLETTER, 0, api.LETTERS_MAX, call.query.page)
         async with contextlib.aclosing(looking) as records:
             async for record in records:
                 if len(letters) == limit:
@@ -52,30 +40,30 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
                 elif record.key not in replayed_before:
                     letters.append(_letter_json(record, EXCERPT_BYTES))
         following = str(letters[-1]["number"]) if len(letters) == limit else None
-        return web.json_response({"letters": letters, "next": following})
+        return {"letters": letters, "next": following}
 
-    async def show(request: web.Request) -> web.Response:
-        record = await _find(log, request)
+    async def show(call: Call) -> web.Response:
+        record = await _find(log, call)
         letter = _letter_json(record, None) | {"event": _event(_read(record))}
         return web.json_response(letter, dumps=_dumps)
 
-    async def replay(request: web.Request) -> web.Response:
-        found = await _find(log, request)
+    async def replay(call: Call) -> dict[str, Any]:
+        found = await _find(log, call)
         letter = _read(found)
-        if is_dry_run(request):
+        if call.is_dry_run:
             count = await state_partition_count(log)
             changes = len(replayed(letter, region, count, time.time_ns() // 1_000_000))
-            return web.json_response({"changes": changes, "is_dry_run": True})
+            return {"changes": changes, "is_dry_run": True}
         changes = await replay_letter(log, (found.key or b"").decode(), letter)
-        return web.json_response({"changes": changes})
+        return {"changes": changes}
 
-    app.router.add_get("/deadletters", show_all)
-    app.router.add_get("/deadletters/{number:[0-9]+}", show)
-    app.router.add_post("/deadletters/{number:[0-9]+}/replay", replay)
+    bind(app, api.LIST_LETTERS, show_all)
+    bind(app, api.READ_LETTER, show)
+    bind(app, api.REPLAY_LETTER, replay)
 
 
-async def _find(log: Log, request: web.Request) -> LogRecord:
-    number = int(request.match_info["number"])
+async def _find(log: Log, call: Call) -> LogRecord:
+    number = int(call.path["number"])
     looking = newest_first(log, topics.DEADLETTER, 0, 1, number + 1)
     async with contextlib.aclosing(looking) as records:
         async for record in records:

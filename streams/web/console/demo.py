@@ -1,28 +1,22 @@
-"""In a demo, the console can cut links: this passes the wish on to who shapes them.
-
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-GET  /demo/links              {"links": [{"from", "to", "is_cut"}]}; 404 outside a demo
-POST /demo/links              the same, after {"from", "to", "is_cut"}
-============================  ==========================================================
-"""
+"""In a demo, the console can cut links: this passes the wish on to who shapes them."""
 
 import aiohttp
 from aiohttp import web
 
 from schemas.errors import NodeError
+from streams.web.api import console as api
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 
 
 def add_demo(app: web.Application, url: str) -> None:
     """Add the routes; `url` is the address of `dwcp.demo.control`."""
 
-    async def pass_on(request: web.Request) -> web.Response:
-        body = await request.read()
+    async def pass_on(call: Call) -> web.Response:
         try:
             async with (
                 aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=5)) as session,
-                session.request(request.method, f"{url}/links", data=body) as answer,
+                session.request(call.method, f"{url}/links", data=call.raw_body) as answer,
             ):
                 return web.Response(
                     status=answer.status, body=await answer.read(), content_type="application/json"
@@ -30,5 +24,5 @@ def add_demo(app: web.Application, url: str) -> None:
         except (aiohttp.ClientError, TimeoutError) as error:
             raise NodeError(f"the demo does not answer: {error}") from error
 
-    app.router.add_get("/demo/links", pass_on)
-    app.router.add_post("/demo/links", pass_on)
+    bind(app, api.DEMO_LINKS, pass_on)
+    bind(app, api.CUT_DEMO_LINK, pass_on)

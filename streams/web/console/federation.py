@@ -10,6 +10,7 @@ from urllib.parse import unquote, urlencode
 import structlog
 
 from schemas.errors import NodeError
+from streams.web.api.console import ScopeQuery
 from streams.web.server.forwarding import Forwarder, Neighbours
 
 log = structlog.get_logger(__name__)
@@ -64,6 +65,16 @@ class Federation:
         """Return what the other regions answer, likewise; only those `among` some, if given."""
         urls = [url for region, url in self.regions.items() if not among or region in among]
         return await self._ask_all(urls, path, query | {"scope": "region"})
+
+    async def within_scope(
+        self, path: str, query: ScopeQuery, among: Collection[str] = ()
+    ) -> list[Json]:
+        """Pass a query on as far as its scope reaches: to `nodes`, and to `others`."""
+        parameters = query.model_dump(by_alias=True, exclude_none=True)
+        answers = [] if query.scope == "node" else await self.nodes(path, **parameters)
+        if query.scope is None:
+            answers += await self.others(path, among, **parameters)
+        return answers
 
     async def answers(self, path: str) -> dict[str, Json | None]:
         """Return what each other region answers to a GET; None: it does not have it, or refuses.

@@ -166,7 +166,7 @@ class Recorder:
     def _note_changes(self, now_ms: int, status: Json) -> None:
         """Say what is new since the last second, beside the links."""
         last, self._last = self._last, status
-        if "moves" in status:
+        if status.get("moves"):
             for event in move_events(now_ms, status["node"], last.get("moves"), status["moves"]):
                 self.timeline.note(event)
         if not last:

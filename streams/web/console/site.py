@@ -8,7 +8,11 @@ from typing import Final
 
 from aiohttp import web
 
+from streams.web.api import console as api
+from streams.web.api.fields import Query
 from streams.web.openapi import description
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 
 FOLDER: Final = Path(__file__).parent
 _TYPES: Final = {
@@ -42,21 +46,21 @@ def add_site(app: web.Application, modules_off: Iterable[str]) -> None:
     index = (FOLDER / "files" / "index.html").read_text().replace("PAGES", " ".join(pages))
     index = index.replace("MODULES_OFF", " ".join(modules_off))
 
-    async def show_index(request: web.Request) -> web.Response:
+    async def show_index(call: Call[Query, object, api.IndexHeaders]) -> web.Response:
         headers = _HEADERS | {"Vary": "Accept"}
-        if "text/html" not in request.headers.get("Accept", "").lower():
+        if "text/html" not in call.headers.accept.lower():
             return web.json_response({"status": "OK"}, headers=headers)  # for old health checks
         return web.Response(text=index, content_type="text/html", headers=headers)
 
-    async def show_file(request: web.Request) -> web.StreamResponse:
-        path = served.get(request.match_info["name"])
+    async def show_file(call: Call) -> web.StreamResponse:
+        path = served.get(call.path["name"])
         if path is None:
             raise web.HTTPNotFound
         return web.FileResponse(path, headers=_HEADERS | {"Content-Type": _TYPES[path.suffix]})
 
-    async def describe(_: web.Request) -> web.Response:
+    async def describe(_: Call) -> web.Response:
         return web.json_response(text=await asyncio.to_thread(description))
 
-    app.router.add_get("/openapi.json", describe)
-    app.router.add_get("/", show_index)
-    app.router.add_get("/console/{name:.+}", show_file)
+    bind(app, api.OPENAPI, describe)
+    bind(app, api.INDEX, show_index)
+    bind(app, api.FILE, show_file)

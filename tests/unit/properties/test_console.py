@@ -3,16 +3,16 @@
 from typing import Any
 
 import pytest
-from aiohttp.test_utils import make_mocked_request
 from hypothesis import given
 from hypothesis import strategies as st
 
 from streams.state.crdt.store import Digest, PartitionDigest
+from streams.web.api.console import PagingQuery
 from streams.web.console.merging import join_columns, join_nodes, join_regions
+from streams.web.console.paging import page_of
 from streams.web.console.recorder import Recorder
 from streams.web.console.series import SECONDS_MAX, Positions, Series
 from streams.web.console.timeline import TimelineEvent, newest
-from streams.web.server.paging import page_of
 from tests.harness.console import status
 
 Json = dict[str, Any]
@@ -43,10 +43,9 @@ def test_the_oldest_lacking_record_is_never_older_than_said(growth: list[int], a
 
 @given(items=st.sets(st.integers(0, 10_000), max_size=200), limit=st.integers(1, 50))
 def test_pages_hold_every_item_once_and_in_order(items: set[int], limit: int) -> None:
-    found, token = list[int](), ""
+    found, token = list[int](), None
     while True:
-        query = f"/x?limit={limit}" + (f"&page={token}" if token else "")
-        page, following = page_of(make_mocked_request("GET", query), items, lambda one: (one,))
+        page, following = page_of(PagingQuery(limit=limit, page=token), items, lambda one: (one,))
         found += page
         if following is None:
             break
