@@ -8,7 +8,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
-from schemas.errors import InvalidChangeError
+from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 
 LINKED: Final = "linked"
@@ -128,7 +128,7 @@ class Peers:
         else:
             self.known.pop(name, None)
 
-    def joined(self, name: Any, addresses: Any, distant: Collection[str] = ()) -> Peer:
+    def joined(self, name: str, addresses: list[str], distant: Collection[str] = ()) -> Peer:
         """Return what to store of a region that joins; no addresses: those that were stored.
 
         Args:
@@ -137,24 +137,27 @@ class Peers:
             distant: Regions that are known through peers; they need no address.
 
         Raises:
-            ConfigError: It cannot have this name.
-            InvalidChangeError: It is our own, was evicted, or an address is none.
+            InvalidChangeError: It is our own or was evicted, or its name or an address is none.
         """
-        if check_region("region", str(name)) == self.region:
+        try:
+            check_region("region", name)
+        except ConfigError as error:
+            raise InvalidChangeError("region", name, error.remedy) from error
+        if name == self.region:
             raise InvalidChangeError("region", name, "that is this region itself: name another one")
         if name in self.known.keys() - self.members:
             remedy = "it was evicted: start it with an empty Kafka, under another name"
             raise InvalidChangeError("region", name, remedy)
         if addresses == [] and (name in self.known or name in distant):
             return Peer(self.stored_addresses(name))
-        if not isinstance(addresses, list) or not addresses:
+        if not addresses:
             raise InvalidChangeError("addresses", addresses, "give a list of host:port")
         try:
-            return Peer(tuple(dict.fromkeys(check_address(str(one)) for one in addresses)))
+            return Peer(tuple(dict.fromkeys(map(check_address, addresses))))
         except ValueError as error:
             raise InvalidChangeError("addresses", addresses, str(error)) from error
 
-    def joined_from_file(self, name: Any, addresses: Any) -> Peer:
+    def joined_from_file(self, name: str, addresses: list[str]) -> Peer:
         """Return what to store of a region that joins at the file's addresses.
 
         Raises:
@@ -162,18 +165,18 @@ class Peers:
         """
         if addresses != []:
             raise InvalidChangeError("addresses", addresses, "give none: the file's are to count")
-        if not isinstance(name, str) or name not in self.configured:
+        if name not in self.configured:
             remedy = "this node's file does not list it: add it to `peers` and restart"
             raise InvalidChangeError("region", name, remedy)
         return replace(self.joined(name, []), addresses=())
 
-    def get(self, name: Any) -> Peer:
+    def get(self, name: str) -> Peer:
         """Return a region.
 
         Raises:
             InvalidChangeError: It is not known.
         """
-        found = self.known.get(name) if isinstance(name, str) else None
+        found = self.known.get(name)
         if found is None:
             names = ", ".join(self.known) or "none"
             raise InvalidChangeError("region", name, f"no such peer; known: {names}")

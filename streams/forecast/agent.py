@@ -6,11 +6,10 @@ newest record of `dwcp.forecasts` (compacted): a node that starts goes on from t
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
 import structlog
-from aiohttp import web
 
 from connectors.follower import Follower, Update
 from connectors.log import Log, NewRecord
@@ -60,20 +59,8 @@ class GuardedForecasts:
         return None
 
 
-def add_forecasts(
-    app: Any,
-    guarded: GuardedForecasts,
-    estimates: Callable[[], Mapping[str, Capacity]],
-    log_: Log,
-) -> None:
-    """Add the agent and `GET /forecasts` to a Faust app.
-
-    Args:
-        app: The app; not started.
-        guarded: What the agent teaches.
-        estimates: Returns the capacities that are known, by peer.
-        log_: The region's log.
-    """
+def add_forecasts(app: Any, guarded: GuardedForecasts, log_: Log) -> None:
+    """Add the agent that teaches `guarded` to a Faust app that has not started."""
     forecasts = guarded.forecasts
     samples = app.channel()
 
@@ -84,12 +71,8 @@ def add_forecasts(
     async def read_links() -> None:
         await follow_samples(forecasts, log_, lambda sample: samples.send(value=sample))
 
-    async def show(_: web.Request) -> web.Response:
-        return web.json_response(forecasts.to_json(estimates()))
-
     app.agent(samples, name="predict_bandwidth")(predict_bandwidth)
     app.task(supervised(read_links))
-    app.web.web_app.router.add_get("/forecasts", show)
 
 
 async def learn(forecasts: LinkForecasts, sample: Record, log_: Log) -> None:

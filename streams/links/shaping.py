@@ -1,6 +1,5 @@
 """How much of the WAN our links to a peer may take, and which class gets how much of it."""
 
-import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -40,28 +39,11 @@ def shape_of(pacing_mbit_s: float, shares: Mapping[str, int]) -> Shape:
     )
 
 
-def changed(shape: Shape, body: Mapping[str, Any]) -> Shape:
-    """Return a shape with some things changed.
-
-    Args:
-        shape: As it is.
-        body: `pacing_mbit_s`, `shares` by class, or both; what is not named stays.
-
-    Raises:
-        InvalidChangeError: Something else is named, or a value cannot be.
-    """
-    was = shape.to_json()
-    for name, value in body.items():
-        if name not in was:
-            raise InvalidChangeError(name, value, f"known are {', '.join(was)}")
-    rate, shares = body.get("pacing_mbit_s", was["pacing_mbit_s"]), body.get("shares", {})
-    if isinstance(rate, bool) or not isinstance(rate, int | float) or not 0 <= rate < math.inf:
-        raise InvalidChangeError("pacing_mbit_s", rate, "give Mbit/s, 0 for no limit")
-    if not isinstance(shares, dict):
-        raise InvalidChangeError("shares", shares, 'give an object like {"state": 8}')
-    for name, share in shares.items():
+def changed(shape: Shape, pacing_mbit_s: float | None, shares: Mapping[str, int]) -> Shape:
+    """Return a shape in which only what is given differs; raises `InvalidChangeError`."""
+    for name in shares:
         if name not in _CLASSES:
             raise InvalidChangeError("shares", name, f"classes are {', '.join(_CLASSES)}")
-        if isinstance(share, bool) or not isinstance(share, int) or not 1 <= share <= SHARE_MAX:
-            raise InvalidChangeError(f"shares.{name}", share, f"give 1 to {SHARE_MAX:,}")
+    was = shape.to_json()
+    rate = was["pacing_mbit_s"] if pacing_mbit_s is None else pacing_mbit_s
     return shape_of(rate, was["shares"] | shares)

@@ -1,23 +1,16 @@
-"""HTTP routes of baselines.
+"""Serves the operations on baselines."""
 
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-GET  /baselines               what is held here, by name
-POST /baselines               train a new one now and ship it; with {"id", "data"} (text or
-                              JSON) or {"id", "data_base64"}, ship these bytes instead
-============================  ==========================================================
-"""
-
-from typing import Any, Final
+from typing import Final
 
 from aiohttp import web
 
 from schemas.changes import check_text, dump_value
 from schemas.errors import InvalidChangeError
 from streams.links.io.baselines import Baselines
-from streams.web.server.body import read_json
-from streams.web.server.fields import base64_bytes, known_fields
+from streams.web.api.fields import Query
+from streams.web.api.links import BASELINES, MAKE_BASELINE, PostedBaseline
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 
 ID_BYTES_MAX: Final = 200
 DATA_BYTES_MIN: Final = 8  # zstd ignores a shorter dictionary
@@ -27,32 +20,29 @@ DATA_BYTES_MAX: Final = 1 << 20
 def add_routes(app: web.Application, baselines: Baselines) -> None:
     """Add the routes."""
 
-    async def show(_: web.Request) -> web.Response:
-        return web.json_response(baselines.to_json())
+    async def show(_: Call) -> object:
+        return baselines.to_json()
 
-    async def make(request: web.Request) -> web.Response:
-        if await request.read() and (body := await read_json(request)):
-            return web.json_response(await baselines.post(*_posted(body)))
+    async def make(call: Call[Query, PostedBaseline]) -> object:
+        if call.body.model_fields_set:
+            return await baselines.post(call.body.id, _checked_content(call.body))
         await baselines.withdraw()
-        return web.json_response(await baselines.make())
+        return await baselines.make()
 
-    app.router.add_get("/baselines", show)
-    app.router.add_post("/baselines", make)
+    bind(app, BASELINES, show)
+    bind(app, MAKE_BASELINE, make)
 
 
-def _posted(value: Any) -> tuple[str, bytes]:
-    body = known_fields("body", value, ("id", "data", "data_base64"))
-    if not 0 < check_text("id", body.get("id")) <= ID_BYTES_MAX:
-        raise InvalidChangeError("id", body["id"], f"give 1 to {ID_BYTES_MAX} bytes")
-    data = body.get("data")
-    if (data is None) == ("data_base64" not in body):
-        raise InvalidChangeError("data", data, "give either data or data_base64")
-    if data is None:
-        content = base64_bytes("data_base64", body["data_base64"])
-    else:
-        text = dump_value("data", data)
-        content = (data if isinstance(data, str) else text).encode()
+def _checked_content(body: PostedBaseline) -> bytes:
+    if not 0 < check_text("id", body.id) <= ID_BYTES_MAX:
+        raise InvalidChangeError("id", body.id, f"give 1 to {ID_BYTES_MAX} bytes")
+    if (body.data is None) == ("data_base64" not in body.model_fields_set):
+        raise InvalidChangeError("data", body.data, "give either data or data_base64")
+    content = body.data_base64
+    if body.data is not None:
+        text = dump_value("data", body.data)
+        content = (body.data if isinstance(body.data, str) else text).encode()
     if not DATA_BYTES_MIN <= len(content) <= DATA_BYTES_MAX:
         remedy = f"give {DATA_BYTES_MIN} to {DATA_BYTES_MAX:,} bytes"
         raise InvalidChangeError("data", f"{len(content):,} bytes", remedy)
-    return body["id"], content
+    return content

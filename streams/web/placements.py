@@ -1,92 +1,74 @@
-"""HTTP route of placed task graphs.
+"""Serves the operations on task graphs and their placements."""
 
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-GET  /placements              the newest placement of each graph: tasks by region, what
-                              crosses between regions, and what moved last
-POST /placements              submits a graph as JSON; 202 when it is durable
-GET  /placements/{graph}      the same for one graph, with each task's region
-DELETE /placements/{graph}    deletes a graph and its placement
-============================  ==========================================================
-"""
-
-import functools
 from collections import Counter
+from functools import partial
 from typing import Any
 
 from aiohttp import web
 
-from schemas.errors import EventError, TaskGraphError
+from schemas.errors import NotYetError
 from schemas.registry import Record
 from streams.placement.agent import Placing, checked_graph, delete_graph, write_graph
 from streams.placement.graph import unknown_regions
 from streams.placement.placements import Placements
 from streams.placement.rates import assumption_warning
-from streams.web.answers.workloads import GraphAccepted, GraphDeleted
-from streams.web.server.access import json_error
-from streams.web.server.body import is_dry_run
-from streams.web.server.demands import refuse_freshness
+from streams.web.api import placements as api
+from streams.web.api.fields import Query
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
+from streams.web.server.statuses import AnsweredError
 
 
-def add_routes(
-    app: web.Application, placements: Placements, placing: Placing | None = None
-) -> None:
-    """Add the routes; without `placing`, only those that read."""
+def add_routes(app: web.Application, placements: Placements, placing: Placing) -> None:
+    """Add the routes."""
 
-    async def show(_: web.Request) -> web.Response:
+    async def show(_: Call) -> object:
         rows = [_row(placement) for _, placement in sorted(placements.newest.items())]
-        return web.json_response({"placements": rows})
+        return {"placements": rows}
 
-    app.router.add_get("/placements", show)
-    app.router.add_get(r"/placements/{graph:[\s\S]+}", functools.partial(_show_graph, placements))
-    if placing is not None:
-        app.router.add_post("/placements", functools.partial(_submit, placements, placing))
-        app.router.add_delete(r"/placements/{graph:[\s\S]+}", functools.partial(_delete, placing))
+    bind(app, api.PLACEMENTS, show)
+    bind(app, api.READ_GRAPH, partial(_show_graph, placements))
+    bind(app, api.SUBMIT_GRAPH, partial(_submit, placements, placing))
+    bind(app, api.DELETE_GRAPH, partial(_delete, placing))
 
 
-async def _show_graph(placements: Placements, request: web.Request) -> web.Response:
-    refuse_freshness(request, "a placement is not state: leave it out")
-    name = request.match_info["graph"]
+async def _show_graph(placements: Placements, call: Call) -> object:
+    name = call.path["graph"]
     if name not in placements.graphs:
         if not placements.is_caught_up:
-            return json_error(503, "NotYet", "this node is still reading the graphs: try again")
-        return _not_found(name)
+            raise NotYetError("this node is still reading the graphs: try again")
+        raise _not_found(name)
     trouble = placements.troubles.get(name)
     placement = placements.newest.get(name)
     if placement is None:
-        return json_error(503, "NotYet", f"{name!r} is not placed yet: {trouble or 'try again'}")
+        raise NotYetError(f"{name!r} is not placed yet: {trouble or 'try again'}")
     warnings = [trouble] if trouble else []
     if assumed := placement.get("assumed_links"):
         warnings.append(assumption_warning(assumed))
     answer = placement | _row(placement)
-    return web.json_response(answer | {"warnings": warnings} if warnings else answer)
+    return answer | {"warnings": warnings} if warnings else answer
 
 
-async def _delete(placing: Placing, request: web.Request) -> web.Response:
-    name = request.match_info["graph"]
+async def _delete(placing: Placing, call: Call) -> api.GraphDeleted:
+    name = call.path["graph"]
     if not await delete_graph(placing.log, name):
-        return _not_found(name)
-    answer: GraphDeleted = {"graph": name}
-    return web.json_response(answer)
+        raise _not_found(name)
+    return {"graph": name}
 
 
-def _not_found(name: str) -> web.Response:
-    return json_error(404, "NotFound", f"there is no graph {name!r}: see GET /placements")
+def _not_found(name: str) -> AnsweredError:
+    return AnsweredError(404, "NotFound", f"there is no graph {name!r}: see GET /placements")
 
 
-async def _submit(placements: Placements, placing: Placing, request: web.Request) -> web.Response:
-    try:
-        graph = await checked_graph(placing, await request.read())
-        placements.check_room(graph["name"])
-    except (EventError, TaskGraphError) as error:
-        return json_error(400, error.reason, str(error))
-    answer: GraphAccepted = {"graph": graph["name"], "tasks": len(graph["tasks"])}
+async def _submit(placements: Placements, placing: Placing, call: Call[Query, bytes]) -> object:
+    graph = await checked_graph(placing, call.body)
+    placements.check_room(graph["name"])
+    answer: api.GraphAccepted = {"graph": graph["name"], "tasks": len(graph["tasks"])}
     named = [region["name"] for region in graph["regions"]]
     if warnings := unknown_regions("regions", named, placing.regions):
         answer["warnings"] = warnings
-    if is_dry_run(request):
-        return web.json_response(answer | {"is_dry_run": True})
+    if call.is_dry_run:
+        return answer | {"is_dry_run": True}
     await write_graph(placing.log, graph)
     return web.json_response(answer, status=202)
 

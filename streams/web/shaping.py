@@ -1,18 +1,6 @@
-"""HTTP routes of links: their last minutes, probes, pacing and shares.
+"""Serves the operations on links: their last minutes, probes, pacing and shares."""
 
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-GET  /links                   the last minutes of its links, and why they have so many streams
-POST /links/probe             measures the link to a peer now: {"peer": "iad"}
-GET  /links/shape             what this node keeps to, for each peer
-POST /links/shape             changes it until the node ends: {"peer": "iad", "pacing_mbit_s": 50,
-                              "shares": {"bulk": 2}}; what is not named stays, no peer: all;
-                              with `?dry_run=true` only says what would be
-============================  ==========================================================
-"""
-
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 import structlog
 from aiohttp import web
@@ -23,39 +11,32 @@ from streams.links.io.outbound_settings import PeerLinks
 from streams.links.io.stream_count import LinkSteering
 from streams.links.questions import Question
 from streams.links.shaping import changed
-from streams.web.api.node import LinkCapacity, LinkProbe
-from streams.web.server.body import is_dry_run, read_json
+from streams.web.api import links as api
+from streams.web.api.fields import Query
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 from transport.amst.capacity import Capacity, knowledge_of
 
 log = structlog.get_logger(__name__)
 
 
-def add_samples_route(
-    app: web.Application, steerings: Sequence[LinkSteering], capacities: LinkCapacities
+def add_routes(
+    app: web.Application,
+    links: Mapping[str, PeerLinks],
+    steerings: Sequence[LinkSteering],
+    capacities: LinkCapacities,
 ) -> None:
-    """Add `GET /links`; `steerings` may grow."""
+    """Add the routes. `links` are by peer; they and `steerings` may grow."""
 
-    async def show(_: web.Request) -> web.Response:
-        links = [steering.to_json() for steering in steerings if steering.samples]
+    async def show_samples(_: Call) -> object:
+        samples = [steering.to_json() for steering in steerings if steering.samples]
         rows = [_capacity_row(peer, capacities.capacity(peer)) for peer in capacities.peers]
-        return web.json_response({"links": links, "capacities": rows})
+        return {"links": samples, "capacities": rows}
 
-    app.router.add_get("/links", show)
-
-
-def add_probe_route(app: web.Application, capacities: LinkCapacities) -> None:
-    """Add `POST /links/probe`."""
-
-    async def probe(request: web.Request) -> web.Response:
-        body = await read_json(request)
-        if not isinstance(body, dict) or body.keys() != {"peer"}:
-            raise InvalidChangeError("body", body, 'send an object like {"peer": "us-east"}')
-        peer = body["peer"]
-        if peer not in capacities.peers:
-            known = ", ".join(capacities.peers) or "there are none"
-            raise InvalidChangeError("peer", peer, f"name one of the peers: {known}")
+    async def probe(call: Call[Query, api.ProbeRequest]) -> api.LinkProbe:
+        peer = _known_peer(call.body.peer, capacities.peers)
         answer = await capacities.ask(peer, Question(max_age_s=0))
-        row: LinkProbe = {
+        return {
             **_capacity_row(peer, answer.capacity),
             "obstacle": answer.obstacle,
             "probe_bytes": answer.probe_bytes,
@@ -63,12 +44,37 @@ def add_probe_route(app: web.Application, capacities: LinkCapacities) -> None:
             "probe_s": round(answer.probe_s, 2),
             "budget_left_bytes": await capacities.budget_left_bytes(peer),
         }
-        return web.json_response(row)
 
-    app.router.add_post("/links/probe", probe)
+    async def show_shapes(_: Call) -> object:
+        return {"shapes": [{"peer": peer, **links[peer].shape.to_json()} for peer in sorted(links)]}
+
+    async def change_shapes(call: Call[Query, api.ShapeChange]) -> object:
+        body = call.body
+        peers = sorted(links) if body.peer is None else [_known_peer(body.peer, links)]
+        pacing_mbit_s = body.pacing_mbit_s if "pacing_mbit_s" in body.model_fields_set else None
+        shapes = {peer: changed(links[peer].shape, pacing_mbit_s, body.shares) for peer in peers}
+        rows = [{"peer": peer, **shape.to_json()} for peer, shape in shapes.items()]
+        if call.is_dry_run:
+            return {"shapes": rows, "is_dry_run": True}
+        for peer, shape in shapes.items():
+            links[peer].keep_to(shape)
+            log.info("link.shape", peer=peer, **shape.to_json())
+        return {"shapes": rows}
+
+    bind(app, api.LINKS, show_samples)
+    bind(app, api.PROBE_LINK, probe)
+    bind(app, api.LINK_SHAPES, show_shapes)
+    bind(app, api.SHAPE_LINKS, change_shapes)
 
 
-def _capacity_row(peer: str, capacity: Capacity | None) -> LinkCapacity:
+def _known_peer(peer: str, peers: Collection[str]) -> str:
+    if peer not in peers:
+        known = ", ".join(sorted(peers)) or "there are none"
+        raise InvalidChangeError("peer", peer, f"name one of the peers: {known}")
+    return peer
+
+
+def _capacity_row(peer: str, capacity: Capacity | None) -> api.LinkCapacity:
     return {
         "peer": peer,
         "knowledge": knowledge_of(capacity).value,
@@ -76,39 +82,3 @@ def _capacity_row(peer: str, capacity: Capacity | None) -> LinkCapacity:
         "evidence": capacity.evidence.value if capacity else None,
         "age_s": round(capacity.age_s, 1) if capacity else None,
     }
-
-
-def add_routes(app: web.Application, links: Mapping[str, PeerLinks]) -> None:
-    """Add the routes.
-
-    Args:
-        app: The node's web application.
-        links: By peer.
-    """
-
-    def answer(peers: list[str]) -> web.Response:
-        shapes = [{"peer": peer, **links[peer].shape.to_json()} for peer in peers]
-        return web.json_response({"shapes": shapes})
-
-    async def show(_: web.Request) -> web.Response:
-        return answer(sorted(links))
-
-    async def change(request: web.Request) -> web.Response:
-        body = await read_json(request)
-        if not isinstance(body, dict):
-            raise InvalidChangeError("body", body, "send an object")
-        peer = body.pop("peer", None)
-        if peer is not None and (not isinstance(peer, str) or peer not in links):
-            raise InvalidChangeError("peer", peer, f"peers are {', '.join(sorted(links))}")
-        peers = sorted(links) if peer is None else [peer]
-        shapes = {peer: changed(links[peer].shape, body) for peer in peers}
-        if is_dry_run(request):
-            found = [{"peer": peer, **shape.to_json()} for peer, shape in shapes.items()]
-            return web.json_response({"shapes": found, "is_dry_run": True})
-        for peer, shape in shapes.items():
-            links[peer].keep_to(shape)
-            log.info("link.shape", peer=peer, **shape.to_json())
-        return answer(peers)
-
-    app.router.add_get("/links/shape", show)
-    app.router.add_post("/links/shape", change)

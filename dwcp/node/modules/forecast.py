@@ -7,6 +7,9 @@ from dwcp.node.modules.links import LinksModule
 from streams import topics
 from streams.forecast.agent import GuardedForecasts, add_forecasts
 from streams.forecast.links import LinkForecasts
+from streams.web.api.links import FORECASTS
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 
 
 class ForecastModule(Module):
@@ -37,4 +40,8 @@ class ForecastModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        add_forecasts(server.app, self._guarded, self._links.capacities.known, self._node.log)
+        add_forecasts(server.app, self._guarded, self._node.log)
+        bind(server.web, FORECASTS, self._show)
+
+    async def _show(self, _: Call) -> object:
+        return self._forecasts.to_json(self._links.capacities.known())

@@ -171,9 +171,7 @@ class LinksModule(Module):
             dispatcher_of(server.web).preludes["POST /state"] = self._hold_first_writes
         with in_module("encoding"):
             add_baselines(node, server, self._baselines)
-        shaping.add_samples_route(server.web, self._steerings, self.capacities)
-        shaping.add_probe_route(server.web, self.capacities)
-        shaping.add_routes(server.web, self.senders.links)
+        shaping.add_routes(server.web, self.senders.links, self._steerings, self.capacities)
         sync = SyncRoutes(
             view, node.log, self._gossip, node.peers, forwarder, server.console.status
         )

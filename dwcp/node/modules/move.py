@@ -2,12 +2,15 @@
 
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
+from functools import partial
 
 from dwcp.node.module import Json, Module, Node, Server
 from streams.monitoring.problems import Problem
 from streams.move.monitoring import move_problems
 from streams.move.mover import Mover
 from streams.web.moves import add_routes
+from streams.web.region_moves import RegionMoves
+from streams.worker.app import members
 
 
 class MoveModule(Module):
@@ -31,4 +34,6 @@ class MoveModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        add_routes(server.web, self.mover)
+        group = partial(members, server.app)
+        region = RegionMoves(self.mover, server.neighbours, server.forwarder, group)
+        add_routes(server.web, self.mover, region)

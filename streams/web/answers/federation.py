@@ -1,68 +1,10 @@
 """Answers about other regions, and the resources shared with them."""
 
-from typing import Literal, NotRequired
+from typing import NotRequired
 
 from typing_extensions import TypedDict
 
 from streams.web.api.common import MayBeOff
-
-
-class PeerLink(TypedDict):
-    """This node's link to one address."""
-
-    address: str
-    state: str
-    error: str
-
-
-class _Membership(TypedDict):
-    region: str
-    addresses: list[str]
-    state: Literal["linked", "left", "evicted"]
-
-
-class Peer(_Membership):
-    """A region that is, or was, linked directly. Addresses that `join` stored override the file."""
-
-    stored_addresses: list[str]
-    file_addresses: list[str]
-    links: list[PeerLink]
-
-
-_In = TypedDict("_In", {"in": str})
-
-
-class PeerChanged(_Membership, _In):
-    """What the region `in` now holds about a peer."""
-
-
-class KnownRegion(TypedDict):
-    """Another region, perhaps reached only by gossip."""
-
-    region: str
-    state: Literal["active", "not_replicated", "left", "evicted"]
-    has_route: bool
-    neighbours: list[str] | None
-
-
-class StateTransfer(TypedDict):
-    """A partition whose state is being taken from a peer, or given to one."""
-
-    partition: int
-    peer: str
-    buckets: int
-    buckets_left: int
-    bytes: int
-
-
-class Federation(MayBeOff):
-    """The node's region, and all others."""
-
-    region: str
-    peers: list[Peer]
-    regions: list[KnownRegion]
-    taking_state: list[StateTransfer]
-    giving_state: list[StateTransfer]
 
 
 class Counters(TypedDict):

@@ -57,9 +57,9 @@ async def test_what_is_named_changes_and_the_rest_stays(node: WebNode) -> None:
 REFUSED = [
     (b"{", "body"),
     (b"[]", "body"),
-    (b'{"peer": "ams"}', "peer = 'ams': peers are fra, iad"),
+    (b'{"peer": "ams"}', "peer = 'ams': name one of the peers: fra, iad"),
     (b'{"peer": ["iad"]}', "peer"),
-    (b'{"rate": 1}', "rate = 1: known are pacing_mbit_s, shares"),
+    (b'{"rate": 1}', "rate = 1: known are peer, pacing_mbit_s, shares"),
     (b'{"pacing_mbit_s": -1}', "pacing_mbit_s = -1"),
     (b'{"pacing_mbit_s": NaN}', "pacing_mbit_s = nan"),
     (b'{"pacing_mbit_s": true}', "pacing_mbit_s = True"),

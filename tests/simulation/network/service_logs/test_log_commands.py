@@ -1,0 +1,130 @@
+"""`dwcp log`, as an operator types it."""
+
+import json
+
+from connectors.log import NewRecord
+from dwcp.cli import terminal
+from tests.harness.cli import typed
+from tests.harness.log_topics import UNKNOWN_RECORD
+from tests.harness.simulated.service_logs.calls import TOPIC, entries
+
+ENTRY = {"entries": [{"term": 1, "index": 1}], "wait": "all"}
+
+
+async def promote(region, words):
+    """Return the exit code, and each log's reason or else its outcome."""
+    result = await typed(f"log promote {words} --to {region} --json", region.node)
+    rows = json.loads(result.stdout)["logs"]
+    return result.exit_code, {row["log"]: row["reason"] or row["outcome"] for row in rows}
+
+
+async def read(region, words=""):
+    result = await typed(f"log read raft {words}", region.node)
+    return result.exit_code, [json.loads(line)["index"] for line in result.stdout.splitlines()]
+
+
+async def test_a_log_is_listed_and_read_from_its_snapshot(opted_in, tmp_path):
+    a, b, _ = opted_in
+    (await a.store_snapshot(entries(1, 7), trim="true", wait="all")).ok()
+    await b.restart()
+    path = tmp_path / "state.snap"
+
+    listed = await typed("log list --check", b.node)
+    assert (listed.exit_code, listed.stdout.split()[-7:-2]) == (0, ["raft", "a", "1", "7", "10"])
+    assert await read(b, "--from-index 9 --limit 1") == (0, [9])
+    assert await read(b, "--from-index 2") == (3, [])
+    assert await read(b, f"--snapshot {path}") == (0, [8, 9, 10])
+    assert await read(b, f"--snapshot {path}") == (3, [])
+    assert len(json.loads(path.read_text())["entries"]) == 7
+    assert await read(a, "--stranded") == (0, [])
+    as_json = await typed("log read raft --limit 1 --json", b.node)
+    assert json.loads(as_json.stdout)["entries"] == [{"term": 1, "index": 8, "data": "PDhAMT4="}]
+
+
+async def test_nothing_is_promoted_by_a_slip_a_dry_run_or_a_no(opted_in, monkeypatch):
+    a, b, _ = opted_in
+    monkeypatch.setattr(terminal, "is_at_terminal", lambda: True)
+    exit_codes = {
+        "--to b": 2,
+        "--all --to b": 2,
+        "raft --to c --yes": 3,
+        "--all --from aa --to b --yes": 3,
+        "raft --from c --to b --yes": 1,
+        "rafd --to b --yes": 1,
+        "raft --to b --dry-run --yes": 0,
+        "raft --to b": 1,
+    }
+    for words, exit_code in exit_codes.items():
+        result = await typed(f"log promote {words}", b.node, reply="n\n")
+        assert result.exit_code == exit_code, result.output
+    assert "can be promoted to epoch 2, with the entries up to 10" in result.stdout
+    (await a.append(entries(11, 11), wait="all")).ok()
+
+    assert (await typed("log promote raft --to b", b.node, reply="y\n")).exit_code == 0
+    assert await promote(b, "raft") == (0, {"raft": "already_here"})
+
+
+async def test_each_log_of_a_lost_region_gets_its_own_verdict(opted_in):
+    a, b, c = opted_in
+    await a.node.post("/logs/plain", ENTRY)
+    await a.node.post("/logs/pair", ENTRY | {"failover": True, "regions": ["b"]})
+    await c.node.post("/logs/other", ENTRY | {"failover": True})
+    await opted_in.separate(b)
+    await b.restart()
+
+    verdicts = {"pair": "promoted", "plain": "NotOptedIn", "raft": "ForceNeeded"}
+    assert await promote(b, "--all --from a") == (1, verdicts)
+    plan = await typed("log promote raft --to b --force --dry-run", b.node)
+    assert "confirmed entries may be lost: c does not answer" in plan.stdout
+    b.writes_until_crash = 3
+    interrupted = await typed("log promote --all --from a --to b --force", b.node)
+    assert (interrupted.exit_code, "raft: unfinished" in interrupted.stdout) == (1, True)
+    await b.start()
+
+    assert (await promote(b, "--all --from a --force"))[1]["raft"] == "promoted"
+    (await b.append(entries(11, 11))).ok()
+
+
+async def test_a_log_that_another_heir_has_taken_stays_there(opted_in):
+    a, b, c = opted_in
+    a.kill()
+    opted_in.block(b, c)  # c hears nothing of the takeover
+    await c.stop()
+    (await b.promote(force=True)).ok()
+    await c.start()
+    opted_in.blocked.clear()
+    await opted_in.linked()
+
+    _, verdicts = await promote(c, "--all --from a --force")
+
+    assert "promoted" not in verdicts.values()
+    (await b.append(entries(11, 11))).ok()
+
+
+async def test_stranded_entries_are_not_called_complete_while_some_may_lack(opted_in, tmp_path):
+    a, b, _ = opted_in
+    await opted_in.separate(a)
+    (await a.append(entries(11, 14))).ok()
+    (await a.store_snapshot(entries(1, 12), trim="true")).ok()
+    (await b.promote()).ok()
+    assert await read(a, "--stranded") == (1, [])
+    assert (await typed("log list --check", a.node)).exit_code == 1
+
+    await opted_in.reunite()
+    await a.comes_to_hold(entries(1, 10))
+
+    assert await read(a, "--stranded") == (1, [13, 14])
+    assert await read(a, f"--origin a --epoch 1 --snapshot {tmp_path}/old") == (0, [13, 14])
+    assert "`dwcp log read raft --stranded`" in (await typed("status", a.node)).stdout
+
+
+async def test_a_halted_log_is_never_read_as_whole_and_needs_force(world):
+    a, *_ = world
+    (await a.append(entries(1, 2), wait="all")).ok()
+    a.cluster.append(TOPIC, 0, NewRecord(None, UNKNOWN_RECORD))
+    a.produce(entries(3, 4))
+
+    assert await read(a) == (3, [1, 2])
+    assert await promote(a, "raft") == (1, {"raft": "ForceNeeded"})
+    assert await promote(a, "raft --force") == (0, {"raft": "promoted"})
+    assert await read(a, "--stranded") == (1, [])
