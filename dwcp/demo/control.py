@@ -1,5 +1,6 @@
 """Lets the console of a demo's nodes cut links and heal them: a small HTTP server on loopback."""
 
+import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -8,6 +9,7 @@ from aiohttp import web
 from connectors.embedded.host import free_port, port_in_use
 from dwcp.demo.shaper import ShapedLink
 from streams.web.server.access import Access, AccessSettings
+from streams.web.server.body import decode
 from streams.web.server.dispatcher import dispatcher_of
 from streams.web.server.statuses import json_error
 
@@ -52,8 +54,9 @@ class LinkControl:
         return web.json_response({"links": [self._link(*ends) for ends in sorted(self._links)]})
 
     async def _change(self, request: web.Request) -> web.Response:
-        wanted = await request.json()
-        found = self._links.get((wanted.get("from"), wanted.get("to")))
+        body = decode(await request.read(), json.loads)
+        wanted = body if isinstance(body, dict) else {}
+        found = self._links.get((str(wanted.get("from")), str(wanted.get("to"))))
         if found is None or not isinstance(wanted.get("is_cut"), bool):
             return json_error(400, "InvalidChange", "send from, to and is_cut of a link of GET")
         for link in found:

@@ -23,6 +23,7 @@ from schemas.access_errors import TlsError
 from streams.mirror.model.copy_status import STATES
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import Verdict
+from streams.web.api.operation import all_operations
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.repository import ROOT, committed_files, name_of
 
@@ -245,13 +246,8 @@ def rule_options_table():
 
 
 def routes_table():
-    paths = yaml.safe_load((ROOT / "streams/web/openapi.yaml").read_text())["paths"]
-    rows = [
-        f"| `{method.upper()} {path}` | {operation['summary']} |"
-        for path in sorted(paths)
-        for method, operation in paths[path].items()
-        if method != "parameters"
-    ]
+    published = (operation for operation in all_operations() if operation.is_published)
+    rows = [f"| `{operation.name}` | {operation.summary} |" for operation in published]
     return "\n".join(["| route | purpose |", "|---|---|", *rows])
 
 

@@ -3,7 +3,7 @@
 import functools
 import json
 from collections.abc import Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
@@ -55,11 +55,21 @@ def names_of(model: type[BaseModel]) -> tuple[str, ...]:
 
 
 @functools.cache
-def names_of_type(model: type[BaseModel], json_type: str) -> frozenset[str]:
-    """Return the names of the fields that take a JSON type, such as `array`."""
+def lists_of(model: type[BaseModel]) -> frozenset[str]:
+    """Return the names of the fields that are lists."""
+    return frozenset(
+        field.alias or name
+        for name, field in model.model_fields.items()
+        if list in map(get_origin, (field.annotation, *get_args(field.annotation)))
+    )
+
+
+@functools.cache
+def flags_of(model: type[BaseModel]) -> frozenset[str]:
+    """Return the names of the fields that are true or false."""
     root = _schema_of(model)
     fields = root["properties"]
-    return frozenset(name for name in fields if _plain(fields[name], root).get("type") == json_type)
+    return frozenset(name for name in fields if _plain(fields[name], root).get("type") == "boolean")
 
 
 @functools.cache
@@ -71,7 +81,7 @@ def _translated(error: ErrorDetails, root: Schema, name: str) -> InvalidChangeEr
     field = ""
     parent = schema = _plain(root, root)
     for step in error["loc"]:
-        if "anyOf" in schema:  # the next step is pydantic's name for a choice
+        if schema.get("type") not in ("object", "array"):  # the step names a choice or a repeat
             break
         field += f"[{step}]" if isinstance(step, int) else f".{step[:100]}"
         parent = schema

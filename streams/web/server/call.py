@@ -15,7 +15,7 @@ from yarl import URL
 
 from streams.web.api.fields import NO, YES, Fields, Query
 from streams.web.api.operation import B_co, DryRun, H_co, Operation, Q_co, RawBody, Urgency
-from streams.web.api.parsing import names_of, names_of_type, parse
+from streams.web.api.parsing import flags_of, lists_of, names_of, parse
 from streams.web.server.body import buffered_bytes, chunks_of, decode
 from streams.web.server.connection import Connection
 
@@ -108,7 +108,7 @@ class Call(Generic[Q_co, B_co, H_co]):
     @property
     def url(self) -> URL:
         """The path and query to forward. An older node understands only `true` and `false`."""
-        flags = names_of_type(self.operation.query, "boolean") | {"dry_run"}
+        flags = flags_of(self.operation.query) | {"dry_run"}
         given = list(self._url.query.items())
         spelled = [(name, _canonical(text) if name in flags else text) for name, text in given]
         return self._url if spelled == given else self._url.with_query(spelled)
@@ -192,7 +192,7 @@ def _defaults(model: type[Fields]) -> Any:
 
 
 def _parse_query(model: type[Query], query: MultiMapping[str]) -> Any:
-    lists = names_of_type(model, "array")
+    lists = lists_of(model)
     given = {name: query.getall(name) if name in lists else query[name] for name in query}
     if "dry_run" not in names_of(model):
         given.pop("dry_run", None)  # `demands` checks it

@@ -134,6 +134,8 @@ class Dispatcher(Collector):
             if self.site is not None and call.connection is not None:
                 self.site.admission.note_idle(call.connection)
             duration_s = (call.begun_s or time.monotonic()) - arrived_s - call.waited_s
+            if call.begun_s is not None and status == CLIENT_CLOSED:
+                status = 200  # that is how a stream usually ends
             route.counts.add(status, None if call.urgency is Urgency.WAITING else duration_s)
         return response
 
@@ -161,6 +163,7 @@ class Dispatcher(Collector):
             return web.Response(status=CLIENT_CLOSED)
         finally:
             call.leave_queue()
+            call.drop_body()  # a traceback can keep the call until the next garbage collection
 
     async def _admit(self, call: Call) -> None:
         """Return once a request has its place and its body."""

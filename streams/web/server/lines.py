@@ -11,6 +11,13 @@ from streams.web.server.call import Call
 from streams.web.server.legacy import as_call
 
 
+class _OnlyHeaders(web.StreamResponse):
+    """The answer to HEAD. aiohttp would send what is written, as the start of the next answer."""
+
+    async def write(self, data: object) -> None:
+        """Drop it."""
+
+
 def wants_progress(call: Call) -> bool:
     """Tell whether a client has asked for frequent progress, to notice a silent node."""
     return _is_set(as_call(call).request, "Dwcp-Progress")
@@ -25,6 +32,9 @@ def announce_progress(request: web.Request, response: web.StreamResponse) -> Non
 async def begin_lines(call: Call, headers: Mapping[str, str] | None = None) -> web.StreamResponse:
     """Begin an answer of JSON lines. Its last one is `end_marker` or an `error_line`."""
     response = web.StreamResponse(headers=headers)
+    if call.method == "HEAD":
+        response = _OnlyHeaders(headers=headers)
+        response.force_close()  # a watch ends only with its connection
     response.content_type = CONTENT_TYPE
     response.headers["X-Accel-Buffering"] = "no"  # nginx would hold a watch's lines back
     response.headers["Vary"] = END_HEADER

@@ -10,7 +10,7 @@ from dwcp_client import Client, DwcpError, KeyValue, Leader
 
 from dwcp.client.keys import Keys
 from streams.web.server.access import json_error
-from streams.web.server.bounds import Bounds, WebLimits
+from streams.web.server.dispatcher import dispatcher_of
 
 GONE = "http://127.0.0.1:1"  # on the virtual network
 WRITES = ("/state", "/kv/jobs/n")
@@ -215,7 +215,7 @@ async def test_a_node_slows_the_retries_of_a_crowd_but_not_of_one_client():
 
     attempts, app = [], web.Application()
     app.router.add_post("/state", refuse)
-    Bounds(WebLimits()).add_to(app)
+    dispatcher_of(app)
     async with TestServer(app) as server, Client(str(server.make_url("")), retry_s=10) as dwcp:
         await refusal(dwcp.put("a", {}))
         alone = len(attempts)

@@ -62,10 +62,10 @@ def ignored_dry_runs(route, operation, body):
     described = str([operation.get("parameters"), operation["responses"]])
     is_parameter = re.search("dry_run|DryRun", described)
     for name, value in SPELLINGS:
-        is_exact = name == "dry_run" and value is True
+        is_exact = name == "dry_run" and value != ["All"]
         if not (is_exact and is_parameter):
             yield name, {name: "true" if value is True else str(value)}, body
-        if not (is_exact and route == "/moves") and not route.endswith("/snapshot"):
+        if (route, name) != ("/moves", "dry_run") and not route.endswith("/snapshot"):
             yield name, {}, body | {name: value}
 
 

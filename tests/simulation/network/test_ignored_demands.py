@@ -124,7 +124,7 @@ REFUSED = [
     ("/watch?on-stale=fail", None),
     ("/kv/jobs/e?dry_run=true", {"value": 2}),
     ("/kv/jobs/e?expected=0", {"value": 2}),
-    ("/state?dry_run=1", put("e", {})),
+    ("/state?dry_run=maybe", put("e", {})),
     ("/state?dry_run", put("e", {})),
     ("/state?dryRun=true", put("e", {})),
     ("/state?ttl_s=3", put("e", {})),

@@ -6,7 +6,9 @@ from aiohttp.test_utils import TestClient, TestServer
 from connectors.memory import MemoryCluster, MemoryLog
 from streams.security.audit import read_acts
 from streams.topics import TopicSettings, topic_specs
-from streams.web.server.audit import add_audit
+from streams.web.api.operation import DryRun, Operation
+from streams.web.server.audit import Auditor
+from streams.web.server.dispatcher import bind, dispatcher_of
 
 
 async def test_a_request_is_recorded_unless_its_route_only_checks() -> None:
@@ -14,15 +16,16 @@ async def test_a_request_is_recorded_unless_its_route_only_checks() -> None:
     await log.create_topics(topic_specs(TopicSettings()))
     app = web.Application()
 
-    async def answer(_: web.Request) -> web.Response:
+    async def answer(_) -> web.Response:
         return web.Response()
 
-    for path in ("/mirror", "/mirror/failover", "/deadletters/{number:[0-9]+}/replay", "/state"):
-        app.router.add_post(path, answer)
-    add_audit(app, log, ("eu", "eu-1"), lambda _: "token")
+    bind(app, Operation("POST", "/failover", "", dry_run=DryRun.IN_URL), answer)
+    bind(app, Operation("POST", "/data", "", is_audited=False), answer)
+    app.router.add_route("*", "/undeclared", answer)
+    dispatcher_of(app).auditor = Auditor(log, "eu", "eu-1", lambda _: "token")
     async with TestClient(TestServer(app)) as client:
-        for path in ("/mirror", "/mirror/failover", "/deadletters/7/replay", "/state", "/none"):
-            await client.post(f"{path}?dry_run=true")
-        await client.post("/mirror/failover")
+        await client.get("/undeclared")
+        for path in ("/failover?dry_run=true", "/data", "/none", "/undeclared", "/failover"):
+            await client.post(path)
 
-    assert [act["act"] for act in await read_acts(log)] == ["POST /mirror", "POST /mirror/failover"]
+    assert [act["act"] for act in await read_acts(log)] == ["POST /undeclared", "POST /failover"]

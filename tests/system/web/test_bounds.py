@@ -1,14 +1,17 @@
-"""Requests that wait take no place from others."""
+"""Requests that wait take no place from others, and little memory."""
 
 import asyncio
 import contextlib
+import tracemalloc
 from types import SimpleNamespace
 
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
+from schemas.errors import InvalidChangeError
+from streams.web.api.operation import BodyLimit, Operation, Queue, RawBody
 from streams.web.server.bounds import Bounds, WebLimits
-from streams.web.server.log_queues import outside_queue
+from streams.web.server.dispatcher import bind, dispatcher_of
 from tests.harness.waiting import until
 
 
@@ -17,12 +20,12 @@ async def server_with_two_places():
     entered = []
     release = asyncio.Event()
 
-    async def handle(request):
-        entered.append(len(await request.read()))
-        if "leave" in request.query:
-            async with outside_queue():
+    async def handle(call):
+        entered.append(len(call.raw_body))
+        if "leave" in call.url.query:
+            async with call.outside_queue():
                 await release.wait()
-        if "stuck" in request.query:
+        if "stuck" in call.url.query:
             await release.wait()
         return web.Response()
 
@@ -35,9 +38,9 @@ async def server_with_two_places():
             return response.status
 
     app = web.Application()
-    app.router.add_post("/logs/{log}", handle)
-    app.router.add_post("/kv/{key:.+}", handle)
-    Bounds(WebLimits(writes_max=2)).add_to(app)
+    bind(app, Operation("POST", "/logs/{log}", "", queue=Queue.LOG), handle)
+    bind(app, Operation("POST", "/kv/{key:.+}", "", queue=Queue.KEY_SPACE), handle)
+    dispatcher_of(app).bounds = Bounds(WebLimits(writes_max=2))
     async with TestClient(TestServer(app)) as client:
         try:
             yield SimpleNamespace(post=post, entered=entered, release=release)
@@ -68,3 +71,31 @@ async def test_appends_queue_and_give_up_their_place_while_they_wait_for_targets
         assert len(server.entered) == 13
         server.release.set()
         assert await waiting + await storing == [200] * 20
+
+
+async def test_forty_large_bodies_that_their_handler_refuses_are_not_held_together(monkeypatch):
+    monkeypatch.setattr("streams.web.server.body.TURN_S", 120)
+    size_bytes, chunk = 8 << 20, bytes(64 << 10)
+
+    async def refuse(call):
+        raise InvalidChangeError("body", call.body, "send fewer entries")
+
+    async def zeros():
+        for _ in range(size_bytes // len(chunk)):
+            yield chunk
+
+    app, limit = web.Application(), BodyLimit(size_bytes, "")
+    append = Operation(
+        "POST", "/{log}", "", body=RawBody(len), body_limit=limit, queue=Queue.LOG, is_audited=False
+    )
+    bind(app, append, refuse)
+    async with TestClient(TestServer(app)) as client:
+        tracemalloc.start()
+        try:
+            answers = await asyncio.gather(*(client.post(f"/{n}", data=zeros()) for n in range(40)))
+            _, peak_bytes = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+
+    assert {answer.status for answer in answers} == {400}
+    assert peak_bytes < 16 * size_bytes

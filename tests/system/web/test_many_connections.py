@@ -9,10 +9,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from streams.web.api.operation import all_operations
 from streams.web.server import admission, bounds
 from streams.web.server.access import AccessSettings, Right
 from streams.web.server.bounds import WebLimits
-from streams.web.server.connection import cancelled_on_hang_up
+from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.file_limit import Capacity
 from streams.web.server.forwarding import FORWARDED
 from streams.web.server.guard import Guard, GuardSettings
@@ -45,7 +46,10 @@ class Server(contextlib.AsyncExitStack):
 
     async def __aenter__(self):
         driver = SimpleNamespace(web_app=web.Application())
-        driver.web_app.router.add_route("*", "/{path:(?!login).*}", self._handle)
+        self.dispatcher = dispatcher_of(driver.web_app)
+        for operation in all_operations():
+            if operation.template in ("/state", "/watch", "/kv/{key}", "/ready"):
+                bind(driver.web_app, operation, self._handle)
         self._guard.add_to(driver)
         await driver._runner.setup()
         await driver._transport_handlers["tcp"]().start()
@@ -69,17 +73,21 @@ class Server(contextlib.AsyncExitStack):
         await until(lambda: self.stuck_count == count or held.done(), 120, "the stuck requests")
         return held
 
+    def metric(self, name, *labels):
+        samples = (sample for family in self.dispatcher.collect() for sample in family.samples)
+        return next(s.value for s in samples if (s.name, *s.labels.values()) == (name, *labels))
+
     async def send(self, text):
         reader, writer = await asyncio.open_connection("127.0.0.1", self.port)
         self.callback(writer.close)
         writer.write(text.encode())
         return reader, writer
 
-    async def _handle(self, request):
-        if "stuck" in request.query:
+    async def _handle(self, call):
+        if "stuck" in call.url.query:
             self.stuck_count += 1
             try:
-                with cancelled_on_hang_up():
+                with call.cancelled_on_hang_up():
                     await self.release.wait()
             finally:
                 self.stuck_count -= 1
@@ -143,6 +151,7 @@ async def test_probes_and_renewals_pass_at_a_limit(monkeypatch, limit, refusal):
         assert await server.status("/kv/locks/b", RENEWAL) == 200
         assert await server.status("/kv/locks/b", {}, headers={FORWARDED: "other"}) == 200
         assert await server.status("/ready") == 200
+        assert server.metric("dwcp_http_connections_refused_total", "full") == (refusal == 503)
         server.release.set()
         await held
 
@@ -179,6 +188,7 @@ async def test_few_connections_may_send_much_before_they_log_in(monkeypatch):
         readers = [(await server.send(endless))[0] for _ in range(10)]
 
         await until(lambda: sum(r.at_eof() or bool(r.exception()) for r in readers) == 8, 60, "8")
+        assert server.metric("dwcp_http_connections_refused_total", "crowded_out") >= 8
         assert await server.status("/state") == 200
 
 

@@ -14,9 +14,11 @@ import aiohttp
 import pytest
 from aiohttp import web
 
+from streams.web.api.operation import all_operations
 from streams.web.server import admission, bounds
 from streams.web.server.access import AccessSettings, Right, client_uri, rights_of
 from streams.web.server.bounds import WebLimits
+from streams.web.server.dispatcher import bind
 from streams.web.server.guard import Guard, GuardSettings
 from tests.harness.certs import CLUSTER, Certificates
 from tests.harness.faults.attacks import silent
@@ -36,7 +38,10 @@ class Server:
         self.guard, self.url = guard, url
         self.slow, self.waiting = asyncio.Event(), 0
         self.app = web.Application(client_max_size=BODY_BYTES_MAX)
-        for path in ("/state", "/table", "/", "/ready"):
+        for operation in all_operations():
+            if operation.path in ("/", "/ready"):
+                bind(self.app, operation, lambda call: self.answer(call.request))
+        for path in ("/state", "/table"):
             self.app.router.add_get(path, self.answer)
         self.app.router.add_post("/state", self.answer)
         self.app.router.add_get("/slow", self.wait)
@@ -242,7 +247,7 @@ async def test_a_body_over_the_limit_is_refused_also_when_it_is_packed() -> None
 
 
 async def test_a_body_that_takes_for_ever_ends(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(bounds, "BODY_S", 0.2)
+    monkeypatch.setattr("streams.web.server.body.BODY_S", 0.2)
     head = (
         f"POST /state HTTP/1.1\r\nHost: iad\r\nAuthorization: Bearer {WRITE}\r\nContent-Length: 2"
     )
