@@ -97,3 +97,12 @@ async def test_a_partition_without_a_leader_delays_the_others_only_once(regions)
     await pause_s(SEPARATE_S + 1)
 
     assert await add_one(ams, iad, others) < 2 * ROUND_TRIP_S
+
+
+async def test_that_delay_is_short_where_kafka_usually_answers_quickly(regions):
+    ams, iad = regions
+    for _ in range(20):
+        await add_one(ams, iad, [0])
+    slow_down(iad.log, leaderless=5)
+
+    assert await add_one(ams, iad, [0]) < 0.3

@@ -13,6 +13,7 @@ from aiokafka import errors
 from connectors.errors import LogDivergedError
 from connectors.kafka.producer.writer import SHARING_S
 from connectors.kafka.protocol.fetch import PartitionData
+from connectors.kafka.protocol.requests import Produce
 from connectors.log import Append, NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from connectors.shared_transactions import RETRY_S, SharedTransactions
@@ -223,6 +224,34 @@ async def test_a_partition_without_a_leader_stops_no_other(broker, node):
     broker.cluster.leaderless.clear()
     await stuck
     assert await broker.decided(0) == [*"abc"]
+
+
+@pytest.mark.parametrize(("usual_s", "abort_count"), [(0.0, 1), (0.4, 0)])
+async def test_only_an_unusually_slow_leader_is_left_behind(broker, node, usual_s, abort_count):
+    delay_s = usual_s
+
+    async def send(address, request, lane):
+        if isinstance(request, Produce) and (STATE, 0) in request.partitions:
+            await pause_s(delay_s)
+        response = await Broker.send(broker, address, request, lane)
+        if hasattr(response, "brokers"):
+            response.brokers.append((2, *address))
+        return response
+
+    broker.send = send
+    await node.shared._writer.transactional.cluster.refresh([STATE])
+    for _ in range(22):
+        await node.write_all("c")
+    delay_s = 1.2
+    slow = asyncio.ensure_future(node.write(0, "d"))
+
+    async with asyncio.timeout(0.35 if abort_count else 2):
+        await asyncio.gather(*(node.write(p, "d") for p in PARTITIONS[1:]))
+        assert (await broker.decided(1))[-2:] == ["c", "d"]
+
+    await slow
+    assert (await broker.decided(0))[-2:] == ["c", "d"]
+    assert node.shared.abort_count == abort_count
 
 
 async def test_a_leader_that_goes_with_the_answer_to_a_commit_fails_no_partition(broker, node):

@@ -9,6 +9,7 @@ can share only for `writer.SHARING_S` after its coordinator has last stored a co
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from functools import cached_property
 from typing import Any, Final, TypeVar, cast
 
 from aiokafka import errors
@@ -22,6 +23,7 @@ from connectors.kafka.producer.writer import KafkaWriter
 from connectors.kafka.protocol.error_codes import raise_for
 from connectors.kafka.protocol.requests import DescribeTransactions
 from connectors.log import Append, AtomicWriter, TopicPartition
+from connectors.patience import Patience
 from connectors.stalls import stall_timeout
 from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, OutcomeUnknownError
 
@@ -35,6 +37,10 @@ class KafkaSharedWriter(KafkaWriter):
     """See `SharedWriter`."""
 
     _owners: Sequence[KafkaWriter] = ()
+
+    @cached_property
+    def _patience(self) -> Patience:
+        return Patience(OPEN_S_MAX)
 
     async def append_for(self, appends: Sequence[tuple[AtomicWriter, Append]]) -> list[list[int]]:
         """See `SharedWriter`."""
@@ -96,18 +102,20 @@ class KafkaSharedWriter(KafkaWriter):
     async def _write_or_abort(
         self, partitions: Collection[TopicPartition], write: Callable[[], Awaitable[_T]]
     ) -> _T:
-        deadline_s = asyncio.get_running_loop().time() + OPEN_S_MAX
-        async with asyncio.timeout_at(deadline_s):
-            # No abort before it has begun: it may be restoring the lost marker of a commit.
-            await self.transactional.begin(partitions, is_patient=False)
+        # With one broker, the partitions' own writers would only wait for the same leader.
+        is_spread = len(self.transactional.cluster.brokers) > 1
+        has_begun = False
         try:
-            async with asyncio.timeout_at(deadline_s):
+            async with self._patience.timeout() if is_spread else asyncio.timeout(OPEN_S_MAX):
+                await self.transactional.begin(partitions, is_patient=False)
+                has_begun = True
                 result = await write()
                 await self._check_owners()
         except (LogError, *FAILURES):
-            with contextlib.suppress(LogError, *FAILURES):
-                async with asyncio.timeout(ABORT_S):
-                    await self.transactional.end(commit=False)
+            if has_begun:  # before that, it may be restoring the lost marker of a commit
+                with contextlib.suppress(LogError, *FAILURES):
+                    async with asyncio.timeout(ABORT_S):
+                        await self.transactional.end(commit=False)
             raise
         return result
 
