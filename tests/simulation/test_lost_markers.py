@@ -597,6 +597,20 @@ async def test_a_failback_appends_each_record_once(mirrors, outcome, settings):
     assert (loss.read("west"), mirrors.west.open_transactions) == ("x=old x=1 y=1", {})
 
 
+async def test_a_commit_leaves_a_fetch_time_to_show_its_marker(broker):
+    writer = await broker.open_writer("id")
+    status = ReadStatus(0, 0, asyncio.get_running_loop().time())
+    writer.transactional.read_status = lambda _: status
+    await write(writer, "a", [CHANGES])
+
+    with patch.object(broker, "send", wraps=broker.send) as send:
+        await pause_s(1)
+        status = ReadStatus(2, 2, asyncio.get_running_loop().time())
+        await writer.transactional.check([CHANGES])
+
+    send.assert_not_called()
+
+
 @pytest.mark.parametrize(
     ("stable_offset", "fetched_after_s", "asks"),
     [(2, 1, False), (0, 1, True), (2, -1_000, True)],

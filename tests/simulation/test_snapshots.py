@@ -1,14 +1,19 @@
 """Snapshots of one partition: at the same time, and interrupted."""
 
 import asyncio
+import itertools
 from collections.abc import Sequence
+from types import SimpleNamespace
 from unittest.mock import AsyncMock
+
+import pytest
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryCluster, MemoryLog
 from schemas.partitioning import partition_of
 from streams import topics
 from streams.state.crdt import partition
+from streams.state.snapshots import store
 from tests.harness.events import event, put
 from tests.harness.memory_region import new_cluster
 from tests.harness.partitions import DrivenManager
@@ -42,6 +47,22 @@ async def test_small_buckets_share_a_transaction():
     assert await manager.get(1).snapshot() > 20
     assert writer.append.await_count == 2  # the buckets, then the manifest
     assert (await recovered(cluster)).view.store.partitions[1].entities.keys() == set(ENTITIES)
+
+
+@pytest.mark.parametrize(("encoding_s", "transaction_count"), [(0.0, 2), (1.0, 21)])
+async def test_buckets_share_a_transaction_unless_they_are_slow_to_encode(
+    monkeypatch, encoding_s, transaction_count
+):
+    _, manager = await changed()
+    owned = manager.get(1)
+    owned.state.dirty.intersection_update(sorted(owned.state.dirty)[:20])
+    owned._writer.append = AsyncMock(wraps=owned._writer.append)
+    monkeypatch.setattr(store, "encode_bucket", lambda *_, **__: [bytes(20_000)])
+    clock = SimpleNamespace(thread_time=itertools.count(step=encoding_s).__next__)
+    monkeypatch.setattr(store, "time", clock, raising=False)
+
+    assert await owned.snapshot() == 21
+    assert owned._writer.append.await_count == transaction_count
 
 
 async def test_a_bucket_that_shrank_at_the_same_vector_is_restored_beside_its_old_chunks():

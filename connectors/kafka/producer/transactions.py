@@ -353,7 +353,8 @@ class Transactions(IdempotentProducer):
                     del unmarked[tp]
 
         self._drop_read_markers()
-        if self._unmarked:
+        # Where this process reads, a fetch is about to show the marker.
+        if any(self.read_status(tp).answered_s is None for tp in self._unmarked):
             self._looking = shared_task(look(self._unmarked))
 
     def _drop_read_markers(self) -> None:
