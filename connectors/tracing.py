@@ -11,12 +11,11 @@ from typing import Final
 
 HEADER: Final = "traceparent"
 """As W3C Trace Context names it, in HTTP too. A batch has one for each trace in it."""
+_FORM: Final = re.compile(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}")
 
 traceparent: ContextVar[str] = ContextVar(HEADER, default="")
 
 
 def checked(given: str) -> str:
     """Return a `traceparent` if it is one, else nothing, as the standard wants."""
-    return (
-        given if re.fullmatch(r"[0-9a-f]{2}-[0-9a-f]{32}-[0-9a-f]{16}-[0-9a-f]{2}", given) else ""
-    )
+    return given if given and _FORM.fullmatch(given) else ""

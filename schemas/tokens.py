@@ -43,6 +43,24 @@ def read_token(text: str) -> Positions:
     return found
 
 
+def read_tokens(tokens: Iterable[object], partition_count: int) -> Positions:
+    """Join tokens.
+
+    Raises:
+        InvalidChangeError: One is none, or is of another federation.
+    """
+    each = []
+    for token in tokens:
+        positions = read_token(token) if isinstance(token, str) else None
+        if positions is None or (
+            positions and not 0 <= min(positions) <= max(positions) < partition_count
+        ):
+            remedy = "pass the token of an earlier read or write in this federation, unchanged"
+            raise InvalidChangeError("token", token, remedy)
+        each.append(positions)
+    return join_many(each)
+
+
 def positions_of(dots: Iterable[Dot]) -> Positions:
     """Return the positions from which all these writes are seen."""
     found: Positions = {}

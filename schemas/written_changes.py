@@ -28,6 +28,7 @@ _EXPECTED: Final[Mapping[str, tuple[type, ...]]] = {
     "token": (str,),
     TTL: (object,),  # `lifetime_deltas` checks it
 }
+_PATCH_FIELDS: Final = frozenset(_FIELDS)
 CHANGE_FIELDS: Final = frozenset(_EXPECTED)
 
 Dump = Callable[[Mapping[str, Any]], str]
@@ -72,7 +73,7 @@ def check_form(change: Any) -> None:
     if "entity" not in change:
         raise InvalidChangeError("entity", None, "name the entity")
     is_renewal = TTL in change and lifetime_deltas(change) and "document" not in change
-    if ("document" in change) == bool(change.keys() & _FIELDS.keys()) and not is_renewal:
+    if ("document" in change) == (not _PATCH_FIELDS.isdisjoint(change)) and not is_renewal:
         remedy = f"send either document, or {', '.join(_FIELDS)}"
         raise InvalidChangeError("document", change.get("document"), remedy)
     check_entity_id(change["entity"])

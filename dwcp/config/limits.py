@@ -230,7 +230,7 @@ _PLACES: Final = {
         "snapshot of a service log; a larger one gets 413",
     ),
     "http.wait_s": (
-        "streams.web.state.freshness:WAIT_S",
+        "streams.state.reads.freshness:WAIT_S",
         "wait for a consistency token or staleness bound; then 503",
     ),
     "http.versions": (
@@ -245,7 +245,7 @@ _PLACES: Final = {
     "http.page": ("streams.web.state.listing:PAGE_MAX", "largest `limit` sent to other nodes"),
     "http.ttl_s": ("schemas.lifetimes:TTL_S_MAX", "lifetime of an entity; a longer one gets 400"),
     "http.idempotency_key_chars": (
-        "streams.web.state.guards:KEY_CHARS_MAX",
+        "streams.web.api.state_writes:KEY_CHARS_MAX",
         "idempotency key; a longer one gets 400",
     ),
     "http.idempotency_s": (

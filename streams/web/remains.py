@@ -1,4 +1,4 @@
-"""`GET /keys/remains?subject=&search_s=`: where data of a subject can still be read.
+"""The handler that says where data of a subject can still be read.
 
 The search may take long, so empty lines keep the connection alive until its one line of JSON.
 """
@@ -11,12 +11,11 @@ from typing import Any, Final
 from aiohttp import web
 
 from schemas.errors import LogError
-from streams.web.keys import check_subject
+from streams.web.api.erasure import FIND_REMAINS, RemainsQuery
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 from streams.web.server.lines import begin_lines, end_marker, error_line
-from streams.web.server.paging import whole_number
 
-SEARCH_S: Final = 300
-SEARCH_S_MAX: Final = 86_400
 ALIVE_S: Final = 5.0
 
 Search = Callable[[str, list[str], float], Awaitable[dict[str, Any]]]
@@ -35,11 +34,10 @@ def add_routes(app: web.Application, find_remains: Search, others: Callable[[], 
             return error_line(error.reason, str(error))
         return json.dumps(result).encode() + b"\n" + end
 
-    async def show(request: web.Request) -> web.StreamResponse:
-        subject = check_subject(request.query.get("subject"))
-        search_s = whole_number(request, "search_s", SEARCH_S, SEARCH_S_MAX)
-        response = await begin_lines(request)
-        task = asyncio.create_task(search(subject, search_s, end_marker(request)))
+    async def show(call: Call[RemainsQuery]) -> web.StreamResponse:
+        query = call.query
+        response = await begin_lines(call)
+        task = asyncio.create_task(search(query.subject, query.search_s, end_marker(call)))
         try:
             while not (await asyncio.wait([task], timeout=ALIVE_S))[0]:
                 await response.write(b"\n")
@@ -48,4 +46,4 @@ def add_routes(app: web.Application, find_remains: Search, others: Callable[[], 
         await response.write_eof(task.result())
         return response
 
-    app.router.add_get("/keys/remains", show)
+    bind(app, FIND_REMAINS, show)

@@ -51,8 +51,7 @@ class WebNode(Node):
     @property
     def routes(self):
         """Its `StateRoutes`."""
-        routes = self.app.web.web_app.router.routes()
-        return next(r.handler.__self__ for r in routes if r.resource.canonical == "/watch")
+        return self.module("state")._routes
 
     @property
     def connections(self):

@@ -44,6 +44,7 @@ from streams.monitoring.ages import MEASURE_S
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.move.mover import Mover
 from streams.ownership.assignment import LINK, LOG_FAILOVER, Assignment, Member
+from streams.state.admin.verifying import compare_all
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.remote import RemoteState
 from streams.state.gossip.rules_switch import RulesSwitch
@@ -53,12 +54,12 @@ from streams.state.gossip.status import (
     origins_json,
     transfer_warnings,
 )
+from streams.state.reads.synchronising import EntitySync
 from streams.state.repair.digests import Gossip
 from streams.state.repair.verifier import Verifier
 from streams.web import federation, shaping
 from streams.web.server.dispatcher import dispatcher_of
-from streams.web.state import verify
-from streams.web.state.synchronising import SyncRoutes
+from streams.web.state.regions import add_region_routes
 from streams.worker.app import follow_assignment, members
 from transport.amst.capacity import Capacity
 from transport.session.events import Identity
@@ -172,15 +173,13 @@ class LinksModule(Module):
         with in_module("encoding"):
             add_baselines(node, server, self._baselines)
         shaping.add_routes(server.web, self.senders.links, self._steerings, self.capacities)
-        sync = SyncRoutes(
-            view, node.log, self._gossip, node.peers, forwarder, server.console.status
-        )
-        sync.remote = self._remote
-        sync.add_to(server.web)
+        status = server.console.status
+        sync = EntitySync(view, node.log, self._gossip, node.peers, self._remote, status)
+        compare = partial(compare_all, self._verifier, self._remote)
+        add_region_routes(server.web, view, forwarder, sync, compare, status)
         federation.add_routes(
             server.web, self.senders, self.exchange, can_link=node.config.is_linked
         )
-        verify.add_routes(server.web, view, self._verifier, forwarder, self._remote)
         server.console.evicted = self.exchange.evicted
         server.console.digests = self._gossip.peers
         server.console.steerings = self._steerings

@@ -30,8 +30,10 @@ from streams.state.records.schema_ids import SchemaIds
 from streams.state.repair.digests import digest_json
 from streams.state.snapshots.pacing import max_snapshot_delay_s
 from streams.web import keys
+from streams.web.api.node import STATUS
 from streams.web.console.deadletters import add_dead_letters
 from streams.web.console.entities import add_entities
+from streams.web.server.forwarding import KNOWN_S
 from streams.web.state.global_keys import GlobalKeys
 from streams.web.state.ownership import OwnershipCheck
 from streams.web.state.routes import StateRoutes
@@ -128,10 +130,15 @@ class StateModule(Module):
         app.task(supervised(self._clear_text.run))
         app.task(supervised(Heap().run))
 
-        routes = StateRoutes(self.partitions, self.producer, forwarder, state.indexes)
+        self._routes = routes = StateRoutes(
+            self.partitions, self.producer, forwarder, state.indexes
+        )
         app.task(supervised(routes.search.run))
         if state.merged_topic:
-            routes.resumable = ResumableWatches(node.log, view, forwarder, self._merged.to_json)
+            survey = partial(forwarder.survey, STATUS, within_s=KNOWN_S)
+            routes.resumable = ResumableWatches(
+                node.log, view, forwarder, survey, self._merged.to_json
+            )
         routes.add_to(server.web)
         self.global_keys = GlobalKeys(self.partitions, routes.writer, forwarder)
         keys.add_routes(server.web, self.encryption, node.log, state.retention_hours)

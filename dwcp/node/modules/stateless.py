@@ -1,10 +1,10 @@
 """Stands in for state and links on a node that only mirrors."""
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import AsyncExitStack
 from functools import partial
-
-from aiohttp import web
+from typing import Any
 
 from connectors.supervisor import supervised
 from dwcp.node.module import Json, Module, Node, Server
@@ -15,8 +15,10 @@ from streams.mirror.mirror import Mirror
 from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.service import ServiceLogs
 from streams.web import keys, remains
+from streams.web.api.state_writes import WRITE_ENTITIES
 from streams.web.modules import add_stateless_routes
-from streams.web.server.access import Handler
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 from streams.web.service_logs import ServiceLogRoutes
 from streams.worker.app import subscribe_without_reading
 
@@ -27,7 +29,7 @@ class StatelessModule(Module):
     def __init__(self, node: Node, mirror: Mirror) -> None:
         self._node = node
         self._mirror = mirror
-        self._write_state: Handler | None = None
+        self._write_state: Callable[[Any], Awaitable[object]] | None = None
         self._starting = asyncio.Lock()
         self._late_stack = AsyncExitStack()
 
@@ -39,7 +41,7 @@ class StatelessModule(Module):
         """See `Module`."""
         node = self._node
         subscribe_without_reading(server.app, topics.MIRROR)
-        server.web.router.add_post("/state", partial(self._post_state, server))
+        bind(server.web, WRITE_ENTITIES, partial(self._post_state, server))
         logs = ServiceLogs(self._mirror, None, Queries(), Directory())
         ServiceLogRoutes(logs).add_to(server.web)
         server.app.task(supervised(logs.run))
@@ -47,7 +49,7 @@ class StatelessModule(Module):
         keys.add_routes(server.web, None, node.log, node.config.state.retention_hours)
         remains.add_routes(server.web, self._search, list)
 
-    async def _post_state(self, server: Server, request: web.Request) -> web.StreamResponse:
+    async def _post_state(self, server: Server, call: Call) -> object:
         """Any node takes changes for its region. The first one loads and creates what they need."""
         from dwcp.node.modules.state import StateModule  # noqa: PLC0415
         from streams.web.state.writing import StateWriter  # noqa: PLC0415
@@ -59,7 +61,7 @@ class StatelessModule(Module):
                 await state.start(self._late_stack)
                 writer = StateWriter(state.partitions, state.producer, server.forwarder)
                 self._write_state = writer.post
-        return await self._write_state(request)
+        return await self._write_state(call)
 
     async def _search(self, subject: str, regions: list[str], search_s: float) -> Json:
         """Mirror topics may hold data of an erased subject, too."""

@@ -12,7 +12,7 @@ from connectors.log import Log
 from streams.state.live.feeds import Feeds
 from streams.state.live.plain_watches import TooManyWatchersError
 from streams.state.live.positions import FROM, NOW, START, Position, hash_of
-from streams.state.live.source import Siblings, Source
+from streams.state.live.source import Siblings, Source, StatusSurvey
 from streams.state.live.watch import TopicWatch
 from streams.state.partitions.view import StateView
 from streams.state.queries.client_table import ClientTable, IdBudget
@@ -28,6 +28,7 @@ class ResumableWatches:
         log_: The region's log.
         view: Names the region, and decrypts.
         siblings: The region's other nodes.
+        survey: Asks them.
         status: Returns this node's `merged_topic` of `/status`.
     """
 
@@ -36,10 +37,11 @@ class ResumableWatches:
         log_: Log,
         view: StateView,
         siblings: Siblings,
+        survey: StatusSurvey,
         status: Callable[[], dict[str, Any] | None],
     ) -> None:
         self._region = view.region
-        self._source = Source(log_, view, siblings, status)
+        self._source = Source(log_, view, siblings, survey, status)
         self._feeds = Feeds(self._source)
         self._id_budget = IdBudget()
         self._handlers: set[asyncio.Task[Any] | None] = set()

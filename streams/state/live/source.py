@@ -4,8 +4,8 @@ import asyncio
 import contextlib
 import json
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, Protocol
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from typing import Any, NamedTuple, Protocol
 
 from connectors.batches.record_batch import read_records
 from connectors.ciphertext.encrypted_parts import open_document
@@ -30,7 +30,8 @@ from streams.state.queries.watch_index import EntityChange
 from streams.topics import MERGED
 from transport.aio.shared_question import SharedQuestion
 
-_STATUS_S: Final = 3.0
+StatusSurvey = Callable[[], Awaitable[tuple[list[dict[str, Any]], object]]]
+"""Returns the statuses of the other owners, and who was silent."""
 
 
 class Siblings(Protocol):
@@ -42,9 +43,6 @@ class Siblings(Protocol):
 
     def owner_of(self, partition: int) -> str:
         """Return the address of the one that holds a partition; empty if none does."""
-
-    async def ask_others(self, path: str, *, within_s: float) -> list[dict[str, Any]]:
-        """Return the answers that come in time."""
 
 
 class TopicEnds(NamedTuple):
@@ -104,11 +102,13 @@ class Source:
         log_: Log,
         view: StateView,
         siblings: Siblings,
+        survey: StatusSurvey,
         status: Callable[[], dict[str, Any] | None],
     ) -> None:
         self._log = log_
         self._view = view
         self._siblings = siblings
+        self._survey = survey
         self._status = status
         self.ends = SharedQuestion(self._ask_for_ends)
 
@@ -172,7 +172,7 @@ class Source:
         return EntityChange(entity_id, entity["entity_type"], read_document, text=text), version
 
     async def _others_statuses(self) -> list[dict[str, Any]]:
-        others = await self._siblings.ask_others("/status", within_s=_STATUS_S)
+        others, _ = await self._survey()  # a silent one leaves its partitions uncovered
         return [status for other in others if (status := other.get("merged_topic"))]
 
     def _cover_topic(self, statuses: Iterable[dict[str, Any]]) -> bool:

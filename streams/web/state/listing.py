@@ -5,7 +5,6 @@ For a page, each node sends its first `limit` entities in order, and this one me
 
 import asyncio
 import contextlib
-import difflib
 import heapq
 import json
 import re
@@ -15,10 +14,9 @@ from typing import Final
 from aiohttp import web
 
 from connectors.json_lines import CHUNK_BYTES, KEEP_ALIVE_S
-from schemas.errors import InvalidChangeError, NodeError, NotYetError, PartitionNotHeldError
+from schemas.errors import NodeError, NotYetError, PartitionNotHeldError
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.partition import PartitionState
-from streams.state.partitions.view import StateView
 from streams.state.queries.filters import Filter
 from streams.state.queries.search import Search
 from streams.state.reads.documents import (
@@ -27,66 +25,64 @@ from streams.state.reads.documents import (
     entity_or_tombstone_json,
     merged_json,
 )
-from streams.web.server.forwarding import FILTERED, FORWARDED, MET, Forwarder, OwnerAwayError
+from streams.web.api.fields import YES
+from streams.web.api.state import ListQuery
+from streams.web.server.call import Call
+from streams.web.server.forwarding import FILTERED, MET, OwnerAwayError
 from streams.web.server.lines import begin_lines, end_marker, error_line
-from streams.web.state.freshness import Freshness
+from streams.web.state.reading import Holders, RegionReader
 
 PAGE_MAX: Final = 10_000
 _ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
-_FILTERS: Final = ("prefix", "type", "where")
-_MEANT: Final = {"prefix": "prefix", "type": "type", "entity_type": "type", "filter": "where"}
-_SIMILARITY_MIN: Final = 0.8
 
 _Lines = AsyncGenerator[bytes, None]
 
 
-def filter_of(request: web.Request) -> Filter:
-    """Return the filter of a list or a watch; raises `InvalidChangeError`."""
-    query = request.query
-    for name, value in query.items():
-        if value and name not in _FILTERS:  # ignoring it would return other entities
-            for similar in difflib.get_close_matches(
-                name[:100].lower(), _MEANT, 1, _SIMILARITY_MIN
-            ):
-                remedy = f"there is no such parameter: write {_MEANT[similar]}"
-                raise InvalidChangeError(name, value, remedy)
-    return Filter.parse(query.get("prefix", ""), query.get("type"), query.getall("where", ()))
-
-
 class Listing:
-    """A checked request; the constructor raises `InvalidChangeError`."""
+    """One list. It has each matching entity once, or its last line is an error."""
 
-    def __init__(
-        self, request: web.Request, view: StateView, search: Search, forwarder: Forwarder
-    ) -> None:
-        query = request.query
-        self._request = request
-        self._view = view
+    def __init__(self, call: Call[ListQuery], reader: RegionReader, search: Search) -> None:
+        query = call.query
+        self._call = call
+        self._reader = reader
+        self._view = reader.view
+        self._forwarder = reader.forwarder
         self._search = search
-        self._forwarder = forwarder
-        self._filter = filter_of(request)
-        self._limit = _limit(query["limit"]) if "limit" in query else None
-        self._after = query.get("after", None if self._limit is None else "")
-        self._options = {name for name, value in query.items() if value == "true"}
+        self._filter = Filter.parse(query.prefix, query.type, query.where)
+        self._limit = query.limit
+        self._after = query.after if query.limit is None else query.after or ""
+        self._is_check = call.is_forwarded and any(text.lower() in YES for text in query.dry_run)
 
     @property
     def is_query(self) -> bool:
         """Whether it has parameters that release 0.3.0 ignores."""
         return bool(self._filter.where) or self._after is not None
 
-    async def answer(
-        self, states: Collection[PartitionState], elsewhere: Mapping[str, list[int]]
-    ) -> web.StreamResponse:
+    async def answer(self) -> web.StreamResponse:
         """Write the lines of our partitions, and of those that other nodes hold."""
-        response = await begin_lines(self._request, {MET: "true", FILTERED: "true"})
+        states, elsewhere, ahead = await self._forwarder.read(self._call, self._plan)
+        if self._is_check:
+            return web.json_response({"ahead": ahead})
+        if ahead:
+            return await self._forwarder.lines_from(ahead, self._call)
+        response = await begin_lines(self._call, {MET: "true", FILTERED: "true"})
         async with contextlib.AsyncExitStack() as stack:
-            if self.is_query and FORWARDED in self._request.headers:
+            if self.is_query and self._call.is_forwarded:
                 stack.callback(asyncio.ensure_future(_keep_alive(response)).cancel)
             sources = [self._own_lines(states, self._after)]
             sources += map(self._lines_of_owners, elsewhere.values())
             rest = await self._write(self._joined(sources, stack), response)
         await response.write_eof(rest)
         return response
+
+    async def _plan(self) -> tuple[list[PartitionState], Mapping[str, list[int]], str | None]:
+        holders = self._reader.holders(self._call, self._view.readable)
+        has_begun = self._call.is_forwarded and not self._is_check  # at the node that asks us
+        # Under rules of residency, another region's list might lack entities.
+        rules = self._forwarder.residency
+        may_forward = not (has_begun or rules.key_spaces or rules.clear_text)
+        ahead = await self._reader.meet(self._call, holders, may_forward=may_forward)
+        return [*map(self._reader.freshness.state, holders.here)], holders.elsewhere, ahead
 
     def _joined(self, sources: Sequence[_Lines], stack: contextlib.AsyncExitStack) -> _Lines:
         """Return the lines of all sources, which are closed with the stack."""
@@ -127,7 +123,7 @@ class Listing:
                     raise PartitionNotHeldError(str(error)) from error
 
             try:
-                first, lines = await self._forwarder.read(self._request, begin)
+                first, lines = await self._forwarder.read(self._call, begin)
             except (PartitionNotHeldError, NotYetError) as error:
                 raise NodeError(str(error)) from error
             if first is not None:
@@ -136,26 +132,17 @@ class Listing:
                     yield line
 
     async def _sources_of(self, partitions: list[int], after: str | None) -> list[_Lines]:
-        here = [partition for partition in partitions if partition in self._view.readable]
+        here = frozenset(partitions).intersection(self._view.readable)
         sources = []
         if here:
-            freshness = Freshness(self._view, self._forwarder)
-            await freshness.meet_in_region(self._request, here, {}, may_forward=False)
-            sources.append(self._own_lines([*map(freshness.state, here)], after))
-        request = self._forwarded_request(after)
-        for url, theirs in self._forwarder.plan(request, set(partitions) - set(here)).items():
-            sources.append(self._forwarder.lines(url, request, theirs, is_filtered=self.is_query))
+            await self._reader.meet(self._call, Holders(here, {}))
+            sources.append(self._own_lines([*map(self._reader.freshness.state, here)], after))
+        call = self._call.with_query(after=after, dry_run=None)  # an empty `after` orders, too
+        if self._limit is not None and self._limit > PAGE_MAX:
+            call = call.with_query(limit=None)  # release 0.4.0 would refuse it; we stop reading
+        for url, theirs in self._forwarder.plan(call, set(partitions) - here).items():
+            sources.append(self._forwarder.lines(url, call, theirs, is_filtered=self.is_query))
         return sources
-
-    def _forwarded_request(self, after: str | None) -> web.Request:
-        """Release 0.4.0 refuses a larger page, so we ask for all entities and stop reading."""
-        is_too_large = self._limit is not None and self._limit > PAGE_MAX
-        if after is None or (after == self._after and not is_too_large):
-            return self._request
-        dropped = ("after", "limit") if is_too_large else ("after",)
-        query = [item for item in self._request.query.items() if item[0] not in dropped]
-        query.append(("after", after))  # even an empty one keeps them in order
-        return self._request.clone(rel_url=self._request.rel_url.with_query(query))
 
     async def _write(self, lines: _Lines, response: web.StreamResponse) -> bytes:
         """Write whole chunks, and return the rest."""
@@ -168,7 +155,7 @@ class Listing:
                 if len(chunk) >= CHUNK_BYTES:
                     await response.write(bytes(chunk))
                     chunk.clear()
-            chunk += end_marker(self._request)
+            chunk += end_marker(self._call)
         except NodeError as error:  # the answer has begun: only a line can say it
             chunk += error_line(error.reason, str(error))
         return bytes(chunk)
@@ -181,24 +168,19 @@ class Listing:
                     yield f"{line}\n".encode()
 
     def _line(self, entity: Entity) -> str | None:
-        if "merged" in self._options:
+        query = self._call.query
+        if any(query.merged):
             return merged_json(entity)
-        if "deleted" in self._options:
+        if any(query.deleted):
             return entity_or_tombstone_json(entity, self._view)
-        line_of = entity_or_expired_json if "expired" in self._options else entity_json
+        line_of = entity_or_expired_json if any(query.expired) else entity_json
         return line_of(entity, self._view)
 
     async def _pause(self) -> None:
         """Let records be applied. A scan without matches would not notice that its client left."""
         await asyncio.sleep(0)
-        if self._request.transport is None:
+        if self._call.has_left:
             raise ConnectionResetError("the client has left")
-
-
-def _limit(text: str) -> int:
-    if not re.fullmatch(r"[0-9]{1,20}", text) or not int(text):
-        raise InvalidChangeError("limit", text, "give a whole number above 0, or leave it out")
-    return int(text)
 
 
 def _id_of(line: bytes) -> str:

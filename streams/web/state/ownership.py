@@ -23,6 +23,9 @@ from connectors.retries import Retries
 from schemas.errors import LogError, NodeError, WriterFencedError
 from streams.ownership.assignment import STATE, Owner
 from streams.state.partitions.manager import PartitionManager
+from streams.web.api.state_regions import OWNERSHIP
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
 from streams.web.server.forwarding import Forwarder, Neighbours
 from transport.aio.shared_question import SharedQuestion
 
@@ -58,7 +61,7 @@ class OwnershipCheck:
 
     def add_to(self, app: web.Application) -> None:
         """Answer the other nodes, and route this node's requests."""
-        app.router.add_get("/ownership", self._get)
+        bind(app, OWNERSHIP, self._get)
         self._forwarder.owners = lambda: self._newest().owners
         self._forwarder.check_owners = self.check
 
@@ -103,12 +106,10 @@ class OwnershipCheck:
             if min(ages_s, default=0) > SILENT_LOG_S or self._newest() is self._later:
                 await self.check()
 
-    async def _get(self, _request: web.Request) -> web.Response:
+    async def _get(self, _: Call) -> dict[str, object]:
         number, owners = self._newest()
         rows = {str(partition): owner._asdict() for partition, owner in sorted(owners.items())}
-        return web.json_response(
-            {"region": self._neighbours.region, "generation": number, "owners": rows}
-        )
+        return {"region": self._neighbours.region, "generation": number, "owners": rows}
 
     def _newest(self) -> _Generation:
         number = self._partitions.generation

@@ -1,97 +1,121 @@
-"""Reads of one entity that say how old they may be, and wait for what their reader has seen.
+"""Brings a read to the partitions that answer it: here, at other nodes, or in another region."""
 
-They take the parameters of `streams.web.state.freshness`, and `versions`: how many of the last
-writes to show, at most 5.
-"""
-
+import json
 import math
-from typing import Any
+from collections.abc import Collection
+from dataclasses import replace
+from typing import NamedTuple
 
 from aiohttp import web
 
-from schemas.absence import Absence
-from schemas.errors import PreconditionFailedError
-from schemas.tokens import join_all, write_token
-from streams.state.crdt.entity import Entity
-from streams.state.crdt.expiry import Expiry
-from streams.state.crdt.packing import PLACES_MAX
+from schemas.errors import NodeError, NotYetError, PartitionNotHeldError, PreconditionFailedError
+from schemas.tokens import read_tokens
 from streams.state.partitions.view import StateView
-from streams.state.reads.documents import entity_detail, write_json
-from streams.web.server.forwarding import Forwarder
-from streams.web.state.freshness import Demands, Freshness, least_number
+from streams.state.reads.entity import NotFoundError, read_entity
+from streams.state.reads.freshness import Demands, Freshness
+from streams.web.api.state import EntityHeaders, EntityQuery, FilterQuery, FreshQuery
+from streams.web.server.call import Call
+from streams.web.server.forwarding import PARTITIONS, Forwarder
+from streams.web.server.statuses import AnsweredError
+
+_EntityCall = Call[EntityQuery, object, EntityHeaders]
+_FilterCall = Call[FilterQuery]
 
 
-class EntityReader:
-    """Answers `GET /state/{entity}`."""
+class Holders(NamedTuple):
+    """Partitions that this node holds, and those of other nodes by their addresses."""
+
+    here: frozenset[int]
+    elsewhere: dict[str, list[int]]
+
+
+class RegionReader:
+    """Reads at any node for all of them, never less freshly than the reader demands."""
 
     def __init__(self, view: StateView, forwarder: Forwarder) -> None:
-        self._view = view
-        self._forwarder = forwarder
-        self._freshness = Freshness(view, forwarder)
+        self.view = view
+        self.forwarder = forwarder
+        self.freshness = Freshness(view)
 
-    async def get(self, request: web.Request) -> web.Response:
-        """Answer with one entity.
-
-        Raises:
-            NotYetError: The answer would be older than its reader allows.
-            PreconditionFailedError: It has another ETag than `If-Match` names.
-        """
-        response = await self._forwarder.read(request, lambda: self._read(request))
-        wanted = request.headers.get("If-Match", "*")
-        etag = response.headers.get("ETag")
-        if wanted != "*" and etag is not None and etag not in wanted:
+    async def get(self, call: _EntityCall) -> web.Response:
+        """Answer with one entity, if the reader's conditions hold."""
+        response = await self._read(call)
+        if (etag := response.headers.get("ETag")) is None:
+            return response
+        if (wanted := call.headers.if_match) != "*" and etag not in wanted:
             raise PreconditionFailedError(f"If-Match = {wanted!r:.200}: the ETag is now {etag}")
         # The ETag does not cover `versions`, which also lists writes that have lost.
-        known = "" if "versions" in request.query else request.headers.get("If-None-Match", "")
-        if etag is not None and etag in known:
+        if etag in call.headers.if_none_match and not call.query.versions:
             return web.Response(status=304, headers={"ETag": etag})
         return response
 
-    async def _read(self, request: web.Request) -> web.Response:
-        demands = Demands.of(request.query, self._view.store.partition_count)
-        versions = int(min(least_number(request.query, "versions", 0), PLACES_MAX))
-        entity_id = request.match_info["entity"]
-        partition = self._view.store.partition_of(entity_id)
-        if partition not in self._view.readable:
-            return await self._forwarder.fetch(request, partition)
-        if ahead := await self._freshness.meet([partition], demands, may_forward=True):
-            if self._forwarder.residency.may_have(ahead, entity_id):
-                return await self._forwarder.fetch_from(ahead, request)
-            await self._freshness.meet([partition], demands)
-        return await self._answer(entity_id, partition, demands, versions)
+    def demands(self, query: FreshQuery) -> Demands:
+        """Return the strictest of what a query asks for; raises `InvalidChangeError`."""
+        positions = read_tokens(query.token, self.view.store.partition_count)
+        return Demands(positions, min(query.max_staleness_s, default=math.inf), query.on_stale)
 
-    async def _answer(
-        self, entity_id: str, partition: int, demands: Demands, versions: int
-    ) -> web.Response:
-        state = self._freshness.state(partition)
-        seen = join_all(demands.positions, {partition: state.vector})
-        age_s = max(self._view.staleness.age_s(partition, region) for region in self._view.regions)
-        common: dict[str, Any] = {
-            "token": write_token(seen),
-            "staleness_s": round(age_s, 3) if age_s < math.inf else None,
+    def holders(self, call: _FilterCall, held: Collection[int]) -> Holders:
+        """Return where the partitions of a list or watch are; raises `PartitionNotHeldError`."""
+        wanted = call.query.partitions or frozenset(range(self.view.store.partition_count))
+        here = wanted.intersection(held)
+        return Holders(here, self.forwarder.plan(call, wanted - here))
+
+    async def meet(
+        self, call: _FilterCall, holders: Holders, *, may_forward: bool = False
+    ) -> str | None:
+        """Wait until all holders meet a call's demands, or name the region to forward to."""
+        demands = self.demands(call.query)
+        if not demands.are_binding:
+            return None
+        if demands.on_stale == "forward" and not may_forward:
+            demands = replace(demands, on_stale="wait")
+        others = [
+            self._meet_at(url, call, theirs, demands) for url, theirs in holders.elsewhere.items()
+        ]
+        return await self.freshness.meet_in_region(holders.here, demands, others)
+
+    async def _read(self, call: _EntityCall) -> web.Response:
+        demands = self.demands(call.query)
+        entity_id = call.path["entity"]
+        partition = self.view.store.partition_of(entity_id)
+        if partition not in self.view.readable:
+            return await self.forwarder.fetch(call, partition)
+        if ahead := await self.freshness.meet([partition], demands, may_forward=True):
+            if self.forwarder.residency.may_have(ahead, entity_id):
+                return await self.forwarder.fetch_from(ahead, call)
+            await self.freshness.meet([partition], demands)
+        state = self.freshness.state(partition)
+        count = int(min(call.query.versions, default=0))
+        try:
+            entity = await read_entity(self.view, state, entity_id, demands.positions, count)
+        except NotFoundError as error:
+            raise AnsweredError(404, error.reason, str(error), error.details) from error
+        return web.json_response(entity, headers={"ETag": entity["etag"]})
+
+    async def _meet_at(
+        self, url: str, call: _FilterCall, partitions: list[int], demands: Demands
+    ) -> str | None:
+        """Ask for a dry run of the list. An older node lists, and the prefix keeps that short."""
+        query = {
+            PARTITIONS: ",".join(map(str, partitions)),
+            "on_stale": demands.on_stale,
+            "dry_run": "true",
+            "prefix": "\0",
+            "limit": "1",  # release 0.4.0 refuses a large one
         }
-        entity = state.entities.get(entity_id)
-        if versions and entity is not None:
-            writes = await self._view.last_writes(entity, versions)
-            common["versions"] = [write_json(write, self._view) for write in writes]
-        if entity is None or not state.shown(entity).is_visible:
-            text = f"there is no entity {entity_id!r} in this region"
-            if entity is not None:
-                common |= _absence_json(state.shown(entity), state.expiry)
-            if silent := common.get("unheard_regions"):
-                names = " or ".join(silent)
-                text += f", but {names} may have renewed it: not heard since its deadline"
-            return web.json_response(
-                {"error": {"reason": "NotFound", "message": text}, **common}, status=404
+        target = call.url.update_query(query).raw_query_string
+        try:
+            status, body = await self.forwarder.ask(f"{url}/state?{target}")
+        except NodeError as error:
+            raise PartitionNotHeldError(f"partition {partitions[0]}: {error}") from error
+        answer = json.loads(body.partition(b"\n")[0] or b"{}")
+        if "error" in answer:
+            kind = NotYetError if answer["error"]["reason"] == "NotYet" else PartitionNotHeldError
+            raise kind(answer["error"]["message"])
+        if "ahead" not in answer:
+            raise NotYetError(
+                f"{url} cannot keep a token or bound for lists and watches (HTTP {status}): "
+                "upgrade it, or use on_stale=serve"
             )
-        detail = entity_detail(entity, state, self._view)
-        return web.json_response(detail | common, headers={"ETag": detail["etag"]})
-
-
-def _absence_json(entity: Entity, expiry: Expiry) -> dict[str, Any]:
-    if entity.version is None and not entity.exists:  # only refused changes have named it
-        return {}
-    absence = expiry.absence(entity)
-    if absence is Absence.UNHEARD:
-        return {"absence": absence, "unheard_regions": expiry.unheard_regions(entity)}
-    return {"absence": absence}
+        ahead: str | None = answer["ahead"]
+        return ahead

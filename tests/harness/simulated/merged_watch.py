@@ -9,10 +9,18 @@ from streams.state.queries.filters import Filter
 from streams.web.server.forwarding import Forwarder, Neighbours
 
 
+async def no_others():
+    return [], []
+
+
 def watches_of(region):
     node = region.node
     return ResumableWatches(
-        MemoryLog(region.cluster), node.manager.view, Forwarder(Neighbours()), node.merged.to_json
+        MemoryLog(region.cluster),
+        node.manager.view,
+        Forwarder(Neighbours()),
+        no_others,
+        node.merged.to_json,
     )
 
 

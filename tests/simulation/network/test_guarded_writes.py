@@ -13,7 +13,7 @@ from streams import topics
 from streams.state.admin.offset_reset import accept
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.snapshots import receipts
-from streams.web.state import writing
+from streams.state.writes import posted
 from tests.harness.asking import increment
 from tests.harness.events import patch
 from tests.harness.memory_region import in_background
@@ -254,7 +254,7 @@ async def test_retrying_clients_count_exactly_through_moves_and_lost_answers(
 
 
 async def test_an_older_node_gets_one_attempt_and_no_condition(two_nodes, monkeypatch):
-    monkeypatch.setattr(writing, "take_guarded", lambda *_: None)
+    monkeypatch.setattr(posted, "_take_guarded", lambda *_: None)
     node = two_nodes[0]
     for guard in ({"key": "k"}, {"condition": ABSENT}):
         with pytest.raises(NodeError, match="upgrade"):

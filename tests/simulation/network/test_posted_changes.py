@@ -3,15 +3,15 @@
 import asyncio
 
 import pytest
-from aiohttp import web
 
 from schemas.clocks import pack_stamp
 from schemas.errors import LogUnavailableError, OutcomeUnknownError
 from schemas.field_writes import insert_member
 from schemas.partitioning import partition_of
 from schemas.tokens import read_token
+from schemas.written_changes import check_form
 from streams import topics
-from streams.web.state import writing
+from streams.web.server.call import Call
 from tests.harness.clocks import HOUR_MS, Clock, set_host_clock
 from tests.harness.events import patch
 from tests.harness.events import put as put_event
@@ -82,15 +82,14 @@ async def test_a_failure_of_kafka_says_what_is_stored(two_nodes, asked, error, u
 
 
 async def test_an_owner_of_an_older_release_gets_each_change_once(two_nodes, monkeypatch):
-    read_json = writing.read_json
+    parse = Call.parse
 
-    async def as_released(request: web.Request, parse):
-        body, dump = await read_json(request, parse)
-        if "changes" not in body:
-            writing.check_form(body)
-        return body, dump
+    def as_released(call):
+        parse(call)
+        if call.method == "POST" and "changes" not in call.body[0]:
+            check_form(call.body[0])
 
-    monkeypatch.setattr(writing, "read_json", as_released)
+    monkeypatch.setattr(Call, "parse", as_released)
     node = two_nodes[0]
     refused, _ = await node.post("/state", {"changes": [add(OURS), put(THEIRS, LARGE)]})
     checked, _ = await node.post("/state?dry_run=true", {"changes": [add(THEIRS)]})

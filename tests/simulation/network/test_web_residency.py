@@ -53,7 +53,7 @@ async def test_the_console_gets_only_what_its_region_may_have(region: str, path:
 async def test_a_region_is_not_asked_for_an_entity_that_it_must_not_have(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("streams.web.state.freshness.WAIT_S", 0.0)
+    monkeypatch.setattr("streams.state.reads.freshness.WAIT_S", 0.0)
     asked = []
 
     async def note(request: web.Request) -> web.Response:

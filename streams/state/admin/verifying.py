@@ -1,17 +1,7 @@
-"""HTTP route that compares the region's state with every other region's.
-
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-POST /state/verify            by peer: partitions compared and not, entities repaired and
-                              why they differed, unsettled ones, bytes on the link
-============================  ==========================================================
-"""
+"""Compares the region's state with every other region's, and sums up what its nodes found."""
 
 import asyncio
 from typing import Any
-
-from aiohttp import web
 
 from schemas.errors import DwcpError
 from streams.state.gossip.remote import RemoteState
@@ -19,36 +9,20 @@ from streams.state.gossip.routes import OriginPartition
 from streams.state.gossip.status import origins_json
 from streams.state.partitions.view import StateView
 from streams.state.repair.verifier import Verifier
-from streams.web.server.forwarding import FORWARDED, Forwarder
 
 
-def add_routes(
-    app: web.Application,
-    view: StateView,
-    verifier: Verifier,
-    forwarder: Forwarder,
-    remote: RemoteState | None = None,
-) -> None:
-    """Add the route."""
-
-    async def verify(request: web.Request) -> web.Response:
-        found = await (verifier.verify() if remote is None else _compare_all(verifier, remote))
-        if FORWARDED in request.headers:
-            return web.json_response({"comparisons": found})
-        for answer in await forwarder.ask_others("/state/verify", "POST"):
-            found += answer["comparisons"]
-        wanted = frozenset(range(view.store.partition_count))
-        peers = sorted(view.regions - {view.region})
-        rows = [_joined(peer, [one for one in found if one["peer"] == peer]) for peer in peers]
-        for row in rows:
-            row["not_compared"] = sorted(wanted.difference(row["partitions"]))
-        is_equal = bool(rows) and not any(r["not_compared"] or r["unsettled"] for r in rows)
-        return web.json_response({"region": view.region, "is_equal": is_equal, "peers": rows})
-
-    app.router.add_post("/state/verify", verify)
+def region_verdict(view: StateView, comparisons: list[dict[str, Any]]) -> dict[str, Any]:
+    """Return a row for each peer. A partition that no node has compared never counts as equal."""
+    wanted = frozenset(range(view.store.partition_count))
+    rows = []
+    for peer in sorted(view.regions - {view.region}):
+        row = _joined(peer, [part for part in comparisons if part["peer"] == peer])
+        rows.append(row | {"not_compared": sorted(wanted.difference(row["partitions"]))})
+    is_equal = bool(rows) and not any(row["not_compared"] or row["unsettled"] for row in rows)
+    return {"region": view.region, "is_equal": is_equal, "peers": rows}
 
 
-async def _compare_all(verifier: Verifier, remote: RemoteState) -> list[dict[str, Any]]:
+async def compare_all(verifier: Verifier, remote: RemoteState) -> list[dict[str, Any]]:
     """Compare this node's partitions with the neighbours, and let the other regions do likewise."""
     exchange = remote.exchange
     missing = [

@@ -1,0 +1,53 @@
+"""The operations on the keys by which entities are encrypted."""
+
+from typing import Annotated, Final
+
+from pydantic import AfterValidator, Field
+
+from connectors.encryption import subject_of
+from streams.web.api.fields import Body, Query, Remedy
+from streams.web.api.operation import Operation, refusal
+
+_REMEDY: Final = "write KEY-SPACE/NAME, as patients/17"
+
+
+def _checked_subject(subject: str) -> str:
+    if "/" not in subject or subject_of(subject) != subject:
+        raise ValueError(_REMEDY)
+    return subject
+
+
+_Subject = Annotated[str, AfterValidator(_checked_subject), Remedy(_REMEDY)]
+
+
+class DestroyBody(Body):
+    """Whose keys to destroy."""
+
+    subject: _Subject
+
+
+class RemainsQuery(Query):
+    """Whose data to search for, and for how long."""
+
+    subject: _Subject
+    search_s: int = Field(300, ge=0, le=86_400)
+
+
+DESTROY_KEYS: Final = Operation(
+    "POST",
+    "/keys/destroy",
+    'Destroy the keys of a subject in all regions, {"subject": "patients/17"}',
+    description="`keys` counts them, or is null without `encryption.keys`. `unread` counts the "
+    "keys that the node cannot read.",
+    body=DestroyBody,
+    example={"subject": "patients/17"},
+)
+FIND_REMAINS: Final = Operation(
+    "GET", "/keys/remains", "Search all regions for readable data of a subject", query=RemainsQuery
+)
+REWRAP_KEYS: Final = Operation(
+    "POST",
+    "/keys/rewrap",
+    "Re-encrypt this region's keys with the newest master key",
+    answers={400: refusal("`NoKeys`")},
+)

@@ -1,0 +1,299 @@
+"""The operations that read and watch entities."""
+
+from typing import Annotated, Any, ClassVar, Final, Literal, NotRequired
+from urllib.parse import parse_qs
+
+from pydantic import BeforeValidator, Field, WithJsonSchema
+from typing_extensions import TypedDict
+
+from schemas.errors import InvalidChangeError, LogError
+from streams.web.api.common import EndMarker, Error, ListHeaders, OptIn, WatchHeaders
+from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Seconds
+from streams.web.api.operation import LINES, Answer, Answerer, Operation, Urgency, refusal
+
+_AnyFlag = Annotated[
+    list[LenientFlag], WithJsonSchema({"type": "boolean"})
+]  # true if any repeat is
+
+
+def _numbers(text: str) -> frozenset[int]:
+    try:
+        return frozenset(map(int, text.split(",") if text else ()))
+    except ValueError as error:
+        raise ValueError("write numbers, 0,3,7") from error
+
+
+class TokenQuery(Query):
+    """What a client has seen. Repeated tokens are joined."""
+
+    token: Annotated[list[str], WithJsonSchema({"type": "string"})] = Field(default_factory=list)
+    """Token of an earlier response; the result is at least as new"""
+
+
+class FreshQuery(TokenQuery):
+    """How fresh an answer has to be. Of repeated bounds, the least counts."""
+
+    max_staleness_s: Annotated[list[Seconds], WithJsonSchema({"type": "number", "minimum": 0})] = (
+        Field(default_factory=list)
+    )
+    """Maximum staleness in seconds"""
+    on_stale: Literal["wait", "forward", "serve", "fail"] = "wait"
+
+
+class EntityQuery(FreshQuery):
+    """A read of one entity. It gets no more `versions` than are kept."""
+
+    versions: Annotated[
+        list[Seconds], WithJsonSchema({"type": "integer", "minimum": 0, "maximum": 5})
+    ] = Field(default_factory=list)
+    """How many of the last writes to show"""
+
+
+class EntityHeaders(Headers):
+    """The conditions of such a read."""
+
+    if_match: str = Field("*", alias="If-Match")
+    if_none_match: str = Field("", alias="If-None-Match")
+    """The ETag of an earlier read"""
+
+
+class FilterQuery(FreshQuery):
+    """Which entities a list or a watch is about. A misspelt filter would return others."""
+
+    near_misses: ClassVar = {
+        "prefix": "prefix",
+        "type": "type",
+        "entity_type": "type",
+        "filter": "where",
+    }
+    prefix: str = ""
+    """Prefix of the entity id"""
+    type: str | None = None
+    where: list[str] = Field(default_factory=list, max_length=16)
+    """POINTER=VALUE, such as `/host=h3`; the value is JSON, or else text. All must hold"""
+    partitions: Internal[Annotated[frozenset[int], BeforeValidator(_numbers, str)]] = frozenset()
+
+
+class ListQuery(FilterQuery):
+    """A list or a page. With `dry_run`, another node asks only whether it would be fresh enough."""
+
+    limit: int | None = Field(None, ge=1)
+    """The size of a page, which is ordered by id"""
+    after: str | None = None
+    """The last id of the page before"""
+    deleted: _AnyFlag = Field(default_factory=list)
+    """Also deleted entities, with a null document, until their tombstones are dropped"""
+    expired: _AnyFlag = Field(default_factory=list)
+    """Also expired entities, with a null document"""
+    merged: _AnyFlag = Field(default_factory=list)
+    """Instead, what a deletion only hides: counters, sets and concurrent values"""
+    dry_run: Internal[list[str]] = Field(default_factory=list)
+
+
+class WatchQuery(FilterQuery):
+    """A watch, which can be resumed if it has a start."""
+
+    start: str | None = Field(None, alias="from")
+    """`start` for all entities first, `now`, or the position of an earlier line. Needs
+    `state.merged_topic`, and takes no token or bound"""
+
+
+class EntityWatchHeaders(WatchHeaders):
+    """What a watch's client says of itself."""
+
+    holds: str | None = Field(None, alias="Dwcp-Holds")
+    """With `from`: all ids in your table, URL-encoded, as `count=2&id=a&id=b`. Other entities are
+    then not removed"""
+
+    def held_ids(self) -> list[str] | None:
+        """Return the ids in `holds`; raises `InvalidChangeError`."""
+        if self.holds is None:
+            return None
+        fields = parse_qs(self.holds)
+        held_ids = fields.get("id", [])
+        if fields.get("count") != [str(len(held_ids))]:
+            remedy = "name all ids of your table, URL-encoded: count=2&id=vm-1&id=vm-2"
+            raise InvalidChangeError("Dwcp-Holds", self.holds, remedy)
+        return held_ids
+
+
+class _Named(TypedDict):
+    entity: str
+    type: str
+    document: dict[str, Any] | None
+
+
+class TypedField(TypedDict):
+    """A field that merges by its own rule, or a later write that hides one."""
+
+    path: str
+    type: Literal["counter", "set", "concurrent", "register", "removed"]
+    value: Any
+
+
+class Entity(_Named):
+    """An entity in a list. Its document is null only with `deleted` or `expired`."""
+
+    typed_fields: NotRequired[list[TypedField]]
+    ttl_s: NotRequired[float]
+
+
+class MergedFields(TypedDict):
+    """With `merged=true`: counters, sets and concurrent values, by JSON Pointer."""
+
+    entity: str
+    merged: dict[str, Any]
+
+
+class Watched(_Named):
+    """A changed entity. Its document is null if it is deleted, expired or no longer matches."""
+
+    absence: NotRequired[Literal["deleted", "expired", "unheard", "unmatched"]]
+    """Why the document is null. `unheard`: a silent region may have renewed it; a line follows"""
+    version: NotRequired[int]
+    """With `from`: as in the topic dwcp.merged"""
+    position: NotRequired[str]
+    """With `from`: where to continue after this line"""
+
+
+class WatchProgress(TypedDict):
+    """How far a watch with `from` has got."""
+
+    position: str
+    caught_up: bool
+    """All that the region had published a moment ago has been sent"""
+
+
+class WatchConfirmation(TypedDict):
+    """With `from` and `Dwcp-Progress`: for how long the lines before it count as current."""
+
+    elapsed_s: float
+    """Since the watch began; it shows how long this line has waited in buffers"""
+    current_for_s: float
+    """0 if the node cannot tell that they are current"""
+
+
+class WriteVersion(TypedDict):
+    """The stamp of a write, and its place in its region's log."""
+
+    wall_ms: int
+    count: int
+    region: str
+    offset: int
+    index: int
+
+
+class FieldWrite(TypedDict):
+    """One operation of a patch."""
+
+    path: str
+    operation: str
+    value: Any
+
+
+class LastWrite(TypedDict):
+    """A recent write: a patch has `fields`, the others a `document`."""
+
+    region: str
+    writer: str
+    time_ms: int
+    operation: str
+    traces: list[str]
+    ttl_s: NotRequired[float | None]
+    fields: NotRequired[list[FieldWrite]]
+    document: NotRequired[dict[str, Any] | None]
+
+
+class _Read(TypedDict):
+    token: str
+    staleness_s: float | None
+    versions: NotRequired[list[LastWrite]]
+
+
+class EntityRead(_Named, _Read):
+    """An entity. `staleness_s` bounds the age of the answer, and is null if unknown."""
+
+    version: WriteVersion
+    etag: NotRequired[str]
+    """For If-Match, quotes included; absent if the entity's owner is older than 0.4.0"""
+    ttl_s: NotRequired[float]
+    expires_at_ms: NotRequired[int]
+    content_etag: NotRequired[str]
+    """With a lifetime: for If-Match like `etag`, but a heartbeat does not change it"""
+
+
+class EntityAbsentError(Error, _Read):
+    """`NotFound`: the entity does not exist, is deleted or has expired, as of `staleness_s` ago."""
+
+    absence: NotRequired[Literal["deleted", "expired", "unheard"]]
+    """Missing if the region knows nothing of the entity"""
+    unheard_regions: NotRequired[list[str]]
+    """With `unheard`: the regions that were not heard past its deadline, and may have renewed it"""
+
+
+_NOT_FRESH: Final = refusal(
+    "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"
+)
+_UNFILTERED: Final = "A node without this header has ignored `where`, `limit` and `after`"
+_FILTERED: Final = {"Dwcp-Filtered": Annotated[OptIn, Field(description=_UNFILTERED)]}
+
+READ_ENTITY: Final = Operation(
+    "GET",
+    r"/state/{entity:[\s\S]+}",
+    "One entity and its version",
+    query=EntityQuery,
+    headers=EntityHeaders,
+    answers={
+        200: Answer(
+            EntityRead, headers={"ETag": Annotated[str, Field(description="For If-Match")]}
+        ),
+        304: Answer(text="The entity still has the ETag of `If-None-Match`", media_type=None),
+        404: Answer(EntityAbsentError),
+        412: refusal("`PreconditionFailed`: it has another ETag than `If-Match`"),
+        503: _NOT_FRESH,
+    },
+    answerer=Answerer.OWNER,
+)
+LIST_ENTITIES: Final = Operation(
+    "GET",
+    "/state",
+    "The entities that match, one JSON object per line",
+    query=ListQuery,
+    headers=ListHeaders,
+    answers={
+        200: Answer(
+            Entity,
+            MergedFields,
+            EndMarker,
+            Error,
+            text="One object per line. A page with fewer than `limit` is the last",
+            media_type=LINES,
+            headers=_FILTERED,
+        ),
+        503: _NOT_FRESH,
+    },
+    answerer=Answerer.STATE_NODES,
+)
+WATCH_ENTITIES: Final = Operation(
+    "GET",
+    "/watch",
+    "Entities as they change, one JSON object per line, for as long as you read",
+    query=WatchQuery,
+    headers=EntityWatchHeaders,
+    answers={
+        200: Answer(
+            Watched,
+            WatchProgress,
+            WatchConfirmation,
+            Error,
+            text="One object per line; empty lines keep the connection alive",
+            media_type=LINES,
+            headers=_FILTERED,
+        ),
+        404: refusal("`ModuleOff`: `from` needs `state.merged_topic`"),
+        410: refusal("`PositionExpired`: discard what you hold, and watch from `start`"),
+        503: refusal("Such as `NotYet`, `PartitionNotHeld` or `TooManyWatchers`", raised=LogError),
+    },
+    urgency=Urgency.WAITING,
+    answerer=Answerer.STATE_NODES,
+)
