@@ -79,6 +79,32 @@ async def test_a_glob_moves_what_can_move_and_goes_on_later(regions, move, is_di
             await move(regions, "wear*")
 
 
+async def test_nothing_fails_over_past_a_silent_node_unless_it_is_forced(regions):
+    await regions.add_node()
+    regions.others[0].homes.learn(Home("*", "east"))
+
+    async def fail_over(query="", **fields):
+        return await regions.ask(regions.target, f"/mirror/failover{query}", fields)
+
+    async with syncing(regions, is_direct=False):
+        regions.silence(*regions.others)
+        reports = [await fail_over(group="billing"), await fail_over(group="*")]
+        reports += (await fail_over(all=True, only=["billing"]))["reports"]
+        assert [report["moved"] for report in reports] == [False] * 3
+        assert "does not answer" in str(reports[0]["problems"])
+        for query in ("?dry_run=True", "?dry_run=false&dry_run=1"):
+            await fail_over(query, group="billing", force=True)
+        for wrong in ({"force": "false"}, {"force": 1}, {"force": True, "to": "east"}):
+            with pytest.raises(InvalidChangeError):
+                await fail_over(group="billing", **wrong)
+        assert homes(regions.target, "billing") == "east"
+
+        assert (await fail_over(group="billing", force=True))["moved"]
+        assert "does not answer" in (await fail_over(all=True))["rules"][0]["problem"]
+        await fail_over(all=True, only=[], force=True)
+        assert homes(regions.target, "later") == "east"
+
+
 async def test_all_moves_the_rules_last_and_comes_back(regions, move):
     await regions.add_node()
     regions.east.create(TopicSpec("u", 2))

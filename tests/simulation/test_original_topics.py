@@ -229,7 +229,8 @@ async def test_it_does_not_mirror_back_while_an_older_node_would_shorten_the_ret
     monkeypatch.setattr("dwcp.node.region_node.CAPABILITIES", frozenset({MIRROR_SHARES}))
     await topic.begin("a")
     await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
-    monkeypatch.setattr("streams.web.mirror.cutover._has_old_nodes", AsyncMock(return_value=True))
+    from_an_older_node = AsyncMock(return_value=([{"topics": []}], []))
+    monkeypatch.setattr("streams.web.mirror.routes._HttpSiblings.statuses", from_an_older_node)
 
     with pytest.raises(NodeError, match="upgrade it"):
         await topic.come_back(stranded="replay", accept_warnings=True)

@@ -2,11 +2,11 @@
 
 from typing import Any
 
+from streams.mirror.admin.region import surveyed_groups
 from streams.mirror.groups.homes import Home, Homes
 from streams.mirror.model.older_rows import read_groups
 from streams.mirror.offset_sync.reports import move_report, unmatched_rules
 from streams.mirror.rules.patterns import Pattern
-from streams.web.mirror.groups import surveyed_groups
 
 
 def test_the_pattern_that_says_most_of_a_group_tells_its_home() -> None:

@@ -91,9 +91,7 @@ class MirrorModule(Module):
         server.app.task(supervised(announce_verified))
         follow_assignment(server.app, self.mirror.assign)
         server.app.task(supervised(self.mirror.run))
-        add_routes(
-            server.web, self.mirror, self._node.config.region, server.forwarder, self._kafka_limits
-        )
+        add_routes(server.web, self.mirror, server.forwarder, self._kafka_limits)
         server.console.mirror = self.mirror
         self._console = server.console
 

@@ -100,7 +100,7 @@ class Coordinator:
             plan.notes.append(f"topics that {self._source} has promoted are not included: {error}")
         return plan
 
-    async def enter(self, step: Step) -> StepAnswer:
+    async def enter(self, step: Step, *, tells_source: bool) -> StepAnswer:
         """Store a step, and carry it out if it is this region's."""
         record, node, request = await self._load(), self._node, self._request
         if step in UNDOING:
@@ -112,7 +112,7 @@ class Coordinator:
         elif step is not Step.STANDBY and (names := record.unreversed):
             remedy = f"{min(names)} is not mirrored back yet: use a newer `dwcp`, or reverse it"
             raise InvalidChangeError("step", step.value, remedy)
-        record.needs_handover = self._needs_handover(record, step)
+        record.needs_handover = self._needs_handover(record, step, tells_source=tells_source)
         record.step, record.waiting = step, request.waiting[:WAITING_MAX]
         if step is Step.ABORTED:  # another abort must not undo a later failover
             record.moved = []
@@ -151,11 +151,11 @@ class Coordinator:
         unreversed = {*record.unreversed}
         return [name for name, rule in rules.items() if rule.promoted and name not in unreversed]
 
-    def _needs_handover(self, record: Record, step: Step) -> bool:
+    def _needs_handover(self, record: Record, step: Step, *, tells_source: bool) -> bool:
         """Refuse a command that would promote unknown to a source which may lift its fence."""
         if self._promoted == record.topics:
             return False
-        if self._request.tells_source:
+        if tells_source:  # the command keeps the source's record
             return step is not Step.ABORTED
         if record.needs_handover and step not in UNDOING:
             remedy = (

@@ -3,7 +3,7 @@
 import contextlib
 import json
 import secrets
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from typing import Final, cast
 
 from connectors.timing import wall_ms
@@ -31,11 +31,6 @@ class AbortedError(InvalidChangeError):
         super().__init__("topic", topic, "another command has aborted it")
 
 
-def hints_of(fields: Json) -> Hints:
-    """Pick the hints from a request or a record."""
-    return Hints(*((*fields.get(name, ()),) for name in Hints._fields))
-
-
 class Journal:
     """Of one region. Its coroutines raise LogError."""
 
@@ -54,7 +49,8 @@ class Journal:
 
     def hints(self, source: str) -> Hints:
         """Return what the last drill was told."""
-        return hints_of(self._drills.get(source) or {})
+        drill = self._drills.get(source) or {}
+        return Hints(*((*drill.get(name, ()),) for name in Hints._fields))
 
     async def save_drill(self, report: Json, hints: Hints) -> None:
         """Keep the totals of a report."""
@@ -117,6 +113,23 @@ class Journal:
                 reply = await self._inspector.queries.ask(target, "cutover", query)
         if reply.get("is_aborted"):
             raise AbortedError(topic)
+
+    async def confirm_named(
+        self, cutover: str | None, undo: Callable[[], Awaitable[object]] | None = None
+    ) -> None:
+        """As `confirm`, if a request names its cutover as `FROM/TO/TOPIC`.
+
+        Call it before a change, and with `undo` after it: an abort may have overtaken the request.
+        """
+        if cutover:
+            source, _, rest = cutover.partition("/")
+            target, _, topic = rest.partition("/")
+            try:
+                await self.confirm(source, target, topic)
+            except AbortedError:
+                if undo is not None:
+                    await undo()
+                raise
 
     async def _answer_cutover(self, peer: str, query: Json) -> Json:
         await self._view.catch_up()

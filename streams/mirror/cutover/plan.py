@@ -98,7 +98,6 @@ class Request(Options):
         begin: It is a command's first, so it may follow an abort or a finished cutover.
         reconciled: The appends of a failback have arrived. Keys still differ in `unequal`.
         tables: Partitions, as `topic/number`, whose comparison is to go on after the promotion.
-        tells_source: The command keeps the source's record; see `Record.needs_handover`.
     """
 
     step: Step | None = None
@@ -110,7 +109,6 @@ class Request(Options):
     reconciled: bool = False
     unequal: list[str] = []
     tables: list[str] = []
-    tells_source: bool = False
 
 
 class HandoverAction(StrEnum):

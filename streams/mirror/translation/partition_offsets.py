@@ -1,6 +1,7 @@
 """The offsets that `dwcp mirror translate` takes, and what it answers. Pure."""
 
 import re
+from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple
 
 from schemas.errors import InvalidChangeError
@@ -43,3 +44,15 @@ def parse_offsets(text: str) -> dict[int, int]:
             raise InvalidChangeError("offsets", pair, "give each partition once")
         offsets[int(match[1])] = int(match[2])
     return offsets
+
+
+def joined_translations(
+    offsets: Mapping[int, int], rows: Iterable[dict[str, Any]]
+) -> list[dict[str, Any]]:
+    """Return a row for each offset, given those of the nodes that have answered."""
+    answered = {row["partition"]: row for row in rows}
+    unknown = TranslatedOffset(None, reason="the node that mirrors it does not answer: try again")
+    return [
+        answered.get(number) or unknown.to_json(number, offset)
+        for number, offset in sorted(offsets.items())
+    ]

@@ -4,9 +4,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple
 
+from streams.mirror.answers.groups import ConsumerLag, PartitionLag
 from streams.mirror.model.copy_status import total
 from streams.mirror.model.group_rows import GroupRow
-from streams.web.answers.failover import ConsumerLag, PartitionLag
 
 Ends = Mapping[tuple[str, str, int], int]
 """High watermarks by region, topic and partition."""

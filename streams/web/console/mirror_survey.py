@@ -1,32 +1,26 @@
 """Gathers the mirror's status from a region's nodes on demand, once for all viewers."""
 
+import asyncio
 from collections.abc import Callable
-from typing import Final, NamedTuple
+from typing import Final
 
 from connectors.timing import now_s, wall_ms
+from streams.mirror.admin.status import LastSync, last_sync, readiness_view
+from streams.mirror.answers.groups import NodeGroups
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import joined_rows
-from streams.mirror.model.group_rows import GroupRow, UnmatchedRule
 from streams.mirror.model.older_rows import read_groups, read_topics
+from streams.mirror.model.readiness_rows import RegionView
 from streams.mirror.model.topic_rows import TopicRow
-from streams.mirror.offset_sync.reports import group_key, unmatched_rules
-from streams.web.answers.failover import NodeGroups
+from streams.web.api.mirror import STATUS
+from streams.web.api.mirror_groups import READINESS
 from streams.web.console.topic_history import TopicHistory
-from streams.web.mirror.groups import surveyed_groups
 from streams.web.server.forwarding import KNOWN_S, Forwarder
 from transport.aio.shared_question import SharedQuestion
 
 WATCHED_S: Final = 2.0  # age up to which viewers share a sample
 UNWATCHED_S: Final = 60.0  # between samples without a viewer: only for charts and events
 SHARED_S: Final = 1.0
-
-
-class Groups(NamedTuple):
-    """See `region_view`."""
-
-    rows: list[GroupRow]
-    unmatched: list[UnmatchedRule]
-    doubt: str
 
 
 class MirrorSurvey:
@@ -67,27 +61,25 @@ class MirrorSurvey:
         sync = self.mirror.group_sync
         return {"groups": sync.last_rows(), "is_current": sync.is_current}
 
+    async def view(self) -> RegionView:
+        """Return what readiness judges of the region's mirror."""
+        deadline_s = now_s() + KNOWN_S
+        topics, groups = await asyncio.gather(self.topics(), self.groups())
+        return await readiness_view(self.mirror, topics, groups, deadline_s - now_s())
+
     async def _topics(self) -> list[TopicRow]:
-        others, _ = await self._forwarder.ask_mirrors("/mirror?rows=2", within_s=KNOWN_S)
+        others, _ = await self._forwarder.survey(STATUS, {"rows": 2}, within_s=KNOWN_S)
         # An older sample would show partitions that this node has just taken over as unreported.
         answers = [self.sample(SHARED_S)]
         answers += (read_topics(other["topics"], self.mirror.settings.region) for other in others)
         return joined_rows(answers, self.mirror.status.expected_rows())
 
-    async def _groups(self) -> Groups:
-        region, path = self.mirror.inspector.region, "/mirror/readiness?scope=node"
-        others, silent = await self._forwarder.ask_mirrors(path, within_s=KNOWN_S)
+    async def _groups(self) -> LastSync:
+        query = {"scope": "node"}
+        others, silent = await self._forwarder.survey(READINESS, query, within_s=KNOWN_S)
         answers = [self.own_groups()]
         answers += (
             NodeGroups(groups=read_groups(other["groups"]), is_current=other["is_current"])
             for other in others
         )
-        doubt = ""
-        if silent:
-            doubt = f"node {', '.join(silent)} of {region} does not answer"
-        elif not all(answer["is_current"] for answer in answers):
-            doubt = f"the offset sync of {region} has not finished a round recently"
-        rows = surveyed_groups([answer["groups"] for answer in answers], silent, region)
-        homes = self.mirror.homes.all()
-        unheard = {home.region for home in homes} if doubt else self.mirror.group_sync.remote.silent
-        return Groups(rows, unmatched_rules(homes, map(group_key, rows), unheard), doubt)
+        return last_sync(self.mirror, answers, silent)

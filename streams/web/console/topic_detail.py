@@ -3,12 +3,7 @@
 from collections.abc import Iterator, Mapping
 from typing import Any, Final, cast
 
-from streams.mirror.model.copy_status import total
-from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, Cause
-from streams.mirror.model.topic_rows import PartitionRow, TopicRow
-from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS, Rule
-from streams.mirror.status.region_view import brief_topic
-from streams.web.answers.mirror import (
+from streams.mirror.answers.topics import (
     DifferingSetting,
     PartitionDetail,
     ResumeChoice,
@@ -16,6 +11,11 @@ from streams.web.answers.mirror import (
     TopicDetail,
     TopicEnd,
 )
+from streams.mirror.model.copy_status import total
+from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, Cause
+from streams.mirror.model.topic_rows import PartitionRow, TopicRow
+from streams.mirror.rules.rule import BATCH_BYTES_MAX, SAFEGUARDS, Rule
+from streams.mirror.status.region_view import brief_topic
 
 Json = dict[str, Any]
 

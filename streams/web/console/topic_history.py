@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from streams.mirror.model.topic_rows import TopicRow
+from streams.web.api.mirror import SPAN_S_MAX
 
-SPAN_S_MAX: Final = 3_600
 SAMPLES_MAX: Final = 240  # of one topic; beyond that, the older half is thinned
 POINTS: Final = 180
 GAP_S: Final = 90.0  # a sample says nothing about later times

@@ -1,155 +1,110 @@
-"""HTTP routes that move a same-named topic to another region, and back.
+"""Handlers for drills, and for topics that move to another region and back."""
 
-============================  ==========================================================
-route                         answer
-============================  ==========================================================
-POST /mirror/promote          makes a mirror topic here a normal topic, if its lag is 0
-POST /mirror/reverse          mirrors a topic that "from" has promoted back to here
-GET  /mirror/settled          answers once this node can commit nothing of the region
-                              ?from=REGION that the rules forbid; nodes ask each other
-============================  ==========================================================
-
-The first two take {"from": "eu-west", "topic": "orders"}, "force": true and ?dry_run=true.
-"only" narrows a pattern to a list of names.
-
-A cutover plans before the promotion, so it asks /mirror/reverse?dry_run=true&show=settings with
-"from" and "topics" only what would become of their settings.
-"""
-
-from collections.abc import Awaitable, Callable
-from functools import partial
+import contextlib
+import json
 from typing import Final
-from urllib.parse import urlencode
 
-from aiohttp import web
+from pydantic_core import to_jsonable_python
 
-from schemas.access_errors import KafkaAccessError, UnsupportedApiError
-from schemas.errors import InvalidChangeError, LogError
-from streams.links.io.queries import Json
-from streams.mirror.cutover.answers import REVERSAL
-from streams.mirror.cutover.commands import Order, promote, reverse, unreversed_topics
-from streams.mirror.mirror import Mirror
-from streams.mirror.model.topic_rows import TopicRow
-from streams.ownership.assignment import LOG_FAILOVER
-from streams.web.mirror.cutover_fields import confirm_cutover, read_options
-from streams.web.server.body import is_dry_run, read_fields
-from streams.web.server.forwarding import Forwarder
-
-KEEPS_ORIGINALS: Final = "keeps_originals"  # in a node's own `GET /mirror`, from 0.5.0 on
-
-
-def add_cutover_routes(
-    app: web.Application,
-    mirror: Mirror,
-    forwarder: Forwarder,
-    status: Callable[[web.Request], Awaitable[list[TopicRow]]],
-) -> None:
-    """Add the routes; `status` returns the mirror's rows on all nodes of the region."""
-    region = mirror.inspector.region
-
-    async def on_promote(request: web.Request) -> web.Response:
-        order = await _read_order(request, region)
-        order = order._replace(confirm=partial(confirm_cutover, request, mirror))
-        if order.force:
-            taken_back = await mirror.departures.take_back(
-                order.source, order.topic, order.only, is_dry_run=order.dry_run
-            )
-            unreversed = unreversed_topics(mirror.journal, mirror.rules, order)
-            order = order._replace(taken_back=taken_back, unreversed=unreversed)
-        settle = partial(settle_region, mirror, forwarder, order.source)
-        rows = partial(status, request)
-        report = await promote(mirror.rule_store, mirror.reverser, order, rows, settle)
-        if report["promoted"] and not order.dry_run:
-            restoration = await mirror.restorer.restore(report["topics"])
-            report["restored"] = restoration.restored
-            report["notes"] += restoration.notes
-            report["warnings"] += restoration.warnings
-            report["warnings"] += await _lift_fence(mirror, report["topics"])
-        return web.json_response(report)
-
-    async def on_settled(request: web.Request) -> web.Response:
-        source = request.query.get("from", "")
-        if source not in {*mirror.regions, *mirror.federation()} - {region}:
-            raise InvalidChangeError("from", source, "name a region that is mirrored to here")
-        await mirror.settler.settle(source)
-        return web.json_response({"from": source, "to": region})
-
-    async def on_reverse(request: web.Request) -> web.Response:
-        if is_dry_run(request) and request.query.get("show") == "settings":
-            return await _preview_settings(mirror, request)
-        order, peers = await _read_order(request, region), sorted(mirror.regions - {region})
-        if order.source not in peers:
-            remedy = f"name a linked region: {', '.join(peers) or 'there is none'}"
-            raise InvalidChangeError("from", order.source, remedy)
-        rows = partial(status, request)
-        order = order._replace(ends_cutover="cutover" in request.query)
-        has_old_nodes = partial(_may_have_old_nodes, mirror, forwarder)
-        report = await reverse(mirror.rule_store, mirror.reverser, order, rows, has_old_nodes)
-        return web.json_response(REVERSAL.dump_python(report, mode="json"))
-
-    app.router.add_post("/mirror/promote", on_promote)
-    app.router.add_post("/mirror/reverse", on_reverse)
-    app.router.add_get("/mirror/settled", on_settled)
+from schemas.errors import DwcpError
+from streams.mirror.admin import cutover
+from streams.mirror.admin.drill import DrillOrder, drill
+from streams.mirror.admin.region import MirrorRegion
+from streams.mirror.answers.cutover import SettingsWarnings
+from streams.mirror.answers.groups import ForgottenAcls
+from streams.mirror.cutover.commands import Order
+from streams.mirror.inspection.inspector import LogRange
+from streams.web.api import cutover as api
+from streams.web.api.fields import Query
+from streams.web.api.parsing import parse
+from streams.web.mirror.topics import Handlers
+from streams.web.server.call import Call
+from streams.web.server.lines import begin_lines, end_marker, error_line
 
 
-async def _read_order(request: web.Request, region: str) -> Order:
-    fields: Json = {"force": False} | await read_fields(request, region)
-    only = fields.pop("only", [])
-    if not isinstance(only, list) or {*map(type, only)} - {str}:
-        raise InvalidChangeError("only", only, "give a list of topic names")
-    types = {"from": str, "topic": str, "force": bool}
-    for name in (*types, *fields):
-        if not isinstance(fields.get(name), types.get(name, ())):
-            remedy = "give from and topic as text, and optionally force as true or false"
-            raise InvalidChangeError(name, fields.get(name), remedy)
-    return Order(fields["from"], fields["topic"], fields["force"], is_dry_run(request), only)
-
-
-async def _preview_settings(mirror: Mirror, request: web.Request) -> web.Response:
-    fields = await read_options(request, mirror, {"from": "", "topics": [], "keep_retention": []})
-    source = fields["from"]
-    previews = [
-        await mirror.reverser.preview(source, name, keep_retention=name in fields["keep_retention"])
-        for name in fields["topics"]
-    ]
-    changes = [change.model_dump() for preview in previews for change in preview.changes]
-    warnings = [text for preview in previews for text in preview.warnings]
-    return web.json_response({"settings": changes, "warnings": warnings})
-
-
-async def _may_have_old_nodes(mirror: Mirror, forwarder: Forwarder) -> bool:
-    """An old member of the consumer group does no harm unless it runs the mirror."""
-    assignment = mirror.assignment
-    if not assignment.capabilities:  # this node has yet to join, and knows nobody to ask
-        return True
-    if assignment.share is not None and LOG_FAILOVER in assignment.capabilities:  # since 0.5.0
-        return False
-    return await _has_old_nodes(forwarder)
-
-
-async def _has_old_nodes(forwarder: Forwarder) -> bool:
-    """A node that does not answer may be an old one."""
-    answers, silent = await forwarder.ask_mirrors("/mirror?rows=2")
-    return bool(silent) or not all(answer.get(KEEPS_ORIGINALS) for answer in answers)
-
-
-async def _lift_fence(mirror: Mirror, topics: list[str]) -> list[str]:
-    """Let producers write again to topics that a cutover once took from here; returns warnings."""
-    changes, fence = mirror.clusters.changes(mirror.clusters.region), []
+async def _drill(region: MirrorRegion, call: Call[Query, api.DrillRequest]) -> object:
+    region.require_source(call.body.source)
+    order = DrillOrder(call.body.source, region.checked(call.body.hints), grants=call.body.grant)
+    response = await begin_lines(call)
     try:
-        await changes.lift(fence := await changes.fence_of(topics))
-    except LogError as error:
-        # Where DWCP cannot even read ACLs, it has fenced nothing.
-        if fence or not isinstance(error, KafkaAccessError | UnsupportedApiError):
-            return [f"the ACLs of a cutover may still deny writes; repeat the command: {error}"]
-    return []
+        async with contextlib.aclosing(drill(region, order)) as lines:
+            async for line in lines:
+                await response.write(json.dumps(line).encode() + b"\n")
+        await response.write(end_marker(call))
+    except DwcpError as error:
+        await response.write(error_line(error.reason, str(error)))
+    return response
 
 
-async def settle_region(mirror: Mirror, forwarder: Forwarder, source: str) -> None:
-    """See `Settler.settle_region`."""
+async def _forget_acls(region: MirrorRegion, _: Call) -> ForgottenAcls:
+    return ForgottenAcls(forgotten=await region.mirror.acl_watch.forget())
 
-    async def ask_others() -> bool:
-        _, silent = await forwarder.ask_mirrors(f"/mirror/settled?{urlencode({'from': source})}")
-        return not silent
 
-    await mirror.settler.settle_region(source, ask_others)
+def _order(body: api.TopicOrder, call: Call) -> Order:
+    return Order(body.source, body.topic, force=body.force, dry_run=call.is_dry_run, only=body.only)
+
+
+async def _promote(region: MirrorRegion, call: Call[api.CutoverQuery, api.TopicOrder]) -> object:
+    return await cutover.promote(region, _order(call.body, call), call.query.cutover)
+
+
+async def _reverse(region: MirrorRegion, call: Call[api.ReversalQuery]) -> object:
+    if call.is_dry_run and call.query.show == "settings":
+        body = parse(api.SettingsQuestion, call.body)
+        preview = cutover.preview_settings(region, body.source, body.topics, body.keep_retention)
+        return to_jsonable_python(await preview)
+    order = _order(parse(api.TopicOrder, call.body), call)
+    order = order._replace(ends_cutover=call.query.cutover is not None)
+    return to_jsonable_python(await cutover.reverse(region, order))
+
+
+async def _step(region: MirrorRegion, call: Call[api.CutoverStepQuery, api.CutoverStep]) -> object:
+    return await cutover.enter_step(
+        region, call.body, tells_source=call.query.handover, is_dry_run=call.is_dry_run
+    )
+
+
+async def _fence(region: MirrorRegion, call: Call[api.CutoverQuery, api.FenceRequest]) -> object:
+    body = call.body
+    hints = region.checked(body.hints)
+    order = cutover.FenceOrder(body.region, body.topics, body.producers, hints, lifts=body.lift)
+    return await cutover.fence(region.mirror, order, call.query.cutover, is_dry_run=call.is_dry_run)
+
+
+async def _hand_over(region: MirrorRegion, call: Call[Query, api.HandoverCommand]) -> object:
+    return await cutover.hand_over(region.mirror, call.body, is_dry_run=call.is_dry_run)
+
+
+async def _stranded(region: MirrorRegion, call: Call[Query, api.StrandedRequest]) -> object:
+    rest = LogRange(call.body.topic, call.body.partition, call.body.offset)
+    return await cutover.stranded_page(region, call.body.source, rest)
+
+
+async def _reconcile(
+    region: MirrorRegion, call: Call[api.ReconciliationQuery, api.ReconcileCommand]
+) -> object:
+    appends = call.query.only is None
+    findings = await cutover.reconcile(
+        region.mirror, call.body, call.query.cutover, appends=appends, is_dry_run=call.is_dry_run
+    )
+    return to_jsonable_python(findings)
+
+
+async def _undo_settings(region: MirrorRegion, call: Call[Query, api.PromotedTopics]) -> object:
+    region.require_source(call.body.source)
+    warnings = await cutover.restore_settings(region.mirror, call.body.source, call.body.topics)
+    return SettingsWarnings(warnings=warnings)
+
+
+HANDLERS: Final[Handlers] = {
+    api.DRILL: _drill,
+    api.FORGET_ACLS: _forget_acls,
+    api.PROMOTE: _promote,
+    api.REVERSE: _reverse,
+    api.CUTOVER: _step,
+    api.FENCE: _fence,
+    api.HANDOVER: _hand_over,
+    api.STRANDED: _stranded,
+    api.RECONCILE: _reconcile,
+    api.UNDO_SETTINGS: _undo_settings,
+}

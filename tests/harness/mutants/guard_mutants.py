@@ -14,6 +14,7 @@ _TESTS: Final = Path(__file__).parents[2]
 _PATHS: Final = "simulation/test_link_paths.py"
 _WRITES: Final = "simulation/network/test_write_rounds.py"
 _TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
+_GROUPS: Final = "simulation/test_many_groups.py"
 _ROUNDS: Final = "simulation/test_state_rounds.py"
 
 
@@ -50,6 +51,18 @@ class GuardTest:
 
 
 GUARDS: Final = {
+    Mutant(
+        "failover: a silent node agrees",
+        "streams.mirror.admin.region:MirrorRegion.survey",
+        "*theirs], silent,",
+        "*theirs], [],",
+    ): GuardTest(_GROUPS, "test_nothing_fails_over_past_a_silent_node_unless_it_is_forced"),
+    Mutant(
+        "failover: a command for another region is carried out",
+        "streams.mirror.admin.region:MirrorRegion.require_own",
+        "target != self.name",
+        "False",
+    ): GuardTest(_GROUPS, "test_nothing_fails_over_past_a_silent_node_unless_it_is_forced"),
     Mutant(
         "pacing yields to a delay that is not its own",
         "transport.amst.queue_control:QueueControl._steer",

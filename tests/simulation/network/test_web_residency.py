@@ -50,6 +50,12 @@ async def test_the_console_gets_only_what_its_region_may_have(region: str, path:
     assert (answers["east"] is not None) == (region == "north")
 
 
+async def test_of_the_mirror_another_region_gets_only_the_status() -> None:
+    async with east_and("west") as (_, west):
+        assert (await west.read("/answers/mirror"))["answers"]["east"] is not None
+        assert (await west.read("/answers/mirror/rules"))["answers"]["east"] is None
+
+
 async def test_a_region_is_not_asked_for_an_entity_that_it_must_not_have(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -1,28 +1,15 @@
-"""`POST /mirror/drill`: rehearses the loss of the region "from", and stores the verdict.
-
-It answers in JSON lines: `done` and `planned` every second, and last the `report`. With
-"grant": true it first adds the missing ACLs. It also takes the lists of `Hints`.
-
-`POST /mirror/forget-acls` stops the reports of grants and fences that have disappeared.
-"""
+"""Rehearses the loss of a source, and stores the verdict. What is unknown fails the drill."""
 
 import asyncio
-import json
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
-from aiohttp import web
-
 from connectors.timing import wall_ms
-from schemas.errors import DwcpError, InvalidChangeError, LogError
-from streams.links.io.queries import Json
-from streams.mirror.cutover.journal import hints_of
-from streams.mirror.cutover.rehearsal import (
-    READING_S,
-    WRITING_S,
-    Rehearsal,
-)
+from schemas.errors import InvalidChangeError, LogError
+from streams.mirror.admin.region import MirrorRegion
+from streams.mirror.answers.groups import DrillFinished, DrillProgress
+from streams.mirror.cutover.rehearsal import READING_S, WRITING_S, Rehearsal
 from streams.mirror.cutover.standby_rights import standby_groups, standby_topics
 from streams.mirror.cutover.stray_groups import targets_of
 from streams.mirror.groups.verdict import group_obstacles
@@ -41,14 +28,6 @@ from streams.mirror.offset_sync.reports import group_key, unmatched_rules
 from streams.mirror.rights.comparison import acl_rows, vanished_text
 from streams.mirror.rights.policy import Hints
 from streams.mirror.status.topic_readiness import topic_reason, topic_verdict
-from streams.web.answers.failover import (
-    DrillFinished,
-    DrillProgress,
-    ForgottenAcls,
-)
-from streams.web.mirror.cutover_fields import read_options
-from streams.web.server.body import read_fields
-from streams.web.server.lines import begin_lines, end_marker, error_line
 
 PROGRESS_S: Final = 1.0
 NOTES: Final = (
@@ -73,63 +52,48 @@ NOTES: Final = (
 )
 
 
-class Survey(NamedTuple):
-    """Asks all nodes of the region for their status rows, and for their groups as of now."""
+class DrillOrder(NamedTuple):
+    """Whose loss to rehearse. Only with `grants` does a drill add the missing ACLs."""
 
-    topics: Callable[[], Awaitable[list[TopicRow]]]
-    groups: Callable[[], Awaitable[list[GroupRow]]]
-
-
-def add_drill_route(
-    app: web.Application, mirror: Mirror, survey: Callable[[web.Request], Survey]
-) -> None:
-    """Add the routes."""
-
-    async def on_drill(request: web.Request) -> web.StreamResponse:
-        fields = await read_options(request, mirror, {"from": "", "grant": False})
-        rehearsal = Rehearsal(mirror.reverser, fields["from"])
-        response = await begin_lines(request)
-        task = asyncio.create_task(drill(mirror, survey(request), rehearsal, fields))
-        try:
-            while not (await asyncio.wait([task], timeout=PROGRESS_S))[0]:
-                await response.write(_line({"done": rehearsal.done, "planned": rehearsal.planned}))
-            await response.write(_line({"report": task.result()}) + end_marker(request))
-        except DwcpError as error:
-            await response.write(error_line(error.reason, str(error)))
-        finally:
-            task.cancel()
-        return response
-
-    async def on_forget(request: web.Request) -> web.Response:
-        for name, value in (await read_fields(request, mirror.clusters.region)).items():
-            raise InvalidChangeError(name, value, "leave it out: this route takes no fields")
-        return web.json_response(ForgottenAcls(forgotten=await mirror.acl_watch.forget()))
-
-    app.router.add_post("/mirror/drill", on_drill)
-    app.router.add_post("/mirror/forget-acls", on_forget)
+    source: str
+    hints: Hints
+    grants: bool
 
 
-async def drill(mirror: Mirror, survey: Survey, rehearsal: Rehearsal, fields: Json) -> DrillReport:
-    """Return the report; raises InvalidChangeError, or LogError if our own Kafka fails."""
-    source = fields["from"]
-    region = mirror.clusters.region
-    hints = hints_of(fields)
+async def drill(
+    nodes: MirrorRegion, order: DrillOrder
+) -> AsyncGenerator[DrillProgress | DrillFinished, None]:
+    """Yield the progress every second, and last the report. Closing it stops the drill."""
+    rehearsal = Rehearsal(nodes.mirror.reverser, order.source)
+    task = asyncio.create_task(_report(nodes, rehearsal, order))
+    try:
+        while not (await asyncio.wait([task], timeout=PROGRESS_S))[0]:
+            yield DrillProgress(done=rehearsal.done, planned=rehearsal.planned)
+        yield DrillFinished(report=task.result())
+    finally:
+        task.cancel()
+
+
+async def _report(nodes: MirrorRegion, rehearsal: Rehearsal, order: DrillOrder) -> DrillReport:
+    mirror = nodes.mirror
+    region = nodes.name
+    source, hints, _ = order
     at_ms = wall_ms()
-    rows = standby_topics(await survey.topics(), source)
+    rows = standby_topics(await nodes.topics(), source)
     if not rows:
         remedy = f"{region} is the standby for none of its topics: see `dwcp mirror status`"
         raise InvalidChangeError("from", source, remedy)
-    all_groups = await survey.groups()
+    all_groups = await nodes.groups()
     groups, unsynced, strays = standby_groups(all_groups, source), list[str](), list[GroupRow]()
     rules = [home for home in mirror.homes.all() if home.region == source]
     try:
         strays = await mirror.stray_groups.find(source, targets_of(rows), all_groups)
-        await rehearsal.run(rows, groups, survey.groups)
+        await rehearsal.run(rows, groups, nodes.groups)
         consumers = await mirror.clusters.consumers(source, [row["topic"] for row in rows])
         unsynced = [name for name in consumers if mirror.homes.of(name) is None]
     except LogError as error:
         rehearsal.errors.append(f"{source} could not be compared: {error}")
-    rights, doubts = await _rights(mirror, fields, rows, groups)
+    rights, doubts = await _rights(mirror, order, rows, groups)
     topics, results = [*map(rehearsal.topic_result, rows)], [*map(rehearsal.group_result, groups)]
     problems = [*_status_problems(mirror, source, rows, [*groups, *strays]), *rehearsal.errors]
     problems += (*doubts, *await _vanished_acls(mirror, source), *_count_problems(topics, results))
@@ -169,15 +133,15 @@ async def _vanished_acls(mirror: Mirror, source: str) -> list[str]:
 
 
 async def _rights(
-    mirror: Mirror, fields: Json, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
+    mirror: Mirror, order: DrillOrder, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
 ) -> tuple[DrillPermissions, list[str]]:
-    rights, source, granted = mirror.standby_rights, fields["from"], []
-    await rights.read(source, hints_of(fields))
+    rights, source, granted = mirror.standby_rights, order.source, []
+    await rights.read(source, order.hints)
     shortfall = rights.shortfall(source, topics, groups)
     notes = shortfall.notes  # after a grant, they would no longer say how to make it last
-    if fields["grant"] and not shortfall.obstacles:
+    if order.grants and not shortfall.obstacles:
         await mirror.clusters.changes(mirror.clusters.region).grant(granted := shortfall.grants)
-        await rights.read(source, hints_of(fields))
+        await rights.read(source, order.hints)
         shortfall = rights.shortfall(source, topics, groups)
     permissions = DrillPermissions(
         missing_rights=acl_rows(shortfall.missing),
@@ -225,7 +189,3 @@ def _warnings(
             yield f"group {group['group']}: {text}"
     if hints.ignore:
         yield f"permissions were not checked for {', '.join(hints.ignore)}"
-
-
-def _line(value: DrillProgress | DrillFinished) -> bytes:
-    return json.dumps(value).encode() + b"\n"

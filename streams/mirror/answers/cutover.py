@@ -2,14 +2,9 @@
 
 from typing_extensions import TypedDict
 
-from streams.mirror.cutover.answers import HandoverAnswer, StepAnswer, TopicPromotion, TopicReversal
-from streams.mirror.cutover.plan import Plan
 from streams.mirror.model.readiness_rows import AclRow
 from streams.mirror.model.setting_changes import SettingChange
-from streams.mirror.model.topic_rows import Direction
 from streams.mirror.stranded.model import Finding
-
-__all__ = ["Direction", "HandoverAnswer", "Plan", "StepAnswer", "TopicPromotion", "TopicReversal"]
 
 
 class SettingsWarnings(TypedDict):

@@ -1,21 +1,62 @@
-"""Adds to `GET /mirror/ranges` what a failback has left before the present mirror's ranges."""
+"""What `dwcp mirror verify` compares, with what a failback has left before the present ranges."""
 
 import contextlib
 from collections.abc import Sequence
+from fnmatch import fnmatchcase
+from typing import cast
 
 from connectors.timing import now_s
 from schemas.errors import LogError
+from streams.links.io.queries import QueryError
+from streams.mirror.admin.region import Replies
+from streams.mirror.answers.offsets import (
+    CopyProgress,
+    EqualRange,
+    EqualRanges,
+    NodeRanges,
+    SourcePartition,
+)
 from streams.mirror.cutover.failback_ranges import ask_failback_ranges
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.inspection.tables import COMPARE_S, PARTITIONS_AT_ONCE, TablePair
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.seams import Before
-from streams.web.answers.mirror_offsets import CopyProgress, EqualRange
 
 
-async def add_failback_checks(
-    mirror: Mirror, source: str, partitions: list[CopyProgress], only: Sequence[str] = ()
+async def own_ranges(mirror: Mirror, source: str, pattern: str) -> NodeRanges:
+    """Return the ranges of this node's partitions."""
+    plan = await mirror.verification_plan(source, pattern)
+    plan["topics"] = [  # also those without a plan, which the source no longer lists
+        {name: row[name] for name in ("topic", "state", "reason")}
+        for row in mirror.to_json()
+        if row["from"] == source and fnmatchcase(row["topic"], pattern)
+    ]
+    return cast("NodeRanges", plan)
+
+
+async def region_ranges(
+    mirror: Mirror, source: str, ours: NodeRanges, theirs: Replies, only: Sequence[str]
+) -> EqualRanges:
+    """Join the `own_ranges` of all nodes, and add a failback's, and the source's ends."""
+    answers, silent = theirs
+    plan: EqualRanges = {**ours, "silent": silent, "source": None}
+    for answer in answers:
+        plan["ranges"] += answer["ranges"]
+        plan["partitions"] += answer.get("partitions", ())
+        plan["topics"] += answer.get("topics", ())
+    plan["ranges"] += await _failback_ranges(mirror, source, plan["partitions"], only)
+    topics = sorted({partition["topic"] for partition in plan["partitions"]})
+    try:
+        ends = await mirror.inspector.partitions(source, topics)
+        plan["source"] = cast("list[SourcePartition]", ends)
+    except QueryError as error:
+        plan["source_error"] = str(error)
+    return plan
+
+
+async def _failback_ranges(
+    mirror: Mirror, source: str, partitions: list[CopyProgress], only: Sequence[str]
 ) -> list[EqualRange]:
     """Return more ranges. A partition that fails or comes too late stays listed as not compared.
 

@@ -1,21 +1,23 @@
-"""What `POST /mirror/failover` and `/mirror/failback` do, for one group or rule, or for many.
+"""Decides whether consumer groups may fail over to this region, or back, and moves those that may.
 
-Many groups are chosen by `"select": GLOB` or `"all": true`, and narrowed by `"from": REGION`. The
-answer names them in `batches`. The same request with a batch as `"only"` moves that one. With
-`"all"` and no batch, those rules move whose groups have all moved.
+Many groups move in rounds: `select` names them in batches, `move_batch` moves each, and a last
+`select` moves those rules whose groups have all moved.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
+from functools import partial
 from typing import Final, NamedTuple
 
 import structlog
 
 from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError
+from streams.mirror.admin.region import MirrorRegion
+from streams.mirror.answers.groups import FailoverBatch, FailoverSelection, SingleGroup
+from streams.mirror.cutover.coordinator import return_groups
 from streams.mirror.cutover.promotion import acl_warnings
 from streams.mirror.groups.homes import Home, own_line, plain_name, spelled_group
 from streams.mirror.groups.rounds import for_each
-from streams.mirror.mirror import Mirror
 from streams.mirror.model.group_rows import FailoverReport, GroupRow, GroupSurvey
 from streams.mirror.offset_sync.reports import move_report
 from streams.mirror.offset_sync.selection import (
@@ -28,40 +30,35 @@ from streams.mirror.offset_sync.selection import (
 )
 from streams.mirror.rules.patterns import is_pattern, regex_hint
 from streams.mirror.rules.rules import match_rules
-from streams.web.answers.failover import FailoverBatch, FailoverSelection, SingleGroup
 
 log = structlog.get_logger(__name__)
 
 _NOT_FROM_HERE: Final = "the last one did not take it from {}: use `dwcp mirror failover`"
 
 
-class Order(NamedTuple):
-    """How to move."""
+class FailoverOrder(NamedTuple):
+    """How groups are to move. A dry run changes nothing, even if it is forced."""
 
     is_back: bool
     is_forced: bool
     is_dry_run: bool
 
 
-class Failover:
-    """One request, after the homes were read.
+class GroupFailover:
+    """One request to move groups. Unless forced, it moves none of which anything is unknown."""
 
-    Args:
-        survey: Syncs the groups of some patterns on all nodes; takes `check` and `commit`.
-    """
-
-    def __init__(
-        self, mirror: Mirror, survey: Callable[..., Awaitable[GroupSurvey]], order: Order
-    ) -> None:
-        self._mirror = mirror
-        self._homes = mirror.homes
-        self._region = mirror.inspector.region
-        self._survey = survey
+    def __init__(self, region: MirrorRegion, order: FailoverOrder) -> None:
+        self._mirror = region.mirror
+        self._homes = region.mirror.homes
+        self._current_homes = region.current_homes
+        self._region = region.name
+        self._survey = region.survey
         self._order = order
 
     async def move_one(self, text: str) -> FailoverReport:
         """Move the group of this name, or else the rule; raises InvalidChangeError or LogError."""
-        homes, rule = self._homes, self._homes.rule_named(text)
+        homes = await self._current_homes()
+        rule = homes.rule_named(text)
         is_rule = homes.is_rule(rule) and not self._is_group_beside(rule, text)
         survey = await self._checked([rule if is_rule else text])
         rows = [row for row in survey["groups"] if homes.is_from(row["group"], row["home"])]
@@ -97,7 +94,8 @@ class Failover:
             InvalidChangeError: It means nothing.
             LogError: Kafka is away.
         """
-        homes, glob = self._homes, choice.glob
+        homes = await self._current_homes()
+        glob = choice.glob
         if glob and homes.is_rule(homes.rule_named(glob)):
             return {"is_single": True}
         survey = await self._survey([choice.pattern], check=False)
@@ -122,9 +120,12 @@ class Failover:
         listed = [report | {"moved": home in free} for home, report in reports.items()]
         return FailoverSelection(**selection, is_single=False, to=self._region, rules=listed)
 
-    async def move_batch(self, choice: Choice, names: Sequence[str]) -> FailoverBatch:
-        """Move those of the named groups that can; raises LogError."""
-        homes = self._homes
+    async def move_batch(
+        self, choice: Choice, names: Sequence[str], cutover: str | None
+    ) -> FailoverBatch:
+        """Move those of the named groups that can, unless their cutover is aborted."""
+        homes = await self._current_homes()
+        await self._mirror.journal.confirm_named(cutover)
         survey = await self._checked(names if is_one_batch(names) else [choice.pattern])
         rows = {row["group"]: row for row in survey["groups"]}
         answer: FailoverBatch = {"reports": [], "here": [], "unchecked": []}
@@ -148,7 +149,11 @@ class Failover:
             report["moved"] = report["passes"] and not self._order.is_dry_run
             report["exact"] &= report["passes"]
             answer["reports"].append(brief_report(report))
-        await self._store([report for report in answer["reports"] if report["moved"]])
+        moved = [report for report in answer["reports"] if report["moved"]]
+        await self._store(moved)
+        moved_names = [report["name"] for report in moved]
+        undo = partial(return_groups, self._mirror, choice.source, moved_names)
+        await self._mirror.journal.confirm_named(cutover, undo)
         return answer
 
     async def _store(self, reports: Sequence[FailoverReport]) -> None:

@@ -66,12 +66,17 @@ class SourcePartition(_Partition):
     leader_epoch: int
 
 
-class EqualRanges(TypedDict):
-    """What `dwcp mirror verify` compares."""
+class NodeRanges(TypedDict):
+    """One node's part of `EqualRanges`."""
 
     ranges: list[EqualRange]
     partitions: list[CopyProgress]
     topics: list[TopicState]
+
+
+class EqualRanges(NodeRanges):
+    """What `dwcp mirror verify` compares."""
+
     silent: list[str]
     source: list[SourcePartition] | None
     source_error: NotRequired[str]

@@ -1,0 +1,141 @@
+"""Changes the rules of topics and groups. Every node of the region follows what is stored.
+
+A topic that a pattern covers gets a rule of its own when it is paused or resumed.
+"""
+
+from collections.abc import Mapping
+
+from connectors.timing import wall_ms
+from schemas.errors import ConfigError, InvalidChangeError, LogError
+from streams.mirror.admin.region import MirrorRegion
+from streams.mirror.answers.groups import GroupRuleAdded, GroupRulesRemoved
+from streams.mirror.answers.topics import RuleChanged
+from streams.mirror.groups.homes import plain_name
+from streams.mirror.mirror import Mirror
+from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
+from streams.mirror.rules.fields import make_rule
+from streams.mirror.rules.naming import is_control, target_name
+from streams.mirror.rules.patterns import Pattern
+from streams.mirror.rules.rule import Rule
+
+
+async def add_rule(region: MirrorRegion, fields: Mapping[str, object]) -> RuleChanged:
+    """Begin to mirror topics, or change how they are mirrored; see `make_rule`."""
+    try:
+        rule = make_rule(region.name, fields)
+    except ConfigError as error:  # no region can have that name
+        raise InvalidChangeError(error.field, error.value, error.remedy) from None
+    _check_source(rule, region.name, region.mirror)
+    rules = region.mirror.rules.all()
+    rows = [row for row in region.joined_topics(()) if row["to"] == region.name]
+    plan = plan_add(rule, rules, rows, wall_ms())
+    replaces = any(old.key == rule.key and old != rule for old in rules)
+    return await _carry_out(region, rule, plan, stops=replaces or rule.paused)
+
+
+async def remove_rule(region: MirrorRegion, source: str, topic: str) -> RuleChanged:
+    """Mirror a topic no more; what was copied stays."""
+    rules = region.mirror.rules
+    rule = rules.get(source, topic)
+    await region.mirror.rule_store.remove(source, topic)
+    warnings = [*removal_warnings(rule, rules.of(source)), *await _stop(region, source)]
+    return _changed(rule, region.name, warnings)
+
+
+async def remove_override(region: MirrorRegion, source: str, topic: str) -> RuleChanged:
+    """Remove only what commands have stored against the configuration file."""
+    rule = await region.mirror.rule_store.follow_file(source, topic)
+    return _changed(rule, region.name, await _stop(region, source))
+
+
+async def pause(region: MirrorRegion, source: str, topic: str) -> RuleChanged:
+    """Stop mirroring a topic until it is resumed."""
+    rules = region.mirror.rules
+    rule = rules.covering(source, topic)
+    return await _carry_out(region, rule, plan_pause(rule, rules.of(source)), stops=True)
+
+
+async def resume(region: MirrorRegion, source: str, topic: str, at: str | None) -> RuleChanged:
+    """Go on mirroring a topic; `at` says where its stopped partitions do."""
+    rules = region.mirror.rules
+    rule = rules.covering(source, topic)
+    rows = [row for row in await region.topics() if row["from"] == source]
+    plan = plan_resume(rule, rules.of(source), rows, at or "", wall_ms())
+    return await _carry_out(region, rule, plan, stops=False)
+
+
+async def add_group_rule(region: MirrorRegion, pattern: Pattern, source: str) -> GroupRuleAdded:
+    """Sync the offsets of groups from their home; this never moves a rule that has one."""
+    mirror = region.mirror
+    pattern.check("group")
+    region.require_region("home", source)
+    homes = await region.current_homes()
+    group = homes.rule_named(pattern.text)
+    home = homes.of(group)
+    if home is not None and home.group == group and home.region != source:
+        remedy = f"it is at home in {home.region}: use `dwcp mirror failover`, or remove-group"
+        raise InvalidChangeError("home", source, remedy)
+    if pattern.regex or pattern.exclude:
+        mirror.rule_store.require_current_nodes("group", pattern.text)
+    added = homes.moved(str(pattern), source)
+    await mirror.stored_homes.save(added)
+    if home is not None and home.group == group != added.group:  # its options have changed
+        await mirror.stored_homes.save(homes.removed(group, region.name))
+    answer: GroupRuleAdded = {**added.to_json()}
+    if hints := pattern.hints():
+        answer["warnings"] = list(hints)
+    return answer
+
+
+async def remove_group_rules(region: MirrorRegion, group: str) -> GroupRulesRemoved:
+    """Stop syncing the groups that a name or pattern means."""
+    homes = await region.current_homes()
+    removed = homes.meant(homes.rule_named(group))
+    await region.mirror.stored_homes.save(*(homes.removed(line, region.name) for line in removed))
+    return GroupRulesRemoved(group=group, removed=removed, names=[*map(plain_name, removed)])
+
+
+async def _carry_out(region: MirrorRegion, named: Rule, plan: Plan, *, stops: bool) -> RuleChanged:
+    await region.mirror.rule_store.save(plan.rules)
+    unsettled = await _stop(region, named.source) if stops else []
+    answer = _changed(named, region.name, [*plan.warnings, *unsettled])
+    if not plan.rules:
+        answer["unchanged"] = True
+    if plan.resumed:
+        answer["resumed"] = list(plan.resumed)
+    return answer
+
+
+async def _stop(region: MirrorRegion, source: str) -> list[str]:
+    """End the transactions in flight; a warning says if that fails, as the rule is stored."""
+    try:
+        await region.settle(source)
+    except LogError as error:
+        return [f"records that are in flight may still arrive: {error}"]
+    return []
+
+
+def _changed(rule: Rule, region: str, warnings: list[str]) -> RuleChanged:
+    answer: RuleChanged = {
+        "from": rule.source,
+        "to": region,
+        "topic": rule.topic,
+        "target": target_name(rule, "*" if rule.regex else rule.topic),
+    }
+    if warnings:
+        answer["warnings"] = warnings
+    return answer
+
+
+def _check_source(rule: Rule, region: str, mirror: Mirror) -> None:
+    if rule.source in mirror.regions:
+        return
+    known = ", ".join(sorted(mirror.regions - {region})) or "none"
+    if rule.source not in mirror.federation():
+        raise InvalidChangeError("from", rule.source, f"no such region; linked are: {known}")
+    if not is_control(rule.topic):
+        remedy = (
+            f"{region} has no link with it: mirror the topic to a region in between, then its "
+            f"mirror topic {rule.source}.{rule.topic} from there; linked are: {known}"
+        )
+        raise InvalidChangeError("from", rule.source, remedy)

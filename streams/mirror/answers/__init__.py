@@ -1,0 +1,1 @@
+"""What the calls of `admin` and the mirror's pages return. OpenAPI shows these types."""
