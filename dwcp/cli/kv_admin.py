@@ -24,13 +24,14 @@ _LOCKS_RETRY_S: Final = 8.0  # enough to pass a silent node
 _WAITERS_SHOWN: Final = 3
 _HOLDER_CHARS_SHOWN: Final = 60
 _KEYS_SHOWN: Final = 20
+_KEYS_PER_PROGRESS_LINE: Final = 1_000
 
 
 @click.command(
     epilog="""\b
 Examples:
   dwcp kv locks
-  dwcp kv locks nightly --region us-east   # locks/nightly-backup, for one
+  dwcp kv locks nightly --region us-east   # such as locks/nightly-backup
   dwcp kv locks --json                     # with every waiter
 """
 )
@@ -141,10 +142,12 @@ def load(path: str, url: str, access: NodeAccess, *, dry_run: bool, as_json: boo
     bar = Progress(
         console=progress_console, transient=True, disable=not progress_console.is_terminal
     )
-    task = bar.add_task("connecting", total=None)
+    task = bar.add_task("comparing", total=None)
 
     def show(step: str, done: int, total: int) -> None:
         bar.update(task, description=f"{step} {total:,} keys", completed=done, total=total)
+        if bar.disable and done % _KEYS_PER_PROGRESS_LINE == 0:
+            progress_console.print(f"{step} key {done:,} of {total:,}")
 
     async def run() -> None:
         async with key_admin.region_nodes(url, access, key_admin.RETRY_S) as nodes:

@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
+from os.path import commonprefix
 from typing import Final
 
 from dwcp.client.http import NodeAccess, NodeClient, node_error
@@ -79,7 +80,6 @@ class DumpLoader:
         self._commands = KeyCommands(nodes)
         self._report = report
         self._on_progress = on_progress
-        self._absent: list[DumpedKey] = []
         self._leased: set[str] = set()
 
     async def load(self, keys: Sequence[DumpedKey], *, is_dry_run: bool) -> None:
@@ -106,19 +106,33 @@ class DumpLoader:
                 self._report.refused[key.name] = f"{space}/ is encrypted here, which keys cannot be"
             else:
                 wanted.append(key)
-        await self._for_each("comparing", wanted, self._compare)
-        fitting = await self._fitting(spaces)
+        stored = await self._stored_values(wanted) if wanted else {}
+        absent = []
+        for key in wanted:
+            if stored.get(key.name) is None:
+                absent.append(key)
+            else:
+                self._note_existing(key, stored[key.name])
+        fitting = await self._fitting(absent, spaces)
         if is_dry_run:
             self._report.loaded = len(fitting)
         else:
             await self._for_each("loading", fitting, self._create)
 
-    async def _compare(self, key: DumpedKey) -> None:
-        stored = await self._commands.get(key.name)
-        if stored.value is None:
-            self._absent.append(key)
-        else:
-            self._note_existing(key, stored.value)
+    async def _stored_values(self, keys: Sequence[DumpedKey]) -> dict[str, object]:
+        stored: dict[str, object] = {}
+
+        async def read(key: DumpedKey) -> None:
+            stored[key.name] = (await self._commands.get(key.name)).value
+
+        prefix = commonprefix([key.name for key in keys])  # noqa: RUF071 - keys are no paths
+        try:
+            return {name: content.value async for name, content in self._commands.scan(prefix)}
+        except ClientError as error:
+            if error.reason != "ModuleOff":  # releases up to 0.4.0 cannot list keys
+                raise
+        await self._for_each("comparing", keys, read)
+        return stored
 
     def _note_existing(self, key: DumpedKey, value: object) -> None:
         if is_same_value(value, key.value) and key.name not in self._leased:
@@ -126,13 +140,13 @@ class DumpLoader:
         else:
             self._report.differing.append(key.name)
 
-    async def _fitting(self, spaces: KeySpaces) -> list[DumpedKey]:
+    async def _fitting(self, absent: list[DumpedKey], spaces: KeySpaces) -> list[DumpedKey]:
         """Refuse all keys of a group that they would fill, because it would then refuse locks."""
         status = await self._nodes.ask(self._commands.request("/status"))
-        group_of = {key.name: spaces.place(key.name).group_name for key in self._absent}
+        group_of = {key.name: spaces.place(key.name).group_name for key in absent}
         excess: Counter[str] = Counter()
         for usage in status.get("consensus_usage", ()):  # releases up to 0.4.0 do not tell
-            chars = sum(key.chars for key in self._absent if group_of[key.name] == usage["group"])
+            chars = sum(key.chars for key in absent if group_of[key.name] == usage["group"])
             excess[usage["group"]] = usage["used_chars"] + chars - usage["limit_chars"]
         for name, group in group_of.items():
             if excess[group] > 0:
@@ -140,7 +154,7 @@ class DumpLoader:
                     f"group {group} lacks room for {excess[group]:,} characters: "
                     "delete keys there, or load fewer lines"
                 )
-        return [key for key in self._absent if key.name not in self._report.refused]
+        return [key for key in absent if key.name not in self._report.refused]
 
     async def _create(self, key: DumpedKey) -> None:
         put = self._commands.request(key_path(key.name), {"value": key.value, "expected": 0})

@@ -1,4 +1,4 @@
-"""Checks a client's write, and explains why a group has refused it. Pure."""
+"""Turns a client's write into a command and back, and explains refusals. Pure."""
 
 import json
 from typing import Any, Final

@@ -184,3 +184,9 @@ async def test_a_leaders_error_reaches_the_client_unchanged(nodes: list[WebNode]
     direct, forwarded = [await node.post("/kv/jobs/a", {"value": 1}) for node in nodes]
 
     assert (forwarded[0], forwarded) == (400, direct)
+
+
+async def test_a_global_key_that_is_not_stored_is_not_acknowledged(nodes: list[WebNode]) -> None:
+    nodes[0].region.cluster.leaderless.add((topics.STATE, 0))
+
+    assert [(await node.post("/kv/shared/a", {"value": 1}))[0] for node in nodes] == [503, 503]

@@ -5,6 +5,7 @@ import io
 import json
 
 import pytest
+from aiohttp import web
 from click.testing import CliRunner
 
 from dwcp.cli import main
@@ -147,6 +148,16 @@ async def test_a_listed_key_with_a_lease_does_not_become_permanent(nodes):
 
     code, report = await kv(nodes[1], "load", "-", "--json", stdin=lines)
     assert (code, len(report["skipped"]), await stored(nodes[1])) == (0, 1, {})
+
+
+async def test_a_load_needs_no_leader_that_can_list_keys(nodes, monkeypatch):
+    async def as_released(*_):
+        raise web.HTTPNotFound
+
+    monkeypatch.setattr(nodes[0].module("consensus").keys, "page", as_released)
+
+    assert await load(nodes[0], {"jobs/a": 1}) == LoadReport(loaded=1)
+    assert await load(nodes[1], {"jobs/a": 1, "jobs/b": 2}) == LoadReport(loaded=1, equal=1)
 
 
 async def test_a_load_yields_to_a_racing_writer():
