@@ -15,7 +15,7 @@ from dwcp.cli.literal import visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess
 from dwcp.client.log_takeovers import LogTakeovers, TakeoverOutcome, TakeoverReport
-from dwcp.client.logs import region_logs
+from dwcp.client.logs import RegionLogs, region_logs
 from schemas.errors import ConfigError
 
 _FAILURES: Final = (TakeoverOutcome.REFUSED, TakeoverOutcome.UNFINISHED)
@@ -93,10 +93,14 @@ async def _takeovers(
     url: str, access: NodeAccess, source: str | None, target: str, flags: dict[str, bool]
 ) -> AsyncIterator[LogTakeovers]:
     async with region_logs(url, access) as logs:
-        if logs.region != target:
-            remedy = f"{url} is a node of {logs.region}: give --url with one of {target}"
-            raise ConfigError("--to", target, remedy)
+        _require_region(logs, target, url)
         yield LogTakeovers(logs, source, flags["force"], flags["discard_empty_snapshot"])
+
+
+def _require_region(logs: RegionLogs, target: str, url: str) -> None:
+    if logs.region != target:
+        remedy = f"{url} is a node of {logs.region}: give --url with one of {target}"
+        raise ConfigError("--to", target, remedy)
 
 
 def _goes_ahead(reports: list[TakeoverReport], target: str, *, may_ask: bool) -> bool:

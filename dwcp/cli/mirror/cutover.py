@@ -153,7 +153,9 @@ def _finish(
     report: TopicPromotion | TopicReversal, outcome: str, options: Mapping[str, Any]
 ) -> None:
     if not options["as_json"]:
-        console.print(f"{', '.join(report['topics'])}: {outcome}")
+        topics = ", ".join(report["topics"])
+        nothing = f"nothing to do: none of your topics is mirrored from {report['from']}"
+        console.print(f"{topics}: {outcome}" if topics else nothing)
     if report["problems"] and not options["force"]:
         raise SystemExit(FAILED)
 

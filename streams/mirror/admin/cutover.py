@@ -66,7 +66,9 @@ async def promote(region: MirrorRegion, order: Order, cutover: str | None) -> To
             order.source, order.topic, order.only, is_dry_run=order.dry_run
         )
         unreversed = unreversed_topics(mirror.journal, mirror.rules, order)
-        order = order._replace(taken_back=taken_back, unreversed=unreversed)
+        await mirror.rule_store.catch_up()
+        is_empty = order.topic == "*" and mirror.takes_only_own_topics(order.source)
+        order = order._replace(taken_back=taken_back, unreversed=unreversed, may_be_empty=is_empty)
     settle = partial(region.settle, order.source)
     report = await commands.promote(
         mirror.rule_store, mirror.reverser, order, region.topics, settle

@@ -104,7 +104,9 @@ class GroupFailover:
             return {"is_single": True}
         selection, rules = choice.select(rows, homes), choice.rules(rows, homes)
         has_moved = not glob and any(map(choice.came_here, homes.all()))
-        if not (any(selection.values()) or rules or has_moved):
+        is_loss = self._order.is_forced and not glob
+        needs_none = is_loss and self._mirror.takes_only_own_topics(choice.source)
+        if not (any(selection.values()) or rules or has_moved or needs_none):
             raise self._nothing_selected(choice)
         reports = {
             home: rule_report(home, names, self._doubt(home, survey))

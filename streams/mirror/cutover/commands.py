@@ -34,6 +34,7 @@ from streams.mirror.positions.records import Position
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, match_rules, selection
 from streams.mirror.rules.store import RuleStore
+from streams.topics import SERVICE_LOGS
 
 QUIET_S: Final = 2.0  # for which the source must not have grown
 BEGIN_S: Final = 20.0  # for reversed partitions to store their first position
@@ -56,6 +57,7 @@ class Order(NamedTuple):
     ends_cutover: bool = False
     taken_back: Collection[str] = ()  # see `Departures.take_back`
     unreversed: Collection[str] = ()  # see `unreversed_topics`
+    may_be_empty: bool = False  # no topic of the user is mirrored from `source`
 
     @property
     def unmirrored(self) -> set[str]:
@@ -89,7 +91,7 @@ async def promotable(
     if not rules:
         remedy = (
             f"no such topic is mirrored from {source} with --same-name; "
-            "other mirror topics need no promotion: use `dwcp mirror remove`"
+            "other mirror topics need no promotion, and service logs have `dwcp log promote`"
         )
         raise InvalidChangeError("topic", text, remedy)
     store.require_current_nodes("topic", text)
@@ -152,6 +154,10 @@ async def promote(
         "not_copied": report.not_copied,
     }
     await _add_unmirrored(promotion, inspector, order)
+    has_logs = any(rule.topic.startswith(SERVICE_LOGS) for rule in store.rules.of(source))
+    if has_logs and order.force and order.topic == "*":
+        command = f"dwcp log promote --all --from {source} --to {inspector.region}"
+        promotion["notes"].append(f"service logs are not included: use `{command}`")
     return promotion
 
 
@@ -161,7 +167,7 @@ async def _selected_rules(
     try:
         rules = await promotable(store, reverser, order.source, order.topic, rows)
     except InvalidChangeError:
-        if order.unmirrored:
+        if order.unmirrored or (order.may_be_empty and not order.only):
             return {}
         raise
     selected = {name: rule for name, rule in rules.items() if not order.only or name in order.only}

@@ -15,6 +15,7 @@ _PATHS: Final = "simulation/test_link_paths.py"
 _WRITES: Final = "simulation/network/test_write_rounds.py"
 _TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
 _GROUPS: Final = "simulation/test_many_groups.py"
+_LOG_COMMANDS: Final = "simulation/network/service_logs/test_log_commands.py"
 _ROUNDS: Final = "simulation/test_state_rounds.py"
 
 
@@ -370,5 +371,34 @@ GUARDS: Final = {
     ): GuardTest(
         "simulation/network/test_read_back.py",
         "test_a_commit_that_ends_as_an_abort_is_not_acknowledged",
+    ),
+    Mutant(
+        "log promote: the log goes to the node's region, whatever --to says",
+        "dwcp.cli.log.promoting:_require_region",
+        "logs.region != target",
+        "False",
+    ): GuardTest(_LOG_COMMANDS, "test_nothing_is_promoted_by_a_slip_a_dry_run_or_a_no"),
+    Mutant(
+        "log promote: a takeover that only others know of is overlooked",
+        "dwcp.client.log_takeovers:LogTakeovers._is_from_source",
+        " and report.epoch == next_epoch",
+        "",
+    ): GuardTest(_LOG_COMMANDS, "test_a_log_that_another_heir_has_taken_stays_there"),
+    Mutant(
+        "log read: an origin that is cut off denies its stranded entries",
+        "dwcp.cli.log.reading:_read_stranded",
+        "await logs.unconfirming_targets(name)",
+        "[]",
+    ): GuardTest(
+        _LOG_COMMANDS, "test_stranded_entries_are_not_called_complete_while_some_may_lack"
+    ),
+    Mutant(
+        "moves cancel: a silent node has no moves",
+        "streams.web.region_moves:RegionMoves._find",
+        "if silent:",
+        "if False:",
+    ): GuardTest(
+        "simulation/network/test_region_moves.py",
+        "test_a_silent_node_is_named_and_its_moves_are_not_denied",
     ),
 }

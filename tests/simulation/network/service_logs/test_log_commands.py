@@ -7,6 +7,7 @@ from dwcp.cli import terminal
 from tests.harness.cli import typed
 from tests.harness.log_topics import UNKNOWN_RECORD
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
+from tests.harness.waiting import pause_s
 
 ENTRY = {"entries": [{"term": 1, "index": 1}], "wait": "all"}
 
@@ -86,18 +87,15 @@ async def test_each_log_of_a_lost_region_gets_its_own_verdict(opted_in):
 
 
 async def test_a_log_that_another_heir_has_taken_stays_there(opted_in):
-    a, b, c = opted_in
-    a.kill()
-    opted_in.block(b, c)  # c hears nothing of the takeover
-    await c.stop()
+    _, b, c = opted_in
+    # c can learn of b's takeover only by asking a.
+    opted_in.block(b, c)
+    opted_in.block(c, b)
+    await c.node.post("/mirror/pause", {"from": "a", "topic": TOPIC})
+    await pause_s(3)
     (await b.promote(force=True)).ok()
-    await c.start()
-    opted_in.blocked.clear()
-    await opted_in.linked()
 
-    _, verdicts = await promote(c, "--all --from a --force")
-
-    assert "promoted" not in verdicts.values()
+    assert await promote(c, "--all --from a --force") == (1, {"raft": "OtherOrigin"})
     (await b.append(entries(11, 11))).ok()
 
 
