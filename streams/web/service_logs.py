@@ -64,6 +64,7 @@ class ServiceLogRoutes:
 
     async def _append(self, call: Call[Query, api.AppendRequest]) -> object:
         body = call.body
+        call.drop_body()
         write = LogWrite(call.path["log"], body.epoch, body.wait, body.wait_s)
         batch = body.batch(write.name)
         if call.is_dry_run:

@@ -87,9 +87,16 @@ def bodies_of(batch: Record, *, is_inherited: bool = False) -> Sequence[Body]:
         return [Append(batch)]
     encoded = records.encode_batch(batch)
     if len(encoded) > BATCH_BYTES_MAX and not is_inherited:
-        text = f"{len(encoded):,} bytes of entries: append at most {BATCH_BYTES_MAX:,} at once"
-        raise RecordTooLargeError(text)
+        raise _too_large(len(encoded))
     return records.split(encoded, secrets.randbits(63))
+
+
+def check_entry_sizes(batch: Record, own: StoredLog | None) -> None:
+    """Refuse a new entry that no log takes. A batch may be larger, if the log has a part of it."""
+    last_index = own.history.index.last_index if own else 0
+    for entry in batch["entries"]:
+        if (size_bytes := len(entry["data"])) > BATCH_BYTES_MAX and entry["index"] > last_index:
+            raise _too_large(size_bytes)
 
 
 def check_snapshot_size(size_bytes: int) -> None:
@@ -175,6 +182,11 @@ async def _new_entries(stored: StoredLog, batch: Record) -> list[Record]:
     stored.check_complete()
     with slips.naming_remedy(stored.history):
         return _judge(stored.history, batch)
+
+
+def _too_large(size_bytes: int) -> RecordTooLargeError:
+    text = f"{size_bytes:,} bytes of entries: append at most {BATCH_BYTES_MAX:,} at once"
+    return RecordTooLargeError(text)
 
 
 def _snapshot_at(history: History, index: int) -> Snapshot | None:

@@ -160,6 +160,8 @@ class LogWrites:
     async def _plan(
         self, write: LogWrite, batch: Record | None, regions: list[str] | None, *, opts_in: bool
     ) -> _Wait:
+        if batch:  # before the first wait, during which more such bodies would be read
+            appends.check_entry_sizes(batch, self._catalog.own(write.name))
         wait = await self._choose(write, regions)
         if batch and "previous_index" in batch and not opts_in:
             await self._origin.open_with_failover(write.name, "previous_index")

@@ -3,6 +3,7 @@
 import asyncio
 import base64
 import contextlib
+import gc
 import gzip
 import json
 import random
@@ -12,7 +13,7 @@ import pytest
 from aiohttp import web
 
 from schemas.errors import LogError
-from streams.web.api.logs import LOG_BODY_BYTES_MAX
+from streams.web.api.logs import LOG_BODY_BYTES_MAX, AppendRequest
 from tests.harness.waiting import until
 from tests.harness.web_node import added_middleware
 
@@ -87,6 +88,8 @@ async def test_large_appends_that_wait_for_a_target_hold_up_no_other(world, serv
     await server.serves(5)
 
     assert await server.append("b", 2) == 200
+    gc.collect()
+    assert not any(type(held) is AppendRequest for held in gc.get_objects())
     await world.heal()
     assert await waiting == [200] * 5
 
@@ -111,6 +114,12 @@ async def test_the_limit_of_an_append_applies_to_its_decompressed_body(server):
 
     assert await server.call("POST", "a", data=large, headers=GZIP) == 200
     assert await server.call("POST", "a", data=too_large, headers=GZIP) == 413
+
+
+@pytest.mark.parametrize("target", ["b", "b?dry_run=true"])
+async def test_an_entry_that_no_log_takes_is_refused_before_any_step(server, target):
+    assert await server.append(target, 1, 10 << 20, failover=True, regions=[]) == 413
+    assert await server.call("GET", "b") == 404
 
 
 async def test_a_part_of_a_snapshot_is_not_stored(server):

@@ -117,11 +117,12 @@ BAD_APPENDS = [
     ({"entries": [{"term": True, "index": 1}]}, "term = True"),
     ({"entries": [{"term": 1, "index": 1, "data": "ü"}]}, "base64"),
     ({"entries": [{"term": 1, "index": 1}, {"term": 1, "index": 3}]}, "expected 2"),
-    ({"regions": [["mars"]]}, "other regions are: south, west"),
-    ({"regions": "west"}, "list of names"),
+    ({"regions": ["mars"]}, "other regions are: south, west"),
+    ({"regions": [["mars"]]}, "give a string"),
+    ({"regions": "west"}, "give a list"),
     ({"regions": [], "wait": "all"}, "at least one other region"),
-    ({"wait": []}, "choose one of"),
-    ({"wait_s": float("nan")}, "give seconds"),
+    ({"wait": []}, "one of none, one, majority, all"),
+    ({"wait_s": float("nan")}, "above 0 up to 50"),
     ({"targets": []}, "known are"),
 ]
 
