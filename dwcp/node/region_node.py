@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Iterable, Iterator
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any
 
 import structlog
 from prometheus_client import CollectorRegistry, ProcessCollector
@@ -52,12 +52,6 @@ from streams.worker.app import build_app, follow_assignment, nodes, owners, watc
 from streams.worker.faust_credentials import use_credentials
 
 log = structlog.get_logger(__name__)
-
-_PATHS: Final = {  # that answer `ModuleOff`, by module
-    "mirror": ("/mirror", "/logs"),
-    "forecast": ("/forecasts",),
-    "placement": ("/placements",),
-}
 
 
 class RegionNode:
@@ -270,7 +264,7 @@ class RegionNode:
                 module.routes(server)
         for name, is_on in modules_on(config).items():
             if not is_on:
-                add_off_routes(server.web, f"{name}.enabled", *_PATHS.get(name, ()))
+                add_off_routes(server.web, name)
         announce_mirror(app, self._log, is_enabled=config.mirror.enabled)
         Console(console, neighbours, console_settings(config)).add_to(server.web)
         right_of = self._guard.access.right_of

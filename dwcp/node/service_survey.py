@@ -26,6 +26,7 @@ from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.status import origins_json
+from streams.web.api.console import OVERVIEW
 from streams.web.server.forwarding import KNOWN_S, Forwarder
 
 ANSWER_S: Final = KNOWN_S - 0.5  # the mirror's part of the view takes no longer
@@ -70,7 +71,7 @@ class ServiceSurvey:
 
     async def _arrivals(self) -> defaultdict[str, list[_Arrival]]:
         """Return those of all nodes that answer, by origin."""
-        siblings = await self._forwarder.ask_others("/overview?scope=node", within_s=ANSWER_S)
+        siblings, _ = await self._forwarder.survey(OVERVIEW, {"scope": "node"}, within_s=ANSWER_S)
         routes: list[Json] = [route for sibling in siblings for route in sibling.get("routes", ())]
         view = self._exchange.view
         ages_s = view.staleness.by_region(view.store.partitions, view.regions)

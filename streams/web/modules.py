@@ -1,82 +1,87 @@
-"""What a node runs with: `GET /config`, and routes of modules that are off.
-
-These say so, and how to turn the module on.
-"""
+"""The answers of modules that are off. They say so, and how to turn the module on."""
 
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any, Final
 
 from aiohttp import web
 
 from streams.federation.figures import figures
-from streams.web.server.access import Handler, json_error
-from streams.web.server.body import read_json
+from streams.web.api import (
+    console,
+    keys,
+    links,
+    logs,
+    mirror,
+    moves,
+    peers,
+    placements,
+    resources,
+    state,
+    state_regions,
+)
+from streams.web.api.fields import Query
+from streams.web.api.operation import AnyOperation
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind, dispatcher_of
+from streams.web.server.statuses import AnsweredError
 
 Json = dict[str, Any]
 
 _ONLY_MIRRORS: Final = "off at this node, which only mirrors: ask a node of `dwcp start`"
+_TOP_OPERATIONS: Final[dict[str, tuple[AnyOperation, ...]]] = {
+    "mirror": (mirror.STATUS, logs.LIST_LOGS),
+    "forecast": (links.FORECASTS,),
+    "placement": (placements.PLACEMENTS,),
+}
 
 
-def add_off_routes(app: web.Application, setting: str, *paths: str) -> None:
-    """Answer 404 `ModuleOff` at the paths of a module, and below them.
-
-    Args:
-        app: The node's web application.
-        setting: What turns the module on.
-        paths: Of the module's routes.
-    """
-    _refuse(app, (404, "ModuleOff", f"off at this node: set `{setting}: true`"), *paths)
+def add_off_routes(app: web.Application, module: str) -> None:
+    """Answer 404 `ModuleOff` for the operations of a module."""
+    error = AnsweredError(404, "ModuleOff", f"off at this node: set `{module}.enabled: true`")
+    dispatcher_of(app).refuse_below(error, *_TOP_OPERATIONS.get(module, ()))
 
 
 def add_stateless_routes(app: web.Application, region: str, status: Callable[[], Json]) -> None:
-    """Answer at the routes of state and links, on a node that has neither.
+    """Answer for the operations of state and links, on a node that has neither.
 
     Status codes and keys are those of a node that holds no partition and has no peer. Each empty
     answer has `module_off`, because Kafka may hold what this node does not read.
     """
 
-    def empty(**body: Any) -> Handler:
-        async def answer(_: web.Request) -> web.Response:
-            return web.json_response(body | {"module_off": True})
+    def stand_in(operation: AnyOperation, answer: Callable[[Call], Json]) -> None:
+        async def handle(call: Call) -> Json:
+            return answer(call) | {"module_off": True}
 
-        return answer
+        bind(app, replace(operation, query=Query, body=None), handle)
 
-    async def show_figures(request: web.Request) -> web.StreamResponse:
-        return await empty(**figures(status()))(request)
+    def empty(operation: AnyOperation, **answer: Any) -> None:
+        stand_in(operation, lambda _: answer)
 
-    async def make_baseline(request: web.Request) -> web.StreamResponse:
-        if await request.read() and await read_json(request):  # these bytes would be lost
-            return json_error(404, "ModuleOff", _ONLY_MIRRORS)
-        return await empty(baseline=None)(request)
-
-    router = app.router
-    router.add_get("/entities", empty(entities=[], next=None))
-    router.add_get("/deadletters", empty(letters=[], next=None))
-    router.add_post("/state/verify", empty(region=region, is_equal=False, peers=[]))
-    router.add_get("/links", empty(links=[], capacities=[]))
-    router.add_get("/links/shape", empty(shapes=[]))
-    router.add_post("/links/shape", empty(shapes=[]))
-    router.add_get("/baselines", empty(made=0, held=[]))
-    router.add_post("/baselines", make_baseline)
-    alone = empty(region=region, peers=[], taking_state=[], giving_state=[], regions=[])
-    router.add_get("/federation", alone)
-    router.add_get("/federation/metrics", show_figures)
-    router.add_get("/moves", empty(moves=[]))
-    router.add_get("/consensus", empty(groups=[]))
+    empty(console.FIND_ENTITIES, entities=[], next=None)
+    empty(console.LIST_LETTERS, letters=[], next=None)
+    empty(state_regions.VERIFY_STATE, region=region, is_equal=False, peers=[])
+    empty(links.LINKS, links=[], capacities=[])
+    empty(links.LINK_SHAPES, shapes=[])
+    empty(links.SHAPE_LINKS, shapes=[])
+    empty(links.BASELINES, made=0, held=[])
+    empty(peers.FEDERATION, region=region, peers=[], taking_state=[], giving_state=[], regions=[])
+    empty(moves.MOVES, moves=[])
+    empty(keys.SHOW_CONSENSUS, groups=[])
+    stand_in(links.MAKE_BASELINE, _no_baseline)
+    stand_in(state_regions.FEDERATION_METRICS, lambda _: dict(figures(status())))
+    refuse = dispatcher_of(app).refuse_below
     # Not 404, by which these say that there is no such entity or key.
-    entities = ("/state", "/watch", "/federation/sync", "/federation/accounts")
-    _refuse(app, (503, "PartitionNotHeld", f"state is {_ONLY_MIRRORS}"), *entities)
-    _refuse(app, (503, "Unavailable", f"consensus is {_ONLY_MIRRORS}"), "/kv", "/sessions")
-    _refuse(app, (404, "ModuleOff", _ONLY_MIRRORS), "/deadletters", "/federation", "/moves")
-    _refuse(app, (404, "ModuleOff", _ONLY_MIRRORS), "/links/probe")
+    no_state = AnsweredError(503, "PartitionNotHeld", f"state is {_ONLY_MIRRORS}")
+    refuse(no_state, state.LIST_ENTITIES, state.WATCH_ENTITIES)
+    refuse(no_state, state_regions.SYNC_ENTITY, resources.SHOW_ACCOUNT)
+    no_consensus = AnsweredError(503, "Unavailable", f"consensus is {_ONLY_MIRRORS}")
+    refuse(no_consensus, keys.LIST_KEYS, keys.OPEN_SESSION)
+    off = AnsweredError(404, "ModuleOff", _ONLY_MIRRORS)
+    refuse(off, console.LIST_LETTERS, peers.FEDERATION, moves.MOVES, links.PROBE_LINK)
 
 
-def _refuse(app: web.Application, error: tuple[int, str, str], *paths: str) -> None:
-    """Answer with a status code, reason and message at paths and below, where no route does."""
-
-    async def answer(_: web.Request) -> web.Response:
-        return json_error(*error)
-
-    for path in paths:
-        app.router.add_route("*", path, answer)
-        app.router.add_route("*", rf"{path}/{{rest:[\s\S]+}}", answer)
+def _no_baseline(call: Call) -> Json:
+    if call.json():  # these bytes would be lost
+        raise AnsweredError(404, "ModuleOff", _ONLY_MIRRORS)
+    return {"baseline": None}

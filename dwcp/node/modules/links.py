@@ -58,6 +58,7 @@ from streams.state.reads.synchronising import EntitySync
 from streams.state.repair.digests import Gossip
 from streams.state.repair.verifier import Verifier
 from streams.web import federation, shaping
+from streams.web.api.state_writes import WRITE_ENTITIES
 from streams.web.server.dispatcher import dispatcher_of
 from streams.web.state.regions import add_region_routes
 from streams.worker.app import follow_assignment, members
@@ -169,7 +170,7 @@ class LinksModule(Module):
         with in_module("state"):
             server.app.task(supervised(self._switch.run))
         if self._switch.is_beginning:
-            dispatcher_of(server.web).preludes["POST /state"] = self._hold_first_writes
+            dispatcher_of(server.web).preludes[WRITE_ENTITIES] = self._hold_first_writes
         with in_module("encoding"):
             add_baselines(node, server, self._baselines)
         shaping.add_routes(server.web, self.senders.links, self._steerings, self.capacities)

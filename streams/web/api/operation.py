@@ -7,7 +7,6 @@ import re
 from collections.abc import Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from functools import cache, cached_property
-from types import ModuleType
 from typing import Any, Final, Generic, NamedTuple
 
 from typing_extensions import TypeVar
@@ -186,15 +185,11 @@ class Operation(Generic[Q_co, B_co, H_co]):
 AnyOperation = Operation[Any, Any, Any]
 
 
-def operations_of(module: ModuleType) -> list[AnyOperation]:
-    """Return the operations that a module declares."""
-    return [value for value in vars(module).values() if isinstance(value, Operation)]
-
-
 @cache
 def all_operations() -> list[AnyOperation]:
     """Return the operations of all features, also of those that this node does not run."""
     names = [module.name for module in pkgutil.iter_modules(api.__path__, f"{api.__name__}.")]
     modules = map(importlib.import_module, names)
-    operations = {operation for module in modules for operation in operations_of(module)}
+    values = (value for module in modules for value in vars(module).values())
+    operations = {value for value in values if isinstance(value, Operation)}
     return sorted(operations, key=lambda operation: (operation.template, operation.method))

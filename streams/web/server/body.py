@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import json
 from collections.abc import AsyncIterator, Callable
 from typing import Any, Final
 
@@ -107,39 +106,3 @@ def decode(body: bytes, parse: Callable[[bytes], Any]) -> Any:
 def _too_large(request: web.Request, limit: BodyLimit | None) -> BodyError:
     usual = f"the body has more than {request.client_max_size} bytes: send less in one request"
     return BodyError(413, "BodyTooLarge", limit.message if limit else usual)
-
-
-async def read_json(request: web.Request, parse: Callable[[bytes], Any] = json.loads) -> Any:
-    """Return the body's value, whatever charset it says to be in.
-
-    Raises:
-        InvalidChangeError: It is no JSON.
-    """
-    try:
-        return parse(await request.read())
-    except (ValueError, RecursionError) as error:
-        raise InvalidChangeError("body", "", f"send JSON ({error})") from error
-
-
-async def read_fields(request: web.Request, region: str = "") -> dict[str, Any]:
-    """Return the body's fields.
-
-    Args:
-        request: What was asked.
-        region: Ours, where the field `to` may name the region that is to act; it is left out.
-
-    Raises:
-        InvalidChangeError: It is no JSON object, or another region is to act.
-    """
-    body = await read_json(request)
-    if not isinstance(body, dict):
-        raise InvalidChangeError("body", body, "send an object")
-    if region and (target := body.pop("to", region)) != region:
-        remedy = f"this node is in {region}: ask one of that region (--url)"
-        raise InvalidChangeError("to", target, remedy)
-    return body
-
-
-def is_dry_run(request: web.Request) -> bool:
-    """Tell whether a change is only to be checked, not made."""
-    return any(t.lower() in ("true", "1", "yes", "on") for t in request.query.getall("dry_run", ()))

@@ -14,7 +14,6 @@ from streams.web.api.operation import (
     Permission,
     Queue,
 )
-from streams.web.server.body import BODY_S  # noqa: F401
 from streams.web.server.call import REGION, Call
 from streams.web.server.statuses import TryLaterError
 
@@ -24,7 +23,6 @@ REFUSALS_PER_S: Final = 25
 REFUSAL_S_MAX: Final = 4.0  # from arrival; a client that times out needs a new connection
 _REFUSAL_BURST_S: Final = 4.0
 QUEUED_BYTES_MAX: Final = 128 << 20
-LOG_BODY_BYTES_MAX: Final = 14 << 20  # the largest append, in base64
 LOG_SHARES: Final = 4  # one log gets a quarter of the places, because its topic can be stuck
 
 
@@ -135,6 +133,3 @@ def _sender_of(call: Call) -> _Sender:
 
 def _too_many(size: int) -> TryLaterError:
     return TryLaterError(429, "TooManyRequests", f"{size} requests are in progress: try later")
-
-
-from streams.web.server.legacy import is_small_key_write, refused_body  # noqa: E402, F401

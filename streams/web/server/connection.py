@@ -91,9 +91,3 @@ class Connection(asyncio.Protocol):
         self._on_lost(self)
         self.http.connection_lost(exc)
         self.end_waits()
-
-
-def cancelled_on_hang_up():  # noqa
-    from streams.web.server import legacy  # noqa
-
-    return legacy.cancelled_on_hang_up()

@@ -16,16 +16,13 @@ from schemas.errors import InvalidChangeError
 from schemas.tokens import read_token
 from streams.web.api.operation import (
     AnyOperation,
-    DryRun,
     Lifetime,
-    Operation,
     Queue,
     all_operations,
 )
 from streams.web.api.parsing import names_of
 from streams.web.server import dry_runs
 from streams.web.server.call import Call
-from streams.web.server.legacy import as_call
 
 _DEMANDS: Final = (
     "token",
@@ -48,9 +45,8 @@ _LIFETIME: Final = re.compile(r"ttl[_-]?(s|ms|seconds)?", re.IGNORECASE)
 class DemandCheck:
     """The check of one operation, which honours only the demands that its types declare."""
 
-    def __init__(self, operation: AnyOperation, *, only_path: bool) -> None:
+    def __init__(self, operation: AnyOperation) -> None:
         self._operation = operation
-        self._only_path = only_path
         self._parameters = names_of(operation.query)
         # A read's whole answer meets all other conditions.
         conditions = ("If-Match",) if operation.is_read else _WRITE_CONDITIONS
@@ -64,8 +60,6 @@ class DemandCheck:
         request = call.request
         if PATH_HEADER in request.headers:
             _check_path(request)
-        if self._only_path:
-            return
         for name in self._conditions:
             value = request.headers.get(name)
             if value is not None and not (self._operation.is_read and value == "*"):
@@ -127,7 +121,6 @@ def _check_lifetime(fields: Lifetime, name: str, value: str, body: object) -> No
 
 def refuse_freshness(call: Call, remedy: str) -> None:
     """Raise InvalidChangeError for a token, or for a read's bound on staleness."""
-    call = as_call(call)
     refused = _FRESHNESS if call.operation.is_read else ("token",)
     for name, value in call.request.query.items():
         demand = _demand_of(name)
@@ -135,9 +128,9 @@ def refuse_freshness(call: Call, remedy: str) -> None:
             raise InvalidChangeError(name, value, remedy)
 
 
-def refuse_in_body(fields: Mapping[str, Any], remedy: str) -> None:
-    """Raise InvalidChangeError for a demand among fields that `POST /state` does not read."""
-    dry_runs.check_fields(Operation("POST", "/state", "", dry_run=DryRun.IN_URL), fields)
+def refuse_in_body(operation: AnyOperation, fields: Mapping[str, Any], remedy: str) -> None:
+    """Raise InvalidChangeError for a demand among fields that an operation does not read."""
+    dry_runs.check_fields(operation, fields)
     for name, value in fields.items():
         if value not in (None, "", False) and _demand_of(name):
             raise InvalidChangeError(name, value, remedy)

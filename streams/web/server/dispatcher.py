@@ -31,7 +31,7 @@ from streams.web.api.operation import (
     Q_co,
     Urgency,
 )
-from streams.web.server import dry_runs, legacy
+from streams.web.server import dry_runs
 from streams.web.server.access import Access
 from streams.web.server.audit import Auditor
 from streams.web.server.body import BodyReader
@@ -53,8 +53,7 @@ class _Route(NamedTuple):
     """What is worked out once for all requests of a route."""
 
     operation: AnyOperation
-    demands: DemandCheck | None
-    is_audited: bool
+    demands: DemandCheck | None  # None if no route matches
     counts: OperationCounts
 
 
@@ -64,7 +63,7 @@ class Dispatcher(Collector):
     Its attributes are set before the server starts.
 
     Attributes:
-        preludes: What an operation's requests await before their handler runs, by its name.
+        preludes: What an operation's requests await before their handler runs.
         counts: By the name of the operation.
     """
 
@@ -74,9 +73,10 @@ class Dispatcher(Collector):
         self.auditor: Auditor | None = None
         self.bounds = Bounds(WebLimits())
         self.forwarder = Forwarder(Neighbours())
-        self.preludes: dict[str, Callable[[], Awaitable[None]]] = {}
+        self.preludes: dict[AnyOperation, Callable[[], Awaitable[None]]] = {}
         self.counts: defaultdict[str, OperationCounts] = defaultdict(OperationCounts)
         self._router = app.router
+        self._refusals: dict[str, DwcpError] = {}  # by the start of a path
         self._bodies = BodyReader()
         self._declared: dict[Handler, AnyOperation] = {}
         self._routes: dict[web.AbstractRoute, _Route] = {}
@@ -105,6 +105,11 @@ class Dispatcher(Collector):
         self._declared[handle] = operation
         self._router.add_routes([web.route(operation.method, operation.path, handle)])
 
+    def refuse_below(self, error: DwcpError, *operations: AnyOperation) -> None:
+        """Answer with an error at the operations' paths and below, where nothing else answers."""
+        for operation in operations:
+            self._refusals[operation.template.partition("/{")[0] + "/"] = error
+
     def collect(self) -> Iterator[Metric]:
         """Yield the metrics of operations and connections."""
         yield from operation_metrics(self.counts)
@@ -117,7 +122,6 @@ class Dispatcher(Collector):
         route = self._routes.get(request.match_info.route) or self._route_of(request)
         protocol = request.protocol
         call = self._calls[protocol] = Call(route.operation, request)
-        legacy.CURRENT.set(call)
         status = CLIENT_CLOSED  # if it is cancelled
         try:
             response = await self._answer(route, call, handler)
@@ -140,21 +144,23 @@ class Dispatcher(Collector):
         return response
 
     async def _answer(self, route: _Route, call: Call, handler: Handler) -> web.StreamResponse:
-        request = call.request
+        operation, request = call.operation, call.request
         try:
             await self._admit(call)
-            if route.demands is not None:
-                route.demands.check(call)
-                if REGION in request.headers:
-                    check_residency(call, self.forwarder.residency)
-            if call.operation.name in self.preludes:
-                await self.preludes[call.operation.name]()
-            if route.is_audited and self.auditor is not None and not call.is_dry_run:
+            if route.demands is None:
+                return await self._answer_unserved(call, handler)
+            route.demands.check(call)
+            if REGION in request.headers:
+                check_residency(call, self.forwarder.residency)
+            if operation in self.preludes:
+                await self.preludes[operation]()
+            is_recorded = operation.is_audited and not (operation.is_read or call.is_dry_run)
+            if is_recorded and self.auditor is not None:
                 return await self.auditor.record(call, handler)
             return await handler(request)
         except DwcpError as error:
-            dry_runs.add_remedy(call.operation, error)
-            return error_response(error, call.operation)
+            dry_runs.add_remedy(operation, error)
+            return error_response(error, operation)
         except web.HTTPClientError as error:
             return http_error_response(error, request)
         except ConnectionError:  # that is how a watch usually ends, and aiohttp would log it
@@ -191,22 +197,21 @@ class Dispatcher(Collector):
         if is_unread:
             call.raw_body = await self._bodies.read(request, operation.body_limit)
 
+    async def _answer_unserved(self, call: Call, handler: Handler) -> web.StreamResponse:
+        if starts := [start for start in self._refusals if f"{call.url.path}/".startswith(start)]:
+            return error_response(self._refusals[max(starts, key=len)], call.operation)
+        return await handler(call.request)  # 404 or 405
+
     def _route_of(self, request: web.Request) -> _Route:
         matched = request.match_info.route
         method = "GET" if request.method in READING else request.method
-        if matched.resource is None:  # its handler only answers 404 or 405
-            unknown = Operation(method, "", "")
-            return _Route(unknown, None, is_audited=False, counts=self.counts[_UNDECLARED])
+        if matched.resource is None:
+            return _Route(Operation(method, "", ""), None, self.counts[_UNDECLARED])
         declared = self._declared.get(matched.handler)
-        operation = declared or legacy.legacy_operation(method, matched.resource.canonical)
-        takes_any_method = matched.method == "*"
-        route = _Route(
-            operation,
-            DemandCheck(operation, only_path=takes_any_method),
-            is_audited=operation.is_audited and not operation.is_read,
-            counts=self.counts[operation.name if declared else _UNDECLARED],
-        )
-        if not takes_any_method:
+        operation = declared or Operation(method, matched.resource.canonical, "")
+        counts = self.counts[operation.name if declared else _UNDECLARED]
+        route = _Route(operation, DemandCheck(operation), counts)
+        if matched.method != "*":
             self._routes[matched] = route
         return route
 

@@ -32,7 +32,6 @@ from streams.web.api.operation import (
 )
 from streams.web.server.call import FORWARDED, REGION, Call, spell_query
 from streams.web.server.holding import Holding
-from streams.web.server.legacy import as_call
 from streams.web.server.lines import begin_lines, end_marker, error_line
 from streams.web.server.wanted import Addressee, WantedAnswers
 
@@ -158,7 +157,7 @@ class Forwarder:
                 await self.check_owners()
             return await attempt()
 
-        is_forwarded = call is not None and as_call(call).is_forwarded
+        is_forwarded = call is not None and call.is_forwarded
         return await self.at_owner(checked_attempt, is_forwarded=is_forwarded)
 
     def plan(self, call: Call, partitions: Iterable[int]) -> dict[str, list[int]]:
@@ -173,7 +172,7 @@ class Forwarder:
             owner = owners.get(partition)
             if owner is None and self.lacks_state_nodes:
                 raise PartitionNotHeldError("no running node of this region has state.enabled")
-            if owner is None or not self._neighbours.is_other(owner) or as_call(call).is_forwarded:
+            if owner is None or not self._neighbours.is_other(owner) or call.is_forwarded:
                 raise _moving(partition)
             urls.setdefault(owner.url, []).append(partition)
         return urls
@@ -186,9 +185,7 @@ class Forwarder:
         """
         (url,) = self.plan(call, [partition])
         try:
-            async with self._ask_node(
-                Addressee(url, partition), "GET", str(as_call(call).url)
-            ) as answer:
+            async with self._ask_node(Addressee(url, partition), "GET", str(call.url)) as answer:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise PartitionNotHeldError(f"partition {partition}: {url}: {error}") from error
@@ -260,7 +257,7 @@ class Forwarder:
         url = self._neighbours.regions.get(region)
         if url is None:
             raise NotYetError(f"region {region} is ahead, and web.regions has no URL for it")
-        asked = as_call(call).url.update_query(on_stale="wait")
+        asked = call.url.update_query(on_stale="wait")
         headers = WITH_END_MARKER | path_headers(asked.raw_path)
         return self.request("GET", f"{url.rstrip('/')}{asked}", is_here=False, headers=headers)
 
@@ -329,32 +326,6 @@ class Forwarder:
         owners = set(self.owners().values())
         return owners.union(*roles.values()) if answerer is Answerer.ALL_NODES else owners
 
-    async def ask_others(
-        self, path: str, method: str = "GET", *, within_s: float = SILENCE_S
-    ) -> list[dict[str, Any]]:
-        """Return what every other node answers in time; one that does not is left out."""
-        owners = self.owners().values()
-        urls = {one.url for one in owners if self._neighbours.is_other(one)}
-        answers = await asyncio.gather(
-            *(self._answer(f"{url}{path}", method, within_s) for url in sorted(urls))
-        )
-        return [answer for answer in answers if answer is not None]
-
-    async def ask_mirrors(
-        self, path: str, method: str = "GET", *, within_s: float = SILENCE_S
-    ) -> tuple[list[dict[str, Any]], list[str]]:
-        """Ask the other nodes that run the mirror; return the answers and who gave none."""
-        ours = self._neighbours
-        nodes = ours.nodes().get(MIRROR, ours.owners().values())
-        others = sorted({owner for owner in nodes if ours.is_other(owner)})
-        answers = await asyncio.gather(
-            *(self._answer(f"{owner.url}{path}", method, within_s) for owner in others)
-        )
-        silent = [
-            owner.node for owner, answer in zip(others, answers, strict=True) if answer is None
-        ]
-        return [answer for answer in answers if answer is not None], silent
-
     async def _answer(self, url: str, method: str, within_s: float) -> dict[str, Any] | None:
         try:
             async with asyncio.timeout(within_s):
@@ -379,12 +350,12 @@ class Forwarder:
             NodeError: It cannot be reached, refuses, ends its lines with an error, or is too old
                 for a request that `is_filtered`.
         """
-        params = as_call(call).url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
+        params = call.url.update_query({PARTITIONS: ",".join(map(str, partitions))}).query
         try:
             async with self._ask_node(
                 Addressee(url),
                 "GET",
-                as_call(call).url.path,
+                call.url.path,
                 params=params,
                 headers=WITH_END_MARKER,
             ) as answer:

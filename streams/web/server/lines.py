@@ -8,7 +8,6 @@ from aiohttp import web
 from connectors.json_lines import CONTENT_TYPE, END_HEADER, END_MARKER, PROGRESS_S, WITH_END_MARKER
 from streams.web.api.fields import YES
 from streams.web.server.call import Call
-from streams.web.server.legacy import as_call
 
 
 class _OnlyHeaders(web.StreamResponse):
@@ -17,10 +16,13 @@ class _OnlyHeaders(web.StreamResponse):
     async def write(self, data: object) -> None:
         """Drop it."""
 
+    async def write_eof(self, data: bytes = b"") -> None:  # noqa: ARG002
+        await super().write_eof()
+
 
 def wants_progress(call: Call) -> bool:
     """Tell whether a client has asked for frequent progress, to notice a silent node."""
-    return _is_set(as_call(call).request, "Dwcp-Progress")
+    return _is_set(call.request, "Dwcp-Progress")
 
 
 def announce_progress(request: web.Request, response: web.StreamResponse) -> None:
@@ -40,13 +42,13 @@ async def begin_lines(call: Call, headers: Mapping[str, str] | None = None) -> w
     response.headers["Vary"] = END_HEADER
     if end_marker(call):
         response.headers.update(WITH_END_MARKER)
-    await response.prepare(as_call(call).request)
+    await response.prepare(call.request)
     return response
 
 
 def end_marker(call: Call) -> bytes:
     """Return the last line of a whole answer; it is empty unless the client has asked for it."""
-    return END_MARKER if _is_set(as_call(call).request, END_HEADER) else b""
+    return END_MARKER if _is_set(call.request, END_HEADER) else b""
 
 
 def error_line(reason: str, message: str) -> bytes:

@@ -9,8 +9,8 @@ from aiohttp.test_utils import TestServer
 from dwcp_client import Client, DwcpError, KeyValue, Leader
 
 from dwcp.client.keys import Keys
-from streams.web.server.access import json_error
 from streams.web.server.dispatcher import dispatcher_of
+from streams.web.server.statuses import json_error
 
 GONE = "http://127.0.0.1:1"  # on the virtual network
 WRITES = ("/state", "/kv/jobs/n")

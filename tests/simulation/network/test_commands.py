@@ -15,7 +15,7 @@ from schemas.errors import NodeError
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CopyStatus, topic_row
 from streams.mirror.model.problems import Cause, Problem
-from streams.web.server.forwarding import FORWARDED
+from streams.web.server.call import FORWARDED
 from tests.harness.waiting import until
 from tests.harness.web_node import ON, WebNode, one_node, silent_peers
 

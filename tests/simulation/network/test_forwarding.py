@@ -6,6 +6,7 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer
 
 from streams.ownership.assignment import Owner
+from streams.web.api.mirror import STATUS
 from streams.web.server.forwarding import Forwarder, Neighbours
 
 
@@ -30,8 +31,8 @@ async def test_a_neighbour_that_is_frozen_is_left_out() -> None:
     forwarder = Forwarder(Neighbours("ours", lambda: owners))
     stateless = Forwarder(Neighbours("ours", nodes=lambda: {"mirror": [*owners.values()]}))
     try:
-        assert await forwarder.ask_others("/mirror", within_s=0.2) == [{"topics": []}]
-        assert await stateless.ask_mirrors("/mirror", within_s=1) == ([{"topics": []}], ["node-1"])
+        assert await forwarder.survey(STATUS, within_s=0.2) == ([{"topics": []}], ["node-1"])
+        assert await stateless.survey(STATUS, within_s=1) == ([{"topics": []}], ["node-1"])
     finally:
         await stateless.close()
         is_over.set()

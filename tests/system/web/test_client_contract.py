@@ -8,8 +8,8 @@ import subprocess
 import pytest
 from aiohttp import web
 
-from streams.web.server.access import json_error
 from streams.web.server.lines import begin_lines
+from streams.web.server.statuses import json_error
 from tests.harness.client_drivers import CallFailedError, CommandDriver, GoDriver, PythonDriver
 from tests.harness.memory_region import cancel
 from tests.harness.nginx import nginx

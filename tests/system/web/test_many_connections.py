@@ -13,9 +13,9 @@ from streams.web.api.operation import all_operations
 from streams.web.server import admission, bounds
 from streams.web.server.access import AccessSettings, Right
 from streams.web.server.bounds import WebLimits
+from streams.web.server.call import FORWARDED
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.file_limit import Capacity
-from streams.web.server.forwarding import FORWARDED
 from streams.web.server.guard import Guard, GuardSettings
 from tests.harness.certs import CLUSTER, Certificates
 from tests.harness.kafka import free_port

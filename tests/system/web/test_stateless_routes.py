@@ -8,12 +8,11 @@ from connectors.memory import MemoryLog
 from connectors.memory.cluster import MemoryCluster
 from streams.web import keys
 from streams.web.modules import add_stateless_routes
-from streams.web.routes import errors_as_json
 
 
 @pytest.fixture
 async def client():
-    app = web.Application(middlewares=[errors_as_json])
+    app = web.Application()
     add_stateless_routes(app, "b", dict)
     keys.add_routes(app, None, MemoryLog(MemoryCluster(lambda: 0)), 1)
     async with TestClient(TestServer(app)) as client:
