@@ -89,6 +89,8 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         data = assignment.user_data
         self.owners = decode_owners(data)
         self.steps = decode_steps(data)
-        self.nodes = {role: decode_nodes(data, role) for role in ROLES}
         self.members = decode_members(data)
+        # A node that only moves guests has neither role, but has problems and events too.
+        everyone = [Owner(member.node, member.url) for member in self.members]
+        self.nodes = {role: decode_nodes(data, role) for role in ROLES} | {"any": everyone}
         self.assignment = decode_assignment(data, (tp.partition for tp in assignment.partitions()))

@@ -21,8 +21,9 @@ def move_events(
     now_ms: int, node: str, before: Json | None, current: Json
 ) -> Iterator[TimelineEvent]:
     """Yield what has changed between two samples of `moves` in a node's status."""
-    # What is active in the first sample began before a restart.
-    before = before or {"active": current["active"], "recent": [], "ended": {}}
+    if before is None:
+        resumed = [move for move in current["active"] if not move["is_in_doubt"]]
+        before = {"active": resumed, "recent": [], "ended": {}}
     ended = _new_moves(before, current, "recent")
     for move in (*ended, *_new_moves(before, current, "active")):
         level, verb, detail = _describe(move)
@@ -35,11 +36,18 @@ def move_events(
 
 
 def _new_moves(before: Json, current: Json, group: str) -> list[Json]:
-    known_ids = {move["id"] for move in before[group]}
-    return [move for move in current[group] if move["id"] not in known_ids]
+    """Return the moves that have joined a group, or have come into doubt."""
+    was_in_doubt = {move["id"]: move["is_in_doubt"] for move in before[group]}
+    return [
+        move
+        for move in current[group]
+        if move["id"] not in was_in_doubt or (move["is_in_doubt"] and not was_in_doubt[move["id"]])
+    ]
 
 
 def _describe(move: Json) -> tuple[Level, str, str]:
+    if move["is_in_doubt"]:
+        return "alarm", "is in doubt", ": the guest was handed over, and may run at the target"
     match move["state"]:  # a node that only mirrors does not import their names
         case "done":
             return "info", "finished", f" took {move['duration_s']:.1f} s"

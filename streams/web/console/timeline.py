@@ -62,15 +62,13 @@ def newest(events: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
     distinct = []
     later_by_subject: dict[tuple[str, ...], dict[str, Any]] = {}
     for event in sorted(events, key=lambda event: event["at_ms"], reverse=True):
-        # Each node has its own sessions of a link, and so its own time and figures.
+        # Each node has its own sessions of a link, and so its own causes and figures.
         is_of_link = bool(event["target"])
         names = ("region", "origin", "target") if is_of_link else ("region", "title", "text")
         subject = tuple(event[name] for name in names)
         later = later_by_subject.get(subject)
-        if later is not None and later["title"] == event["title"]:
-            apart_ms = later["at_ms"] - event["at_ms"]
-            if apart_ms == 0 or (is_of_link and apart_ms < SAME_MS):
-                continue
+        if later and later["title"] == event["title"] and later["at_ms"] - event["at_ms"] < SAME_MS:
+            continue
         later_by_subject[subject] = event
         distinct.append(event)
     return distinct

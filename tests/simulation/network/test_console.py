@@ -32,7 +32,7 @@ async def test_the_frame_names_every_page_and_serves_no_other_file(node: WebNode
         async with node.client.get(path) as answer:
             assert answer.status == 404
 
-    pages = "agents consensus deadletters events groups links overview placement state topics"
+    pages = "agents consensus deadletters events groups links moves overview placement state topics"
     assert f'data-pages="{pages}"' in text
 
 
@@ -48,8 +48,11 @@ async def test_entities_are_found_page_by_page(node: WebNode) -> None:
     assert found == [f"vm-{i}" for i in range(5)]
     assert second["next"] is None
     assert first["entities"][0]["region"] == REGION
-    async with node.client.get("/entities?page=nonsense") as answer:
-        assert answer.status == 400
+    empty = await node.read("/entities?search=vm-&limit=0")
+    assert await node.read(f"/entities?search=vm-&limit=3&page={empty['next']}") == first
+    for query in ("page=nonsense", "page=WzFd", "limit=1001"):  # WzFd is `[1]`
+        assert (await node.get(f"/entities?{query}"))[0] == 400
+    assert (await node.get("/deadletters?limit=0"))[0] == 400
 
 
 async def test_a_dead_letter_is_shown_and_replayed_once_its_reason_is_gone(node: WebNode) -> None:

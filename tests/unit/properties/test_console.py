@@ -186,17 +186,20 @@ def test_a_break_of_any_length_is_told_once(down_s, titles):
 
 
 def test_a_resumed_move_does_not_begin_again_and_no_end_goes_untold():
-    def sample(active, failed="", failed_count=0):
+    def sample(active, failed="", failed_count=0, doubted=""):
         def rows(names, state):
-            return [{"id": n, "path": n, "to": "west", "state": state, "reason": ""} for n in names]
+            row = {"to": "west", "state": state, "reason": ""}
+            return [row | {"id": n, "path": n, "is_in_doubt": n in doubted} for n in names]
 
         moves = {"active": rows(active, "moving"), "recent": rows(failed, "failed")}
         return status(0, 0, other={"moves": moves | {"ended": {"failed": failed_count}}})
 
-    samples = [sample("a"), sample("ab"), sample("b", "a", 1), *[sample("", "b", 9)] * 2]
+    samples = [sample("a"), sample("ab"), sample("ab", doubted="b")]
+    samples += [sample("b", "a", 1), *[sample("", "b", 9)] * 2]
 
     assert titles_after(samples) == [
         "The move of b to west began",
+        "The move of b to west is in doubt",
         "The move of a to west failed",
         "The move of b to west failed",
         "More moves ended",

@@ -129,6 +129,8 @@ export const savedShare = (raw, sent) => share(Math.max(0, raw - sent), raw);
 /** Time of day, UTC. */
 export const clock = (ms) => new Date(ms).toISOString().slice(11, 19);
 
+const day = (ms) => new Date(ms).toISOString().slice(0, 10);
+
 // ---- states ----
 
 const SHAPES = {
@@ -229,7 +231,7 @@ function EventLine({ event, number }) {
     ? html`<a href="${linkHref(link)}/${event.at_ms}">${link.from} → ${link.to}</a>`
     : `${event.region}:`;
   return html`<li class=${tone(event.level)}>
-    <time>${clock(event.at_ms)}</time>
+    <time>${day(event.at_ms) !== day(Date.now()) && `${day(event.at_ms)} `}${clock(event.at_ms)}</time>
     <div>
       <b>
         ${number ? html`<i class="ball">${number}</i>` : html`<${Mark} state=${event.level} />${place}`}
@@ -264,7 +266,7 @@ export function Action({ label, run, kind = "", disabled = false }) {
 }
 
 /** A button for what is hard to undo: it first shows its children, and a second button `yes`. */
-export function Confirm({ label, yes, run, kind = "", children }) {
+export function Confirm({ label, yes, no = "Cancel", run, kind = "", children }) {
   const [isAsking, setAsking] = useState(false);
   if (!isAsking) return html`<button type="button" class=${kind} onClick=${() => setAsking(true)}>${label}</button>`;
   const confirm = async () => {
@@ -275,7 +277,7 @@ export function Confirm({ label, yes, run, kind = "", children }) {
   return html`<span class="buttons confirm">
     <span>${children}</span>
     <${Action} kind="danger" label=${yes} run=${confirm} />
-    <button type="button" onClick=${() => setAsking(false)}>Cancel</button>
+    <button type="button" onClick=${() => setAsking(false)}>${no}</button>
   </span>`;
 }
 

@@ -1,7 +1,7 @@
 // The overview's answer to "what do I lose if a region goes now?", from GET /mirror/readiness.
 import { count, html, plural, prose, span, visible } from "./kit.js";
 import { age, briefly, groupHref, known, partialSum, sentence, State, TopicState, topicHref, UNHEARD_S } from "./mirror.js";
-import { AddedAcls, Cutovers, Drills, rightText, vanishedText } from "./moves.js";
+import { AddedAcls, Cutovers, Drills, rightText, vanishedText } from "./cutovers.js";
 
 export const ROWS_SHOWN = 5;
 

@@ -1,6 +1,8 @@
-// Who leads each group, who holds which lock, and how far the service logs are.
-import { count, Empty, html, Mark, plural, span, useLive } from "../files/kit.js";
+// Who leads each group, who holds and awaits which lock, and how far the service logs are.
+import { count, Empty, html, Mark, plural, span, tone } from "../files/kit.js";
+import { UNKNOWN, useCurrent, Warnings } from "../files/mirror.js";
 import { ServiceLogs } from "../files/servicelogs.js";
+import { Table } from "../files/table.js";
 
 export const title = "Locks and logs";
 export const order = 45;
@@ -8,15 +10,55 @@ export const module = "consensus";
 export const otherModule = "service_logs";
 export const problemsOf = [module, otherModule];
 
+const WAITERS_OPEN = 3;
+
 const ms = (value) => (value == null ? "–" : `${count(value)} ms`);
+const holderOf = ({ holder }) => holder.replace(/^"|"$/g, "");
+const isHeld = (lock) => lock.fence !== 0;
+
+function waitersOf({ waiters, maybe_waiting: maybeWaiting }) {
+  if (!waiters) return UNKNOWN;
+  if (!waiters.length && !maybeWaiting) return html`<span class="calm">none</span>`;
+  const lines = waiters.map(
+    (waiter, place) => html`<div>${place + 1}. ${holderOf(waiter)} <i class="note">for ${span(waiter.waited_s)}</i></div>`,
+  );
+  const rest = lines.slice(WAITERS_OPEN);
+  return html`${lines.slice(0, WAITERS_OPEN)}
+    ${rest.length > 0 && html`<details><summary>${count(rest.length)} more</summary>${rest}</details>`}
+    ${maybeWaiting > 0 && html`<span class="note">${plural(maybeWaiting, "refused client")} may be waiting</span>`}`;
+}
+
+function leaseOf(lock) {
+  if (!lock.isConfirmed) return UNKNOWN;
+  return isHeld(lock) ? span(Math.max(0, lock.remaining_ms) / 1000) : "–";
+}
+
+const LOCK_COLUMNS = [
+  { title: "Lock", cell: (lock) => html`<b>${lock.name}</b>`, value: (lock) => lock.name },
+  { title: "Holder", kind: "below", cell: (lock) => (isHeld(lock) ? holderOf(lock) : html`<span class="calm">changing hands</span>`) },
+  { title: "Waiters, next first", kind: "below", cell: (lock) => html`<span class="phone">Waiters: </span>${waitersOf(lock)}` },
+  { title: "Fencing token", kind: "number", cell: (lock) => (isHeld(lock) ? lock.fence : "–") },
+  { title: "Lease ends in", kind: "number less", cell: leaseOf },
+];
+
+function troubleOf(group) {
+  if (group.trouble) return group.trouble;
+  if (!group.leader) return "no leader";
+  return group.is_confirmed === false ? `${group.leader} does not answer` : "";
+}
+
+function doubtOf(group) {
+  if (group.is_confirmed === false) return `No leader of ${group.group} answers, so its locks may have changed.`;
+  return group.waiters_unknown && `The waiters in ${group.group} are unknown: ${group.waiters_unknown}`;
+}
 
 function Group({ group }) {
-  const state = group.trouble ? "alarm" : group.leader ? "up" : "down";
+  const trouble = troubleOf(group);
   return html`<tr>
     <td><b>${group.group}</b> <span class="note">${group.scope}</span></td>
-    <td class="below">
-      <${Mark} state=${state} />
-      ${group.trouble || (group.leader ? `${group.leader} leads` : "no leader")}
+    <td class="below ${trouble && tone("alarm")}">
+      <${Mark} state=${trouble ? "alarm" : "up"} />
+      ${trouble || `${group.leader} leads`}
     </td>
     <td class="number">${count(group.keys)}<span class="phone"> keys</span></td>
     <td class="number less">${ms(group.latency_ms?.p50)}</td>
@@ -29,35 +71,25 @@ export default function Consensus() {
 }
 
 function Locks() {
-  const { data, status, error } = useLive("/consensus");
+  const { data, status, error } = useCurrent("/consensus?waiters=true");
   if (status === 404) return html`<${Empty} title="No locks here">Consensus is switched off.<//>`;
   if (!data) return html`<p class="note">${error || "Loading …"}</p>`;
-  const locks = data.groups.flatMap((group) => group.locks);
-  const stuck = data.groups.filter((group) => group.trouble || !group.leader);
+  const locks = data.groups.flatMap((group) => group.locks.map((lock) => ({ ...lock, isConfirmed: group.is_confirmed !== false })));
+  locks.sort((a, b) => Boolean(b.waiters?.length) - Boolean(a.waiters?.length));
+  const waiterCount = locks.flatMap((lock) => lock.waiters ?? []).length;
+  const waiting = waiterCount ? `, ${plural(waiterCount, "client")} waiting` : "";
+  const stuck = data.groups.filter(troubleOf);
   const verdict = stuck.length
     ? `${plural(stuck.length, "consensus group")} unavailable.`
-    : `${plural(data.groups.length, "consensus group")}, ${plural(locks.length, "lock")} held.`;
+    : `${plural(data.groups.length, "consensus group")}, ${plural(locks.filter(isHeld).length, "lock")} held${waiting}.`;
   return html`
     <div class="top"><div><h1>Locks and leaders</h1><p class="verdict">${verdict}</p></div></div>
     <section class="group">
       <h2>Held</h2>
+      <${Warnings} texts=${data.groups.map(doubtOf).filter(Boolean)} />
       ${locks.length
-        ? html`<table class="list">
-            <thead><tr>
-              <th>Lock</th><th>Holder</th><th class="number">Fencing token</th><th class="number">Lease ends in</th>
-            </tr></thead>
-            <tbody>
-              ${locks.map(
-                (lock) => html`<tr key=${lock.name}>
-                  <td><b>${lock.name}</b></td>
-                  <td class="below">${lock.holder.replace(/^"|"$/g, "")}</td>
-                  <td class="number">${lock.fence}</td>
-                  <td class="number less">${span(Math.max(0, lock.remaining_ms) / 1000)}</td>
-                </tr>`,
-              )}
-            </tbody>
-          </table>`
-        : html`<p class="note">Nobody holds a lock. Try <code>dwcp lock run NAME -- COMMAND</code>.</p>`}
+        ? html`<${Table} columns=${LOCK_COLUMNS} rows=${locks} keyOf=${(lock) => lock.name} />`
+        : !stuck.length && html`<p class="note">Nobody holds a lock. Try <code>dwcp lock run NAME -- COMMAND</code>.</p>`}
     </section>
     <section class="group">
       <h2>Consensus groups</h2>

@@ -1,5 +1,6 @@
 // The timeline of all regions; each event leads to the chart it is about.
 import { Empty, Events, html, Pages, Switch, usePages, useState } from "../files/kit.js";
+import { Problems } from "../files/problems.js";
 
 export const title = "Events";
 export const order = 90;
@@ -10,14 +11,16 @@ const LEVELS = [
   ["warning", "Warnings"],
 ];
 
-export default function Timeline() {
+export default function Timeline({ overview }) {
   const [level, setLevel] = useState("");
   const list = usePages("/events", { limit: 40, ...(level && { level }) }, 2000);
+  const unheard = overview.problems.filter((row) => row.kind === "not_checked" && !row.node);
   return html`
+    <${Problems} rows=${unheard} />
     <div class="top">
       <div>
         <h1>Events</h1>
-        <p class="verdict">Since the nodes started, newest first.</p>
+        <p class="verdict">What the nodes remember, newest first.</p>
       </div>
       <${Switch} label="Which events" choices=${LEVELS} value=${level} onChoose=${setLevel} />
     </div>
@@ -28,7 +31,7 @@ function List({ list }) {
   if (!list.data) return html`<p class="note">${list.error || "Loading …"}</p>`;
   if (!list.data.events.length)
     return html`<${Empty} title="No events">
-      Links and mirror topics that stop, lag or recover are listed here.
+      Moves, takeovers of service logs, and links and mirror topics that stop, lag or recover are listed here.
     <//>`;
   return html`
     <div class="timeline"><${Events} events=${list.data.events} /></div>
