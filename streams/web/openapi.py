@@ -106,7 +106,7 @@ class _Describer:
 
     def operation(self, operation: AnyOperation) -> Json:
         responses = {str(status): self.response(answer) for status, answer in _answers(operation)}
-        parts = {
+        parts: Json = {
             "summary": operation.summary,
             "description": operation.description,
             "security": [{}] if operation.permission is Permission.ANYBODY else None,

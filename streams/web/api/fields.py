@@ -84,6 +84,8 @@ Base64 = Annotated[
     BeforeValidator(_from_base64),
     WithJsonSchema({"type": "string", "contentEncoding": "base64"}),
 ]
+Repeated = Annotated[list[str], WithJsonSchema({"type": "string"})]
+"""A parameter that is described as one string, but whose repeats all count."""
 Items = Annotated[list[_T], FailFast()]
 """A list that stops at its first error, because a million errors would fill the memory."""
 Internal = Annotated[_T, Field(json_schema_extra={INTERNAL: True})]

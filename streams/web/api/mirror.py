@@ -13,7 +13,7 @@ from streams.mirror.answers.topics import (
     TopicDetail,
 )
 from streams.mirror.model.topic_rows import Direction
-from streams.web.api.fields import YES, Body, Flag, Internal, Query, Text, Whole
+from streams.web.api.fields import YES, Body, Flag, Internal, Query, Repeated, Text, Whole
 from streams.web.api.operation import Answer, Answerer, B_co, Operation, Q_co, RawBody
 
 Source = Annotated[Text, Field(alias="from", description="The source region")]
@@ -108,7 +108,7 @@ class RangesQuery(SourceQuery):
     """Names a topic or a pattern."""
 
     topic: Text
-    unfinished: list[str] = Field([])
+    unfinished: Repeated = Field([])
     """Go on comparing this TOPIC/PARTITION after a failback; repeatable"""
 
 
@@ -141,7 +141,7 @@ class TranslationQuery(SourceQuery):
 
     topic: Text
     """Its name at the source"""
-    offsets: list[str]
+    offsets: Repeated
     """The next offset to read in each partition: 0:1200,1:950"""
     back: Flag = False
     """The offsets are those of the mirror topic"""

@@ -12,7 +12,7 @@ from streams.mirror.model.group_rows import FailoverReport
 from streams.mirror.model.readiness_rows import FailoverReadiness, RegionView
 from streams.mirror.offset_sync.selection import UNCHECKED_GROUPS
 from streams.web.api.cutover import CutoverQuery
-from streams.web.api.fields import Internal, Items, Query, Text
+from streams.web.api.fields import Internal, Items, Query, Repeated, Text
 from streams.web.api.mirror import MirrorCommand, OnlyYes, mirror_change, mirror_read
 from streams.web.api.operation import Answer, DryRun, RawBody
 from streams.web.api.parsing import parse
@@ -21,7 +21,7 @@ from streams.web.api.parsing import parse
 class SyncedGroupsQuery(Query):
     """Only a sibling's request counts with several patterns, or with `commit`."""
 
-    group: list[str] = Field(["*"])
+    group: Repeated = Field(["*"])
     """A name or pattern"""
     check: OnlyYes = False
     """Also compare the next records as a failover does"""

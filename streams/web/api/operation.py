@@ -182,7 +182,7 @@ class Operation(Generic[Q_co, B_co, H_co]):
         return f"{self.method} {self.template}"
 
 
-AnyOperation = Operation[Any, Any, Any]
+AnyOperation = Operation[Query, Any, Headers]
 
 
 @cache

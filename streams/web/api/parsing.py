@@ -60,7 +60,7 @@ def lists_of(model: type[BaseModel]) -> frozenset[str]:
     return frozenset(
         field.alias or name
         for name, field in model.model_fields.items()
-        if list in map(get_origin, (field.annotation, *get_args(field.annotation)))
+        if any(get_origin(kind) is list for kind in (field.annotation, *get_args(field.annotation)))
     )
 
 

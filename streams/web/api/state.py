@@ -7,8 +7,8 @@ from pydantic import BeforeValidator, Field, WithJsonSchema
 from typing_extensions import TypedDict
 
 from schemas.errors import InvalidChangeError, LogError
-from streams.web.api.common import EndMarker, Error, ListHeaders, OptIn, WatchHeaders
-from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Seconds
+from streams.web.api.common import EndMarker, Error, ListHeaders, WatchHeaders
+from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Repeated, Seconds
 from streams.web.api.operation import LINES, Answer, Answerer, Operation, Urgency, refusal
 
 _AnyFlag = Annotated[
@@ -26,7 +26,7 @@ def _numbers(text: str) -> frozenset[int]:
 class TokenQuery(Query):
     """What a client has seen. Repeated tokens are joined."""
 
-    token: Annotated[list[str], WithJsonSchema({"type": "string"})] = Field(default_factory=list)
+    token: Repeated = Field(default_factory=list)
     """Token of an earlier response; the result is at least as new"""
 
 
@@ -235,7 +235,9 @@ _NOT_FRESH: Final = refusal(
     "`NotYet`: the token or bound is not met. `PartitionNotHeld`: ask again"
 )
 _UNFILTERED: Final = "A node without this header has ignored `where`, `limit` and `after`"
-_FILTERED: Final = {"Dwcp-Filtered": Annotated[OptIn, Field(description=_UNFILTERED)]}
+_FILTERED: Final = {
+    "Dwcp-Filtered": Annotated[str, WithJsonSchema({"enum": ["true"], "description": _UNFILTERED})]
+}
 
 READ_ENTITY: Final = Operation(
     "GET",

@@ -13,7 +13,7 @@ from aiohttp import web
 from multidict import MultiMapping
 from yarl import URL
 
-from streams.web.api.fields import NO, YES, Fields, Query
+from streams.web.api.fields import NO, YES, Fields
 from streams.web.api.operation import B_co, DryRun, H_co, Operation, Q_co, RawBody, Urgency
 from streams.web.api.parsing import flags_of, lists_of, names_of, parse
 from streams.web.server.body import buffered_bytes, chunks_of, decode
@@ -68,7 +68,7 @@ class Call(Generic[Q_co, B_co, H_co]):
         """Set `query`, `headers` and `body`; raises `InvalidChangeError`."""
         operation = self.operation
         if self._url.raw_query_string:
-            self.query = _parse_query(operation.query, self._url.query)
+            self.query = _parse_query(operation, self._url.query)
         else:
             self.query = _defaults(operation.query)
         sent = self.request.headers
@@ -119,7 +119,7 @@ class Call(Generic[Q_co, B_co, H_co]):
         url = self._url.with_query([*kept, *spell_query(changes)])
         changed = copy.copy(self)
         changed._url = url  # noqa: SLF001
-        changed.query = _parse_query(self.operation.query, url.query)
+        changed.query = _parse_query(self.operation, url.query)
         return changed
 
     @property
@@ -191,9 +191,9 @@ def _defaults(model: type[Fields]) -> Any:
     return parse(model, {}, "query")
 
 
-def _parse_query(model: type[Query], query: MultiMapping[str]) -> Any:
-    lists = lists_of(model)
+def _parse_query(operation: Operation, query: MultiMapping[str]) -> Any:
+    lists = lists_of(operation.query)
     given = {name: query.getall(name) if name in lists else query[name] for name in query}
-    if "dry_run" not in names_of(model):
+    if operation.dry_run is DryRun.IN_URL:
         given.pop("dry_run", None)  # `demands` checks it
-    return parse(model, given, "query")
+    return parse(operation.query, given, "query")

@@ -198,7 +198,8 @@ class Dispatcher(Collector):
             call.raw_body = await self._bodies.read(request, operation.body_limit)
 
     async def _answer_unserved(self, call: Call, handler: Handler) -> web.StreamResponse:
-        if starts := [start for start in self._refusals if f"{call.url.path}/".startswith(start)]:
+        path = f"{call.request.path}/"
+        if starts := [start for start in self._refusals if path.startswith(start)]:
             return error_response(self._refusals[max(starts, key=len)], call.operation)
         return await handler(call.request)  # 404 or 405
 

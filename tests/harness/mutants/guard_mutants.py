@@ -401,4 +401,21 @@ GUARDS: Final = {
         "simulation/network/test_region_moves.py",
         "test_a_silent_node_is_named_and_its_moves_are_not_denied",
     ),
+    Mutant(
+        "web: a body is read although its length is over the limit",
+        "streams.web.server.body:BodyReader.check_length",
+        "(request.content_length or 0) > most_bytes",
+        "False",
+    ): GuardTest(
+        "simulation/network/test_dispatcher.py",
+        "test_a_body_is_refused_by_its_length_before_it_is_sent",
+    ),
+    Mutant(
+        "web: an older node is sent a flag that it reads as false",
+        "streams.web.server.call:_canonical",
+        "flag.lower() in YES + NO",
+        "False",
+    ): GuardTest(
+        "simulation/network/test_dispatcher.py", "test_flags_are_forwarded_as_older_nodes_read_them"
+    ),
 }
