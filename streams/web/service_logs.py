@@ -79,7 +79,7 @@ class ServiceLogRoutes:
         query = call.query
         if query.sha256 is None:
             query = call.with_query(sha256=call.headers.sha256).query
-        check_snapshot_size(call.headers.size_bytes)
+        check_snapshot_size(call.request.content_length or 0)
         written = await self._writes.snapshot(
             LogWrite(call.path["log"], query.epoch, query.wait, query.wait_s),
             query.index,

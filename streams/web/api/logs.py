@@ -104,7 +104,6 @@ class UploadHeaders(Headers):
 
     sha256: str | None = Field(None, alias="DWCP-Snapshot-SHA256")
     """In place of sha256"""
-    size_bytes: Internal[int] = Field(0, alias="Content-Length")
     encoding: Internal[_Unencoded] = Field("identity", alias="Content-Encoding")
     byte_range: Internal[_NoRange] = Field("", alias="Content-Range")
 
