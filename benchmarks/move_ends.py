@@ -44,7 +44,7 @@ async def give(host: str, folder: str, port: str = PORT) -> None:
     mover.resume()
 
     async def begin(name: str) -> dict[str, Any]:
-        return mover.start(MoveOrder(name, "b")).to_json()
+        return dict(mover.start(MoveOrder(name, "b")).to_json())
 
     def move(words: list[str]) -> dict[str, Any]:
         return asyncio.run_coroutine_threadsafe(begin(*words), loop).result()

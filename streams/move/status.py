@@ -1,6 +1,5 @@
 """What is known of a move."""
 
-import time
 from dataclasses import asdict, dataclass, field
 from typing import Final, Literal, NamedTuple, NotRequired, cast
 
@@ -17,7 +16,6 @@ FAILED: Final = "failed"
 CANCELLED: Final = "cancelled"
 ENDED: Final = frozenset({DONE, FAILED, CANCELLED})
 ACTIVE: Final = (QUEUED, WAITING, MOVING, CHECKING)
-HANDOVER_S: Final = 10.0  # it needs one round trip, so a longer one is in doubt
 
 
 class MoveOrder(NamedTuple):
@@ -123,7 +121,7 @@ class MoveStatus:
         phase: Of a guest.
         pause_s: How long a guest that has arrived ran nowhere; None if not known.
         transfer_s: Of a dry run: how long the link needs for `size_bytes`; None if not measured.
-        given_s: When this process gave the guest away, by the monotonic clock.
+        is_handover_slow: The target has not confirmed the guest in the usual time.
     """
 
     id: str
@@ -143,17 +141,16 @@ class MoveStatus:
     phase: Phase | None = None
     pause_s: float | None = None
     transfer_s: float | None = None
-    given_s: float | None = None
+    is_handover_slow: bool = False
 
     @property
     def is_in_doubt(self) -> bool:
         """Whether the guest is paused here, and may or may not run at the target."""
-        is_recent = self.given_s is not None and time.monotonic() - self.given_s < HANDOVER_S
-        is_overdue = self.phase is Phase.HANDOVER and not is_recent
+        is_overdue = self.phase is Phase.HANDOVER and self.is_handover_slow
         return is_overdue or is_cut_off(self.state, is_given=self.is_given)
 
     def to_json(self) -> Move:
         """Return it as JSON values."""
         row = asdict(self) | self.order._asdict() | self.options._asdict()
-        del row["order"], row["options"], row["given_s"]
+        del row["order"], row["options"], row["is_handover_slow"]
         return cast("Move", row | {"is_in_doubt": self.is_in_doubt})

@@ -25,7 +25,7 @@ def add_routes(app: web.Application, baselines: Baselines) -> None:
 
     async def make(call: Call[Query, PostedBaseline]) -> object:
         if call.body.model_fields_set:
-            return await baselines.post(call.body.id, _checked_content(call.body))
+            return await baselines.post(*_id_and_content(call.body))
         await baselines.withdraw()
         return await baselines.make()
 
@@ -33,8 +33,8 @@ def add_routes(app: web.Application, baselines: Baselines) -> None:
     bind(app, MAKE_BASELINE, make)
 
 
-def _checked_content(body: PostedBaseline) -> bytes:
-    if not 0 < check_text("id", body.id) <= ID_BYTES_MAX:
+def _id_and_content(body: PostedBaseline) -> tuple[str, bytes]:
+    if not body.id or check_text("id", body.id) > ID_BYTES_MAX:
         raise InvalidChangeError("id", body.id, f"give 1 to {ID_BYTES_MAX} bytes")
     if (body.data is None) == ("data_base64" not in body.model_fields_set):
         raise InvalidChangeError("data", body.data, "give either data or data_base64")
@@ -45,4 +45,4 @@ def _checked_content(body: PostedBaseline) -> bytes:
     if not DATA_BYTES_MIN <= len(content) <= DATA_BYTES_MAX:
         remedy = f"give {DATA_BYTES_MIN} to {DATA_BYTES_MAX:,} bytes"
         raise InvalidChangeError("data", f"{len(content):,} bytes", remedy)
-    return content
+    return body.id, content

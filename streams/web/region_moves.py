@@ -1,7 +1,7 @@
 """Lists and cancels moves at a region's other nodes, by requests that every release takes."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import NamedTuple, cast
@@ -11,7 +11,7 @@ import aiohttp
 from schemas.errors import InvalidChangeError, NotYetError, OutcomeUnknownError
 from streams.move.mover import Mover
 from streams.move.status import Move, is_cut_off
-from streams.ownership.assignment import Member, Owner
+from streams.ownership.assignment import Owner
 from streams.web.api.moves import CANCEL_MOVE, MOVES, Moves
 from streams.web.server.forwarding import KNOWN_S, Forwarder, Neighbours
 from streams.web.server.statuses import AnsweredError
@@ -27,12 +27,11 @@ class _Listing(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RegionMoves:
-    """The moves of all `members` of the region's group. A silent one never counts as idle."""
+    """The moves of all members of the region's group. A silent one never counts as idle."""
 
     mover: Mover
     neighbours: Neighbours
     forwarder: Forwarder
-    members: Callable[[], Sequence[Member]]
 
     async def survey(self) -> Moves:
         """Return the moves node by node, within `KNOWN_S`."""
@@ -84,8 +83,7 @@ class RegionMoves:
         raise InvalidChangeError("id", move_id, "there is no such move: see `dwcp moves list`")
 
     def _siblings(self) -> list[Owner]:
-        """A host of guests may run neither state nor the mirror, so roles do not count."""
-        owners = {Owner(member.node, member.url) for member in self.members()}
+        owners = {owner for nodes in self.neighbours.nodes().values() for owner in nodes}
         if not owners:
             raise NotYetError("this node has not joined its region's group yet: try again")
         ours = self.neighbours

@@ -107,8 +107,9 @@ def short_commands(text):
     for span in inline_code(text):
         if start := re.match(r"[a-z][a-z -]*?(?= --| [A-Z])|[a-z]+ [a-z-]+$", span):
             matching = [name for name in names if name.endswith(f" {start[0]}")]
-            if len(matching) == 1:
-                yield matching[0] + span[start.end() :]
+            lines = [name + span[start.end() :] for name in matching]
+            if lines:  # of commands with one name, the one that fits
+                yield min(lines, key=lambda line: len(usage_errors([line], click.BadParameter)))
 
 
 def test_a_wrong_option_of_a_shortened_command_is_found():

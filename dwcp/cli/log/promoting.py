@@ -145,6 +145,6 @@ def _risks(report: TakeoverReport) -> Iterator[str]:
     if report.outcome not in (TakeoverOutcome.POSSIBLE, TakeoverOutcome.PROMOTED):
         return
     if report.needs_force:
-        yield f"forced, so confirmed entries may be lost: {report.needs_force}"
+        yield f"confirmed entries may be lost; --force overrides this: {report.needs_force}"
     for region in sorted(report.unreachable):
         yield f"{region} does not answer, so any later entries that it holds are left out"

@@ -2,7 +2,6 @@
 
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
-from functools import partial
 
 from dwcp.node.module import Json, Module, Node, Server
 from streams.monitoring.problems import Problem
@@ -10,7 +9,6 @@ from streams.move.monitoring import move_problems
 from streams.move.mover import Mover
 from streams.web.moves import add_routes
 from streams.web.region_moves import RegionMoves
-from streams.worker.app import members
 
 
 class MoveModule(Module):
@@ -34,6 +32,5 @@ class MoveModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        group = partial(members, server.app)
-        region = RegionMoves(self.mover, server.neighbours, server.forwarder, group)
+        region = RegionMoves(self.mover, server.neighbours, server.forwarder)
         add_routes(server.web, self.mover, region)

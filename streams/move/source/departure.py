@@ -32,6 +32,7 @@ from streams.move.source.undo import undo
 from streams.move.source.withdrawal import withdraw
 from streams.move.status import MoveStatus
 
+HANDOVER_S: Final = 10.0  # it needs one round trip, so a longer one is in doubt
 _WATCH_S: Final = 0.1
 _BUSY_MONITOR_S: Final = 2.0
 _LITTLE_S: Final = 0.05  # of the link
@@ -72,9 +73,7 @@ class Departure:
         try:
             if self.phase is Phase.CHECK:
                 await self._give_away()
-            while self.phase is Phase.HANDOVER:
-                wait = partial(self._binding.wait, on_strangers=self._end_if_resumed)
-                await self._hand_over(await self._sessions.reach(self._move, wait))
+            await self._finish_handover()
         except BaseException:
             self._advance(Event.INTERRUPTED)
             raise
@@ -125,7 +124,6 @@ class Departure:
             # In this task and without a wait, so that no cancel is under way once it is written.
             if not self._move.options.dry_run:
                 self._journal.record(is_given=True)
-                self._move.given_s = time.monotonic()
                 self._advance(Event.FINISHED)
 
     async def _copy(self, route: Route) -> None:
@@ -189,6 +187,18 @@ class Departure:
             raise MoveError("the guest got other disks during the move: move it again")
         self._rtt_s = route.window.least_rtt_s
         self._move.done_bytes = self._move.size_bytes
+
+    async def _finish_handover(self) -> None:
+        def note_delay() -> None:
+            self._move.is_handover_slow = True
+
+        timer = asyncio.get_running_loop().call_later(HANDOVER_S, note_delay)
+        try:
+            while self.phase is Phase.HANDOVER:
+                wait = partial(self._binding.wait, on_strangers=self._end_if_resumed)
+                await self._hand_over(await self._sessions.reach(self._move, wait))
+        finally:
+            timer.cancel()
 
     async def _hand_over(self, link: MoveLink) -> None:
         self._move.state = status.CHECKING

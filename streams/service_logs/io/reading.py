@@ -115,7 +115,7 @@ class LogReads:
             snapshot_index = (history.snapshot or history.index.floor).index
             error = EntriesGoneError(
                 f"entry {from_index} is gone: load GET /logs/{stored.name}/snapshot, "
-                f"and read from {snapshot_index + 1}"
+                f"and read from {snapshot_index + 1}, as `dwcp log read --snapshot FILE` does"
             )
             if history.covered:
                 error = EntriesGoneError(f"{error}. That snapshot is empty: try covered=true")

@@ -142,7 +142,7 @@ class ShapeChange(Body, extra="forbid"):
 class PostedBaseline(Body, extra="forbid"):
     """A service's own baseline. Without any field, one is trained."""
 
-    id: str = ""
+    id: str | None = None
     data: Any = None
     """Text, or any other JSON"""
     data_base64: Base64 = b""

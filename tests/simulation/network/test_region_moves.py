@@ -1,16 +1,14 @@
 """The moves of a region, in `dwcp moves`, the status and the metrics."""
 
 import json
-import time
 from unittest.mock import AsyncMock
 
 import pytest
 
 from dwcp.cli import terminal
 from streams.move.host.notes import Journal, Note
-from streams.move.model.phases import Phase
 from streams.move.monitoring import MoveTally
-from streams.move.status import CHECKING, HANDOVER_S, MoveOrder, MoveStatus
+from streams.move.status import MoveOrder, MoveStatus
 from tests.harness.cli import typed
 from tests.harness.described import published
 from tests.harness.simulated.nodes.world import LEAN, OFF, Timers, World
@@ -97,12 +95,13 @@ async def test_status_and_metrics_show_a_finished_move_and_one_in_doubt(east, tm
     assert f'dwcp_move_sent_bytes_total{{peer="west"}} {sent_bytes}.0' in scraped
 
 
-async def test_a_handover_is_in_doubt_once_it_is_overdue():
-    move = MoveStatus("a", MoveOrder(**ORDER), CHECKING, is_given=True, phase=Phase.HANDOVER)
-    move.given_s = time.monotonic()
-    assert not move.is_in_doubt
-    move.given_s -= HANDOVER_S + 1
-    assert move.is_in_doubt
+async def test_the_guest_of_an_older_sibling_is_in_doubt_too(east, monkeypatch):
+    asked, host = east.nodes
+    (row,) = (await host.read("/moves"))["moves"]
+    del row["is_in_doubt"]
+    monkeypatch.setattr(host.module("move").mover, "to_json", lambda: [row])
+
+    assert "in doubt (handover)" in (await typed("moves list", asked)).stdout
 
 
 def test_the_count_of_sent_bytes_does_not_fall_when_a_link_breaks():

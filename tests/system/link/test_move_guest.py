@@ -415,9 +415,10 @@ async def test_a_paused_guest_stays_paused_if_both_nodes_restart_at_the_handover
     await hosts.guest.ask("stop")
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(MoveLink, "send", send_but_go)
+        patched.setattr("streams.move.source.departure.HANDOVER_S", 0.1)
         async with hosts.linked():
             move = hosts.source.start(hosts.order)
-            await until(lambda: move.is_given, WAIT_S, "the handover")
+            await until(lambda: move.is_in_doubt, WAIT_S, "an unanswered handover")
             await hosts.source.close()
     hosts.target = Mover(hosts.there, ["ams"])
     hosts.source = Mover(hosts.here, ["iad"])

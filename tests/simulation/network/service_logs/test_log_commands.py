@@ -76,7 +76,7 @@ async def test_each_log_of_a_lost_region_gets_its_own_verdict(opted_in):
     verdicts = {"pair": "promoted", "plain": "NotOptedIn", "raft": "ForceNeeded"}
     assert await promote(b, "--all --from a") == (1, verdicts)
     plan = await typed("log promote raft --to b --force --dry-run", b.node)
-    assert "confirmed entries may be lost: c does not answer" in plan.stdout
+    assert "may be lost; --force overrides this: c does not answer" in plan.stdout
     b.writes_until_crash = 3
     interrupted = await typed("log promote --all --from a --to b --force", b.node)
     assert (interrupted.exit_code, "raft: unfinished" in interrupted.stdout) == (1, True)
