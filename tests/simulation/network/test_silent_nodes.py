@@ -318,8 +318,9 @@ async def test_calls_leave_a_silent_node_behind_a_balancer(region, balanced):
 async def test_a_slow_node_at_the_only_address_still_gets_the_whole_timeout(balanced):
     await balanced.put("vm", {})
 
-    async def slowly(_forwarder, attempt, **_):
-        await asyncio.sleep(25)
+    async def slowly(_forwarder, attempt, *, is_forwarded):
+        if not is_forwarded:
+            await asyncio.sleep(25)
         return await attempt()
 
     with mock.patch("streams.web.server.forwarding.Forwarder.at_owner", slowly):

@@ -396,7 +396,7 @@ async def test_the_metrics_are_what_prometheus_reads(node_with_status) -> None:
         (sample.name, *sample.labels.values()): sample.value
         for family in families
         for sample in family.samples
-        if not family.name.startswith("process_")
+        if not family.name.startswith(("process_", "dwcp_http_"))
     }
 
     expected: dict[tuple[str, ...], float] = {

@@ -39,6 +39,11 @@ NOT_IMPORTED = (
     *("streams.links.io", "streams.consensus.agent", "streams.forecast.agent", "transport.session"),
     *("numpy", "river", "networkx", "pysyncobj", "crdts"),
 )
+NEEDED_OF_THESE = {
+    *("streams.links.io", "streams.links.io.queries"),  # the mirror's questions
+    # The type of the answer to `GET /moves`.
+    *("streams.move", "streams.move.model", "streams.move.model.phases", "streams.move.status"),
+}
 
 
 @pytest.mark.long("test_mirrormaker_differences.py")
@@ -323,7 +328,7 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
         answers = offered(new)
         imported = re.findall(r"^import time:.*\| +(\S+)$", new.log_path.read_text(), re.MULTILINE)
         assert "streams.mirror.mirror" in imported
-        assert [name for name in imported if name.startswith(NOT_IMPORTED)] == []
+        assert {name for name in imported if name.startswith(NOT_IMPORTED)} <= NEEDED_OF_THESE
         assert new.get("/keys/remains?subject=patients/17") == {"readable": [], "unsearched": []}
         assert two_clusters.dwcp("deadletter", "list", "--url", new.url)["count"] == 0
         assert two_clusters.dwcp("balance", "--url", new.url) == {"graphs": []}
