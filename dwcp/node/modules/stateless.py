@@ -49,7 +49,7 @@ class StatelessModule(Module):
         keys.add_routes(server.web, None, node.log, node.config.state.retention_hours)
         remains.add_routes(server.web, self._search, list)
 
-    async def _post_state(self, server: Server, call: Call) -> object:
+    async def _post_state(self, server: Server, call: Call[Any, Any, Any]) -> object:
         """Any node takes changes for its region. The first one loads and creates what they need."""
         from dwcp.node.modules.state import StateModule  # noqa: PLC0415
         from streams.web.state.writing import StateWriter  # noqa: PLC0415

@@ -252,3 +252,14 @@ async def test_a_node_that_ignores_filters_is_not_trusted(two_nodes, monkeypatch
         assert "upgrade it" in json.loads(await answer.text())["error"]["message"]
     with pytest.raises(NodeError, match=f"^{two_nodes[0].url} cannot filter"):
         await anext(get_lines(two_nodes[0].url, path, {"where": ["/n=1"]}))
+
+
+@pytest.mark.parametrize(
+    "query", ["deleted=True", "deleted=1&limit=99", "deleted=true&dry_run=true"]
+)
+async def test_a_list_has_the_deleted_entities_of_all_nodes(two_nodes, query):
+    names = [f"vm-{number}" for number in range(8)]
+    await two_nodes[0].write(*(put(name, None) for name in names))
+
+    assert sorted(await ids(two_nodes[0], query)) == names
+    assert await ids(two_nodes[0], "deleted=False") == []

@@ -1,6 +1,8 @@
 """An idempotency key applies each change once, however a repeat is ordered or split."""
 
 import asyncio
+import hashlib
+import json
 from random import Random
 
 import pytest
@@ -135,3 +137,12 @@ async def test_a_key_is_compared_only_with_the_newest_old_batches(region, monkey
     await store_as_old(region, {name: [add(name), add(hot)] for name in firsts})
 
     assert [(await post(region, [add(hot)], key=name))[0] for name in firsts] == [200, 422, 422]
+
+
+def test_receipts_hash_the_text_that_released_nodes_hash():
+    document = {"z": [1e22, -0.0, 1 << 70, None, True, {}], "é": '\U0001f600\x7f\n"', "a": 0.1}
+    parts = ["é/1", 0], [{"entity": "é/1", "document": document, "token": ""}]
+
+    for digest, part, size in zip(RequestId.of('k"', *parts), parts, (12, 4), strict=True):
+        text = json.dumps(['k"', part], sort_keys=True)
+        assert digest == hashlib.blake2b(text.encode(), digest_size=size).digest()
