@@ -53,6 +53,11 @@ def idle_status() -> dict[str, Any]:
         "drills": [],
         "copies": [],
         "service_logs": [],
-        "moves": {"active": [], "recent": [], "ended": {}, "sent_bytes": {}},
+        "moves": {
+            "active": [],
+            "recent": [],
+            "ended": {"cancelled": 0, "done": 0, "failed": 0},
+            "sent_bytes": {},
+        },
         "consensus_usage": [],
     }
