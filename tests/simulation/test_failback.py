@@ -334,7 +334,7 @@ async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
         ("reconcile", request | {"partitions": [divergence | {"from_offset": 0}]}, "partitions"),
         ("reconcile?only=schema", request, "only"),
         ("reconcile", request | {"choices": ["keep"]}, "choices"),
-        ("reconcile", request | {"partitions": [{}]}, "partitions.0.topic"),
+        ("reconcile", request | {"partitions": [{}]}, r"partitions\[0\]\.topic"),
     ):
         with pytest.raises(NodeError, match=f"^{field} = "):
             await loss.post("east" if path == "stranded" else "west", f"/mirror/{path}", body)

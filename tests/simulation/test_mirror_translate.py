@@ -132,7 +132,7 @@ async def test_bad_requests_name_the_field(regions):
     queries = {
         "offsets": ["", "&offsets=5", "&offsets=0:-1", "&offsets=0:1,0:2", f"&offsets={many}"],
         "partition": ["&offsets=1:0"],
-        "back": ["&offsets=0:0&back=yes"],
+        "back": ["&offsets=0:0&back=maybe"],
         "to": ["&offsets=0:0&to=north"],
         "topic": ["ypo&offsets=0:0"],
     }

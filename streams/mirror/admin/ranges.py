@@ -40,7 +40,7 @@ async def region_ranges(
 ) -> EqualRanges:
     """Join the `own_ranges` of all nodes, and add a failback's, and the source's ends."""
     answers, silent = theirs
-    plan: EqualRanges = {**ours, "silent": silent, "source": None}
+    plan = cast("EqualRanges", {**ours, "silent": silent, "source": None})
     for answer in answers:
         plan["ranges"] += answer["ranges"]
         plan["partitions"] += answer.get("partitions", ())

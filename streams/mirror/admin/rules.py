@@ -12,6 +12,7 @@ from streams.mirror.answers.groups import GroupRuleAdded, GroupRulesRemoved
 from streams.mirror.answers.topics import RuleChanged
 from streams.mirror.groups.homes import plain_name
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.group_rows import GroupHome
 from streams.mirror.rules.commands import Plan, plan_add, plan_pause, plan_resume, removal_warnings
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.naming import is_control, target_name
@@ -64,7 +65,7 @@ async def resume(region: MirrorRegion, source: str, topic: str, at: str | None) 
     return await _carry_out(region, rule, plan, stops=False)
 
 
-async def add_group_rule(region: MirrorRegion, pattern: Pattern, source: str) -> GroupRuleAdded:
+async def add_group_rule(region: MirrorRegion, pattern: Pattern, source: str) -> GroupHome:
     """Sync the offsets of groups from their home; this never moves a rule that has one."""
     mirror = region.mirror
     pattern.check("group")
@@ -81,10 +82,9 @@ async def add_group_rule(region: MirrorRegion, pattern: Pattern, source: str) ->
     await mirror.stored_homes.save(added)
     if home is not None and home.group == group != added.group:  # its options have changed
         await mirror.stored_homes.save(homes.removed(group, region.name))
-    answer: GroupRuleAdded = {**added.to_json()}
     if hints := pattern.hints():
-        answer["warnings"] = list(hints)
-    return answer
+        return GroupRuleAdded(**added.to_json(), warnings=list(hints))
+    return added.to_json()
 
 
 async def remove_group_rules(region: MirrorRegion, group: str) -> GroupRulesRemoved:

@@ -6,7 +6,7 @@ from streams.mirror.admin.failover import FailoverOrder, GroupFailover
 from streams.mirror.admin.region import IS_BATCH, MirrorRegion
 from streams.mirror.admin.rules import add_group_rule, remove_group_rules
 from streams.mirror.admin.status import recent_failovers, synced_groups
-from streams.mirror.answers.groups import GroupRuleAdded, GroupRulesRemoved
+from streams.mirror.answers.groups import GroupRulesRemoved
 from streams.mirror.offset_sync.selection import Choice
 from streams.mirror.rules.patterns import Pattern
 from streams.web.api import mirror_groups as api
@@ -24,7 +24,7 @@ async def _show(region: MirrorRegion, call: Call[api.SyncedGroupsQuery]) -> obje
     return await synced_groups(region, query.group[0], check=query.check)
 
 
-async def _add(region: MirrorRegion, call: Call[Query, api.NewGroupRule]) -> GroupRuleAdded:
+async def _add(region: MirrorRegion, call: Call[Query, api.NewGroupRule]) -> object:
     pattern = Pattern(call.body.group, call.body.regex, tuple(call.body.exclude))
     return await add_group_rule(region, pattern, call.body.home)
 

@@ -14,11 +14,11 @@ AHEAD = "token=0.east.1&on_stale=forward"
 
 
 @contextlib.asynccontextmanager
-async def east_and(name):
+async def east_and(name, **sections):
     """They have no link, and only east has the rules."""
     async with web_world(["east", name], edges=()) as world:
         east, other = world
-        east.configure(state=STATE, residency=RULES)
+        east.configure(state=STATE, residency=RULES, **sections)
         other.configure(state=STATE, web={"regions": {"east": east.urls[0]}})
         await world.start()
         yield east.node, other.node
@@ -51,7 +51,7 @@ async def test_the_console_gets_only_what_its_region_may_have(region: str, path:
 
 
 async def test_of_the_mirror_another_region_gets_only_the_status() -> None:
-    async with east_and("west") as (_, west):
+    async with east_and("west", mirror={"enabled": True}) as (_, west):
         assert (await west.read("/answers/mirror"))["answers"]["east"] is not None
         assert (await west.read("/answers/mirror/rules"))["answers"]["east"] is None
 
