@@ -28,6 +28,7 @@ class Patience:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         step_s = self._limit_s / _STEPS
+        timer: asyncio.TimerHandle
 
         def count_down(steps_left: int) -> None:
             nonlocal timer
