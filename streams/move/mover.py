@@ -80,6 +80,11 @@ class Mover:
             known = ", ".join(sorted(self._peers)) or "there are none"
             raise InvalidChangeError("to", order.to, f"name one of the peers: {known}")
         path = path_below(self._folder, order.path)
+        try:
+            is_guest = path.is_socket()
+        except OSError as error:
+            remedy = f"name a file that this node can read ({error.strerror})"
+            raise InvalidChangeError("path", order.path, remedy) from error
         for found in self._moves.values():
             is_same = found.order == order and found.options.dry_run == options.dry_run
             if is_same and found.state not in status.ENDED:
@@ -93,9 +98,7 @@ class Mover:
         for old in settled[: -MOVES_MAX + 1]:
             del self._moves[old.id]
         move = MoveStatus(uuid.uuid4().hex[:12], order, options=options)
-        self._begin(
-            move, self._move_guest(move) if path.is_socket() else self._move_image(move, path)
-        )
+        self._begin(move, self._move_guest(move) if is_guest else self._move_image(move, path))
         return move
 
     def resume(self) -> None:

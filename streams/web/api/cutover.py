@@ -13,8 +13,8 @@ from streams.mirror.cutover.plan import HandoverRequest, Plan, Request, Step
 from streams.mirror.rights.policy import Hints
 from streams.mirror.stranded.model import Choice, Reconciliation
 from streams.web.api.common import EndMarker, Error
-from streams.web.api.fields import Internal, Items, Query, Remedy
-from streams.web.api.mirror import MirrorCommand, NamedRule, OnlyYes, Source, mirror_change
+from streams.web.api.fields import Internal, Items, LenientFlag, Query, Remedy
+from streams.web.api.mirror import MirrorCommand, NamedRule, Source, mirror_change
 from streams.web.api.operation import LINES, Answer, DryRun, RawBody
 
 PRINCIPALS_MAX: Final = 200
@@ -59,7 +59,7 @@ class ReconciliationQuery(CutoverQuery):
 class CutoverStepQuery(Query):
     """`handover` is in the URL because older nodes refuse a new field."""
 
-    handover: OnlyYes = False
+    handover: LenientFlag = False
     """The caller records the handover at the source"""
 
 

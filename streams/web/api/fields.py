@@ -63,7 +63,7 @@ def _flag(value: object) -> bool:
 
 
 def _lenient_flag(value: object) -> bool:
-    return value not in (None, "", "None", "null") and _flag(value)
+    return str(value).lower() in YES
 
 
 def _from_base64(value: Any) -> bytes:
@@ -75,7 +75,7 @@ def _from_base64(value: Any) -> bytes:
 
 Flag = Annotated[bool, BeforeValidator(_flag)]
 LenientFlag = Annotated[bool, BeforeValidator(_lenient_flag)]
-"""Also false if it is blank or null, which is how released programs may leave it unset."""
+"""False unless it says yes: released programs may send anything for no, such as `undefined`."""
 Whole = Annotated[int, Field(ge=0, le=INTEGER_MAX)]
 Seconds = Annotated[float, Field(ge=0)]
 Text = Annotated[str, Field(min_length=1)]

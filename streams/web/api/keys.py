@@ -4,12 +4,12 @@ import json
 import math
 from typing import Annotated, Any, ClassVar, Final, NotRequired
 
-from pydantic import BeforeValidator, Field, model_validator
+from pydantic import Field, model_validator
 from typing_extensions import TypedDict
 
 from streams.consensus.views import ConsensusGroup, Key, KeyPage
 from streams.web.api.common import Error, MayBeOff
-from streams.web.api.fields import YES, Headers, Internal, LenientFlag, Query, Remedy, Whole
+from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Remedy, Whole
 from streams.web.api.operation import (
     Answer,
     Answerer,
@@ -49,14 +49,10 @@ LIST_KEYS: Final = Operation(
 )
 
 
-def _allows_stale(flag: str) -> bool:
-    return flag.lower() in YES  # whatever another word has meant, a current value is right
-
-
 class KeyReadQuery(Query):
     """How current a key has to be."""
 
-    stale: Annotated[bool, BeforeValidator(_allows_stale)] = False
+    stale: LenientFlag = False
     """Allow a stale read from this node"""
     changed_from: int | None = None
     """Wait until the version differs from this one"""

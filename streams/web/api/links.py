@@ -10,6 +10,8 @@ from streams.web.api.common import MayBeOff
 from streams.web.api.fields import Base64, Body
 from streams.web.api.operation import Answer, DryRun, Operation
 
+_PACING_MAX: Final = (1 << 64) // 125_000  # the kernel takes bytes a second in 64 bits
+
 
 class LinkShape(TypedDict):
     """How much this node may send to a peer; a pacing of 0 is no limit."""
@@ -133,7 +135,7 @@ class ShapeChange(Body, extra="forbid"):
     """What is not named stays. Without `peer`, it holds for all peers."""
 
     peer: str | None = None
-    pacing_mbit_s: float = Field(default_factory=float, ge=0)
+    pacing_mbit_s: float = Field(default_factory=float, ge=0, le=_PACING_MAX)
     """0 for no limit"""
     shares: dict[str, Annotated[int, Field(ge=1, le=SHARE_MAX)]] = Field(default_factory=dict)
     """The weights of `state`, `catch_up` and `bulk`"""

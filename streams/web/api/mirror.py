@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, Final, Literal
 
-from pydantic import BeforeValidator, Field, NonNegativeInt
+from pydantic import Field, NonNegativeInt
 
 from streams.mirror.answers import offsets
 from streams.mirror.answers.topics import (
@@ -13,13 +13,11 @@ from streams.mirror.answers.topics import (
     TopicDetail,
 )
 from streams.mirror.model.topic_rows import Direction
-from streams.web.api.fields import YES, Body, Flag, Internal, Query, Repeated, Text, Whole
+from streams.web.api.fields import Body, Flag, Internal, Query, Repeated, Text, Whole
 from streams.web.api.operation import Answer, Answerer, B_co, Operation, Q_co, RawBody
 
 Source = Annotated[Text, Field(alias="from", description="The source region")]
 Target = Annotated[str | None, Field(description="Refuse unless this is the node's region")]
-OnlyYes = Annotated[bool, BeforeValidator(lambda text: text.lower() in YES)]
-"""A flag that is safe to leave off, and for which released nodes accept any text."""
 SPAN_S_MAX: Final = 3_600  # of a topic's history
 ORDERS: Final = {"from": "eu-west", "to": "us-east", "topic": "orders"}
 

@@ -12,8 +12,8 @@ from streams.mirror.model.group_rows import FailoverReport
 from streams.mirror.model.readiness_rows import FailoverReadiness, RegionView
 from streams.mirror.offset_sync.selection import UNCHECKED_GROUPS
 from streams.web.api.cutover import CutoverQuery
-from streams.web.api.fields import Internal, Items, Query, Repeated, Text
-from streams.web.api.mirror import MirrorCommand, OnlyYes, mirror_change, mirror_read
+from streams.web.api.fields import Internal, Items, LenientFlag, Query, Repeated, Text
+from streams.web.api.mirror import MirrorCommand, mirror_change, mirror_read
 from streams.web.api.operation import Answer, DryRun, RawBody
 from streams.web.api.parsing import parse
 
@@ -23,9 +23,9 @@ class SyncedGroupsQuery(Query):
 
     group: Repeated = Field(["*"])
     """A name or pattern"""
-    check: OnlyYes = False
+    check: LenientFlag = False
     """Also compare the next records as a failover does"""
-    commit: Internal[OnlyYes] = False
+    commit: Internal[LenientFlag] = False
 
 
 class ConsumerLagQuery(Query):
@@ -44,7 +44,7 @@ class FailoverReadinessQuery(Query):
     scope: Literal["views", "region", "node"] | None = None
     """Return the unjudged input instead: of all regions that answer, of this region, or this
     node's groups"""
-    passed_on: Internal[OnlyYes] = False
+    passed_on: Internal[LenientFlag] = False
 
 
 class NamedGroup(MirrorCommand):
