@@ -7,7 +7,7 @@ import sys
 
 from streams.web import openapi
 from streams.web.api.operation import all_operations
-from tests.harness.repository import ROOT
+from tests.harness.repository import ROOT, name_of, python_files, text_of
 
 
 def test_no_route_is_added_without_a_declaration() -> None:
@@ -19,6 +19,28 @@ def test_no_route_is_added_without_a_declaration() -> None:
     }
 
     assert adding == {"dispatcher.py"}
+
+
+def modules_with(pattern: str) -> set[str]:
+    paths = python_files("streams", "dwcp")
+    return {name_of(path) for path in paths if re.search(pattern, text_of(path))}
+
+
+def test_only_the_dispatcher_reads_a_query_string() -> None:
+    """Others may pass on the whole of `call.url.query`, but not look into it."""
+    of_request = r"request\.(query|url|raw_path)\b|\.(rel_url|query_string|path_qs)\b"
+    of_call = r"url\.query[.\[]| in \S*call\.url\.query"
+
+    assert modules_with(f"{of_request}|{of_call}") == {
+        "streams/web/server/call.py",
+        "streams/web/server/demands.py",
+    }
+
+
+def test_only_the_dispatcher_reads_the_forwarding_header() -> None:
+    assert modules_with(r"(?i:dwcp-forwarded)|\bFORWARDED (not )?in\b|[(\[]FORWARDED\b") == {
+        "streams/web/server/call.py"
+    }
 
 
 def test_no_operation_is_declared_twice() -> None:

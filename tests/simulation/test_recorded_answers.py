@@ -11,8 +11,8 @@ CORRECTIONS = {
     r".*; 500.*": "400 InvalidChange",
     # The body of a GET followed the headers, so the client could not read the answer.
     r".*; HEAD; nothing": "200 x-ndjson",
-    # A mistyped flag counted as false, so the answer lacked what had been asked for.
-    r"GET /state; \?(deleted|expired|merged)=x; 200.*": "400 InvalidChange",
+    # The drill looked at the topics of only one node.
+    r"POST /mirror/drill; forwarded; .*": "200 x-ndjson",
 }
 # A flag in these spellings was ignored or refused.
 SPELLINGS = {"True": "true", "1": "true", "False": "false"}

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import json
-import re
 import time
 from functools import cached_property
 from string import Template
@@ -28,10 +27,18 @@ _ALL_MODULES = {"consensus": ON | {"scopes": SCOPES}, "mirror": ON, "forecast": 
 _MODULES_BY_AREA = {  # idle modules cost time
     "state": ("mirror",),
     "keys": ("consensus", "mirror"),
+    "console": ("mirror",),
+    "operate": ("mirror", "forecast", "placement"),
     "logs": ("mirror",),
     "mirror": ("mirror",),
     "cutover": ("mirror",),
     "failover": ("mirror",),
+}
+_QUIET_LINK = {
+    "data_streams_max": 1,
+    "probe_mib_per_day": 0,
+    "heartbeat_ms": 5_000,
+    "silence_ms": 60_000,
 }
 _STATE_BY_AREA = {
     "state": {"merge_rules": 2, "merged_topic": True},
@@ -73,16 +80,20 @@ class Stage:
     def __init__(self, world):
         self.world = world
         self._variables = {"n": 100}
+        self._group = None
         self._prepared = None
 
     async def attempt(self, example, request):
         """Send a variant of an example, in the situation that the example needs."""
         await self.prepare(example)
         answer = await self.send(request, example.read_s)
-        is_dry_run = re.search(rb'dry_run": ?true', answer.content)
+        is_dry_run = ("dry_run", "true") in request.query
         if not (request.is_read or answer.is_refusal or example.changes_nothing or is_dry_run):
-            self._prepared = None
+            self.begin_again()
         return answer
+
+    def begin_again(self):
+        self._prepared = None
 
     async def prepare(self, example):
         if self._prepared is not example:
@@ -105,7 +116,7 @@ class Stage:
         headers = self._filled(request.headers)
         if request.token is not Token.NONE:
             reads = request.is_read == (request.token is Token.FITTING)
-            headers["Authorization"] = f"Bearer {_token('read' if reads else 'write')}"
+            headers["Authorization"] = f"Bearer {token_for('read' if reads else 'write')}"
         body = self._filled(request.body)
         sending = node.client.request(
             request.method,
@@ -147,7 +158,10 @@ class Stage:
         await log.append(name, 0, [NewRecord(b"key", b"value")] * 3)
 
     async def group(self, name):
-        """Let a consumer group of west have read a record of `orders`."""
+        """Let a group of west have read a record of `orders`. It replaces the previous one."""
+        for region in self.world:
+            region.cluster.group_offsets.pop(self._group, None)
+        self._group = name
         self.world["west"].cluster.group_offsets[name] = {("orders", 0): 1}
 
     async def authorizer(self, region):
@@ -159,7 +173,7 @@ class Stage:
 
     async def guest(self, name):
         """Run a guest in east that takes long to move, and a QEMU in west that waits for it."""
-        GuestMove(name, self.world["east"].node, self.world["west"].node, page_s=60)
+        GuestMove(name, self.world["east"].node, self.world["west"].node, page_s=2)
 
     async def dead_letter(self, entity):
         """Write a change whose clock is ahead; its letter is `$number`."""
@@ -188,7 +202,8 @@ async def full_stage(area):
             region.configure(
                 web=_token_files(world) | {"regions": urls, "demo": demo.url},
                 state={"partition_count": 2} | _STATE_BY_AREA.get(area, {}),
-                link={"data_streams_max": 1, "probe_mib_per_day": 0},
+                group={"heartbeat_s": 2},
+                link=_QUIET_LINK,
                 move={"folder": world.folder / region.name},
             )
         east = world["east"]
@@ -224,11 +239,11 @@ async def _decide_in_process(request):
     return decide(json.loads(json.dumps(request)))
 
 
-def _token(permission):
+def token_for(permission):
     return f"the-example-token-with-which-to-{permission}"
 
 
 def _token_files(world):
     for permission in ("read", "write"):
-        (world.folder / permission).write_text(_token(permission))
+        (world.folder / permission).write_text(token_for(permission))
     return {f"{name}_token": {"file": world.folder / name} for name in ("read", "write")}

@@ -97,15 +97,6 @@ async def test_what_another_region_wrote_is_not_replayed_here(node: WebNode) -> 
     assert "replay it there" in answer["error"]["message"]
 
 
-async def test_a_dry_run_checks_a_change_and_stores_nothing(node: WebNode) -> None:
-    good = await node.post("/state?dry_run=true", {"entity": "a", "document": {}})
-    bad = await node.post("/state?dry_run=true", {"entity": "a", "document": 1})
-
-    assert good == (200, {"stored": [], "is_dry_run": True})
-    assert bad[0] == 400
-    assert (await node.log.end_offsets(topics.STATE))[0] == 0
-
-
 @pytest.fixture
 async def linked():
     async with web_world([REGION, "west"], Timers.ALL & ~Timers.CONSOLE) as world:

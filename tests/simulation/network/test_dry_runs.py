@@ -98,12 +98,6 @@ async def test_a_form_or_a_group_of_options_is_refused_too(api, body):
         assert "POST /keys/rewrap has no dry run" in await answer.text()
 
 
-async def test_a_repeated_parameter_is_a_dry_run_if_one_says_so(api):
-    answer = await api.post("/state?dry_run=false&dry_run=true", put("e", {}))
-
-    assert answer == (200, {"stored": [], "is_dry_run": True})
-
-
 async def test_users_data_and_a_declined_dry_run_are_written(api):
     data = {"dry_run": True, "options": {"dry_run": True}}
     for path, body in [

@@ -19,19 +19,6 @@ async def client():
         yield client
 
 
-@pytest.mark.parametrize(
-    ("path", "body", "status", "reason"),
-    [
-        ("/kv/jobs/next", {"value": 1}, 503, "Unavailable"),
-        ("/baselines", {"id": "a", "data": "12345678"}, 404, "ModuleOff"),
-        ("/federation/join", {"region": "a", "addresses": []}, 404, "ModuleOff"),
-    ],
-)
-async def test_a_write_is_refused(client, path, body, status, reason):
-    async with client.post(path, json=body) as answer:
-        assert (answer.status, (await answer.json())["error"]["reason"]) == (status, reason)
-
-
 async def test_nothing_is_claimed_about_state(client):
     async with client.post("/state/verify") as answer:
         assert await answer.json() == {

@@ -25,7 +25,20 @@ POST /mirror/reverse?dry_run=true&show=settings:
   fields: {topics: [lost], keep_retention: [lost], ignore: ["User:a"], force: true}
   is_brief: true
   changes_nothing: true
+POST /mirror/reverse?dry_run=true:
+  body: {from: west, topic: lost}
+  parameters: {show: settings, cutover: east/west/lost}
+  fields: {to: east, force: true, only: [lost]}
+  is_brief: true
+  changes_nothing: true
+POST /mirror/promote?dry_run=true:
+  body: {from: west, topic: orders, force: true}
+  parameters: {cutover: west/east/orders}
+  fields: {to: east, only: [orders]}
+  is_brief: true
+  changes_nothing: true
 POST /mirror/cutover?dry_run=true:
+  parameters: {handover: true}
   body: {from: west, topic: orders}
   fields: {to: east, step: fence, waiting: drain, stranded: skip, reverse: false, accept_warnings: true,
     reconciled: true, delete_missing_keys: true, producers: ["User:a"], groups: [billing], moved: [billing],
@@ -39,8 +52,7 @@ POST /mirror/handover:
 POST /mirror/promote:
   before: &mirrored [topic: west/t$n, POST /mirror: {from: west, topic: t$n, same_name: true}, wait_s: 1]
   body: {from: west, topic: t$n, force: true}
-  parameters: {dry_run: true, cutover: west/east/orders}
-  fields: {to: east, only: [t$n]}
+  parameters: {dry_run: true}
   shows: [promoted]
 POST /mirror/reverse:
   before:
@@ -49,13 +61,12 @@ POST /mirror/reverse:
     - wait_s: 1
     - west-0 POST /mirror/promote: {from: east, topic: t$n, force: true}
   body: {from: west, topic: t$n}
-  parameters: {dry_run: true, show: settings, cutover: east/west/orders}
-  fields: {to: east, force: true, only: [t$n]}
+  parameters: {dry_run: true}
   shows: [reversed]
 POST /mirror/cutover:
   before: *mirrored
   body: {from: west, topic: t$n, step: fence, begin: true}
-  parameters: {dry_run: true, handover: true}
+  parameters: {dry_run: true}
   shows: [step]
 POST /mirror/fence:
   before: [authorizer: east, topic: east/t$n]

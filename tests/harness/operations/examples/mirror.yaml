@@ -34,7 +34,7 @@ POST /mirror/remove:
   body: *new
   fields: {to: east, override: true}
 POST /mirror/groups/remove:
-  before: [POST /mirror/groups: {group: g$n, home: west}]
+  before: [POST /mirror/groups: {group: g$n, home: west}, wait_s: 1]
   body: {group: g$n}
   fields: {to: east}
 POST /mirror/groups: {body: {group: g$n*, home: west}, fields: {to: east, regex: true, exclude: [a]}}
