@@ -29,4 +29,4 @@ def console_settings(config: RegionConfig) -> ConsoleSettings:
     modules = modules_on(config) | {"state": not is_mirror_only(config)}
     off = [name for name, is_on in modules.items() if not is_on]
     retention_s = config.state.retention_hours * 3_600
-    return ConsoleSettings(config.web.regions, config.web.demo, retention_s, off)
+    return ConsoleSettings(config.node_name, config.web.regions, config.web.demo, retention_s, off)

@@ -266,7 +266,7 @@ class RegionNode:
             if not is_on:
                 add_off_routes(server.web, name)
         announce_mirror(app, self._log, is_enabled=config.mirror.enabled)
-        Console(console, neighbours, console_settings(config)).add_to(server.web)
+        Console(console, server.forwarder, console_settings(config)).add_to(server.web)
         right_of = self._guard.access.right_of
         dispatcher.auditor = Auditor(self._log, config.region, config.node_name, right_of)
         bind(server.web, AUDIT, dispatcher.auditor.show)

@@ -40,9 +40,10 @@ def samples(region, row):
 def view(*rows_by_second):
     recorder = Recorder("east", 0, 3_600)
     for second, rows in enumerate(rows_by_second, start=1):
-        node = status(second, second, other={"copies": rows})
+        node = status(second, second)
         node["links_out"][0]["copied_bytes"] = second * 5_000
         recorder.observe(second * 1_000, node, {}, {}, {})
+        recorder.observe_mirrors(second * 1_000, rows)
     return recorder.view()
 
 

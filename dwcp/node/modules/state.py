@@ -142,7 +142,7 @@ class StateModule(Module):
         routes.add_to(server.web)
         self.global_keys = GlobalKeys(self.partitions, routes.writer, forwarder)
         keys.add_routes(server.web, self.encryption, node.log, state.retention_hours)
-        add_entities(server.web, view, routes.search, server.neighbours)
+        add_entities(server.web, view, routes.search, server.forwarder)
         add_dead_letters(server.web, node.config.region, node.log)
         server.console.watchers = view.watchers
 

@@ -120,11 +120,10 @@ class EntitySummary(TypedDict):
     at_ms: int
 
 
-class EntityPage(MayBeOff):
+class EntityPage(Page, MayBeOff):
     """Give `next` as `page`; it is null at the end."""
 
     entities: list[EntitySummary]
-    next: str | None
 
 
 INDEX: Final = Operation(

@@ -1,15 +1,9 @@
 """What Faust's own monitor counts, by agent."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, Final
 
-from aiohttp import web
-
-from streams.web.api import console as api
-from streams.web.console.federation import Federation
 from streams.web.faust_pages import assigned_partitions
-from streams.web.server.call import Call
-from streams.web.server.dispatcher import bind
 
 _RECENT: Final = 100
 
@@ -51,16 +45,6 @@ def _agent_json(app: Any, agent: Any) -> Json:
         "received": monitor.events_by_agent[agent.name],
         "waiting": unread if topics else sum(stream.channel.queue.qsize() for stream in streams),
     }
-
-
-def add_agents(app: web.Application, monitor: Callable[[], Json], federation: Federation) -> None:
-    """Add the route; `monitor` returns region, node and `monitor_json`."""
-
-    async def show(call: Call[api.ScopeQuery]) -> Json:
-        answers = await federation.within_scope("/stats", call.query)
-        return {"nodes": [monitor(), *(node for answer in answers for node in answer["nodes"])]}
-
-    bind(app, api.STATS, show)
 
 
 def _quantiles(seconds: Iterable[float]) -> dict[str, float | None]:

@@ -1,15 +1,14 @@
 """HTTP routes about dead letters."""
 
-import contextlib
 import json
-import time
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncIterator
 from typing import Any, Final
 
 from aiohttp import web
 
 from connectors.log import Log, LogRecord
 from connectors.regions import state_partition_count
+from connectors.timing import wall_ms
 from schemas.errors import EventError
 from schemas.registry import Record, decode_event
 from streams import topics
@@ -30,15 +29,13 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
         limit = call.query.limit
         letters: list[dict[str, Any]] = []
         replayed_before: set[bytes | None] = set()
-        looking = newest_first(log, topics.DEADLETTER, 0, api.LETTERS_MAX, call.query.page)
-        async with contextlib.aclosing(looking) as records:
-            async for record in records:
-                if len(letters) == limit:
-                    break
-                if record.value is None:
-                    replayed_before.add(record.key)
-                elif record.key not in replayed_before:
-                    letters.append(_letter_json(record, EXCERPT_BYTES))
+        async for record in _newest_first(log, api.LETTERS_MAX, call.query.page):
+            if len(letters) == limit:
+                break
+            if record.value is None:
+                replayed_before.add(record.key)
+            elif record.key not in replayed_before:
+                letters.append(_letter_json(record, EXCERPT_BYTES))
         following = str(letters[-1]["number"]) if len(letters) == limit else None
         return {"letters": letters, "next": following}
 
@@ -52,7 +49,7 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
         letter = _read(found)
         if call.is_dry_run:
             count = await state_partition_count(log)
-            changes = len(replayed(letter, region, count, time.time_ns() // 1_000_000))
+            changes = len(replayed(letter, region, count, wall_ms()))
             return {"changes": changes, "is_dry_run": True}
         changes = await replay_letter(log, (found.key or b"").decode(), letter)
         return {"changes": changes}
@@ -64,11 +61,9 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
 
 async def _find(log: Log, call: Call) -> LogRecord:
     number = int(call.path["number"])
-    looking = newest_first(log, topics.DEADLETTER, 0, 1, number + 1)
-    async with contextlib.aclosing(looking) as records:
-        async for record in records:
-            if record.offset == number and record.value is not None:
-                return record
+    async for record in _newest_first(log, 1, number + 1):
+        if record.offset == number and record.value is not None:
+            return record
     raise web.HTTPNotFound
 
 
@@ -111,28 +106,15 @@ def _text(value: bytes | None) -> str | None:
     return text if text.isprintable() else "hex " + value.hex(" ")
 
 
-async def newest_first(
-    log: Log, topic: str, partition: int, records_max: int, before: int | None = None
-) -> AsyncGenerator[LogRecord, None]:
-    """Yield records from the newest to older ones; close it when you have enough.
-
-    Args:
-        log: Where they stand.
-        topic: Which topic.
-        partition: Which partition of it.
-        records_max: How many offsets to look at, at most.
-        before: Only what stands before this offset.
-
-    Raises:
-        LogError: Kafka did not answer.
-    """
-    start = (await log.start_offsets(topic))[partition]
-    end = (await log.end_offsets(topic))[partition]
+async def _newest_first(log: Log, count_max: int, before: int | None) -> AsyncIterator[LogRecord]:
+    """Yield the records of at most `count_max` offsets before an offset; raises `LogError`."""
+    start = (await log.start_offsets(topics.DEADLETTER))[0]
+    end = (await log.end_offsets(topics.DEADLETTER))[0]
     end = end if before is None else max(start, min(end, before))
-    start = max(start, end - records_max)
+    start = max(start, end - count_max)
     while end > start:
         begin = max(start, end - PIECE)
-        found = await log.read(topic, partition, begin, end)
+        found = await log.read(topics.DEADLETTER, 0, begin, end)
         for record in reversed(found.records):
             yield record
         end = begin

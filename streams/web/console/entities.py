@@ -15,14 +15,14 @@ from streams.web.console.federation import Federation
 from streams.web.console.paging import page_of, page_start
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
-from streams.web.server.forwarding import Neighbours
+from streams.web.server.forwarding import Forwarder
 
 
 def add_entities(
-    app: web.Application, view: StateView, search: Search, neighbours: Neighbours
+    app: web.Application, view: StateView, search: Search, forwarder: Forwarder
 ) -> None:
     """Add the route."""
-    federation = Federation(neighbours, {})
+    federation = Federation(forwarder, {})
 
     async def find(call: Call[api.EntitySearchQuery]) -> api.EntityPage:
         query = call.query
@@ -34,7 +34,6 @@ def add_entities(
         return {"entities": entities, "next": following}
 
     bind(app, api.FIND_ENTITIES, find)
-    app.on_cleanup.append(lambda _: federation.close())
 
 
 async def _summaries(

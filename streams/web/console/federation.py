@@ -4,6 +4,7 @@ import asyncio
 import json
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import unquote, urlencode
 
@@ -11,7 +12,8 @@ import structlog
 
 from schemas.errors import NodeError
 from streams.web.api.console import ScopeQuery
-from streams.web.server.forwarding import Forwarder, Neighbours
+from streams.web.api.operation import Answerer
+from streams.web.server.forwarding import Forwarder
 
 log = structlog.get_logger(__name__)
 
@@ -21,35 +23,27 @@ REST_S: Final = 5.0  # a node that did not answer is left alone for so long
 Json = dict[str, Any]
 
 
+@dataclass(frozen=True, slots=True)
 class Federation:
     """The other nodes, as far as this one can ask them over HTTP.
 
-    Args:
-        neighbours: The region's other nodes, and what lets us read there.
-        regions: Web address of a node of each other region.
-        answer_s: How long to wait for each answer.
+    Attributes:
+        urls: Web address of a node of each other region.
         evicted: Returns the regions that are neither asked nor missed.
+        answer_s: How long to wait for each answer.
     """
 
-    def __init__(
-        self,
-        neighbours: Neighbours,
-        regions: Mapping[str, str],
-        answer_s: float = ANSWER_S,
-        evicted: Callable[[], Collection[str]] = tuple,
-    ) -> None:
-        self._regions = regions
-        self._evicted = evicted
-        self._answer_s = answer_s
-        self._neighbours = neighbours
-        self._forwarder = Forwarder(neighbours)
-        self._resting: dict[str, float] = {}
+    forwarder: Forwarder
+    urls: Mapping[str, str]
+    evicted: Callable[[], Collection[str]] = tuple
+    answer_s: float = ANSWER_S
+    _resting: dict[str, float] = field(default_factory=dict, init=False)
 
     @property
     def regions(self) -> dict[str, str]:
         """The web addresses of the regions that should answer."""
-        evicted = self._evicted()
-        return {name: url for name, url in self._regions.items() if name not in evicted}
+        evicted = self.evicted()
+        return {name: url for name, url in self.urls.items() if name not in evicted}
 
     async def nodes(self, path: str, **query: Any) -> list[Json]:
         """Return what the region's other nodes answer; who does not answer is left out."""
@@ -57,9 +51,7 @@ class Federation:
 
     def node_urls(self) -> set[str]:
         """Return the addresses of the region's other nodes, also of those without state."""
-        ours = self._neighbours
-        nodes = {*ours.owners().values()}.union(*ours.nodes().values())
-        return {node.url for node in nodes if ours.is_other(node)}
+        return {node.url for node in self.forwarder.siblings(Answerer.ALL_NODES)}
 
     async def others(self, path: str, among: Collection[str] = (), **query: Any) -> list[Json]:
         """Return what the other regions answer, likewise; only those `among` some, if given."""
@@ -82,15 +74,11 @@ class Federation:
         A region is not asked for an entity that it must not have.
         """
         entity_id = unquote(path).removeprefix("/state/")  # other paths have no key-space
-        asked = [one for one in self.regions if self._neighbours.residency.may_have(one, entity_id)]
+        asked = [one for one in self.regions if self.forwarder.residency.may_have(one, entity_id)]
         found = await asyncio.gather(
             *(self._ask(self.regions[one], path, is_ours=False) for one in asked)
         )
         return dict(zip(asked, found, strict=True))
-
-    async def close(self) -> None:
-        """Release all connections."""
-        await self._forwarder.close()
 
     async def _ask_all(
         self, urls: Iterable[str], path: str, query: Mapping[str, Any]
@@ -103,8 +91,8 @@ class Federation:
 
     async def _ask(self, url: str, target: str, *, is_ours: bool = True) -> Json | None:
         try:
-            async with asyncio.timeout(self._answer_s):
-                status, body = await self._forwarder.ask(url + target, is_ours=is_ours)
+            async with asyncio.timeout(self.answer_s):
+                status, body = await self.forwarder.ask(url + target, is_ours=is_ours)
         except (NodeError, TimeoutError) as error:
             log.info("console.unheard", url=url, error=str(error))
             self._resting[url] = time.monotonic() + REST_S

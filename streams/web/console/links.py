@@ -24,13 +24,28 @@ Behind = tuple[int, float]
 """How many records are lacking, and the age of the oldest in seconds."""
 
 
-class _Counters:
-    """Tells how fast counters grow."""
+class _LinkEnd:
+    """What either end knows of a link, which it first saw at `now_ms`."""
 
-    def __init__(self) -> None:
+    def __init__(self, origin: str, target: str, now_ms: int, state: str) -> None:
+        self._ends = (origin, target)
+        self._state = state
+        self._reason = ""
+        self._since_ms = now_ms
+        self._behind: Behind = (0, 0.0)
         self._last: Mapping[str, float] = {}
 
-    def rates(self, counters: Mapping[str, float], seconds: float) -> dict[str, float | None]:
+    def _state_json(self) -> Json:
+        return {
+            "from": self._ends[0],
+            "to": self._ends[1],
+            "state": self._state,
+            "reason": self._reason,
+            "since_ms": self._since_ms,
+            "behind_records": self._behind[0],
+        }
+
+    def _rates(self, counters: Mapping[str, float], seconds: float) -> dict[str, float | None]:
         """Return growth a second; a counter that fell began anew."""
         last = self._last or counters
         self._last = counters
@@ -40,14 +55,8 @@ class _Counters:
         }
 
 
-class OutgoingLink:
-    """A link that carries our log to a peer.
-
-    Args:
-        origin: Our region.
-        target: The peer.
-        now_ms: When we first saw it, Unix milliseconds.
-    """
+class OutgoingLink(_LinkEnd):
+    """A link that carries our log to a peer."""
 
     def __init__(self, origin: str, target: str, now_ms: int) -> None:
         self.series = Series(
@@ -62,12 +71,7 @@ class OutgoingLink:
                 "repeated_share": False,
             }
         )
-        self._ends = (origin, target)
-        self._counters = _Counters()
-        self._state = "connecting"
-        self._reason = ""
-        self._since_ms = now_ms
-        self._behind: Behind = (0, 0.0)
+        super().__init__(origin, target, now_ms, "connecting")
         self._missed = 0
         self._encoding = ""
         self._cuts: list[tuple[int, str]] = []  # count and last error of each address
@@ -96,7 +100,7 @@ class OutgoingLink:
                 sum(link["raw_bytes"] + link.get("copied_bytes", 0) for link in links)
             ),
         }
-        row = self._counters.rates(counters, seconds)
+        row = self._rates(counters, seconds)
         row |= {"behind_s": round(behind[1], 1), "behind_records": behind[0], "streams": 0}
         if is_up:
             row["rtt_ms"] = round(min(rtts_ms), 1) if rtts_ms else None
@@ -118,13 +122,7 @@ class OutgoingLink:
         raw = [value or 0.0 for value in self.series.column("raw_bytes_s")]
         for_payload = [value or 0.0 for value in self.series.column("payload_sent_bytes_s")]
         last = sent[-_RATE_SECONDS:]
-        return {
-            "from": self._ends[0],
-            "to": self._ends[1],
-            "state": self._state,
-            "reason": self._reason,
-            "since_ms": self._since_ms,
-            "behind_records": self._behind[0],
+        return self._state_json() | {
             "behind_s": round(self._behind[1], 1),
             "done_s": self._done_s(),
             "sent_bytes_s": round(sum(last) / max(1, len(last)), 1),
@@ -195,17 +193,12 @@ class OutgoingLink:
         return None
 
 
-class IncomingLink:
+class IncomingLink(_LinkEnd):
     """A link that brings a peer's log to us: the end that knows the delay."""
 
     def __init__(self, origin: str, target: str, now_ms: int) -> None:
         self.series = Series({"records_s": False, "delay_p50_ms": False, "delay_p99_ms": True})
-        self._ends = (origin, target)
-        self._counters = _Counters()
-        self._state = "up"
-        self._reason = ""
-        self._since_ms = now_ms
-        self._behind: Behind = (0, 0.0)
+        super().__init__(origin, target, now_ms, "up")
 
     def observe(
         self,
@@ -217,7 +210,7 @@ class IncomingLink:
     ) -> None:
         """Take one second; `delays_ms` are from produce to visible here, since the last time."""
         self._behind = behind
-        row = self._counters.rates({"records_s": float(sum(o["records"] for o in links))}, seconds)
+        row = self._rates({"records_s": float(sum(o["records"] for o in links))}, seconds)
         if delays_ms:
             delays = sorted(delays_ms)
             row["delay_p50_ms"] = round(delays[len(delays) // 2], 1)
@@ -232,13 +225,7 @@ class IncomingLink:
     def to_json(self, now_ms: int) -> Json:
         """Return what this end knows; the other one knows more."""
         down_s = (now_ms - self._since_ms) / 1_000 if self._state == "down" else 0.0
-        return {
-            "from": self._ends[0],
-            "to": self._ends[1],
-            "state": self._state,
-            "reason": self._reason,
-            "since_ms": self._since_ms,
-            "behind_records": self._behind[0],
+        return self._state_json() | {
             "behind_s": round(max(down_s, self._behind[1]), 1),
             "delay_ms": self._delay_ms(),
         }

@@ -120,7 +120,7 @@ def join_columns(parts: Sequence[Mapping[str, list[Any]]]) -> dict[str, list[Any
     """Return one table over time from those of several nodes: sums, means and peaks by second."""
     if len(parts) == 1:
         return dict(parts[0])
-    names = [name for name in parts[0] if name != "at_s"] if parts else []
+    names = [name for name in parts[0] if name != "at_s"]
     rows: dict[int, dict[str, list[float]]] = {}
     for part in parts:
         for place, at_s in enumerate(part["at_s"]):

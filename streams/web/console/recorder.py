@@ -2,13 +2,14 @@
 
 import heapq
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from streams.mirror.model.topic_rows import TopicRow
 from streams.monitoring.problems import ProblemRow
 from streams.service_logs.epochs import Succession
 from streams.web.console.feature_events import move_events, takeover_event
 from streams.web.console.links import Behind, IncomingLink, Json, OutgoingLink
+from streams.web.console.merging import EVENTS_SHOWN
 from streams.web.console.mirrors import brief_rows, state_changes
 from streams.web.console.problems import placed, problem_events
 from streams.web.console.series import Positions
@@ -16,8 +17,6 @@ from streams.web.console.timeline import EVENTS_MAX, Timeline, TimelineEvent, ne
 
 if TYPE_CHECKING:  # a node that only mirrors does not import state
     from streams.state.crdt.store import Digest
-
-EVENTS_SHOWN: Final = 40
 
 Vector = dict[str, dict[int, int]]
 
@@ -92,12 +91,10 @@ class Recorder:
             behind = self._behind(now_ms, peer, ours.get(peer, {}))
             link_in = self._in.setdefault(peer, IncomingLink(peer, self._region, now_ms))
             link_in.observe(now_ms, seconds, links, delays_ms.get(peer, []), behind)
-        self._lacking = lacking(vectors_of(self._region, status, peers))
+        self._lacking = lacking({self._region: ours, **_peer_vectors(status, peers)})
         if peers and not self._lacking:
             self._equal_ms = now_ms
         self._note_changes(now_ms, status)
-        if "copies" in status:
-            self.observe_mirrors(now_ms, status["copies"])
         self._last_ms = now_ms
 
     def observe_mirrors(self, now_ms: int, rows: Iterable[TopicRow]) -> None:
@@ -216,19 +213,16 @@ def vector_of(status: Mapping[str, Any]) -> Vector:
     }
 
 
-def vectors_of(
-    region: str, status: Mapping[str, Any], peers: Mapping[str, "Digest"]
-) -> dict[str, Vector]:
-    """Return every region's vector, of the partitions that this node holds."""
+def _peer_vectors(status: Json, peers: Mapping[str, "Digest"]) -> dict[str, Vector]:
+    """Return each peer's vector, of the partitions that this node holds."""
     held = set(status["partitions"])
-    theirs = {
+    return {
         peer: {
             origin: {p: offset for p, offset in offsets.items() if p in held}
             for origin, offsets in digest.vector.items()
         }
         for peer, digest in peers.items()
     }
-    return {region: vector_of(status), **theirs}
 
 
 def lacking(vectors: Mapping[str, Vector]) -> list[dict[str, Any]]:
@@ -236,9 +230,7 @@ def lacking(vectors: Mapping[str, Vector]) -> list[dict[str, Any]]:
     best: Vector = {}
     for vector in vectors.values():
         for origin, offsets in vector.items():
-            known = best.setdefault(origin, {})
-            for partition, offset in offsets.items():
-                known[partition] = max(known.get(partition, 0), offset)
+            best[origin] = _merged((best.get(origin, {}), offsets))
     return [
         {"region": region, "origin": origin, "records": records}
         for region, vector in vectors.items()

@@ -312,12 +312,16 @@ class Forwarder:
     ) -> tuple[list[dict[str, Any]], list[str]]:
         """As `ask_all`, but return the names of the silent nodes, for an answer that shows them."""
         target = f"{operation.path}?{urlencode(list(spell_query(query or {})))}".removesuffix("?")
-        nodes = sorted(filter(self._neighbours.is_other, self._nodes(operation.answerer)))
+        nodes = self.siblings(operation.answerer)
         answers = await asyncio.gather(
             *(self._answer(node.url + target, operation.method, within_s) for node in nodes)
         )
         silent = [node.node for node, answer in zip(nodes, answers, strict=True) if answer is None]
         return [answer for answer in answers if answer is not None], silent
+
+    def siblings(self, answerer: Answerer) -> list[Owner]:
+        """Return the other nodes that an `answerer` names."""
+        return sorted(filter(self._neighbours.is_other, self._nodes(answerer)))
 
     def _nodes(self, answerer: Answerer) -> set[Owner]:
         roles = self._neighbours.nodes()

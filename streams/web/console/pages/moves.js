@@ -1,5 +1,5 @@
 // The images and guests that this region's nodes send to other regions.
-import { bytes, Confirm, count, Empty, html, plural, post, prose, span, useState } from "../files/kit.js";
+import { bytes, Confirm, count, Empty, html, post, prose, span, useState } from "../files/kit.js";
 import { State, useCurrent, Warnings } from "../files/mirror.js";
 import { contains, Search, Table } from "../files/table.js";
 
