@@ -8,7 +8,7 @@ import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing, contextmanager
 from functools import partial
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, Final, NamedTuple, NoReturn
 
 import structlog
 
@@ -21,9 +21,11 @@ from streams import topics
 
 log = structlog.get_logger(__name__)
 
+# Those of `read`. A table that began later would make every caller wait for a whole read.
+_KEPT_PARTS: Final = ("beginning", "peer-nodes", "probes", "source-verified", "surplus", "trimmed")
 
 OnSetting = Callable[[str, Any], None]
-"""Told name and value; raises TypeError or ValueError if it knows no such value."""
+"""Told name and value. A value that it fails to take apart is skipped, with a warning."""
 
 
 async def save_setting(log_: Log, key: str, value: Any) -> None:
@@ -86,6 +88,8 @@ class SettingsView:
         self._tables: dict[str, dict[str, Any]] = {}
         self._following = asyncio.Lock()
         self._reading = asyncio.Lock()
+        for part in _KEPT_PARTS:
+            self.table(f"{part}/")
 
     def subscribe(
         self, prefix: str, on_setting: OnSetting, on_reset: Callable[[], None] = lambda: None
@@ -123,9 +127,9 @@ class SettingsView:
         return self._tables[prefix]
 
     async def read(self, prefix: str, on_setting: OnSetting) -> None:
-        """Catch up, and tell the last values under `prefix` from a table; raises LogError."""
+        """Catch up, and tell the last values under a prefix of a kept part; raises LogError."""
         part, slash, start = prefix.partition("/")
-        table = self.table(part + slash)
+        table = self._tables[part + slash]
         await self.catch_up()
         for name, value in table.items():
             if name.startswith(start):
@@ -270,5 +274,5 @@ def _tell(prefix: str, on_setting: OnSetting, record: LogRecord) -> None:
 def _skipping_unreadable(key: str) -> Iterator[None]:
     try:
         yield
-    except (TypeError, ValueError) as error:
-        log.warning("settings.unreadable", key=key, error=str(error))
+    except (AttributeError, LookupError, TypeError, ValueError) as error:
+        log.warning("settings.unreadable", key=key, error=repr(error))

@@ -10,6 +10,8 @@ from connectors.memory import MemoryLog
 from dwcp.node.settings_probe import INTERVAL_S
 from schemas.errors import LogError, LogUnavailableError
 from streams import topics
+from streams.federation.peers import Peers
+from streams.mirror.inspection.trim_notes import TrimNote, load_notes
 from streams.mirror.sharing.topic_order import TopicOrder
 from streams.settings_topic import SettingsView, save_setting
 from tests.harness.simulated.mirror_clusters import Cluster
@@ -112,6 +114,25 @@ async def test_a_table_keeps_nothing_of_a_deleted_setting(followed):
     assert followed.table == {"y": None}
 
 
+async def test_damage_to_what_was_read_holds_up_no_later_call(followed):
+    await followed.view.save({"trimmed/t/id/3": True})
+    await followed.view.save({"a/x": 1})
+    await pause_s(1)
+    followed.cluster.corrupt(topics.SETTINGS, 0, 0)
+    assert await load_notes(followed.view) == {TrimNote("t", "id", 3)}
+    await followed.view.save({"a/x": 2})
+    assert followed.table == {"x": 2}
+
+
+async def test_a_setting_that_one_subscriber_cannot_read_holds_up_no_other(followed):
+    followed.view.subscribe("peer/", Peers("east", {}).learn)
+    await followed.view.load()
+    await followed.view.save({"a/x": 1, "peer/west": {}, "a/y": 2})
+    await save_setting(followed.log, "a/x", 3)
+    await pause_s(1)
+    assert followed.told == [1, 2, 3]
+
+
 class CountingLog(MemoryLog):
     """Counts the readers of `dwcp.settings`: those that are open, and those that began at 0."""
 
@@ -129,7 +150,7 @@ class CountingLog(MemoryLog):
             self.open_count -= is_counted
 
 
-async def test_a_node_with_all_modules_follows_its_settings_once_and_never_rereads_them():
+async def test_a_node_with_all_modules_follows_its_settings_once_and_no_call_rereads_them():
     async with World(["east", "west"], rare=Timers.ALL) as world:
         east, logs = world["east"], []
         east.make_log = lambda cluster: logs.append(CountingLog(cluster)) or logs[-1]

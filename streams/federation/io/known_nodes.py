@@ -31,7 +31,6 @@ class KnownNodes:
     def __init__(self, view: SettingsView) -> None:
         self._view = view
         self._log = view.log
-        view.table(PREFIX)  # now, so that `load` needs no read of its own
         self._entries: dict[str, _Entry] = {}
         self._unsaved: dict[str, _Entry] = {}
         self._changed = asyncio.Event()

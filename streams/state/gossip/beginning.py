@@ -34,7 +34,6 @@ class Beginning:
         self._partition_keys = {f"{_PARTITION}{number}" for number in self._partitions}
         self._prefix = ""
         self._settings: Mapping[str, int] = {}
-        view.table(_PREFIX)  # now, so that `load` needs no read of its own
 
     @property
     def rules(self) -> int | None:
