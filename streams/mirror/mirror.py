@@ -269,14 +269,6 @@ class Mirror:
         """Ours and all peers."""
         return frozenset({self.settings.region, *self.settings.peers})
 
-    def takes_only_own_topics(self, source: str) -> bool:
-        """Tell whether a known region sends just DWCP's topics here, such as service logs."""
-        rules = self.rules.of(source)
-        has_rules = len(rules) > len(self.rules.always)  # they outlast an eviction
-        is_known = source in {*self.regions, *self.federation()} - {self.settings.region}
-        are_own = all(rule.topic.startswith("dwcp.") and not rule.same_name for rule in rules)
-        return (is_known or has_rules) and are_own
-
     @property
     def slots(self) -> frozenset[int]:
         """Partitions of `dwcp.state` whose copies this node knows."""

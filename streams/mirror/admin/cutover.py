@@ -67,7 +67,7 @@ async def promote(region: MirrorRegion, order: Order, cutover: str | None) -> To
         )
         unreversed = unreversed_topics(mirror.journal, mirror.rules, order)
         await mirror.rule_store.catch_up()
-        is_empty = order.topic == "*" and mirror.takes_only_own_topics(order.source)
+        is_empty = order.topic == "*" and await region.takes_only_own_topics(order.source)
         order = order._replace(taken_back=taken_back, unreversed=unreversed, may_be_empty=is_empty)
     settle = partial(region.settle, order.source)
     report = await commands.promote(

@@ -50,14 +50,13 @@ class GroupFailover:
     def __init__(self, region: MirrorRegion, order: FailoverOrder) -> None:
         self._mirror = region.mirror
         self._homes = region.mirror.homes
-        self._current_homes = region.current_homes
         self._region = region.name
-        self._survey = region.survey
+        self._nodes = region
         self._order = order
 
     async def move_one(self, text: str) -> FailoverReport:
         """Move the group of this name, or else the rule; raises InvalidChangeError or LogError."""
-        homes = await self._current_homes()
+        homes = await self._nodes.current_homes()
         rule = homes.rule_named(text)
         is_rule = homes.is_rule(rule) and not self._is_group_beside(rule, text)
         survey = await self._checked([rule if is_rule else text])
@@ -94,20 +93,20 @@ class GroupFailover:
             InvalidChangeError: It means nothing.
             LogError: Kafka is away.
         """
-        homes = await self._current_homes()
+        homes = await self._nodes.current_homes()
         glob = choice.glob
         if glob and homes.is_rule(homes.rule_named(glob)):
             return {"is_single": True}
-        survey = await self._survey([choice.pattern], check=False)
+        survey = await self._nodes.survey([choice.pattern], check=False)
         rows = survey["groups"]
         if any(row["group"] == glob for row in rows):
             return {"is_single": True}
         selection, rules = choice.select(rows, homes), choice.rules(rows, homes)
         has_moved = not glob and any(map(choice.came_here, homes.all()))
-        is_loss = self._order.is_forced and not glob
-        needs_none = is_loss and self._mirror.takes_only_own_topics(choice.source)
-        if not (any(selection.values()) or rules or has_moved or needs_none):
-            raise self._nothing_selected(choice)
+        if not (any(selection.values()) or rules or has_moved):
+            is_loss = self._order.is_forced and not (glob or choice.is_back)
+            if not (is_loss and await self._nodes.takes_only_own_topics(choice.source)):
+                raise self._nothing_selected(choice)
         reports = {
             home: rule_report(home, names, self._doubt(home, survey))
             for home, names in rules.items()
@@ -126,7 +125,7 @@ class GroupFailover:
         self, choice: Choice, names: Sequence[str], cutover: str | None
     ) -> FailoverBatch:
         """Move those of the named groups that can, unless their cutover is aborted."""
-        homes = await self._current_homes()
+        homes = await self._nodes.current_homes()
         await self._mirror.journal.confirm_named(cutover)
         survey = await self._checked(names if is_one_batch(names) else [choice.pattern])
         rows = {row["group"]: row for row in survey["groups"]}
@@ -178,7 +177,7 @@ class GroupFailover:
         return is_pattern(text) or spelled_group(rule) != text or any(others)
 
     async def _checked(self, patterns: Sequence[str]) -> GroupSurvey:
-        return await self._survey(patterns, check=True, commit=not self._order.is_dry_run)
+        return await self._nodes.survey(patterns, check=True, commit=not self._order.is_dry_run)
 
     def _passes(self, report: FailoverReport) -> bool:
         return self._order.is_forced or not report["problems"]

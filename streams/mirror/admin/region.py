@@ -56,7 +56,7 @@ class MirrorRegion:
         self.mirror = mirror
         self.name = mirror.settings.region
         self.cutover_turn = asyncio.Lock()  # a step reads its record, and then stores it
-        self._siblings = siblings
+        self.siblings = siblings
 
     def require_own(self, target: object) -> None:
         """Raise InvalidChangeError if a request is meant for another region."""
@@ -97,13 +97,30 @@ class MirrorRegion:
 
     async def topics(self) -> list[TopicRow]:
         """Return what all nodes know of each topic; a silent node's partitions are unreported."""
-        statuses, _ = await self._siblings.statuses()
+        statuses, _ = await self.siblings.statuses()
         return self.joined_topics(statuses)
 
     def joined_topics(self, statuses: Sequence[Json]) -> list[TopicRow]:
         """As `topics`, given the statuses of the siblings."""
         theirs = [read_topics(status["topics"], self.name) for status in statuses]
         return joined_rows([self.mirror.to_json(), *theirs], self.mirror.status.expected_rows())
+
+    async def takes_only_own_topics(self, source: str) -> bool:
+        """Tell whether a region sends just state or DWCP's topics here, such as service logs.
+
+        One without rules counts only if no topic of the user is mirrored from or to here. Otherwise
+        its name is probably a slip, and success would have the operator start producers.
+        """
+        rows = await self.topics()  # a sibling's file may select other topics
+        rules = self.mirror.rules.all()
+        senders = {row["from"] for row in rows if not row["topic"].startswith("dwcp.")}
+        senders.update(
+            rule.source for rule in rules if rule.same_name or not rule.topic.startswith("dwcp.")
+        )
+        if any(rule.source == source for rule in rules):  # they outlast an eviction
+            return source not in senders
+        others = {*self.mirror.regions, *self.mirror.federation()} - {self.name}
+        return source in others and not senders
 
     async def groups(self) -> list[GroupRow]:
         """Return all groups after a round of the sync on all nodes."""
@@ -115,7 +132,7 @@ class MirrorRegion:
         """Sync now on all nodes; return their rows, and who did not answer."""
         ours, (answers, silent) = await asyncio.gather(
             self.own_groups(patterns, check=check, commit=commit),
-            self._siblings.sync_groups(patterns, check=check, commit=commit),
+            self.siblings.sync_groups(patterns, check=check, commit=commit),
         )
         if len(patterns) > 1 and not all(IS_BATCH in answer for answer in answers):
             remedy = f"a node of {self.name} is too old to move many groups: upgrade it first"
@@ -136,7 +153,7 @@ class MirrorRegion:
         """See `Settler.settle_region`."""
 
         async def ask_others() -> bool:
-            _, silent = await self._siblings.settle(source)
+            _, silent = await self.siblings.settle(source)
             return not silent
 
         await self.mirror.settler.settle_region(source, ask_others)
@@ -148,5 +165,5 @@ class MirrorRegion:
             return True
         if assignment.share is not None and LOG_FAILOVER in assignment.capabilities:  # since 0.5.0
             return False
-        statuses, silent = await self._siblings.statuses()
+        statuses, silent = await self.siblings.statuses()
         return bool(silent) or not all(status.get(KEEPS_ORIGINALS) for status in statuses)

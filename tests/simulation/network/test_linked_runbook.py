@@ -8,6 +8,7 @@ import contextlib
 import json
 from pathlib import Path
 
+from connectors.log import TopicSpec
 from tests.harness.cli import typed
 from tests.harness.markdown import fenced, shell_blocks
 from tests.harness.repository import ROOT
@@ -103,6 +104,7 @@ async def test_state_keys_and_logs_fail_over_and_come_home(tmp_path, monkeypatch
             "promote '*' --from aa",
             "promote orders --from a",
             "failover --all --from aa",
+            "failback --all --from a",
         ):
             assert (await typed(f"mirror {slip} --to b --force")).exit_code == 3
         assert "`dwcp log promote --all --from a --to b`" in await operator.types()
@@ -123,3 +125,28 @@ async def test_state_keys_and_logs_fail_over_and_come_home(tmp_path, monkeypatch
         await work(a, 4, wait="all")
         assert await holdings(a) == (b"aaba", 5, "a1 a2 a3 a4 b3 last")
     assert operator.blocks == []
+
+
+async def test_a_forced_failover_that_names_the_wrong_region_is_refused():
+    settings = SETTINGS | {"consensus": {"enabled": False}}
+    async with World("abc", settings=settings, rare=Timers.FAUST | Timers.STREAMS) as world:
+        a, b, _ = world
+        await world.start()
+
+        async def fail_over(source, target):
+            order = {"from": source, "force": True}
+            promotion = await target.node.post("/mirror/promote", order | {"topic": "*"})
+            failover = await target.node.post("/mirror/failover", order | {"all": True})
+            return promotion[0], failover[0]
+
+        async def serves_orders():
+            return (await a.node.get("/mirror"))[1]["topics"]
+
+        assert await fail_over("c", b) == (200, 200)  # they share only state
+        await a.open_log().create_topics([TopicSpec("orders", 1)])
+        await b.node.post("/mirror", {"from": "a", "topic": "orders", "same_name": True})
+        await until(serves_orders, 60, "a serves the topic")
+        assert await fail_over("c", b) == (400, 400)
+        assert await fail_over("b", a) == (400, 400)
+        await b.node.post("/mirror", {"from": "c", "topic": "dwcp.log"})
+        assert await fail_over("c", b) == (200, 200)
