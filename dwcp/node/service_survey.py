@@ -70,7 +70,7 @@ class ServiceSurvey:
         return await PromotionCheck(self._logs.member).run(ANSWER_S) if self._logs else []
 
     async def _arrivals(self) -> defaultdict[str, list[_Arrival]]:
-        """Return those of all nodes that answer, by origin."""
+        """Return those of all nodes that answer, by origin; the others' partitions are unknown."""
         siblings, _ = await self._forwarder.survey(OVERVIEW, {"scope": "node"}, within_s=ANSWER_S)
         routes: list[Json] = [route for sibling in siblings for route in sibling.get("routes", ())]
         view = self._exchange.view

@@ -11,12 +11,16 @@ from streams.state.partitions.view import StateView
 from streams.state.repair.verifier import Verifier
 
 
-def region_verdict(view: StateView, comparisons: list[dict[str, Any]]) -> dict[str, Any]:
+def region_verdict(
+    view: StateView, comparisons: list[dict[str, Any]], silent: list[str]
+) -> dict[str, Any]:
     """Return a row for each peer. A partition that no node has compared never counts as equal."""
     wanted = frozenset(range(view.store.partition_count))
     rows = []
     for peer in sorted(view.regions - {view.region}):
-        row = _joined(peer, [part for part in comparisons if part["peer"] == peer])
+        parts = [part for part in comparisons if part["peer"] == peer]
+        parts += [_not_compared(peer, f"no answer from {node}") for node in silent]
+        row = _joined(peer, parts)
         rows.append(row | {"not_compared": sorted(wanted.difference(row["partitions"]))})
     is_equal = bool(rows) and not any(row["not_compared"] or row["unsettled"] for row in rows)
     return {"region": view.region, "is_equal": is_equal, "peers": rows}

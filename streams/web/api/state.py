@@ -87,7 +87,7 @@ class ListQuery(FilterQuery):
     """Also expired entities, with a null document"""
     merged: _AnyFlag = Field(default_factory=list)
     """Instead, what a deletion only hides: counters, sets and concurrent values"""
-    dry_run: Internal[list[str]] = Field(default_factory=list)
+    dry_run: Internal[_AnyFlag] = Field(default_factory=list)
 
 
 class WatchQuery(FilterQuery):

@@ -177,15 +177,17 @@ class Forwarder:
             urls.setdefault(owner.url, []).append(partition)
         return urls
 
-    async def fetch(self, call: Call, partition: int) -> web.Response:
-        """Answer a request as the owner of a partition does.
+    async def fetch(self, call: Call, partition: int, wait_s: float = 0) -> web.Response:
+        """Answer a request as the owner of a partition does, which may take `wait_s` on purpose.
 
         Raises:
             PartitionNotHeldError: As `plan`, or the owner cannot be reached.
         """
         (url,) = self.plan(call, [partition])
+        owner = Addressee(url, partition)
+        timeout = aiohttp.ClientTimeout(connect=CONNECT_S, sock_read=SILENCE_S + wait_s)
         try:
-            async with self._ask_node(Addressee(url, partition), "GET", str(call.url)) as answer:
+            async with self._ask_node(owner, "GET", str(call.url), timeout=timeout) as answer:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise PartitionNotHeldError(f"partition {partition}: {url}: {error}") from error
@@ -279,11 +281,11 @@ class Forwarder:
                 Addressee(url), "POST", "/state", json=body, headers=headers
             ) as answer:
                 found: dict[str, Any] = await answer.json()
+            is_unwritten = not answer.ok and found["error"]["reason"] in _UNWRITTEN
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
             return None
-        except (aiohttp.ClientError, TimeoutError, ValueError) as error:
+        except (aiohttp.ClientError, TimeoutError, ValueError, LookupError, TypeError) as error:
             raise OutcomeUnknownError(f"{url}: {error}") from error
-        is_unwritten = not answer.ok and found["error"]["reason"] in _UNWRITTEN
         return None if is_unwritten else (answer.status, found)
 
     async def ask_all(

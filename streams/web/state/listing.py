@@ -25,12 +25,11 @@ from streams.state.reads.documents import (
     entity_or_tombstone_json,
     merged_json,
 )
-from streams.web.api.fields import YES
 from streams.web.api.state import ListQuery
 from streams.web.server.call import Call
 from streams.web.server.forwarding import FILTERED, MET, OwnerAwayError
 from streams.web.server.lines import begin_lines, end_marker, error_line
-from streams.web.state.reading import Holders, RegionReader
+from streams.web.state.reading import CHECK_PREFIX, Holders, RegionReader
 
 PAGE_MAX: Final = 10_000
 _ID: Final = re.compile(rb'\{"entity": ?("(?:[^"\\]|\\.)*")')  # begins every line
@@ -43,7 +42,9 @@ class Listing:
 
     def __init__(self, call: Call[ListQuery], reader: RegionReader, search: Search) -> None:
         query = call.query
-        self._call = call
+        # An older node would take a client's `dry_run` for a check, and passes one on to us.
+        self._call = call.with_query(dry_run=None) if query.dry_run else call
+        self._is_check = call.is_forwarded and any(query.dry_run) and query.prefix == CHECK_PREFIX
         self._reader = reader
         self._view = reader.view
         self._forwarder = reader.forwarder
@@ -51,7 +52,6 @@ class Listing:
         self._filter = Filter.parse(query.prefix, query.type, query.where)
         self._limit = query.limit
         self._after = query.after if query.limit is None else query.after or ""
-        self._is_check = call.is_forwarded and any(text.lower() in YES for text in query.dry_run)
 
     @property
     def is_query(self) -> bool:
@@ -137,7 +137,7 @@ class Listing:
         if here:
             await self._reader.meet(self._call, Holders(here, {}))
             sources.append(self._own_lines([*map(self._reader.freshness.state, here)], after))
-        call = self._call.with_query(after=after, dry_run=None)  # an empty `after` orders, too
+        call = self._call.with_query(after=after)  # an empty `after` orders, too
         if self._limit is not None and self._limit > PAGE_MAX:
             call = call.with_query(limit=None)  # release 0.4.0 would refuse it; we stop reading
         for url, theirs in self._forwarder.plan(call, set(partitions) - here).items():

@@ -4,7 +4,7 @@ import json
 import math
 from collections.abc import Collection
 from dataclasses import replace
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from aiohttp import web
 
@@ -17,6 +17,8 @@ from streams.web.api.state import EntityHeaders, EntityQuery, FilterQuery, Fresh
 from streams.web.server.call import Call
 from streams.web.server.forwarding import PARTITIONS, Forwarder
 from streams.web.server.statuses import AnsweredError
+
+CHECK_PREFIX: Final = "\0"
 
 _EntityCall = Call[EntityQuery, object, EntityHeaders]
 _FilterCall = Call[FilterQuery]
@@ -100,18 +102,20 @@ class RegionReader:
             PARTITIONS: ",".join(map(str, partitions)),
             "on_stale": demands.on_stale,
             "dry_run": "true",
-            "prefix": "\0",
+            "prefix": CHECK_PREFIX,
             "limit": "1",  # release 0.4.0 refuses a large one
         }
         target = call.url.update_query(query).raw_query_string
         try:
             status, body = await self.forwarder.ask(f"{url}/state?{target}")
-        except NodeError as error:
+            answer = json.loads(body.partition(b"\n")[0] or b"{}")
+        except (NodeError, ValueError) as error:
             raise PartitionNotHeldError(f"partition {partitions[0]}: {error}") from error
-        answer = json.loads(body.partition(b"\n")[0] or b"{}")
-        if "error" in answer:
-            kind = NotYetError if answer["error"]["reason"] == "NotYet" else PartitionNotHeldError
-            raise kind(answer["error"]["message"])
+        match answer:
+            case {"error": {"reason": "NotYet", "message": message}}:
+                raise NotYetError(message)
+            case {"error": {"message": message}} | {"error": message}:
+                raise PartitionNotHeldError(message)
         if "ahead" not in answer:
             raise NotYetError(
                 f"{url} cannot keep a token or bound for lists and watches (HTTP {status}): "

@@ -31,7 +31,7 @@ def add_region_routes(
         entity_id = call.path["entity"]
         regions = sync.regions(call.query.regions.split(",") if call.query.regions else [])
         if (partition := view.store.partition_of(entity_id)) not in view.store.partitions:
-            return await forwarder.fetch(call, partition)
+            return await forwarder.fetch(call, partition, call.query.wait_s)
         try:
             await sync.wait(entity_id, regions, call.query.wait_s)
         except NotFoundError as error:
@@ -42,10 +42,10 @@ def add_region_routes(
         comparisons = await compare_all()
         if call.is_forwarded:
             return {"comparisons": comparisons}
-        answers, _ = await forwarder.survey(api.VERIFY_STATE)  # silence shows as `not_compared`
+        answers, silent = await forwarder.survey(api.VERIFY_STATE)
         for answer in answers:
             comparisons += answer["comparisons"]
-        return region_verdict(view, comparisons)
+        return region_verdict(view, comparisons, silent)
 
     async def show_figures(_: Call) -> dict[str, Any]:
         return figures(status())

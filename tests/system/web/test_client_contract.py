@@ -8,6 +8,8 @@ import subprocess
 import pytest
 from aiohttp import web
 
+from streams.web.api.state import LIST_ENTITIES
+from streams.web.server.call import Call
 from streams.web.server.lines import begin_lines
 from streams.web.server.statuses import json_error
 from tests.harness.client_drivers import CallFailedError, CommandDriver, GoDriver, PythonDriver
@@ -43,7 +45,7 @@ async def turn_away(*_):
 
 
 async def cut_list(request, _):
-    response = await begin_lines(request, {"Dwcp-Filtered": "true"})
+    response = await begin_lines(Call(LIST_ENTITIES, request), {"Dwcp-Filtered": "true"})
     await response.write(b'{"entity": "vm", "type": "", "document": {}}\n')
     request.transport.close()
     return response
