@@ -89,7 +89,7 @@ async def _while_leading(
     """Raise AnswerLostError in a block that has taken a while, unless that node still leads.
 
     A held request ends as soon as another node leads, so that its waiter keeps its place there.
-    It also ends when the waiter hangs up, which the leader learns only from us.
+    Any waiter's request ends when it hangs up, which the leader learns only from us.
     """
     loop = asyncio.get_running_loop()
     hold_s = math.ceil(lock.hold_s) if lock else 0
@@ -108,9 +108,7 @@ async def _while_leading(
     timer = loop.call_later(LOOK_S if hold_s else FORWARD_S, check)
     try:
         async with asyncio.timeout_at(due_s + timeout_s) as timeout:
-            with (
-                lock.client.cancelled_on_hang_up() if lock and hold_s else contextlib.nullcontext()
-            ):
+            with lock.client.cancelled_on_hang_up() if lock else contextlib.nullcontext():
                 yield
     except TimeoutError:
         raise AnswerLostError(f"the leader at {url} did not answer") from None

@@ -13,6 +13,7 @@ from streams import topics
 from streams.consensus.io.lock_turns import ABSENCE_S, FRESH_S, HOLD_S_MAX
 from streams.consensus.plain_waiters import WATCHER_S
 from streams.web.server.bounds import WebLimits
+from tests.harness import waiting
 from tests.harness.memory_region import cancel
 
 PATH = "/kv/locks/a"
@@ -59,6 +60,17 @@ def contenders(nodes):
 async def held(node):
     async with Client(node.url) as client, client.keys.lock("a", ttl_s=600):
         yield
+
+
+async def test_a_waiter_that_left_while_no_leader_was_known_gets_no_lock(nodes, monkeypatch):
+    with monkeypatch.context() as patched:
+        patched.setattr(type(nodes[1].agent), "leader_url", "")
+        async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(2 * FRESH_S)) as http:
+            with pytest.raises(TimeoutError):
+                await http.post(f"{nodes[1].url}{PATH}?waiter=w", json=TAKE, headers=HELD)
+    await waiting.pause_s(HOLD_S_MAX)
+
+    assert (await nodes[0].get(PATH))[1]["version"] == 0
 
 
 async def test_workers_take_turns(contenders):
