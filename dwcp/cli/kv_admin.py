@@ -117,7 +117,7 @@ Examples:
 Exit codes:
   0  the region has every key of the dump, except skipped ones
   1  some keys differ or are refused; the others are loaded
-  3  the file is wrong, or the load has stopped: it is safe to repeat
+  3  the file is wrong or empty, or the load has stopped: it is safe to repeat
 """
 )
 @click.argument("path", metavar="DUMP")
@@ -137,7 +137,7 @@ def load(path: str, url: str, access: NodeAccess, *, dry_run: bool, as_json: boo
     except TextError as error:
         raise ConfigError("DUMP", path, f"{error}. Nothing was loaded") from error
     if not keys:
-        progress_console.print("The dump is empty. Check that `dwcp kv dump` has succeeded.")
+        raise ConfigError("DUMP", path, "it holds no key: check that `dwcp kv dump` has succeeded")
     report = key_admin.LoadReport()
     bar = Progress(
         console=progress_console, transient=True, disable=not progress_console.is_terminal

@@ -7,11 +7,19 @@ import math
 import os
 import socket
 import ssl
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
 from dwcp.client.shared import ClientError, Credentials, Nodes, Request, is_unsent
@@ -101,6 +109,7 @@ REDIRECTS_AS_GET: Final = (HTTPStatus.MOVED_PERMANENTLY, HTTPStatus.FOUND, HTTPS
 _CONNECT_S: Final = 5.0
 _SILENCE_S: Final = 60.0
 _URL_SYNTAX: Final = "!$%&'()*+,/:;=?@[]"
+_T = TypeVar("_T")
 
 
 async def get_json(url: str, path: str, access: NodeAccess = _NOTHING) -> dict[str, Any]:
@@ -139,6 +148,23 @@ async def get_from_all(
     if not answers:
         raise NodeError("; ".join(silent))
     return answers, silent
+
+
+async def for_each(items: Iterable[_T], ask: Callable[[_T], Awaitable[None]], at_once: int) -> None:
+    """Make requests for several items at a time. The first error ends all, and is raised."""
+    waiting = iter(items)
+
+    async def work() -> None:
+        for item in waiting:
+            await ask(item)
+
+    try:
+        async with asyncio.TaskGroup() as workers:
+            for _ in range(at_once):
+                workers.create_task(work())
+    except ExceptionGroup as errors:
+        error = errors.exceptions[0]
+        raise error from error.__cause__  # `is_unsent` reads it
 
 
 async def post_json(

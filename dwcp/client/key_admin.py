@@ -1,15 +1,14 @@
 """What operators do with all of a region's keys: list the locks, and load a dump."""
 
-import asyncio
 import contextlib
+import itertools
 from collections import Counter
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from os.path import commonprefix
 from typing import Final
 
-from dwcp.client.http import NodeAccess, NodeClient, node_error
+from dwcp.client.http import NodeAccess, NodeClient, for_each, node_error
 from dwcp.client.key_dump import DumpedKey, is_same_value
 from dwcp.client.shared import ANSWER_S, ClientError, KeyCommands, Request, key_path
 from schemas.consensus_errors import UnavailableError
@@ -106,7 +105,7 @@ class DumpLoader:
                 self._report.refused[key.name] = f"{space}/ is encrypted here, which keys cannot be"
             else:
                 wanted.append(key)
-        stored = await self._stored_values(wanted) if wanted else {}
+        stored = await self._stored_values(wanted)
         absent = []
         for key in wanted:
             if stored.get(key.name) is None:
@@ -125,13 +124,18 @@ class DumpLoader:
         async def read(key: DumpedKey) -> None:
             stored[key.name] = (await self._commands.get(key.name)).value
 
-        prefix = commonprefix([key.name for key in keys])  # noqa: RUF071 - keys are no paths
+        async def scan(prefix: str) -> None:
+            async for name, content in self._commands.scan(prefix):
+                stored[name] = content.value
+
+        # A list that spans key-spaces needs the leaders of all groups, even the local one's.
+        prefixes = {key.name.partition("/")[0] + "/" for key in keys}
         try:
-            return {name: content.value async for name, content in self._commands.scan(prefix)}
+            await for_each(sorted(prefixes), scan, _CALLS_AT_ONCE)
         except ClientError as error:
             if error.reason != "ModuleOff":  # releases up to 0.4.0 cannot list keys
                 raise
-        await self._for_each("comparing", keys, read)
+            await self._for_each("comparing", keys, read)
         return stored
 
     def _note_existing(self, key: DumpedKey, value: object) -> None:
@@ -173,17 +177,10 @@ class DumpLoader:
     async def _for_each(
         self, step: str, keys: Sequence[DumpedKey], act: Callable[[DumpedKey], Awaitable[None]]
     ) -> None:
-        numbered = enumerate(keys, 1)
+        numbers = itertools.count(1)
 
-        async def work() -> None:
-            for number, key in numbered:
-                self._on_progress(step, number, len(keys))
-                await act(key)
+        async def work(key: DumpedKey) -> None:
+            self._on_progress(step, next(numbers), len(keys))
+            await act(key)
 
-        try:
-            async with asyncio.TaskGroup() as tasks:
-                for _ in range(_CALLS_AT_ONCE):
-                    tasks.create_task(work())
-        except ExceptionGroup as errors:
-            error = errors.exceptions[0]
-            raise error from error.__cause__
+        await for_each(keys, work, _CALLS_AT_ONCE)

@@ -16,8 +16,10 @@ from schemas.consensus_errors import AnswerLostError, UnavailableError
 from schemas.errors import NodeError
 from schemas.text.decoding import TextError
 from streams import topics
+from streams.consensus.agent import GroupAgent
 from streams.consensus.io.lock_turns import ABSENCE_S, ALL_RETURNED_S
 from streams.consensus.machine import Command
+from streams.consensus.scopes import Scope
 from tests.harness.waiting import pause_s, until
 from tests.harness.web_node import ON, encrypted, one_node
 
@@ -158,6 +160,20 @@ async def test_a_load_needs_no_leader_that_can_list_keys(nodes, monkeypatch):
 
     assert await load(nodes[0], {"jobs/a": 1}) == LoadReport(loaded=1)
     assert await load(nodes[1], {"jobs/a": 1, "jobs/b": 2}) == LoadReport(loaded=1, equal=1)
+
+
+async def test_a_failed_dump_fails_the_load_behind_it(nodes):
+    code, answer = await kv(nodes[1], "load", "-", "--json", stdin="")
+
+    assert code == 3
+    assert "holds no key" in answer["error"]["message"]
+
+
+async def test_a_load_of_regional_keys_needs_no_local_leader(nodes):
+    without_quorum = GroupAgent("local", None, "alone", "")
+    nodes[1].module("consensus")._groups[Scope.LOCAL] = [without_quorum]
+
+    assert await load(nodes[1], {"jobs/a": 1, "users/b": 2}) == LoadReport(loaded=2)
 
 
 async def test_a_load_yields_to_a_racing_writer():
