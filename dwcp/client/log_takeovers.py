@@ -3,14 +3,15 @@
 The node decides whether a log may be taken over. One log's refusal holds up no other.
 """
 
-import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum, auto
+from functools import partial
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Final
 
+from dwcp.client.http import for_each
 from dwcp.client.logs import RegionLogs
 from dwcp.client.shared import ClientError
 from schemas.errors import ConfigError
@@ -63,11 +64,11 @@ class TakeoverReport:
         self.taken_from = answer["taken_from"]
         self.unreachable = answer["unreachable"]
 
-    def fail(
-        self, reason: str, message: str, outcome: TakeoverOutcome = TakeoverOutcome.REFUSED
-    ) -> None:
-        """Note that the log is not promoted."""
-        self.outcome, self.reason, self.message = outcome, reason, message
+    def fail(self, reason: str, message: str) -> None:
+        """Note that the log is not promoted. A node asks for force before it changes anything."""
+        self.reason, self.message = reason, message
+        if self.outcome is TakeoverOutcome.POSSIBLE or reason == "ForceNeeded":
+            self.outcome = TakeoverOutcome.REFUSED
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,24 +90,41 @@ class LogTakeovers:
             known = ", ".join(sorted(self.logs.other_regions)) or "there is none"
             raise ConfigError("--from", self.source, f"name another region: {known}")
         reports = [*map(TakeoverReport, dict.fromkeys(names))] or await self._of_source()
-        await _for_each_possible(reports, self._plan)
+        await for_each(_possible(reports), self._plan, PARALLEL_MAX)
         return reports
 
     async def carry_out(
         self, reports: Iterable[TakeoverReport], on_end: Callable[[TakeoverReport], None]
     ) -> None:
         """Promote the logs for which that is possible, and update their reports."""
+        outage: ClientError | None = None  # each further log would wait as long for the node
 
         async def promote(report: TakeoverReport) -> None:
+            nonlocal outage
             try:
-                report.note_answer(await self._ask(report, force=self.is_forced, dry_run=False))
-                report.outcome = TakeoverOutcome.PROMOTED
+                if outage is None:
+                    await self._promote(report)
+                else:
+                    report.fail(outage.reason, f"not tried, so repeat the command: {outage}")
             except ClientError as error:
-                report.fail(error.reason, str(error), TakeoverOutcome.UNFINISHED)
+                report.fail(error.reason, str(error))
+                if not _is_about_log(error):
+                    outage = error
             on_end(report)
 
         self.logs.allow_silence(COPY_S)
-        await _for_each_possible(reports, promote)
+        await for_each(_possible(reports), promote, PARALLEL_MAX)
+
+    async def _promote(self, report: TakeoverReport) -> None:
+        """The plan may be minutes old, so another takeover or failure may have come since."""
+        if self.source is not None and (summary := await self._summary(report.log)):
+            writer = _latest_epoch(summary)["origin"]
+            if writer not in (self.source, self.logs.region):
+                report.fail("OtherOrigin", f"{writer} has taken it over meanwhile")
+                return
+        report.outcome = TakeoverOutcome.UNFINISHED
+        await self._ask(report, is_dry_run=False)
+        report.outcome = TakeoverOutcome.PROMOTED
 
     async def _of_source(self) -> list[TakeoverReport]:
         held = await self.logs.names()
@@ -139,7 +157,7 @@ class LogTakeovers:
         if known is not None:
             report.origin = known["origin"]
         try:
-            await self._dry_run(report)
+            await self._ask(report, is_dry_run=True)
         except ClientError as error:
             if not _is_about_log(error):
                 raise
@@ -153,27 +171,28 @@ class LogTakeovers:
         elif report.needs_force and not self.is_forced:
             report.fail("ForceNeeded", report.needs_force)
 
-    async def _dry_run(self, report: TakeoverReport) -> None:
-        try:
-            report.note_answer(await self._ask(report, force=False, dry_run=True))
-        except ClientError as error:
-            if error.reason != "ForceNeeded":
-                raise
-            report.needs_force = str(error)
-            report.note_answer(await self._ask(report, force=True, dry_run=True))
-
     def _is_from_source(self, report: TakeoverReport, known: "LogEpoch | None") -> bool:
         """A skipped epoch is a takeover of which only other regions have heard."""
         next_epoch = max(known["epoch"] if known else 0, 1) + 1  # the opt-in begins epoch 1
         return report.origin in (self.source, self.logs.region) and report.epoch == next_epoch
 
-    async def _ask(self, report: TakeoverReport, *, force: bool, dry_run: bool) -> dict[str, Any]:
-        return await self.logs.promote_log(
+    async def _ask(self, report: TakeoverReport, *, is_dry_run: bool) -> None:
+        """Force only once the node has said why it is needed, so that the report tells."""
+        promote = partial(
+            self.logs.promote_log,
             report.log,
-            force=force,
             discard_empty_snapshot=self.discards_empty_snapshot,
-            dry_run=dry_run,
+            dry_run=is_dry_run,
         )
+        try:
+            report.note_answer(await promote(force=bool(report.needs_force)))
+        except ClientError as error:
+            if error.reason != "ForceNeeded":
+                raise
+            report.needs_force = str(error)
+            if not (is_dry_run or self.is_forced):
+                raise
+            report.note_answer(await promote(force=True))
 
 
 def _latest_epoch(summary: "LogSummary") -> "LogEpoch":
@@ -186,18 +205,5 @@ def _is_about_log(error: ClientError) -> bool:
     return bool(error.details) and not is_denied and error.reason != "ModuleOff"
 
 
-async def _for_each_possible(
-    reports: Iterable[TakeoverReport], step: Callable[[TakeoverReport], Awaitable[None]]
-) -> None:
-    waiting = (report for report in reports if report.outcome is TakeoverOutcome.POSSIBLE)
-
-    async def work() -> None:
-        for report in waiting:
-            await step(report)
-
-    try:
-        async with asyncio.TaskGroup() as workers:
-            for _ in range(PARALLEL_MAX):
-                workers.create_task(work())
-    except ExceptionGroup as errors:
-        raise errors.exceptions[0] from None
+def _possible(reports: Iterable[TakeoverReport]) -> list[TakeoverReport]:
+    return [report for report in reports if report.outcome is TakeoverOutcome.POSSIBLE]

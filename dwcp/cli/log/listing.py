@@ -52,7 +52,7 @@ def list_logs(url: str, access: NodeAccess, *, check: bool, as_json: bool) -> No
 
 def _is_well(row: "LogStatus") -> bool:
     lags = [lag["lag_entries"] for lag in row["regions"].values()]
-    return not row["troubles"] and None not in (row["last_index"], *lags)
+    return not (row["troubles"] or row["superseded_by"]) and None not in (row["last_index"], *lags)
 
 
 def show_logs(logs: "list[LogStatus]") -> None:
@@ -76,6 +76,8 @@ def show_logs(logs: "list[LogStatus]") -> None:
         column.overflow = "fold"
     console.print(table)
     for row in logs:
+        if (later := row["superseded_by"]) and not row["troubles"]:
+            console.print(f"  {row['log']}: {later['origin']} is taking it over", style="yellow")
         if tail := row["stranded"]:
             text = "entries {first_index:,} to {last_index:,} of epoch {epoch} are stranded here"
             command = shell_command("dwcp", "log", "read", row["log"], "--stranded")

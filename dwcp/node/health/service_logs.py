@@ -58,7 +58,7 @@ class LogHealth:
 
 
 def _has_lost_targets(row: LogStatus) -> bool:
-    """A log that never had targets, or that is superseded, has a trouble which says so."""
+    """A log that never had targets, or that is superseded, has another problem which says so."""
     is_ours = row["topic"] == SERVICE_LOGS + row["log"] and not row["superseded_by"]
     return is_ours and bool(row["last_index"]) and not row["regions"] and not row["troubles"]
 
@@ -68,6 +68,8 @@ def unchecked_logs(rows: Iterable[LogStatus]) -> Iterator[Problem]:
     for row in rows:
         if row["last_index"] is None and row["failover"]:  # others may wait for their first use
             cause = f"the service log {row['log']} is not read yet"
+        elif (later := row["superseded_by"]) and not row["troubles"]:
+            cause = f"{later['origin']} is taking the service log {row['log']} over"
         elif peers := [peer for peer, lag in row["regions"].items() if lag["lag_entries"] is None]:
             cause = f"the lag of the service log {row['log']} is unknown in {', '.join(peers)}"
         else:

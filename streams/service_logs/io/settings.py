@@ -3,6 +3,7 @@
 Each fact has a key of its own, so nodes that write at once cannot undo each other.
 """
 
+import time
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any, Final
@@ -36,6 +37,7 @@ class LogSettings:
         self.view = view
         self.explicit = self.view.table(EXPLICIT)
         self.memberships: dict[str, Membership] = {}
+        self.epoch_read_s: dict[str, float] = {}  # when this node last read an epoch of a log
         self._region = region
         self._residency = residency
         self._on_change = on_change
@@ -119,6 +121,7 @@ class LogSettings:
 
     def _on_epoch(self, key: str, _: Any) -> None:
         name, number, origin = key.split("/")
+        self.epoch_read_s[name] = time.monotonic()
         self._learn(name, Membership(epoch=Epoch(int(number), origin)))
 
     def _on_member(self, key: str, _: Any) -> None:

@@ -1,5 +1,7 @@
 """The rows of a node's status for its logs, from what it has already read."""
 
+import math
+import time
 from collections.abc import Iterator
 from typing import Final
 
@@ -20,6 +22,7 @@ from streams.service_logs.summary import LogStatus, topic_troubles
 from streams.service_logs.topic_reader import Gap
 
 REFUSAL_SHOWN_S: Final = 300.0
+TAKEOVER_S: Final = 30.0  # until then, health shows a superseded log as unknown
 
 
 class StatusRows:
@@ -137,7 +140,10 @@ class StatusRows:
     def _log_troubles(self, stored: StoredLog) -> Iterator[str]:
         catalog = self._catalog
         if later := catalog.successor(stored.name, stored.history):
-            yield f"the history of {later} is not here yet; if that takeover failed, promote again"
+            read_s = catalog.settings.epoch_read_s.get(stored.name, -math.inf)
+            if time.monotonic() - read_s > TAKEOVER_S:
+                remedy = "if that takeover failed, promote again"
+                yield f"the history of {later} is not here yet; {remedy}"
         elif catalog.epoch_of(stored) and stored.origin in self._directory.evicted():
             remedy = without_origin(stored.name, stored.origin, catalog.region)
             yield f"{remedy}, or delete {stored.topic}"

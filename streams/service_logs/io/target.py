@@ -13,6 +13,7 @@ from connectors.timing import now_s, wall_ms
 from streams.links.io.queries import Json
 from streams.links.tunnel import Tunnel
 from streams.mirror.mirror import Mirror
+from streams.mirror.model.copy_status import CATCHING_UP, STARTING, UP
 from streams.mirror.model.problems import Cause
 from streams.mirror.rules.rule import Rule
 from streams.service_logs.io.catalog import FRESH_S, topic_of
@@ -80,7 +81,9 @@ class Target:
                 if await self._member.has_namesake(name):
                     refusal = f"it writes a log of this name too: save that, and delete {topic}"
                 refusal = refusal or self._mirror_trouble(origin, topic)
-                return reply | {"reason": refusal or "its copy is of an epoch that has ended"}
+                if self._catalog.settings.membership(name).epoch.origin != origin:  # no failback
+                    refusal = refusal or "its copy is of an epoch that has ended"
+                return reply | {"reason": refusal}
             reply |= held | {"progress": progress.encode().hex()}
         if refusal or (reply["checksum"] is not None and reply["last_index"] == query["index"]):
             return reply | {"reason": refusal}
@@ -124,7 +127,7 @@ class Target:
             self._troubles = {
                 (row["from"], row["topic"]): row["reason"] or f"its mirror is {row['state']}"
                 for row in self._mirror.to_json()
-                if row["state"] != "up"
+                if row["state"] not in (STARTING, CATCHING_UP, UP)  # the origin judges mere lag
             }
             self._troubles_s = now_s()
         return self._troubles.get((origin, topic), "")

@@ -205,7 +205,7 @@ GUARDS: Final = {
     ),
     Mutant(  # found in the real code
         "an abort overlooks a promotion on another node of the target",
-        "streams.mirror.cutover.coordinator:Coordinator.enter",
+        "streams.mirror.admin.coordinator:Coordinator.enter",
         "record = await self._win_abort(record)",
         "pass",
     ): GuardTest(
@@ -231,6 +231,15 @@ GUARDS: Final = {
         '"expected": 0',
         '"expected": None',
     ): GuardTest("simulation/network/test_key_admin.py", "test_a_load_yields_to_a_racing_writer"),
+    Mutant(
+        "a forced promotion from the wrong region succeeds",
+        "streams.mirror.admin.region:MirrorRegion.takes_only_own_topics",
+        " and not senders",
+        "",
+    ): GuardTest(
+        "simulation/network/test_linked_runbook.py",
+        "test_a_forced_failover_that_names_the_wrong_region_is_refused",
+    ),
     Mutant(
         "a late subscriber misses the settings that arrive while it reads",
         "streams.settings_topic:SettingsView._tell_latecomers",
@@ -384,6 +393,12 @@ GUARDS: Final = {
         " and report.epoch == next_epoch",
         "",
     ): GuardTest(_LOG_COMMANDS, "test_a_log_that_another_heir_has_taken_stays_there"),
+    Mutant(
+        "log promote: a takeover after the plan is undone",
+        "dwcp.client.log_takeovers:LogTakeovers._promote",
+        "writer not in (self.source, self.logs.region)",
+        "False",
+    ): GuardTest(_LOG_COMMANDS, "test_a_takeover_after_the_plan_is_not_undone"),
     Mutant(
         "log read: an origin that is cut off denies its stranded entries",
         "dwcp.cli.log.reading:_read_stranded",

@@ -2,12 +2,15 @@
 
 import json
 
+import pytest
+
 from connectors.log import NewRecord
 from dwcp.cli import terminal
+from dwcp.client.log_takeovers import LogTakeovers
 from tests.harness.cli import typed
 from tests.harness.log_topics import UNKNOWN_RECORD
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
-from tests.harness.waiting import pause_s
+from tests.harness.waiting import pause_s, until
 
 ENTRY = {"entries": [{"term": 1, "index": 1}], "wait": "all"}
 
@@ -22,6 +25,21 @@ async def promote(region, words):
 async def read(region, words=""):
     result = await typed(f"log read raft {words}", region.node)
     return result.exit_code, [json.loads(line)["index"] for line in result.stdout.splitlines()]
+
+
+@pytest.fixture
+def after_the_plan(monkeypatch):
+    """Give a list for what happens while the operator reads the plan."""
+    events, plan = [], LogTakeovers.plan
+
+    async def plan_and_wait(takeovers, names):
+        reports = await plan(takeovers, names)
+        while events:
+            await events.pop()()
+        return reports
+
+    monkeypatch.setattr(LogTakeovers, "plan", plan_and_wait)
+    return events
 
 
 async def test_a_log_is_listed_and_read_from_its_snapshot(opted_in, tmp_path):
@@ -97,6 +115,69 @@ async def test_a_log_that_another_heir_has_taken_stays_there(opted_in):
 
     assert await promote(c, "--all --from a --force") == (1, {"raft": "OtherOrigin"})
     (await b.append(entries(11, 11))).ok()
+
+
+async def test_a_takeover_after_the_plan_is_not_undone(opted_in, after_the_plan):
+    _, b, c = opted_in
+    after_the_plan.append(c.promote)
+
+    assert await promote(b, "--all --from a") == (1, {"raft": "OtherOrigin"})
+    (await c.append(entries(11, 11))).ok()
+
+
+@pytest.mark.parametrize(("option", "text"), [("", "raft: refused"), ("--force", "may be lost")])
+async def test_a_target_that_falls_silent_after_the_plan_is_named(
+    opted_in, after_the_plan, option, text
+):
+    _, b, c = opted_in
+    after_the_plan.append(lambda: opted_in.separate(c))
+
+    assert text in (await typed(f"log promote raft --to b {option}", b.node)).stdout
+
+
+async def test_no_further_log_is_tried_once_the_node_is_gone(opted_in, monkeypatch):
+    a, b, _ = opted_in
+    monkeypatch.setattr("dwcp.client.log_takeovers.PARALLEL_MAX", 1)
+    await a.node.post("/logs/second", ENTRY | {"failover": True})
+    b.writes_until_crash = 3
+
+    text = (await typed("log promote --all --from a --to b", b.node)).stdout
+    assert "raft: unfinished" in text
+    assert "second: refused: not tried" in text
+
+
+async def test_a_planned_takeover_and_its_failback_are_no_trouble(opted_in):
+    a, b, _ = opted_in
+    troubles = set()
+    for heir in (b, a):
+        (await heir.promote()).ok()
+        for _ in range(100):
+            troubles.update(region.troubles() for region in opted_in)
+            await pause_s(0.1)
+    assert troubles == {""}
+
+
+async def test_a_failback_that_is_slow_to_arrive_is_only_lag(opted_in, monkeypatch):
+    a, b, c = opted_in
+    (await b.promote()).ok()
+    monkeypatch.setattr(type(c.node.logs.target), "_mirror_trouble", lambda *_: "")
+    await c.node.post("/mirror/pause", {"from": "a", "topic": TOPIC})
+    await pause_s(3)
+    (await a.promote()).ok()
+    await pause_s(3)
+
+    (row,) = a.node.logs.status()
+    assert (row["troubles"], row["regions"]["c"]["lag_entries"]) == ([], 10)
+
+
+async def test_an_unfinished_takeover_is_never_fine_and_becomes_a_trouble(opted_in):
+    a, b, _ = opted_in
+    b.writes_until_crash = 3
+    await promote(b, "raft")
+
+    assert (await typed("log list --check", a.node)).exit_code == 1
+    assert "b is taking the service log raft over" in (await typed("status", a.node)).stdout
+    await until(lambda: "promote again" in a.troubles(), 60, "the trouble")
 
 
 async def test_stranded_entries_are_not_called_complete_while_some_may_lack(opted_in, tmp_path):
