@@ -8,7 +8,8 @@ from functools import partial
 from typing import NamedTuple, cast
 
 from schemas.access_errors import KafkaAccessError, UnsupportedApiError
-from schemas.errors import InvalidChangeError, LogError
+from schemas.errors import InvalidChangeError
+from streams.mirror.admin.coordinator import Coordinator
 from streams.mirror.admin.region import MirrorRegion
 from streams.mirror.answers.cutover import (
     FenceAcls,
@@ -17,10 +18,7 @@ from streams.mirror.answers.cutover import (
     StrandedPage,
     StrandedRecord,
 )
-from streams.mirror.cutover import commands
-from streams.mirror.cutover.answers import HandoverAnswer, StepAnswer, TopicPromotion, TopicReversal
-from streams.mirror.cutover.commands import Order, unreversed_topics
-from streams.mirror.cutover.coordinator import Coordinator
+from streams.mirror.cutover.answers import HandoverAnswer, StepAnswer
 from streams.mirror.cutover.plan import HandoverAction, HandoverRequest, Plan, Request, Step
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.mirror import Mirror
@@ -48,47 +46,13 @@ async def enter_step(
     """Store the step that a cutover has reached. A dry run returns its plan instead."""
     region.require_source(asked.source)
     region.checked(asked.hints)
-    coordinator = Coordinator(region.mirror, region.topics, region.groups, asked)
+    coordinator = Coordinator(region, asked)
     if is_dry_run:
         return await coordinator.plan()
     if asked.step is None:
         raise InvalidChangeError("step", "", f"choose one of {', '.join(Step)}")
     async with region.cutover_turn:
         return await coordinator.enter(asked.step, tells_source=tells_source)
-
-
-async def promote(region: MirrorRegion, order: Order, cutover: str | None) -> TopicPromotion:
-    """Make mirror topics normal topics, with their own settings and without an earlier fence."""
-    mirror = region.mirror
-    order = order._replace(confirm=partial(mirror.journal.confirm_named, cutover))
-    if order.force:
-        taken_back = await mirror.departures.take_back(
-            order.source, order.topic, order.only, is_dry_run=order.dry_run
-        )
-        unreversed = unreversed_topics(mirror.journal, mirror.rules, order)
-        await mirror.rule_store.catch_up()
-        is_empty = order.topic == "*" and await region.takes_only_own_topics(order.source)
-        order = order._replace(taken_back=taken_back, unreversed=unreversed, may_be_empty=is_empty)
-    settle = partial(region.settle, order.source)
-    report = await commands.promote(
-        mirror.rule_store, mirror.reverser, order, region.topics, settle
-    )
-    if report["promoted"] and not order.dry_run:
-        restoration = await mirror.restorer.restore(report["topics"])
-        report["restored"] = restoration.restored
-        report["notes"] += restoration.notes
-        report["warnings"] += restoration.warnings
-        report["warnings"] += await _lift_fence(mirror, report["topics"])
-    return report
-
-
-async def reverse(region: MirrorRegion, order: Order) -> TopicReversal:
-    """Mirror topics that another region has promoted back to here."""
-    mirror = region.mirror
-    region.require_source(order.source)
-    return await commands.reverse(
-        mirror.rule_store, mirror.reverser, order, region.topics, region.may_have_old_nodes
-    )
 
 
 async def preview_settings(
@@ -181,15 +145,3 @@ async def restore_settings(mirror: Mirror, source: str, topics: list[str]) -> li
     taken_back = [name for name in topics if f"{source}/{name}" in mirror.rules.taken_back]
     in_service = [n for n in sorted({*promoted, *taken_back}) if not mirror.rules.source_of(n)]
     return (await mirror.restorer.restore(in_service)).warnings
-
-
-async def _lift_fence(mirror: Mirror, topics: list[str]) -> list[str]:
-    """Let producers write again to topics that a cutover once took from here; returns warnings."""
-    changes, fence = mirror.clusters.changes(mirror.clusters.region), []
-    try:
-        await changes.lift(fence := await changes.fence_of(topics))
-    except LogError as error:
-        # Where DWCP cannot even read ACLs, it has fenced nothing.
-        if fence or not isinstance(error, KafkaAccessError | UnsupportedApiError):
-            return [f"the ACLs of a cutover may still deny writes; repeat the command: {error}"]
-    return []

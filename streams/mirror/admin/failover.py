@@ -6,15 +6,15 @@ Many groups move in rounds: `select` names them in batches, `move_batch` moves e
 
 from collections.abc import Sequence
 from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
 
 from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError
+from streams.mirror.admin.coordinator import return_groups
 from streams.mirror.admin.region import MirrorRegion
 from streams.mirror.answers.groups import FailoverBatch, FailoverSelection, SingleGroup
-from streams.mirror.cutover.coordinator import return_groups
 from streams.mirror.cutover.promotion import acl_warnings
 from streams.mirror.groups.homes import Home, own_line, plain_name, spelled_group
 from streams.mirror.groups.rounds import for_each
@@ -36,25 +36,18 @@ log = structlog.get_logger(__name__)
 _NOT_FROM_HERE: Final = "the last one did not take it from {}: use `dwcp mirror failover`"
 
 
-class FailoverOrder(NamedTuple):
-    """How groups are to move. A dry run changes nothing, even if it is forced."""
-
-    is_back: bool
-    is_forced: bool
-    is_dry_run: bool
-
-
 class GroupFailover:
     """One request to move groups. Unless forced, it moves none of which anything is unknown."""
 
-    def __init__(self, region: MirrorRegion, order: FailoverOrder) -> None:
+    def __init__(self, region: MirrorRegion, *, is_forced: bool, is_dry_run: bool) -> None:
         self._mirror = region.mirror
         self._homes = region.mirror.homes
         self._region = region.name
         self._nodes = region
-        self._order = order
+        self._is_forced = is_forced
+        self._is_dry_run = is_dry_run  # changes nothing, even if it is forced
 
-    async def move_one(self, text: str) -> FailoverReport:
+    async def move_one(self, text: str, *, is_back: bool) -> FailoverReport:
         """Move the group of this name, or else the rule; raises InvalidChangeError or LogError."""
         homes = await self._nodes.current_homes()
         rule = homes.rule_named(text)
@@ -72,12 +65,12 @@ class GroupFailover:
         name = plain_name(group)
         if home.region == self._region:
             raise InvalidChangeError("group", name, f"it is at home in {self._region} already")
-        if self._order.is_back and home.before != self._region:
+        if is_back and home.before != self._region:
             raise InvalidChangeError("group", name, _NOT_FROM_HERE.format(self._region))
         # The patterns of several sources may cover one group.
         source = next((row["home"] for row in rows if row["group"] == group), home.region)
         report = self._report(rows, group, source, survey)
-        report["moved"] = self._passes(report) and not self._order.is_dry_run
+        report["moved"] = self._passes(report) and not self._is_dry_run
         if report["moved"]:
             *others, last = (homes.moved(line, self._region, source) for line in meant)
             await self._mirror.stored_homes.save(*others)
@@ -104,8 +97,9 @@ class GroupFailover:
         selection, rules = choice.select(rows, homes), choice.rules(rows, homes)
         has_moved = not glob and any(map(choice.came_here, homes.all()))
         if not (any(selection.values()) or rules or has_moved):
-            is_loss = self._order.is_forced and not (glob or choice.is_back)
-            if not (is_loss and await self._nodes.takes_only_own_topics(choice.source)):
+            nodes = self._nodes
+            is_loss = self._is_forced and not (glob or choice.is_back)
+            if not (is_loss and nodes.takes_only_own_topics(choice.source, await nodes.topics())):
                 raise self._nothing_selected(choice)
         reports = {
             home: rule_report(home, names, self._doubt(home, survey))
@@ -114,7 +108,7 @@ class GroupFailover:
         free = [
             home
             for home, report in reports.items()
-            if not (report["waits_for"] or report["problem"] or self._order.is_dry_run)
+            if not (report["waits_for"] or report["problem"] or self._is_dry_run)
         ]
         moved = (homes.moved(home.group, self._region, home.region) for home in free)
         await self._mirror.stored_homes.save(*moved)
@@ -147,7 +141,7 @@ class GroupFailover:
             if len(names) > 1 and not report["problems"] and report["may_repeat"] is None:
                 answer["unchecked"].append(name)
                 continue
-            report["moved"] = report["passes"] and not self._order.is_dry_run
+            report["moved"] = report["passes"] and not self._is_dry_run
             report["exact"] &= report["passes"]
             answer["reports"].append(brief_report(report))
         moved = [report for report in answer["reports"] if report["moved"]]
@@ -177,10 +171,10 @@ class GroupFailover:
         return is_pattern(text) or spelled_group(rule) != text or any(others)
 
     async def _checked(self, patterns: Sequence[str]) -> GroupSurvey:
-        return await self._nodes.survey(patterns, check=True, commit=not self._order.is_dry_run)
+        return await self._nodes.survey(patterns, check=True, commit=not self._is_dry_run)
 
     def _passes(self, report: FailoverReport) -> bool:
-        return self._order.is_forced or not report["problems"]
+        return self._is_forced or not report["problems"]
 
     def _report(
         self, rows: Sequence[GroupRow], group: str, source: str, survey: GroupSurvey
@@ -204,7 +198,7 @@ class GroupFailover:
 
     def _doubt(self, rule: Home, survey: GroupSurvey) -> str:
         """Say why a rule may cover groups that the survey lacks."""
-        if self._order.is_forced:
+        if self._is_forced:
             return ""
         if rule.region in self._mirror.group_sync.remote.silent:
             return f"{rule.region} does not answer, so it may have more groups"

@@ -105,14 +105,13 @@ class MirrorRegion:
         theirs = [read_topics(status["topics"], self.name) for status in statuses]
         return joined_rows([self.mirror.to_json(), *theirs], self.mirror.status.expected_rows())
 
-    async def takes_only_own_topics(self, source: str) -> bool:
+    def takes_only_own_topics(self, source: str, rows: Sequence[TopicRow]) -> bool:
         """Tell whether a region sends just state or DWCP's topics here, such as service logs.
 
         One without rules counts only if no topic of the user is mirrored from or to here. Otherwise
         its name is probably a slip, and success would have the operator start producers.
         """
-        rows = await self.topics()  # a sibling's file may select other topics
-        rules = self.mirror.rules.all()
+        rules = self.mirror.rules.all()  # a sibling's file may select more, which the rows show
         senders = {row["from"] for row in rows if not row["topic"].startswith("dwcp.")}
         senders.update(
             rule.source for rule in rules if rule.same_name or not rule.topic.startswith("dwcp.")

@@ -1,1 +1,1 @@
-"""`dwcp mirror promote`, and failback with `dwcp mirror reverse`."""
+"""What promotions, reversals and cutovers record and check; `admin` carries them out."""

@@ -5,7 +5,7 @@ The survivor has promoted the topics by force. See `stranded` for the records th
 
 import asyncio
 import contextlib
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from connectors.log import Log
@@ -13,7 +13,6 @@ from connectors.timing import now_s
 from connectors.topic_ids import may_be_same
 from schemas.errors import InvalidChangeError
 from streams.links.io.queries import Json, QueryError
-from streams.mirror.cutover.commands import QUIET_S, Status, stored_reversals
 from streams.mirror.cutover.plan import STRANDED_EXPIRED, Plan, Step
 from streams.mirror.cutover.reversal import OpenTransactionError, ReversalPlan, Reverser
 from streams.mirror.groups.commits import committed_offsets
@@ -31,9 +30,13 @@ from streams.mirror.stranded.model import REPLAYING, Divergence, Place
 from streams.mirror.stranded.stray_writes import find_stray_writes
 from streams.mirror.translation.translator import described
 
+QUIET_S: Final = 2.0  # for which the source must not have grown
 PAGED_S: Final = 10.0  # for which the pages of a topic share one plan
 TOPICS_AT_ONCE: Final = 8
 _MIRRORMAKERS: Final = ("heartbeats", ".internal")  # end the names of its own topics
+
+Rows = Callable[[], Awaitable[list[TopicRow]]]
+"""Returns the rows of all nodes."""
 
 
 class Returning(NamedTuple):
@@ -76,7 +79,7 @@ class Failback:
         ours_ms = await self._reverser.mirrored_ms(source, also_here)
         if topics := sorted(n for n in promoted_ms if promoted_ms[n] > ours_ms.get(n, -1)):
             positions = await self._reverser.positions(source)
-            done = await stored_reversals(self._reverser, source, topics, rows, positions)
+            done = await self._reverser.stored(source, topics, rows, positions)
             topics = [name for name in topics if name not in done]
         taken_back = match_rules(self._store.rules.of(source), reply.get("taken_back", ()))
         topics = sorted({*topics, *(name for name in taken_back if taken_back[name].promoted)})
@@ -189,7 +192,7 @@ class Failback:
         }
         return {place: count for place, count in counts.items() if count > 0}
 
-    async def page(self, source: str, range_: LogRange, rows: Status) -> Page:
+    async def page(self, source: str, range_: LogRange, rows: Rows) -> Page:
         """Return the stranded records from an offset on; raises InvalidChangeError without any."""
         topic, number, start, _ = range_
         reversal = await self._paged_reversal(source, topic, rows)
@@ -232,7 +235,7 @@ class Failback:
         has_strays = any(partition.strays for partition in partitions)
         return reversal._replace(partitions=partitions) if has_strays else reversal
 
-    async def _paged_reversal(self, source: str, topic: str, rows: Status) -> Reversal:
+    async def _paged_reversal(self, source: str, topic: str, rows: Rows) -> Reversal:
         """Find the stranded offsets ourselves: a request must not be able to read any others."""
         if self._paged is None or self._paged[0] != (source, topic) or self._paged[1] < now_s():
             reversal = (await self.all_reversals(source, [topic])).get(topic)

@@ -21,8 +21,10 @@ from streams.mirror.cutover.handover import KEPT_OPTIONS, Handover, Handovers
 from streams.mirror.cutover.settings_preview import SettingsPreview, preview_settings
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.log_pair import LogPair
+from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import may_have_lost_tombstones
 from streams.mirror.model.seams import Reversal, ReversedPartition
+from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.positions.records import Position
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.rule import AT_EARLIEST, Rule
@@ -268,12 +270,33 @@ class Reverser(Handovers):
         fields = options | {"from": source, "topic": topic, "same_name": True}
         return make_rule(self.inspector.region, fields)
 
-    def stored(self, source: str, topic: str) -> ReversalPlan | None:
-        """Return the plan of a topic that is mirrored from that region by now."""
-        if self._rules.source_of(topic) != source:
-            return None
-        rule = self._rules.covering(source, topic)
-        return ReversalPlan(rule, self._rules.reversals.get(rule.key), [])
+    async def stored(
+        self,
+        source: str,
+        topics: Sequence[str],
+        rows: Sequence[TopicRow],
+        positions: Mapping[TopicPartition, Position],
+    ) -> dict[str, ReversalPlan]:
+        """Return the plans of the promoted topics that are mirrored back; raises LogError."""
+        # Under an earlier rule, a takeover may have found the place of only some partitions.
+        unplaced = {
+            row["topic"]
+            for row in rows
+            if row["from"] == source
+            for entry in row["partitions"].values()
+            if entry.get("cause") in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
+        }
+        # After a restore, the rule and its positions are those of the topic that was lost.
+        for row in await self.inspector.partitions(source, topics):
+            position = positions.get((row["topic"], row["partition"]))
+            if position is not None and position.topic_id != row["topic_id"]:
+                unplaced.add(row["topic"])
+        plans = {}
+        for name in topics:
+            if name not in unplaced and self._rules.source_of(name) == source:
+                rule = self._rules.covering(source, name)
+                plans[name] = ReversalPlan(rule, self._rules.reversals.get(rule.key), [])
+        return plans
 
     async def _is_begun(
         self,

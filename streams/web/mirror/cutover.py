@@ -9,10 +9,10 @@ from pydantic_core import to_jsonable_python
 from schemas.errors import DwcpError
 from streams.mirror.admin import cutover
 from streams.mirror.admin.drill import DrillOrder, drill
+from streams.mirror.admin.promotion import Order, promote, reverse
 from streams.mirror.admin.region import MirrorRegion
 from streams.mirror.answers.cutover import SettingsWarnings
 from streams.mirror.answers.groups import ForgottenAcls
-from streams.mirror.cutover.commands import Order
 from streams.mirror.inspection.inspector import LogRange
 from streams.web.api import cutover as api
 from streams.web.api.fields import Query
@@ -40,12 +40,14 @@ async def _forget_acls(region: MirrorRegion, _: Call) -> ForgottenAcls:
     return ForgottenAcls(forgotten=await region.mirror.acl_watch.forget())
 
 
-def _order(body: api.TopicOrder, call: Call) -> Order:
-    return Order(body.source, body.topic, force=body.force, dry_run=call.is_dry_run, only=body.only)
+def _order(body: api.TopicOrder, call: Call[api.CutoverQuery]) -> Order:
+    return Order(
+        body.source, body.topic, body.force, call.is_dry_run, body.only, call.query.cutover
+    )
 
 
 async def _promote(region: MirrorRegion, call: Call[api.CutoverQuery, api.TopicOrder]) -> object:
-    return await cutover.promote(region, _order(call.body, call), call.query.cutover)
+    return await promote(region, _order(call.body, call))
 
 
 async def _reverse(region: MirrorRegion, call: Call[api.ReversalQuery]) -> object:
@@ -54,8 +56,7 @@ async def _reverse(region: MirrorRegion, call: Call[api.ReversalQuery]) -> objec
         preview = cutover.preview_settings(region, body.source, body.topics, body.keep_retention)
         return to_jsonable_python(await preview)
     order = _order(parse(api.TopicOrder, call.body), call)
-    order = order._replace(ends_cutover=call.query.cutover is not None)
-    return to_jsonable_python(await cutover.reverse(region, order))
+    return to_jsonable_python(await reverse(region, order))
 
 
 async def _step(region: MirrorRegion, call: Call[api.CutoverStepQuery, api.CutoverStep]) -> object:

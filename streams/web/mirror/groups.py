@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from streams.mirror.admin.failover import FailoverOrder, GroupFailover
+from streams.mirror.admin.failover import GroupFailover
 from streams.mirror.admin.region import IS_BATCH, MirrorRegion
 from streams.mirror.admin.rules import add_group_rule, remove_group_rules
 from streams.mirror.admin.status import recent_failovers, synced_groups
@@ -38,10 +38,9 @@ async def _move(
 ) -> object:
     body = call.body
     is_back = call.operation is api.FAIL_BACK
-    order = FailoverOrder(is_back=is_back, is_forced=body.force, is_dry_run=call.is_dry_run)
-    failover = GroupFailover(region, order)
+    failover = GroupFailover(region, is_forced=body.force, is_dry_run=call.is_dry_run)
     if isinstance(body, api.OneFailover):
-        return await failover.move_one(body.group)
+        return await failover.move_one(body.group, is_back=is_back)
     if body.source:
         region.require_source(body.source, may_be_unlinked=True)
     choice = Choice(region.name, body.select, body.source, is_back)

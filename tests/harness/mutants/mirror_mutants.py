@@ -18,8 +18,8 @@ SCRIPTED: Final = {
     ): mirror_scripts.decision_on_two_nodes,
     Mutant(  # found in the real code
         "mirror: a promotion waits two seconds, not for the transactions in flight",
-        "streams.mirror.cutover.commands:_store_promotion",
-        "await settle()",
+        "streams.mirror.admin.promotion:_store_promotion",
+        "await region.settle(order.source)",
         "await asyncio.sleep(2)",
     ): mirror_scripts.promotion_during_a_transaction,
     Mutant(  # found in the real code

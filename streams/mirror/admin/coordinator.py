@@ -1,13 +1,14 @@
 """The target's part of a cutover: finds its record, plans, and stores each step."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from connectors.timing import wall_ms
 from schemas.errors import InvalidChangeError, LogUnavailableError
+from streams.mirror.admin.planner import Planner
+from streams.mirror.admin.region import MirrorRegion
+from streams.mirror.admin.table_proof import prove_tables, tables_in_doubt
 from streams.mirror.cutover.answers import StepAnswer
-from streams.mirror.cutover.commands import promotable
-from streams.mirror.cutover.context import GroupRows, Node, Rows
 from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.journal import AbortedError
 from streams.mirror.cutover.plan import (
@@ -23,14 +24,14 @@ from streams.mirror.cutover.plan import (
     accepted_key,
     overlaps,
 )
-from streams.mirror.cutover.planner import Planner
 from streams.mirror.cutover.standby_rights import standby_topics
-from streams.mirror.cutover.table_proof import prove_tables, tables_in_doubt
 from streams.mirror.groups.homes import matches, own_line, plain_name
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.topic_rows import TopicRow
-from streams.mirror.offset_sync import selection
-from streams.mirror.rules.rules import match_rules
+from streams.mirror.offset_sync.selection import Choice as GroupChoice
+from streams.mirror.rules.rule import Rule
+from streams.mirror.rules.rules import match_rules, selection
 from streams.mirror.status.topic_readiness import risks
 from streams.mirror.stranded.model import Choice
 
@@ -40,7 +41,36 @@ _REMEMBERED: Final = ("ignore", "open", "closed", "producers", "stranded", "dele
 _FORESEEN: Final = (Cause.RECORDS_SKIPPED, Cause.RETENTION_OVERRUN, KEYS_MAY_RETURN)
 
 
-async def return_groups(node: Node, source: str, names: Collection[str]) -> list[str]:
+async def promotable(
+    node: Mirror, source: str, text: str, rows: Sequence[TopicRow]
+) -> dict[str, Rule]:
+    """Return the same-named mirror topics of a command's argument, promoted or not.
+
+    Raises:
+        InvalidChangeError: There is none, or a node is too old to promote.
+    """
+    names = await node.reverser.same_named(source, text)
+    # A topic that has no mirror topic yet is the one that lacks the most.
+    selected = selection(node.rules.of(source), text)
+    unfilled = (
+        row["topic"]
+        for row in rows
+        if row["from"] == source and row["partitions"] and row["cause"] != Cause.REFUSED
+    )
+    names = sorted({*names, *filter(selected.matches, unfilled)})
+    rules = match_rules(node.rules.of(source), names)
+    rules = {name: rule for name, rule in rules.items() if rule.same_name}
+    if not rules:
+        remedy = (
+            f"no such topic is mirrored from {source} with --same-name; "
+            "other mirror topics need no promotion, and service logs have `dwcp log promote`"
+        )
+        raise InvalidChangeError("topic", text, remedy)
+    node.rule_store.require_current_nodes("topic", text)
+    return rules
+
+
+async def return_groups(node: Mirror, source: str, names: Collection[str]) -> list[str]:
     """Let moved groups be at home at the source again, which still has their offsets.
 
     Returns warnings, and raises LogError.
@@ -63,11 +93,11 @@ def _proves_tables(record: Record) -> bool:
 class Coordinator:
     """For one request. `plan` and `enter` raise InvalidChangeError or LogError."""
 
-    def __init__(self, node: Node, topics: Rows, groups: GroupRows, request: Request) -> None:
-        self._node = node
-        self._topics, self._groups = topics, groups
+    def __init__(self, region: MirrorRegion, request: Request) -> None:
+        self._node = region.mirror
+        self._topics, self._groups = region.topics, region.groups
         self._request = request
-        self._source, self._region = request.source, node.inspector.region
+        self._source, self._region = request.source, region.name
         self._rows: list[TopicRow] = []
         self._returning = Returning()
         self._promoted: list[str] = []
@@ -292,7 +322,7 @@ class Coordinator:
         node, text, returning = self._node, self._request.topic, self._returning
         node.rule_store.require_current_nodes("topic", text)
         try:
-            rules = await promotable(node.rule_store, node.reverser, self._source, text, self._rows)
+            rules = await promotable(node, self._source, text, self._rows)
         except InvalidChangeError as error:
             if returning.error:
                 remedy = f"it is not mirrored here, and no failback can begin: {returning.error}"
@@ -318,7 +348,7 @@ class Coordinator:
     async def _fail_back_rules(self, record: Record) -> list[str]:
         """Take back the group patterns that a failover moved away, or new groups are not synced."""
         node, homes, source = self._node, self._node.homes, self._source
-        failback = selection.Choice(self._region, source=source, is_back=True)
+        failback = GroupChoice(self._region, source=source, is_back=True)
         is_last = not any(
             row["partitions"] and row["target"] == row["topic"]
             for row in standby_topics(self._rows, source)

@@ -5,12 +5,12 @@ from collections.abc import Mapping, Sequence
 from connectors.acls import Acl
 from schemas.errors import LogError
 from streams.mirror.cutover.clusters import Consumer
-from streams.mirror.cutover.context import Node
 from streams.mirror.cutover.failback import Returning
 from streams.mirror.cutover.plan import CHOOSE, Plan, Record, Step
 from streams.mirror.cutover.standby_rights import standby_groups
 from streams.mirror.groups.internal_topics import is_changelog
 from streams.mirror.groups.verdict import group_obstacles
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import DOWN, PAUSED, STOPPED, UP
 from streams.mirror.model.group_rows import GroupRow
 from streams.mirror.model.problems import Cause
@@ -30,7 +30,7 @@ from streams.mirror.stranded.stray_writes import RUNS_MAX
 class Planner:
     """Fills in `plan`, which begins as the cutover's record. Coroutines raise LogError."""
 
-    def __init__(self, node: Node, record: Record) -> None:
+    def __init__(self, node: Mirror, record: Record) -> None:
         self.plan = Plan.model_validate(record.to_json())
         self.plan.is_direct = record.source in node.clusters.logs
         self.plan.settings = []

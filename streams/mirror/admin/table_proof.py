@@ -12,9 +12,9 @@ from connectors.log import TopicPartition
 from connectors.timing import now_s
 from schemas.errors import LogError
 from streams.mirror.cutover.answers import TableProof
-from streams.mirror.cutover.context import Node
 from streams.mirror.groups.rounds import for_each
 from streams.mirror.inspection.tables import COMPARE_S, PARTITIONS_AT_ONCE, TablePair
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.seams import Reversal, ReversedPartition
 from streams.mirror.positions.records import Position
 from streams.mirror.translation.translator import described, is_compacted
@@ -23,7 +23,7 @@ _UNFINISHED: Final = "the comparison has not finished"
 
 
 async def prove_tables(
-    node: Node, source: str, topics: Sequence[str], only: Sequence[str] = ()
+    node: Mirror, source: str, topics: Sequence[str], only: Sequence[str] = ()
 ) -> TableProof:
     """Store the result with each reversal, where the new standby finds it; raises LogError.
 
@@ -50,13 +50,13 @@ async def prove_tables(
     return proof
 
 
-async def tables_in_doubt(node: Node, source: str, topics: Sequence[str]) -> list[str]:
+async def tables_in_doubt(node: Mirror, source: str, topics: Sequence[str]) -> list[str]:
     """Name the partitions that are not known to be equal; raises LogError."""
     partitions = _partitions(await _tables(node, source, topics))
     return [_name(tp) for tp in partitions if partitions[tp].tables_in_doubt]
 
 
-async def _tables(node: Node, source: str, names: Sequence[str]) -> dict[str, Reversal]:
+async def _tables(node: Mirror, source: str, names: Sequence[str]) -> dict[str, Reversal]:
     reversals = await node.failback.all_reversals(source, names)
     topics = await node.log.inspect_topics(sorted(reversals)) if reversals else {}
     return {
@@ -85,7 +85,7 @@ def _pair(
     return TablePair(source, tp, their_end, max(our_ends))
 
 
-async def _compare(node: Node, pairs: Sequence[TablePair]) -> TableProof:
+async def _compare(node: Mirror, pairs: Sequence[TablePair]) -> TableProof:
     proof = TableProof()
     unfinished = {_name(pair.tp): _UNFINISHED for pair in pairs}
     deadline_s = now_s() + COMPARE_S

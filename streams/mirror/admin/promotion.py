@@ -1,14 +1,16 @@
 """Carries out `dwcp mirror promote` and `dwcp mirror reverse`."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from connectors.log import TopicPartition
 from connectors.timing import now_s, wall_ms
+from schemas.access_errors import KafkaAccessError, UnsupportedApiError
 from schemas.errors import InvalidChangeError, LogError, LogUnavailableError
 from streams.links.io.queries import Json, QueryError
+from streams.mirror.admin.coordinator import promotable
+from streams.mirror.admin.region import MirrorRegion
 from streams.mirror.cutover.answers import (
     NotCopied,
     TopicPromotion,
@@ -16,6 +18,7 @@ from streams.mirror.cutover.answers import (
     UnreplicatedRange,
 )
 from streams.mirror.cutover.commit_markers import promotion_notes
+from streams.mirror.cutover.failback import QUIET_S
 from streams.mirror.cutover.journal import AbortedError, Journal
 from streams.mirror.cutover.promotion import (
     PromotionReport,
@@ -24,25 +27,18 @@ from streams.mirror.cutover.promotion import (
     promotion_report,
 )
 from streams.mirror.cutover.report import KEYS_NAMED
-from streams.mirror.cutover.reversal import ReversalPlan, Reverser
+from streams.mirror.cutover.reversal import ReversalPlan
 from streams.mirror.inspection.inspector import Inspector, LogRange
+from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CATCHING_UP, UP
-from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import policies
-from streams.mirror.model.topic_rows import TopicRow
-from streams.mirror.positions.records import Position
 from streams.mirror.rules.rule import Rule
-from streams.mirror.rules.rules import Rules, match_rules, selection
-from streams.mirror.rules.store import RuleStore
+from streams.mirror.rules.rules import Rules, selection
 from streams.topics import SERVICE_LOGS
 
-QUIET_S: Final = 2.0  # for which the source must not have grown
 BEGIN_S: Final = 20.0  # for reversed partitions to store their first position
 POLL_S: Final = 0.5
 ANSWER_S: Final = 8.0  # a lost region must not hold up a forced promotion for long
-
-Status = Callable[[], Awaitable[list[TopicRow]]]
-"""Returns the rows of all nodes."""
 
 
 class Order(NamedTuple):
@@ -53,11 +49,9 @@ class Order(NamedTuple):
     force: bool = False
     dry_run: bool = False
     only: Collection[str] = ()  # narrows `topic` to these names
-    confirm: Callable[[], Awaitable[None]] | None = None  # raises if its cutover was aborted
-    ends_cutover: bool = False
+    cutover: str | None = None  # see `Journal.confirm_named`
     taken_back: Collection[str] = ()  # see `Departures.take_back`
-    unreversed: Collection[str] = ()  # see `unreversed_topics`
-    may_be_empty: bool = False  # no topic of the user is mirrored from `source`
+    unreversed: Collection[str] = ()  # see `_unreversed_topics`
 
     @property
     def unmirrored(self) -> set[str]:
@@ -69,36 +63,7 @@ class Order(NamedTuple):
         return not self.dry_run and (self.force or not problems)
 
 
-async def promotable(
-    store: RuleStore, reverser: Reverser, source: str, text: str, rows: Sequence[TopicRow]
-) -> dict[str, Rule]:
-    """Return the same-named mirror topics of a command's argument, promoted or not.
-
-    Raises:
-        InvalidChangeError: There is none, or a node is too old to promote.
-    """
-    names = await reverser.same_named(source, text)
-    # A topic that has no mirror topic yet is the one that lacks the most.
-    selected = selection(store.rules.of(source), text)
-    unfilled = (
-        row["topic"]
-        for row in rows
-        if row["from"] == source and row["partitions"] and row["cause"] != Cause.REFUSED
-    )
-    names = sorted({*names, *filter(selected.matches, unfilled)})
-    rules = match_rules(store.rules.of(source), names)
-    rules = {name: rule for name, rule in rules.items() if rule.same_name}
-    if not rules:
-        remedy = (
-            f"no such topic is mirrored from {source} with --same-name; "
-            "other mirror topics need no promotion, and service logs have `dwcp log promote`"
-        )
-        raise InvalidChangeError("topic", text, remedy)
-    store.require_current_nodes("topic", text)
-    return rules
-
-
-def unreversed_topics(journal: Journal, rules: Rules, order: Order) -> list[str]:
+def _unreversed_topics(journal: Journal, rules: Rules, order: Order) -> list[str]:
     """Return an order's topics that a failback has fenced here, but does not mirror back yet."""
     selects = selection(rules.of(order.source), order.topic).matches
     records = journal.cutovers(order.source).values()
@@ -108,28 +73,30 @@ def unreversed_topics(journal: Journal, rules: Rules, order: Order) -> list[str]
     return sorted(name for name in names if not rules.source_of(name))
 
 
-async def promote(
-    store: RuleStore,
-    reverser: Reverser,
-    order: Order,
-    status: Status,
-    settle: Callable[[], Awaitable[None]],
-) -> TopicPromotion:
-    """Stop mirroring same-named topics for good; `settle` is `Settler.settle_region`.
+async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
+    """Make mirror topics normal topics for good, with their own settings and without a fence.
 
     Raises:
         InvalidChangeError: There is no such mirror topic.
         LogError: This region's Kafka is unavailable, or a mirrored record may still be committed.
     """
     source = order.source
-    inspector = reverser.inspector
-    await store.catch_up()
-    rules = await _selected_rules(store, reverser, order, await status())
+    mirror = region.mirror
+    inspector, reverser = mirror.inspector, mirror.reverser
+    if order.force:
+        taken_back = await mirror.departures.take_back(
+            source, order.topic, order.only, is_dry_run=order.dry_run
+        )
+        unreversed = _unreversed_topics(mirror.journal, mirror.rules, order)
+        order = order._replace(taken_back=taken_back, unreversed=unreversed)
+    await mirror.rule_store.catch_up()
+    rules = await _selected_rules(region, order)
     topics = [*rules]
     earlier = _ends(await _source_partitions(inspector, source, topics))
 
     async def check() -> PromotionReport:
-        rows = [row for row in await status() if row["from"] == source and row["topic"] in topics]
+        rows = await region.topics()
+        rows = [row for row in rows if row["from"] == source and row["topic"] in topics]
         at_source = await _source_partitions(inspector, source, topics) if earlier else []
         doubts = await reverser.doubts(source, at_source)
         return promotion_report(topics, rows, earlier, _ends(at_source), doubts)
@@ -139,7 +106,7 @@ async def promote(
     pending = [name for name in topics if not rules[name].promoted]
     # A repeated command settles again: the first may have failed at that.
     if topics and order.goes_ahead(report.problems if pending else ()):
-        await _store_promotion(store, order, pending, settle)
+        await _store_promotion(region, order, pending)
         pending = []
         report = await check()  # a late producer may have written meanwhile
     promotion: TopicPromotion = {
@@ -154,20 +121,38 @@ async def promote(
         "not_copied": report.not_copied,
     }
     await _add_unmirrored(promotion, inspector, order)
-    has_logs = any(rule.topic.startswith(SERVICE_LOGS) for rule in store.rules.of(source))
+    has_logs = any(rule.topic.startswith(SERVICE_LOGS) for rule in mirror.rules.of(source))
     if has_logs and order.force and order.topic == "*":
         command = f"dwcp log promote --all --from {source} --to {inspector.region}"
         promotion["notes"].append(f"service logs are not included: use `{command}`")
+    if promotion["promoted"] and not order.dry_run:
+        restoration = await mirror.restorer.restore(promotion["topics"])
+        promotion["restored"] = restoration.restored
+        promotion["notes"] += restoration.notes
+        promotion["warnings"] += restoration.warnings
+        promotion["warnings"] += await _lift_fence(mirror, promotion["topics"])
     return promotion
 
 
-async def _selected_rules(
-    store: RuleStore, reverser: Reverser, order: Order, rows: Sequence[TopicRow]
-) -> dict[str, Rule]:
+async def _lift_fence(mirror: Mirror, topics: list[str]) -> list[str]:
+    """Let producers write again to topics that a cutover once took from here; returns warnings."""
+    changes, fence = mirror.clusters.changes(mirror.clusters.region), []
     try:
-        rules = await promotable(store, reverser, order.source, order.topic, rows)
+        await changes.lift(fence := await changes.fence_of(topics))
+    except LogError as error:
+        # Where DWCP cannot even read ACLs, it has fenced nothing.
+        if fence or not isinstance(error, KafkaAccessError | UnsupportedApiError):
+            return [f"the ACLs of a cutover may still deny writes; repeat the command: {error}"]
+    return []
+
+
+async def _selected_rules(region: MirrorRegion, order: Order) -> dict[str, Rule]:
+    rows = await region.topics()
+    try:
+        rules = await promotable(region.mirror, order.source, order.topic, rows)
     except InvalidChangeError:
-        if order.unmirrored or (order.may_be_empty and not order.only):
+        is_loss = order.force and order.topic == "*" and not order.only
+        if order.unmirrored or (is_loss and region.takes_only_own_topics(order.source, rows)):
             return {}
         raise
     selected = {name: rule for name, rule in rules.items() if not order.only or name in order.only}
@@ -176,17 +161,15 @@ async def _selected_rules(
     return selected
 
 
-async def _store_promotion(
-    store: RuleStore, order: Order, topics: Sequence[str], settle: Callable[[], Awaitable[None]]
-) -> None:
-    if order.confirm is not None:
-        await order.confirm()
+async def _store_promotion(region: MirrorRegion, order: Order, topics: Sequence[str]) -> None:
+    store = region.mirror.rule_store
+    await region.mirror.journal.confirm_named(order.cutover)
     await store.save(
         replace(store.rules.covering(order.source, name), paused=True, promoted=True)
         for name in topics
     )
     try:
-        await settle()
+        await region.settle(order.source)
     except LogError as error:
         text = "the promotion is stored, but mirrored records may still arrive"
         remedy = "repeat the command, and start no producer before it succeeds"
@@ -214,42 +197,37 @@ async def _add_unmirrored(promotion: TopicPromotion, inspector: Inspector, order
         promotion["promoted"] = False
 
 
-async def reverse(
-    store: RuleStore,
-    reverser: Reverser,
-    order: Order,
-    status: Status,
-    has_old_nodes: Callable[[], Awaitable[bool]] | None = None,
-) -> TopicReversal:
+async def reverse(region: MirrorRegion, order: Order) -> TopicReversal:
     """Mirror topics that were promoted in another region back into their originals here.
-
-    `has_old_nodes` tells whether a node of this region may run a release before 0.5.0.
 
     Raises:
         InvalidChangeError: They are not promoted, or share no past with the topics here.
         LogError: A Kafka is unavailable, or there is no link.
     """
     source = order.source
+    store, reverser = region.mirror.rule_store, region.mirror.reverser
+    ends_cutover = order.cutover is not None
+    region.require_source(source)
     store.require_current_nodes("topic", order.topic)
     await store.catch_up()
     topics = await reverser.promoted_topics(source, order.topic, order.only)
-    if order.ends_cutover and any(f"{source}/{n}" in store.rules.taken_back for n in topics):
+    if ends_cutover and any(f"{source}/{n}" in store.rules.taken_back for n in topics):
         raise AbortedError(order.topic)
     positions = await reverser.positions(source)
-    done = await stored_reversals(reverser, source, topics, await status(), positions)
+    done = await reverser.stored(source, topics, await region.topics(), positions)
     pending = [await reverser.plan(source, name, positions) for name in topics if name not in done]
     problems = [text for plan in pending for text in plan.problems]
     warnings = [f"{name} is mirrored from {source} already" for name in done]
     warnings += (text for plan in pending for text in plan.settings.warnings)
     kept = [c for plan in pending if plan.rule.follow_settings for c in plan.settings.kept]
-    if kept and has_old_nodes and await has_old_nodes():
+    if kept and await region.may_have_old_nodes():
         remedy = (
             "a node of this region does not answer, or runs a release before 0.5.0, which would "
             f"copy {kept[0].setting}={kept[0].new} and could delete records: upgrade it, wait for "
             f"it, or undo that change in {source}"
         )
         raise InvalidChangeError("topic", kept[0].topic, remedy)
-    if order.ends_cutover:
+    if ends_cutover:
         pending = [plan.after_cutover() for plan in pending]
     if pending and order.goes_ahead(problems):
         # A rule that was added earlier has stopped, because the topic holds records.
@@ -257,7 +235,7 @@ async def reverse(
             (replace(plan.rule, resume_at="again", resumed_ms=wall_ms()) for plan in pending),
             {plan.rule.key: plan.reversal for plan in pending if plan.reversal},
         )
-    held_up = await _await_begin(source, topics, status) if order.goes_ahead(problems) else []
+    held_up = await _await_begin(region, source, topics) if order.goes_ahead(problems) else []
     if order.goes_ahead(problems) and not held_up:
         await store.return_to_patterns(source, topics)
     for plan in (*done.values(), *pending):
@@ -276,31 +254,6 @@ async def reverse(
         "notes": [*map(str, changes)],
         "reversed": not pending or order.goes_ahead(problems),
     }
-
-
-async def stored_reversals(
-    reverser: Reverser,
-    source: str,
-    topics: Sequence[str],
-    rows: Sequence[TopicRow],
-    positions: Mapping[TopicPartition, Position],
-) -> dict[str, ReversalPlan]:
-    """Return the plans of those promoted topics that are mirrored back already; raises LogError."""
-    # Under an earlier rule, a takeover may have found the place of only some partitions.
-    unplaced = {
-        row["topic"]
-        for row in rows
-        if row["from"] == source
-        for entry in row["partitions"].values()
-        if entry.get("cause") in (Cause.UNKNOWN_POSITION, Cause.FINDING_START)
-    }
-    # After a restore, the rule and its positions are those of the topic that was lost.
-    for row in await reverser.inspector.partitions(source, topics):
-        position = positions.get((row["topic"], row["partition"]))
-        if position is not None and position.topic_id != row["topic_id"]:
-            unplaced.add(row["topic"])
-    plans = {name: reverser.stored(source, name) for name in topics if name not in unplaced}
-    return {name: plan for name, plan in plans.items() if plan}
 
 
 def _unreplicated(plans: Sequence[ReversalPlan]) -> list[UnreplicatedRange]:
@@ -322,9 +275,8 @@ async def _table_warnings(inspector: Inspector, plan: ReversalPlan) -> list[str]
     """Name the first stranded keys of a compacted topic."""
     region, topic, keys = inspector.region, plan.rule.topic, set[bytes]()
     ranges = [
-        LogRange(topic, number, partition.target, partition.target_end)
-        for number, partition in enumerate(plan.reversal.partitions if plan.reversal else ())
-        if partition.unreplicated and not partition.is_reconciled
+        LogRange(topic, row["partition"], row["from_offset"], row["to_offset"])
+        for row in _unreplicated([plan])
     ]
     if not ranges or "compact" not in policies(
         (await inspector.describe(region, topic))["settings"]
@@ -341,12 +293,12 @@ async def _table_warnings(inspector: Inspector, plan: ReversalPlan) -> list[str]
     return [text]
 
 
-async def _await_begin(source: str, topics: Collection[str], status: Status) -> list[str]:
+async def _await_begin(region: MirrorRegion, source: str, topics: Collection[str]) -> list[str]:
     """Wait until reversed topics are being mirrored; say which are not."""
     deadline_s = now_s() + BEGIN_S
     while True:
         await asyncio.sleep(POLL_S)
-        rows = {row["topic"]: row for row in await status() if row["from"] == source}
+        rows = {row["topic"]: row for row in await region.topics() if row["from"] == source}
         held_up = {
             name: (name in rows and rows[name]["reason"]) or "it is starting"
             for name in sorted(topics)
