@@ -10,6 +10,7 @@ from pydantic import BaseModel
 from schemas.errors import MoveError
 from streams.move.host.paths import sync_folder
 from streams.move.host.qmp import Moment
+from streams.move.host.settings import LeftoverSettings
 from streams.move.host.survey import own_host_ids, serves_one_host
 from streams.move.status import MoveOrder
 
@@ -37,6 +38,7 @@ class Note(BaseModel):
         had_auto_converge: That migration capability before the move.
         had_pause_before_switchover: Likewise; None if the move does not touch it.
         downtime_limit_ms: Likewise for that parameter.
+        leftovers: The settings that the move may have set aside.
         limits: Of the devices whose writes were slowed down, before that.
         stopped_at_s: Unix time at which the pause began.
         paused: When our migration was seen to wait for us.
@@ -55,6 +57,7 @@ class Note(BaseModel):
     has_views: bool = False
     had_pause_before_switchover: bool | None = None
     downtime_limit_ms: int | None = None
+    leftovers: LeftoverSettings = LeftoverSettings()
     limits: dict[str, Limits] = {}
     stopped_at_s: float | None = None
     paused: Moment | None = None

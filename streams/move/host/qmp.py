@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from pathlib import Path
 from typing import Any, Final, NamedTuple, TypeVar
 
+import psutil
 import structlog
 
 from schemas.errors import MoveError
@@ -23,7 +24,8 @@ STREAM_SILENT_S: Final = 60.0  # QEMU flushes the guest's disks before the last 
 RETRY_S: Final = 0.5
 POLL_S: Final = 0.01
 _ENDED: Final = (None, "none", "completed", "failed", "cancelled")
-_TWO_WAY: Final = ("multifd", "postcopy-ram", "return-path")
+_WAKE: Final = "send it SIGCONT, and then the monitor command `stop` if its guest is to stay paused"
+_SILENT: Final = f"it hangs, or another program holds its monitor; if it is under SIGSTOP, {_WAKE}"
 _CREDENTIALS: Final = struct.Struct("iII")  # pid, uid, gid
 _NBD_NAME_BYTES_MAX: Final = 4_096
 _LINE_BYTES_MAX: Final = 256 << 20  # the list of nodes grows with the square of a chain
@@ -158,9 +160,7 @@ class Monitor:
                         raise CommandError(f"QEMU, {command}: {found['error']['desc']}")
                     return found["return"]
         except TimeoutError as error:
-            raise MoveError(
-                f"QEMU did not answer {command}: it hangs, or another program holds its monitor"
-            ) from error
+            raise MoveError(f"QEMU did not answer {command}: {self._explain_silence()}") from error
         except ValueError as error:
             raise MoveError("the socket does not speak QMP: name that of -qmp") from error
         except ConnectionError as error:
@@ -168,6 +168,12 @@ class Monitor:
         except OSError as error:
             raise MoveError(f"cannot send {command} to QEMU: {error}") from error
         raise GuestGoneError(f"QEMU ended at {command}")
+
+    def _explain_silence(self) -> str:
+        with contextlib.suppress(psutil.Error, OSError, GuestGoneError):
+            if self.pid and psutil.Process(self.pid).status() == psutil.STATUS_STOPPED:
+                return f"its process {self.pid} is under SIGSTOP; {_WAKE}"
+        return _SILENT
 
     async def wait_for_event(self, timeout_s: float = POLL_S) -> None:
         """Sleep, but wake as soon as QEMU says something. The next command meets any error."""
@@ -233,12 +239,6 @@ class Monitor:
         wanted = {"capability": name, "state": is_on}
         await self.ask("migrate-set-capabilities", capabilities=[wanted])
 
-    async def require_plain_stream(self) -> None:
-        """Raise `MoveError` if a migration would need more than one stream in one direction."""
-        for name in _TWO_WAY:
-            if await self.has_capability(name):
-                raise MoveError(f"QEMU has the migration capability {name}: turn it off")
-
     async def downtime_limit_ms(self) -> int:
         """Return how long a pause QEMU aims at."""
         return int((await self.ask("query-migrate-parameters"))["downtime-limit"])
@@ -299,13 +299,16 @@ async def monitor(path: Path) -> AsyncIterator[Monitor]:
 
 async def _connect(path: Path) -> socket.socket:
     """Wait for a place in QEMU's backlog, which two other clients fill."""
-    async with deadline(f"another program did not free the monitor {path}"):
-        while True:
-            with socket.socket(socket.AF_UNIX) as attempt, contextlib.suppress(BlockingIOError):
-                attempt.settimeout(0)
-                attempt.connect(str(path))
-                return attempt.dup()
-            await asyncio.sleep(POLL_S)
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            while True:
+                with socket.socket(socket.AF_UNIX) as attempt, contextlib.suppress(BlockingIOError):
+                    attempt.settimeout(0)
+                    attempt.connect(str(path))
+                    return attempt.dup()
+                await asyncio.sleep(POLL_S)
+    except TimeoutError as error:
+        raise MoveError(f"QEMU accepts no connection at {path}: {_SILENT}") from error
 
 
 async def insist(path: Path, action: Callable[[Monitor], Awaitable[T]]) -> T:

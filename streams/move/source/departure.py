@@ -148,7 +148,6 @@ class Departure:
             runs = await is_running(qemu)
             if blockers := (await qemu.migration()).blockers:
                 raise MoveError(f"QEMU cannot migrate this guest: {'; '.join(blockers)}")
-            await qemu.require_plain_stream()
             self._image_names = await _image_names(qemu)
             ours = await survey_qemu(qemu, self._folder)
         if not self._move.options.dry_run:

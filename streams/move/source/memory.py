@@ -16,6 +16,7 @@ from schemas.errors import MoveError
 from streams.move.host import qmp
 from streams.move.host.notes import Journal
 from streams.move.host.qmp import Monitor
+from streams.move.host.settings import UNUSABLE_AT_SOURCE, LeftoverSettings
 from streams.move.host.sockets import Socket, accept, listening
 from streams.move.host.tasks import Tasks
 from streams.move.model.convergence import Pace
@@ -29,6 +30,7 @@ AUTO_CONVERGE: Final = "auto-converge"
 PAUSE_BEFORE_SWITCHOVER: Final = "pause-before-switchover"
 PRE_SWITCHOVER: Final = "pre-switchover"
 HELD_LIMIT_MS: Final = 1  # at 0, QEMU would pause after its first pass
+_OTHER_THROTTLE: Final = "dirty-limit"  # QEMU refuses it together with auto-converge
 _WATCH_S: Final = 0.05
 
 
@@ -48,13 +50,16 @@ class MemoryCopy:
         """Let the QEMU at this monitor migrate into the route."""
         qemu = self._qemu
         self._limit_ms = await qemu.downtime_limit_ms()
+        unusable = UNUSABLE_AT_SOURCE | {_OTHER_THROTTLE} if slow_down else UNUSABLE_AT_SOURCE
         self._journal.record(
             has_migrated=True,
             was_running=await is_running(qemu),
             had_auto_converge=await qemu.has_capability(AUTO_CONVERGE),
             had_pause_before_switchover=await qemu.has_capability(PAUSE_BEFORE_SWITCHOVER),
             downtime_limit_ms=self._limit_ms,
+            leftovers=await LeftoverSettings.read(qemu, unusable),
         )
+        await self._journal.note.leftovers.set_aside(qemu)
         if slow_down:
             await qemu.set_capability(AUTO_CONVERGE, is_on=True)
         await qemu.set_capability(PAUSE_BEFORE_SWITCHOVER, is_on=True)

@@ -82,3 +82,4 @@ async def _restore_settings(qemu: Monitor, note: Note) -> None:
     await qemu.set_capability(AUTO_CONVERGE, is_on=note.had_auto_converge)
     if note.had_pause_before_switchover is not None:
         await qemu.set_capability(PAUSE_BEFORE_SWITCHOVER, is_on=note.had_pause_before_switchover)
+    await note.leftovers.put_back(qemu)

@@ -67,7 +67,6 @@ class Arrival:
 
     async def _answer_offer(self, qemu: Monitor, offer: Offer) -> Survey:
         await require_waiting(qemu)
-        await qemu.require_plain_stream()
         Socket.MEMORY_IN.require_room(self.path)
         survey = await survey_qemu(qemu, self._folder, offer.first_mark)
         body = to_body(survey)

@@ -97,7 +97,8 @@ class Exports:
                 if not top.is_raw:
                     raise MoveError(
                         f"{top.name} is not raw, and the waiting QEMU cannot export it ({error}): "
-                        "if it runs an NBD server, send it `nbd-server-stop`"
+                        "if it runs an NBD server, send it `nbd-server-stop`, which also removes "
+                        "its exports; the move exports the disks itself"
                     ) from error
         else:
             await self._server.stop()

@@ -8,6 +8,7 @@ from typing import Final
 from schemas.errors import MoveError
 from streams.move.host import qmp
 from streams.move.host.qmp import GuestGoneError, Monitor
+from streams.move.host.settings import UNUSABLE_AT_TARGET, LeftoverSettings
 from streams.move.host.sockets import Socket
 
 _LATE_ACTIVATION: Final = "late-block-activate"
@@ -24,6 +25,7 @@ class Loader:
         self._stream = socket.socket(socket.AF_UNIX)
         self._stream.settimeout(0)
         self._had_late_activation = False
+        self._leftovers = LeftoverSettings()
 
     async def write(self, block: bytes) -> None:
         """Pass on a part of the migration stream, or raise `MoveError`."""
@@ -40,6 +42,7 @@ class Loader:
         self.close()
         await self._require_loaded()
         await self._qemu.set_capability(_LATE_ACTIVATION, is_on=self._had_late_activation)
+        await self._leftovers.put_back(self._qemu)
 
     def close(self) -> None:
         """End the stream."""
@@ -48,6 +51,8 @@ class Loader:
     async def _begin(self) -> None:
         self.has_begun = True
         qemu = self._qemu
+        self._leftovers = await LeftoverSettings.read(qemu, UNUSABLE_AT_TARGET)
+        await self._leftovers.set_aside(qemu)
         self._had_late_activation = await qemu.has_capability(_LATE_ACTIVATION)
         await qemu.set_capability(_LATE_ACTIVATION, is_on=True)  # shared disks are not ours yet
         await qemu.ask("stop")  # it must not run when all is there, but when it is told to
@@ -73,4 +78,8 @@ async def require_waiting(qemu: Monitor) -> None:
         raise MoveError(f"the waiting QEMU is {state}: start it with -incoming defer")
     migration = await qemu.migration()
     if migration.is_listening or not migration.has_ended:
-        raise MoveError("the waiting QEMU expects another migration: start it with -incoming defer")
+        raise MoveError(
+            "the waiting QEMU expects another migration, as it got an address by "
+            "`migrate-incoming` or -incoming: end it, start it with -incoming defer, and send it "
+            "neither `migrate-incoming` nor `nbd-server-start`, which the move does itself"
+        )

@@ -1166,6 +1166,57 @@ async def test_a_waiting_qemu_keeps_its_own_nbd_server(hosts, midway, is_exporti
     await hosts.waiting.ask("nbd-server-stop")
 
 
+async def leave_settings(qemu, names):
+    capabilities = [{"capability": name, "state": True} for name in names]
+    await qemu.ask("migrate-set-capabilities", capabilities=capabilities)
+    await qemu.ask("migrate-set-parameters", **{"tls-creds": "earlier"})
+
+
+@pytest.mark.parametrize(
+    "names", [("multifd", "return-path"), ("postcopy-ram", "postcopy-preempt", "xbzrle")]
+)
+async def test_leftover_settings_do_not_stop_a_move(hosts, names):
+    await hosts.pair()
+    await leave_settings(hosts.guest, names)
+    await leave_settings(hosts.waiting, ["multifd"])
+    ours, theirs = await hosts.guest.settings(), await hosts.waiting.settings()
+    assert (await hosts.move_guest(dry_run=True)).reason == ""
+    assert await hosts.guest.settings() == ours
+    await arrives(hosts)
+    assert (await hosts.waiting.settings())[-2:] == theirs[-2:]
+
+
+@pytest.mark.parametrize("point", ["memory", "paused", "migrated"])
+async def test_leftover_settings_are_put_back_if_the_guest_stays(hosts, midway, point):
+    await hosts.pair()
+    await leave_settings(hosts.guest, ["multifd", "return-path"])
+    before = await hosts.guest.settings()
+    midway[point] = mock.AsyncMock(side_effect=OSError("a bad sector"))
+    await fails(hosts, "a bad sector")
+    assert await hosts.guest.settings() == before
+
+
+async def test_a_dry_run_says_how_to_prepare_a_qemu_that_listens_already(hosts):
+    await hosts.pair()
+    await hosts.waiting.ask("migrate-incoming", uri=f"unix:{hosts.outside / 'in'}")
+    assert "neither `migrate-incoming` nor" in (await hosts.move_guest(dry_run=True)).reason
+
+
+@pytest.mark.parametrize("end", ["guest", "waiting"])
+async def test_a_dry_run_says_how_to_prepare_a_stopped_process(hosts, monkeypatch, end):
+    async def explains(words):
+        return words in (await hosts.move_guest(dry_run=True)).reason
+
+    await hosts.pair()
+    process = getattr(hosts, end).process
+    process.send_signal(signal.SIGSTOP)
+    await asyncio.to_thread(os.waitpid, process.pid, os.WUNTRACED)
+    monkeypatch.setattr(qmp, "ANSWER_S", 0.5)
+    exact = f"process {process.pid} is under SIGSTOP; send it SIGCONT"
+    await until(lambda: explains(exact), WAIT_S, "the remedy")
+    await until(lambda: explains("if it is under SIGSTOP"), WAIT_S, "that for a full backlog")
+
+
 async def test_a_qcow2_behind_another_nbd_server_is_refused_before_the_copy(hosts):
     await hosts.pair(theirs=drive(qcow2(hosts.there / "web.qcow2")))
     await hosts.waiting.serve_nbd(hosts.outside / "own")
