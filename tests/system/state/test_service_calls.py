@@ -1,6 +1,7 @@
 """What NovaCron's services call, from Go and Python, against three real regions."""
 
 import asyncio
+import contextlib
 import json
 import os
 import re
@@ -16,8 +17,11 @@ from dwcp_client import Client, DwcpError
 from dwcp.client.http import NodeAccess, get_json, get_text, post_json
 from dwcp.testing import Regions
 from schemas.errors import NodeError
+from streams.move.host.qmp import monitor
 from tests.harness.asking import shown
 from tests.harness.described import Description
+from tests.harness.fleet_hosts import FleetHost
+from tests.harness.guest import BOOT_SECTOR, why_missing
 from tests.harness.repository import ROOT
 from tests.harness.stock import StockKafka
 from tests.harness.waiting import until
@@ -186,6 +190,64 @@ def test_go_client(regions):
     erased = dwcp(regions["east"], "erase", "patients/go")
     assert erased.returncode == 0, erased.stdout
     assert "nothing readable" in erased.stdout
+
+
+def test_go_fleet_runs_a_guest_once_whenever_its_service_dies():
+    with go({}, GO, "test", "-count=1", "./examples/fleet") as tests:
+        assert tests.wait() == 0
+
+
+@pytest.fixture
+def fleet_hosts(regions, tmp_path):
+    def host(name, *disk_start):
+        place = (name, regions[name].url, regions.folder / name / "images")
+        return contextlib.closing(FleetHost(program, *place, os.environ | VARIABLES, *disk_start))
+
+    program = tmp_path / "fleet"
+    with go({}, GO, "build", "-o", program, "./examples/fleet") as build:
+        assert build.wait() == 0
+    with host("east", BOOT_SECTOR) as east, host("west") as west:
+        yield east, west
+
+
+@pytest.mark.skipif(why_missing() is not None, reason=str(why_missing()))
+async def test_go_fleet_moves_a_supervised_guest_while_its_service_is_dead(regions, fleet_hosts):
+    async def settles(host, outcome):
+        wanted = {"phase": "settled", "host": host, "outcome": outcome}.items()
+        for region in (regions["east"], regions["west"]):
+            path = "/state/guests/web"
+            await shows(region, path, lambda row: wanted <= row["document"]["custody"].items())
+
+    async def orders(count):
+        def is_listed(answer):
+            return [move["path"] for move in answer["moves"]].count("web/qmp.sock") == count
+
+        await until(lambda: east.accepts("move", "web", "west"), 90, "the request")
+        await shows(regions["east"], "/moves", is_listed)
+        return (await get_json(regions["east"].url, "/moves", ACCESS))["moves"][-1]["id"]
+
+    east, west = fleet_hosts
+    await until(lambda: east.accepts("boot", "web", "east"), 90, "the host")
+    await until(east.counted, 90, "the guest")
+    async with monitor(east.monitor):  # which keeps a move in its first phase
+        await post_json(regions["east"].url, "/moves/cancel", {"id": await orders(1)}, ACCESS)
+    await settles("east", "stayed")
+
+    async with monitor(east.monitor) as qemu:
+        await qemu.set_capability("multifd", is_on=True)
+        await orders(2)
+        east.kill_service()
+        west.kill_service()
+    await shows(regions["east"], "/moves", lambda answer: answer["moves"][-1]["state"] == "done")
+    east.start_service()
+    west.start_service()
+    await settles("west", "arrived")
+    await until(west.counted, 90, "the guest to count on")
+    assert min(west.counted()) > max(east.counted())
+
+    west.kill_qemu()
+    await until(lambda: 1 in west.counted(), 90, "a boot from the moved disk")
+    assert (east.launches(), west.launches()) == (["boot"], ["wait", "wait", "boot"])
 
 
 def calls_of_services(silent_address):
