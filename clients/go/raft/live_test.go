@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"example.com/dwcp"
+	"example.com/dwcp/raftlog"
 	"github.com/hashicorp/raft"
 )
 
@@ -231,9 +232,9 @@ func TestEntriesBelowALoadedSnapshotAreNotShipped(t *testing.T) {
 	defer data.Close()
 
 	for _, source := range []*source{running, must(newSource(v.stores))} {
-		_, _, err = source.commands(0, 2)
-		expectError(t, err, errNeedsSnapshot)
-		_, _, err = source.commands(1, 2)
+		_, err = source.Entry(1)
+		expectError(t, err, raftlog.ErrNeedsSnapshot)
+		_, err = source.Entry(2)
 		check(t, err)
 	}
 }

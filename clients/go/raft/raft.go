@@ -6,22 +6,19 @@
 package dwcpraft
 
 import (
-	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"example.com/dwcp"
+	"example.com/dwcp/raftlog"
 	"github.com/hashicorp/raft"
 )
 
 const (
-	pollPause  = 50 * time.Millisecond // Raft does not announce commits
-	retryPause = 500 * time.Millisecond
+	callTimeout = 30 * time.Second
 
 	// A cluster that is restored in epoch 2 counts its terms from 2,000,000,000. So Raft itself
 	// stores the epoch and tells new voters, and no election of an older cluster catches up.
@@ -33,9 +30,9 @@ const (
 
 var (
 	// ErrSuperseded means that a takeover has ended this cluster's epoch.
-	ErrSuperseded = errors.New("dwcpraft: the log was taken over: stop this cluster")
+	ErrSuperseded = raftlog.ErrSuperseded
 	// ErrDiverged means that another cluster has written the log.
-	ErrDiverged = errors.New("dwcpraft: the log has entries that this cluster lacks: use Restore, or another log")
+	ErrDiverged = raftlog.ErrDiverged
 	// ErrEmptySnapshot means that [Restore] or [Rehearse] would start from an empty snapshot that the FSM cannot have written.
 	ErrEmptySnapshot = errors.New("dwcpraft: only an empty snapshot leads to the log's end")
 	// ErrRehearsal is what [Raft.Confirm] returns in a cluster that [Rehearse] has made.
@@ -61,27 +58,13 @@ type Stores struct {
 // Raft is a Raft server that can ship its log.
 type Raft struct {
 	*raft.Raft
-	config Config
-	source *source
-	wake   chan struct{}
+	shipper *raftlog.Shipper
 
 	repairedEpoch atomic.Uint64
 
 	// Raft's State cannot tell of a shutdown: a last message may make it a follower again.
 	running context.Context
 	stop    context.CancelFunc
-
-	mutex    sync.Mutex
-	progress progress
-	changed  chan struct{} // closed and replaced with each change of progress
-}
-
-type progress struct {
-	log       dwcp.LogSummary
-	shipped   uint64 // the log has all commands up to this Raft index
-	confirmed uint64 // and enough targets have those up to this one
-	failure   error  // the last one since a confirmation
-	hasEnded  bool
 }
 
 // NewRaft takes the place of [raft.NewRaft]. Run [Raft.Ship] next.
@@ -89,17 +72,18 @@ func NewRaft(config Config, raftConfig *raft.Config, fsm raft.FSM, stores Stores
 	if err := config.check(); err != nil {
 		return nil, err
 	}
-	config.Wait = cmp.Or(config.Wait, dwcp.WaitOne)
-	config.Logger = cmp.Or(config.Logger, slog.Default()).With("log", config.Log)
 	source, err := newSource(stores)
 	if err != nil {
 		return nil, err
 	}
-	server, err := raft.NewRaft(raftConfig, fsm, stores.Logs, stores.Stable, source, transport)
-	if err != nil {
+	r := &Raft{}
+	source.server = r
+	if r.shipper, err = raftlog.New(raftlog.Config(config), source); err != nil {
 		return nil, err
 	}
-	r := &Raft{Raft: server, config: config, source: source, wake: make(chan struct{}, 1), changed: make(chan struct{})}
+	if r.Raft, err = raft.NewRaft(raftConfig, fsm, stores.Logs, stores.Stable, source, transport); err != nil {
+		return nil, err
+	}
 	r.running, r.stop = context.WithCancel(context.Background())
 	return r, nil
 }
@@ -117,60 +101,28 @@ func (c Config) check() error {
 	return nil
 }
 
-func (c Config) describe(ctx context.Context) (dwcp.LogSummary, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	return c.Client.DescribeLog(ctx, c.Log)
-}
-
-func (c Config) region(ctx context.Context) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, callTimeout)
-	defer cancel()
-	federation, err := c.Client.Federation(ctx)
-	return federation.Region, err
-}
-
 // Ship copies commands and snapshots whenever this server leads. Run it once on every server.
 // It returns [ErrSuperseded], [ErrDiverged], [raft.ErrRaftShutdown] or the error of ctx, and
 // retries after all others.
 func (r *Raft) Ship(ctx context.Context) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer context.AfterFunc(r.running, func() { cancel(raft.ErrRaftShutdown) })()
-	trimmingEnded := make(chan struct{})
-	go func() {
-		defer close(trimmingEnded)
-		r.keepTrimming(ctx)
-	}()
-	err := (&shipper{server: r}).run(ctx)
-	cancel(nil)
-	<-trimmingEnded
-	return err
+	defer cancel(nil)
+	return r.shipper.Ship(ctx)
 }
 
 // Confirm waits until the targets hold all commands up to an index, such as [raft.ApplyFuture]'s.
 // After an error they may or may not survive a takeover. After [raft.ErrNotLeader], the next leader
 // can confirm the same index.
 func (r *Raft) Confirm(ctx context.Context, index uint64) error {
-	select {
-	case r.wake <- struct{}{}:
-	default:
+	err := r.shipper.Confirm(ctx, index)
+	switch {
+	case err != nil && r.isRehearsal():
+		return ErrRehearsal
+	case errors.Is(err, raftlog.ErrNotLeader):
+		return raft.ErrNotLeader
 	}
-	for {
-		now, changed := r.observe()
-		switch {
-		case index <= now.confirmed:
-			return nil
-		case r.isRehearsal():
-			return ErrRehearsal
-		case now.hasEnded:
-			return now.failure
-		case r.State() != raft.Leader:
-			return raft.ErrNotLeader
-		case ctx.Err() != nil:
-			return fmt.Errorf("dwcpraft: entry %d is not confirmed: %w", index, errors.Join(ctx.Err(), now.failure))
-		}
-		pause(ctx, retryPause, changed)
-	}
+	return err
 }
 
 // SetEpoch lets a cluster keep its stores when a Promote in its own region repairs the log. Give every
@@ -181,25 +133,3 @@ func (r *Raft) SetEpoch(epoch uint64) { r.repairedEpoch.Store(epoch) }
 func (r *Raft) epoch() uint64 { return max(1, r.repairedEpoch.Load(), r.CurrentTerm()/termsPerEpoch) }
 
 func (r *Raft) isRehearsal() bool { return r.epoch() >= rehearsalEpoch }
-
-func (r *Raft) observe() (progress, <-chan struct{}) {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	return r.progress, r.changed
-}
-
-func (r *Raft) publish(now progress) {
-	r.mutex.Lock()
-	defer r.mutex.Unlock()
-	r.progress = now
-	close(r.changed)
-	r.changed = make(chan struct{})
-}
-
-func pause(ctx context.Context, duration time.Duration, wake <-chan struct{}) {
-	select {
-	case <-ctx.Done():
-	case <-wake:
-	case <-time.After(duration):
-	}
-}

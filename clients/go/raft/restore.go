@@ -45,12 +45,14 @@ func restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, tr
 	} else if hasState {
 		return fmt.Errorf("dwcpraft: Restore needs empty stores: %w", raft.ErrCantBootstrap)
 	}
-	log, err := config.describe(ctx)
+	describing, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	log, err := config.Client.DescribeLog(describing, config.Log)
 	if err != nil {
 		return err
 	}
 	if record := log.Incomplete; record != nil {
-		const remedy = "upgrade the nodes, or call Promote with Force"
+		const remedy = "upgrade the nodes, or run `dwcp log promote` with --force"
 		return fmt.Errorf("dwcpraft: %s has an %w at offset %d: %s", record.Topic, dwcp.ErrUnknownSchema, record.Offset, remedy)
 	}
 	epoch := log.Epoch
@@ -83,9 +85,12 @@ func restore(ctx context.Context, config Config, fsm raft.FSM, stores Stores, tr
 }
 
 func checkOrigin(ctx context.Context, config Config, log dwcp.LogSummary) error {
-	region, err := config.region(ctx)
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	federation, err := config.Client.Federation(ctx)
+	region := federation.Region
 	if err == nil && (log.Origin != region || log.SupersededBy != nil) {
-		err = fmt.Errorf("dwcpraft: %s is not the origin of %q: call Promote first, or Rehearse", region, config.Log)
+		err = fmt.Errorf("dwcpraft: %s is not the origin of %q: run `dwcp log promote` or call Promote first, or Rehearse", region, config.Log)
 	}
 	return err
 }
@@ -99,7 +104,7 @@ func replay(ctx context.Context, config Config, log dwcp.LogSummary, fsm raft.FS
 	} else if covered != nil {
 		if err := checkEmptyState(fsm); err != nil {
 			const remedy = "store the right one, or go back to the entries before it"
-			return fmt.Errorf(`%w (%w): %s by POST /logs/%s/promote {"discard_empty_snapshot": true}`, ErrEmptySnapshot, err, remedy, config.Log)
+			return fmt.Errorf("%w (%w): %s by `dwcp log promote` with --discard-empty-snapshot", ErrEmptySnapshot, err, remedy)
 		}
 		cmp.Or(config.Logger, slog.Default()).Warn("restoring from an empty snapshot without a checksum: check the state before Ship", "log", config.Log)
 	}

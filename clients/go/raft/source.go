@@ -5,17 +5,9 @@ import (
 	"io"
 	"sync"
 
-	"example.com/dwcp"
+	"example.com/dwcp/raftlog"
 	"github.com/hashicorp/raft"
 )
-
-const (
-	maxBatchEntries = 5_000
-	maxBatchBytes   = 2 << 20
-	maxEntryBytes   = 9_900_000 // an append takes 10,000,000 with its framing
-)
-
-var errNeedsSnapshot = errors.New("dwcpraft: only a snapshot can carry this entry")
 
 // source reads committed commands from Raft's stores.
 //
@@ -24,7 +16,8 @@ var errNeedsSnapshot = errors.New("dwcpraft: only a snapshot can carry this entr
 // stands between Raft and its snapshot store.
 type source struct {
 	raft.SnapshotStore
-	logs raft.LogStore
+	logs   raft.LogStore
+	server *Raft
 
 	mutex       sync.Mutex
 	loadedIndex uint64
@@ -32,7 +25,7 @@ type source struct {
 
 func newSource(stores Stores) (*source, error) {
 	s := &source{SnapshotStore: stores.Snapshots, logs: stores.Logs}
-	newest, err := s.newestSnapshot()
+	newest, err := s.NewestSnapshot()
 	s.loadedIndex = newest.Index
 	return s, err
 }
@@ -48,45 +41,43 @@ func (s *source) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 	return meta, data, err
 }
 
-// newestSnapshot has the index 0 if there is none.
-func (s *source) newestSnapshot() (raft.SnapshotMeta, error) {
-	snapshots, err := s.List()
-	if err != nil || len(snapshots) == 0 {
-		return raft.SnapshotMeta{}, err
+func (s *source) Status() raftlog.Status {
+	state := s.server.State()
+	status := raftlog.Status{Epoch: s.server.epoch(), CommitIndex: s.server.CommitIndex(), LastIndex: s.server.LastIndex()}
+	if state == raft.Shutdown { // as after its removal from the cluster
+		status.Ended = raft.ErrRaftShutdown
 	}
-	return *snapshots[0], nil
+	if !s.server.isRehearsal() { // which neither ships nor looks for a takeover
+		status.IsLeader = state == raft.Leader
+		status.Term = s.server.CurrentTerm()
+	}
+	return status
 }
 
-// entry takes a committed index.
-func (s *source) entry(index uint64) (entry raft.Log, err error) {
-	err = s.logs.GetLog(index, &entry)
+func (s *source) Entry(index uint64) (raftlog.Entry, error) {
+	var entry raft.Log
+	err := s.logs.GetLog(index, &entry)
 	s.mutex.Lock()
 	defer s.mutex.Unlock()
+	isCommand := entry.Type == raft.LogCommand
 	if index <= s.loadedIndex || errors.Is(err, raft.ErrLogNotFound) {
-		return entry, errNeedsSnapshot
+		return raftlog.Entry{}, raftlog.ErrNeedsSnapshot
 	}
-	return entry, err
+	return raftlog.Entry{Term: entry.Term, Data: entry.Data, IsInternal: !isCommand, IsPartial: len(entry.Extensions) > 0}, err
 }
 
-// commands returns the next batch, and the index up to which it has looked.
-func (s *source) commands(after, committed uint64) (batch []dwcp.LogEntry, through uint64, err error) {
-	size := 0
-	for through = after; through < committed && len(batch) < maxBatchEntries; through++ {
-		entry, err := s.entry(through + 1)
-		if err == nil && entry.Type != raft.LogCommand {
-			continue
-		}
-		if len(entry.Data) > maxEntryBytes || len(entry.Extensions) > 0 {
-			err = errNeedsSnapshot
-		}
-		size += len(entry.Data)
-		if len(batch) > 0 && (err != nil || size > maxBatchBytes) {
-			break
-		}
-		if err != nil {
-			return nil, through, err
-		}
-		batch = append(batch, dwcp.LogEntry{Term: entry.Term, Index: entry.Index, Data: entry.Data})
+func (s *source) NewestSnapshot() (raftlog.Snapshot, error) {
+	snapshots, err := s.List()
+	if err != nil || len(snapshots) == 0 {
+		return raftlog.Snapshot{}, err
 	}
-	return batch, through, nil
+	newest := snapshots[0]
+	return raftlog.Snapshot{ID: newest.ID, Index: newest.Index, Term: newest.Term, Bytes: newest.Size}, nil
 }
+
+func (s *source) OpenSnapshot(id string) (io.ReadCloser, error) {
+	_, data, err := s.SnapshotStore.Open(id)
+	return data, err
+}
+
+func (s *source) TakeSnapshot() error { return s.server.Snapshot().Error() }

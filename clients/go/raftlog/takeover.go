@@ -1,4 +1,4 @@
-package dwcpraft
+package raftlog
 
 import (
 	"cmp"
@@ -10,7 +10,7 @@ import (
 )
 
 // lookForTakeover returns [ErrSuperseded] only if the region knows of a later epoch than the cluster's.
-func (s *shipper) lookForTakeover(ctx context.Context) error {
+func (s *appender) lookForTakeover(ctx context.Context) error {
 	s.lookedAt = time.Now()
 	log, err := s.server.config.describe(ctx)
 	if dwcp.Reason(err) == "NotFound" {
