@@ -39,7 +39,7 @@ Examples:
   dwcp moves list
   dwcp moves list --active --check --json
 
-Exit code 1: a node did not answer; with --check, also if a move is in doubt.""",
+Exit code 1: a node is silent or went down; with --check, also if a move is in doubt.""",
 )
 @click.option("--active", is_flag=True, help="Only moves that are under way or in doubt.")
 @check_option
@@ -53,6 +53,7 @@ def list_moves(url: str, access: NodeAccess, *, active: bool, check: bool, as_js
     else:
         show_moves(rows)
         console.print(visible(f"moves on {', '.join(answer['nodes'])}: {len(rows):,}"))
+        console.print("A node that is down may have other moves.", style="dim")
     _report_silent(answer)
     if check and any(move["is_in_doubt"] for move in rows):
         raise SystemExit(FAILED)
@@ -64,7 +65,7 @@ Examples:
   dwcp moves cancel 1f0c5a7be912
   dwcp moves cancel --all --region eu-west --yes
 
-Exit code 1: a move was not cancelled; with --all, also if a node did not answer."""
+Exit code 1: a move was not cancelled; with --all, also if a node is silent or went down."""
 )
 @click.argument("ids", metavar="[ID]...", nargs=-1)
 @click.option("--all", "is_all", is_flag=True, help="All moves of the region that are under way.")

@@ -147,6 +147,7 @@ class Mover:
     def statuses(self) -> list[MoveStatus]:
         """Return the moves that are remembered, the oldest first."""
         for move_id, sending in self._sending.items():
+            sending.note_progress()
             self._moves[move_id].remaining_s = sending.remaining_s()
         for move_id, began_s in self._began_s.items():
             self._moves[move_id].duration_s = round(time.monotonic() - began_s, 3)

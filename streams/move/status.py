@@ -109,7 +109,7 @@ class MoveStatus:
         state: One of the names above.
         reason: Why it failed, or what it waits for.
         size_bytes: Size of the image. For a guest, an estimate of all that is to be copied.
-        done_bytes: How much of it the target has, or is being sent.
+        done_bytes: How much of it the target has, or the link has taken.
         sent_bytes: What that took on the link.
         breaks: How often the link broke.
         is_given: Of a running guest: it was given away, and will never run here unless it comes

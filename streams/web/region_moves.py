@@ -1,7 +1,7 @@
 """Lists and cancels moves at a region's other nodes, by requests that every release takes."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
 from typing import NamedTuple, cast
@@ -27,11 +27,12 @@ class _Listing(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class RegionMoves:
-    """The moves of all members of the region's group. A silent one never counts as idle."""
+    """The moves of a region's nodes. One that is silent or has `departed` never counts as idle."""
 
     mover: Mover
     neighbours: Neighbours
     forwarder: Forwarder
+    departed: Callable[[], Sequence[Owner]]
 
     async def survey(self) -> Moves:
         """Return the moves node by node, within `KNOWN_S`."""
@@ -86,10 +87,13 @@ class RegionMoves:
         owners = {owner for nodes in self.neighbours.nodes().values() for owner in nodes}
         if not owners:
             raise NotYetError("this node has not joined its region's group yet: try again")
+        owners.update(self.departed())
         ours = self.neighbours
         return [owner for owner in owners if owner.node != ours.node or ours.is_other(owner)]
 
     async def _list(self, owner: Owner) -> _Listing:
+        if owner in self.departed():  # its address may be another machine's by now
+            return _Listing(owner, obstacle="it has left the region's consumer group")
         try:
             async with (
                 asyncio.timeout(KNOWN_S),

@@ -8,6 +8,7 @@ and does not look again for minutes.
 """
 
 import asyncio
+import time
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -152,6 +153,12 @@ def members(app: faust.App) -> tuple[Member, ...]:
     """Return all members of the group's last generation; none before the first."""
     assignor: SharingAssignor = app.transport.assignor
     return assignor.members
+
+
+def departed(app: faust.App) -> list[Owner]:
+    """Return the nodes that this one has lately seen drop out of the group."""
+    assignor: SharingAssignor = app.transport.assignor
+    return assignor.departures.recent(time.monotonic())
 
 
 def follow_assignment(app: faust.App, listener: Callable[[Assignment], None]) -> None:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
+from functools import partial
 
 from dwcp.node.module import Json, Module, Node, Server
 from streams.monitoring.problems import Problem
@@ -9,6 +10,7 @@ from streams.move.monitoring import move_problems
 from streams.move.mover import Mover
 from streams.web.moves import add_routes
 from streams.web.region_moves import RegionMoves
+from streams.worker.app import departed
 
 
 class MoveModule(Module):
@@ -32,5 +34,7 @@ class MoveModule(Module):
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        region = RegionMoves(self.mover, server.neighbours, server.forwarder)
+        region = RegionMoves(
+            self.mover, server.neighbours, server.forwarder, partial(departed, server.app)
+        )
         add_routes(server.web, self.mover, region)

@@ -16,6 +16,7 @@ from streams.move.host.tasks import in_thread
 from streams.move.images.files import SourceImage, hash_zeros
 from streams.move.link.session import DISK_SILENT_S, Conversation, LinkBrokeError, MoveLink
 from streams.move.model.messages import Receipt, from_body
+from streams.move.model.outbox import Outbox
 from streams.move.model.pages import EXTENT_BYTES, SeenPages, encode_extent, extent_count
 from streams.move.status import MoveStatus
 
@@ -51,21 +52,41 @@ class SendingMove:
         move.size_bytes = image.size_bytes
         self._link: MoveLink | None = None
         self._extents: deque[_Sent] = deque(maxlen=_RECENT_EXTENTS)
+        self._outbox = Outbox()  # the session's, which a closed link forgets
+        self._read_bytes = 0  # where the last queued extent ends
+        self._queued_bytes = 0  # for the link, over all sessions
+
+    def note_progress(self) -> None:
+        """Tell the move how far it is, without what still waits for the link."""
+        if not self._extents:
+            return
+        move = self._move
+        waiting_bytes = self._outbox.waiting_bytes(move.id)
+        if self._next_index == self._count and not waiting_bytes:
+            move.state = status.CHECKING
+        move.done_bytes, move.sent_bytes = self._read_bytes, self._queued_bytes
+        for extent in reversed(self._extents):
+            unsent_bytes = min(waiting_bytes, extent.size_bytes)
+            move.done_bytes -= (move.done_bytes - extent.offset) * unsent_bytes // extent.size_bytes
+            move.sent_bytes -= unsent_bytes
+            waiting_bytes -= unsent_bytes
 
     def remaining_s(self) -> float | None:
         """Forecast the time left: by the link if it is the limit, else by the pace so far."""
         if self._link is None or not self._extents:
             return None
         move = self._move
-        left_bytes = move.size_bytes - move.done_bytes
+        left_bytes = move.size_bytes - self._read_bytes
         holes_left = max(0, move.size_bytes - self._image.disk_bytes - self._hole_bytes)
         data_left = max(0, left_bytes - holes_left) if self._link.has_tunnels else left_bytes
         unsent_bytes = data_left / EXTENT_BYTES * fmean(sent.size_bytes for sent in self._extents)
         seconds = self._link.transfer_s(unsent_bytes + self._link.outbox.waiting_bytes(move.id))
         first = self._extents[0]
         elapsed_s = time.monotonic() - first.at_s
-        if seconds is None and left_bytes and elapsed_s >= _PACE_KNOWN_S:
-            seconds = left_bytes * elapsed_s / (move.done_bytes - first.offset)
+        copied_bytes = move.done_bytes - first.offset
+        is_pace_known = copied_bytes > 0 and elapsed_s >= _PACE_KNOWN_S
+        if seconds is None and is_pace_known and move.state == status.MOVING:
+            seconds = (move.size_bytes - move.done_bytes) * elapsed_s / copied_bytes
         return None if seconds is None else round(seconds, 1)
 
     async def check(self, link: MoveLink) -> None:
@@ -83,7 +104,8 @@ class SendingMove:
         """
         move, image = self._move, self._image
         target = Conversation(link, move.id)
-        self._link = link
+        self._link, self._outbox = link, link.outbox
+        self._queued_bytes = move.sent_bytes
         self._next_index = 0
         move.state = status.MOVING
         sizes = {"size_bytes": image.size_bytes, "disk_bytes": image.disk_bytes}
@@ -91,13 +113,10 @@ class SendingMove:
         timeout_s = DISK_SILENT_S if self._is_disk else None
         target.send(kind, path=move.order.destination, **sizes)
         try:
-            while not (answer := await target.answer(timeout_s))["is_done"]:
-                if answer["index"] >= self._next_index:
-                    await self._send_extent(link, answer)
+            receipt = await self._serve(target, timeout_s)
         except LinkBrokeError:
             return False
         except (MoveError, OSError, asyncio.CancelledError) as error:
-            move.sent_bytes -= link.outbox.waiting_bytes(move.id)
             target.abort(str(error))
             raise
         finally:
@@ -105,8 +124,19 @@ class SendingMove:
             self._link = None
             self._extents.clear()
         if not self._is_disk:
-            move.warnings += self._warnings(answer["held"])
+            move.warnings += self._warnings(receipt)
         return True
+
+    async def _serve(self, target: Conversation, timeout_s: float | None) -> bytes:
+        """Send extents until the target is done, and return its receipt."""
+        try:
+            while not (answer := await target.answer(timeout_s))["is_done"]:
+                if answer["index"] >= self._next_index:
+                    await self._send_extent(target.link, answer)
+                    self.note_progress()
+        finally:
+            self.note_progress()
+        return bytes(answer["held"])
 
     def _warnings(self, receipt: bytes) -> Iterator[str]:
         order = self._move.order
@@ -134,10 +164,12 @@ class SendingMove:
         else:
             body = await in_thread(self._encode, index, answer["held"], sum_.update)
             sent_bytes = link.send(move.id, "extent", index=index, body=body)
-        move.sent_bytes += sent_bytes
-        move.done_bytes = min(offset + (hole_bytes or EXTENT_BYTES), move.size_bytes)
+        if not link.is_open:  # it has dropped the unit, and the target asks for it again
+            raise LinkBrokeError("the link broke")
+        self._queued_bytes += sent_bytes
+        self._read_bytes = min(offset + (hole_bytes or EXTENT_BYTES), move.size_bytes)
         self._extents.append(_Sent(time.monotonic(), offset, sent_bytes))
-        self._next_index = extent_count(move.done_bytes)
+        self._next_index = extent_count(self._read_bytes)
         self._sums.pop(self._next_index, None)  # so that the order stays that of their use
         self._sums[self._next_index] = sum_
         if len(self._sums) > _SUMS_MAX:  # a restarted target begins at 0 again
@@ -145,7 +177,7 @@ class SendingMove:
         if self._next_index == self._count:
             sha256 = self._sums[self._count]
             link.send(move.id, "end", body=sha256.digest())
-            move.sha256, move.state = sha256.hexdigest(), status.CHECKING
+            move.sha256 = sha256.hexdigest()
 
     def _encode(self, index: int, held: bytes, update_sum: Callable[[bytes], None]) -> bytes:
         content = self._image.read(index)

@@ -4,6 +4,7 @@ Faust would take aiokafka's round robin, which shares each topic out for itself,
 partitions whenever a node comes or goes.
 """
 
+import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -29,6 +30,7 @@ from streams.ownership.assignment import (
     plan_state,
     with_standbys,
 )
+from streams.ownership.departures import Departures
 from streams.ownership.moves import Steps
 from streams.topics import REPLICA, STATE
 
@@ -49,6 +51,7 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         owners: Who owns each partition, as of the group's last generation.
         nodes: The members of that generation, by role.
         members: All of them.
+        departures: The members of earlier generations that it lacks.
         assignment: Ours in that generation.
         steps: Our part in planned moves.
     """
@@ -61,6 +64,7 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         self.owners: Mapping[int, Owner] = {}
         self.nodes: Mapping[str, Sequence[Owner]] = {}
         self.members: tuple[Member, ...] = ()
+        self.departures = Departures()
         self.assignment = Assignment(frozenset())
         self.steps = Steps()
 
@@ -92,5 +96,6 @@ class SharingAssignor(AbstractPartitionAssignor):  # type: ignore[misc] # aiokaf
         self.members = decode_members(data)
         # A node that only moves guests has neither role, but has problems and events too.
         everyone = [Owner(member.node, member.url) for member in self.members]
+        self.departures = self.departures.after(everyone, time.monotonic())
         self.nodes = {role: decode_nodes(data, role) for role in ROLES} | {"any": everyone}
         self.assignment = decode_assignment(data, (tp.partition for tp in assignment.partitions()))

@@ -1,14 +1,19 @@
 """The moves of a region, in `dwcp moves`, the status and the metrics."""
 
 import json
+import random
 from unittest.mock import AsyncMock
 
 import pytest
 
 from dwcp.cli import terminal
 from streams.move.host.notes import Journal, Note
+from streams.move.model.pages import EXTENT_BYTES
 from streams.move.monitoring import MoveTally
+from streams.move.mover import Mover
 from streams.move.status import MoveOrder, MoveStatus
+from streams.ownership.assignment import Owner
+from streams.ownership.departures import REMEMBERED_S, Departures
 from tests.harness.cli import typed
 from tests.harness.described import published
 from tests.harness.simulated.nodes.world import LEAN, OFF, Timers, World
@@ -74,6 +79,55 @@ async def test_a_silent_node_is_named_and_its_moves_are_not_denied(east):
 
     assert (exit_code, listed["nodes"], listed["silent"][0]["node"]) == (1, ["east-0"], "east-1")
     assert (status, "east-1" in refusal["error"]["message"]) == (503, True)
+
+
+async def test_a_dead_nodes_moves_stay_unknown_until_it_is_back(east, tmp_path):
+    asked, host = east.nodes
+    host.kill()
+    await east.settled()
+
+    exit_code, listed = await moves("list", asked)
+    status, _ = await asked.post("/moves/cancel", {"id": "abc", "scope": "region"})
+
+    assert (exit_code, status, listed["silent"][0]["node"]) == (1, 503, "east-1")
+    assert "consumer group" in listed["silent"][0]["reason"]
+    east.launch(host.slot, state=OFF, move={"folder": tmp_path})
+    await east.settled()
+    exit_code, listed = await moves("list", asked)
+    assert (exit_code, [row["id"] for row in listed["moves"]]) == (0, ["abc"])
+
+
+def test_a_node_is_missed_beside_its_namesake_until_it_returns_at_any_address():
+    first, second, restarted = (Owner("a", f"http://{host}") for host in "xyz")
+    departures = Departures().after([first, second], 0).after([first], 1).after([first], 2)
+
+    assert departures.recent(2) == [second]
+    assert departures.recent(2 + REMEMBERED_S) == []
+    assert departures.after([first, restarted], 3).recent(3) == []
+
+
+async def test_an_images_progress_leaves_out_what_waits_for_the_link(tmp_path):
+    (tmp_path / "web.img").write_bytes(random.Random(0).randbytes(EXTENT_BYTES + 4_096))
+    mover, units = Mover(tmp_path, ["west"]), []
+    link = mover.open_link("west", "west-0", units.append)
+    link.room_bytes = lambda: EXTENT_BYTES // 4 - sum(map(len, units))
+    move = mover.start(MoveOrder(**ORDER))
+    await until(lambda: units, 60, "the move to begin")
+    for index in (0, 1):
+        link.on_answer(
+            {"move": move.id, "error": "", "is_done": False, "index": index, "held": b""}
+        )
+    await until(lambda: move.sha256, 60, "all to be queued")
+
+    rows = mover.to_json()
+    mover.close_link("west", link)
+    await until(lambda: move.breaks, 60, "the break")
+    rows += mover.to_json()
+    await mover.close()
+
+    quarter = pytest.approx(EXTENT_BYTES / 4, rel=0.01)
+    progress = [(row["state"], row["done_bytes"], row["sent_bytes"]) for row in rows]
+    assert progress == [("moving", quarter, quarter), ("waiting", quarter, quarter)]
 
 
 async def test_status_and_metrics_show_a_finished_move_and_one_in_doubt(east, tmp_path):

@@ -20,7 +20,7 @@ PAGES = {
     "State": "Last written in",
     "Locks": "Nobody holds a lock",
     "Locks and logs": "This region holds no service log",
-    "Moves": "No moves from east",
+    "Moves": "No moves from the running nodes of east",
     "Placement": "No task graphs",
     "Dead letters": "No dead letters in east",
     "Agents": "apply_deltas",

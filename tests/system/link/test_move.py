@@ -254,7 +254,7 @@ async def test_a_cut_between_the_last_hole_and_the_checksum_is_survived(ends):
         patched.setattr(MoveLink, "send", send_but_end)
         async with ends.linked():
             move = ends.source.start(MoveOrder(NAME, "iad"))
-            await until(lambda: move.state == status.CHECKING, WAIT_S, "the last hole")
+            await until(lambda: move.sha256, WAIT_S, "the last hole")
             await until(lambda: half.stat().st_size == move.size_bytes, WAIT_S, "its arrival")
     async with ends.linked():
         await ends.ended(move)

@@ -81,6 +81,8 @@ function verdict(region, moves, silent) {
   return `From ${silent.length ? `the nodes of ${region} that answer` : region}: ${parts.join(", ") || "none"}.`;
 }
 
+const coverage = (nodes) => `This covers ${nodes.join(", ")}. A node that is down may have other moves.`;
+
 const urgency = (move) => Boolean(move.is_in_doubt) + !ENDED.includes(move.state);
 
 export default function Moves({ overview: { region } }) {
@@ -90,8 +92,9 @@ export default function Moves({ overview: { region } }) {
   if (!data?.nodes) return html`<${Empty} title="The moves are unknown">${error || "Ask a node that has links."}<//>`;
   const moves = data.moves.filter((move) => !move.dry_run).reverse().sort((a, b) => urgency(b) - urgency(a));
   if (!moves.length && !data.silent.length)
-    return html`<${Empty} title="No moves from ${region}">
+    return html`<${Empty} title="No moves from the running nodes of ${region}">
       <code>dwcp move PATH --to REGION</code> sends an image or a running guest. A node lists its moves until it restarts.
+      ${" "}${coverage(data.nodes)}
     <//>`;
   const rows = moves.filter((move) => contains(search, move.path, move.id, move.source_node, move.to, move.node));
   return html`
@@ -104,5 +107,6 @@ export default function Moves({ overview: { region } }) {
       <${Search} label="Find a move" value=${search} onChange=${setSearch} />
     </div>
     ${rows.filter((move) => move.is_in_doubt).map((move) => html`<${Doubt} key=${move.id} move=${move} />`)}
-    ${moves.length > 0 && html`<${Table} columns=${COLUMNS} rows=${rows} keyOf=${(move) => move.id} search=${search} />`}`;
+    ${moves.length > 0 && html`<${Table} columns=${COLUMNS} rows=${rows} keyOf=${(move) => move.id} search=${search} />`}
+    <p class="note">${coverage(data.nodes)}</p>`;
 }
