@@ -1,6 +1,6 @@
 """The console's files, and what its pages ask beside the operations of the features."""
 
-from typing import Annotated, Final, Self
+from typing import Annotated, Final, NotRequired, Self
 
 from pydantic import Field, WithJsonSchema, model_validator
 from typing_extensions import TypedDict
@@ -13,6 +13,7 @@ from streams.web.api.operation import Answer, DryRun, Operation, Permission, Urg
 LIMIT_MAX: Final = 1_000
 LETTERS_MAX: Final = 200
 _OFFSET_MAX: Final = (1 << 63) - 1
+_SILENT: Final = "`silent` names the nodes and regions that did not answer."
 _LETTER: Final = {"number": "Number of the dead letter"}
 
 
@@ -124,6 +125,8 @@ class EntityPage(Page, MayBeOff):
     """Give `next` as `page`; it is null at the end."""
 
     entities: list[EntitySummary]
+    unsearched_partitions: NotRequired[list[int]]
+    """Their entities are missing, because their node is silent or still restores them"""
 
 
 INDEX: Final = Operation(
@@ -157,11 +160,16 @@ EVENTS: Final = Operation(
     "GET",
     "/events",
     "Events of all regions, newest first",
+    description=_SILENT,
     query=EventQuery,
     answers={200: Answer(Page)},
 )
 STATS: Final = Operation(
-    "GET", "/stats", "What Faust's monitor counts, by node and agent", query=ScopeQuery
+    "GET",
+    "/stats",
+    "What Faust's monitor counts, by node and agent",
+    description=_SILENT,
+    query=ScopeQuery,
 )
 ANSWERS: Final = Operation(
     "GET",

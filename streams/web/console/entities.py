@@ -26,12 +26,24 @@ def add_entities(
 
     async def find(call: Call[api.EntitySearchQuery]) -> api.EntityPage:
         query = call.query
+        unsearched = set(range(view.store.partition_count)) - view.store.partitions.keys()
         summaries = await _summaries(query, view, search)
-        longer = query.model_copy(update={"limit": query.limit + 1})  # tells of a next page
-        for answer in await federation.within_scope("/entities", longer):
-            summaries += answer["entities"]
+        longer = query.model_dump(exclude_none=True) | {"limit": query.limit + 1}  # is there more?
+        answers = {} if query.scope == "node" else await federation.nodes("/entities", **longer)
+        for node, answer in answers.items():
+            if answer is not None:
+                summaries += answer["entities"]
+                # An older node does not say, and is taken to have searched what it owns.
+                unowned = (
+                    number for number in unsearched if forwarder.owner_of(number) != node.url
+                )
+                unsearched &= set(answer.get("unsearched_partitions", unowned))
         entities, following = page_of(query, summaries, lambda summary: (summary["entity"],))
-        return {"entities": entities, "next": following}
+        return {
+            "entities": entities,
+            "next": following,
+            "unsearched_partitions": sorted(unsearched),
+        }
 
     bind(app, api.FIND_ENTITIES, find)
 

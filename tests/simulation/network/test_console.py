@@ -11,7 +11,8 @@ from schemas.registry import encode_event
 from streams import topics
 from streams.state.records.replication import Origin, origin_headers
 from tests.harness.simulated.nodes.seams import Timers
-from tests.harness.waiting import until
+from tests.harness.simulated.nodes.world import OFF
+from tests.harness.waiting import pause_s, until
 from tests.harness.web_node import WebNode, one_node, put, web_world
 
 REGION = "east"
@@ -116,3 +117,43 @@ async def test_the_overview_and_the_agents_answer_alone(linked: WebNode) -> None
     assert set(history["east"]["behind_records"]) == {0}
     async with node.client.get("/history?from=east&to=nowhere") as answer:
         assert answer.status == 400
+
+
+@pytest.fixture
+async def regions():
+    """East has two nodes with state and one without. West's console asks east."""
+    async with web_world([REGION, "west"], Timers.ALL & ~Timers.CONSOLE) as world:
+        east, west = world
+        east.node_count = 2
+        for region in world:
+            region.configure(state={"partition_count": 2})
+        west.configure(web={"regions": {REGION: east.urls[0]}})
+        await world.start()
+        east.launch(state=OFF, mirror=OFF)
+        await east.settled()
+        await pause_s(15)
+        yield east, west
+
+
+async def test_a_node_without_state_does_not_change_what_the_overview_says_of_it(regions) -> None:
+    east, _ = regions
+    overview = await east.nodes[0].read("/overview")
+
+    assert {link["state"] for link in overview["links"]} == {"up"}
+    assert overview["equal_ms"] is not None
+
+
+async def test_lists_say_what_a_silent_node_hides(regions) -> None:
+    east, west = regions
+    asked, lost, _ = east.nodes
+    assert await west.node.read("/answers/metrics") == {"answers": {REGION: None}}
+    assert (await asked.read("/entities"))["unsearched_partitions"] == []
+    partitions = list(lost.manager.view.store.partitions)
+
+    lost.unplug()
+
+    for path in ("/events", "/stats"):
+        assert (await west.node.read(path))["silent"] == [lost.name]
+    assert (await asked.read("/entities"))["unsearched_partitions"] == partitions != []
+    asked.unplug()
+    assert (await west.node.read("/events"))["silent"] == [REGION]

@@ -52,6 +52,8 @@ async def test_what_a_sibling_does_is_shown_and_unknown_once_it_fails_to_answer(
             assert "unknown" in await browser.text()
             await browser.click("Events")
             await browser.until_text("nodes that do not answer the console: 1")
+            await browser.click("State")
+            await browser.until_text("This list lacks 1 partition")
             unreachable_urls.clear()
             assert browser.errors() == []
 

@@ -13,7 +13,7 @@ import {
   useRef,
   useState,
 } from "./kit.js";
-import { failing, Problems } from "./problems.js";
+import { failing, Problems, concerns } from "./problems.js";
 
 const SILENT_S = 4;
 const MODULES_OFF = document.body.dataset.modulesOff.split(" ");
@@ -158,7 +158,7 @@ function Frame({ pages }) {
     body = html`<${Empty} title=${page.title}>The ${page.module} module is off at this node.<//>`;
   else if (page)
     body = html`<${Guarded} key=${page.name}>
-      <${Problems} rows=${overview.problems.filter((row) => page.problemsOf?.includes(row.module))} />
+      <${Problems} rows=${overview.problems.filter((row) => concerns(row, page))} />
       <${page.default} overview=${overview} args=${address.args} />
     <//>`;
   return html`

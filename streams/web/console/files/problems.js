@@ -11,6 +11,10 @@ export const levelOf = (severity) => LEVELS[severity] ?? "alarm";
 /** The problems for which `dwcp status --check` fails. */
 export const failing = ({ problems }) => problems.filter((row) => row.severity !== "warning");
 
+/** A page shows its modules' problems, and the silence of nodes if it `joinsNodes`. */
+export const concerns = (row, { problemsOf = [], joinsNodes }) =>
+  problemsOf.includes(row.module) || (joinsNodes && row.kind === "not_checked" && !row.node);
+
 /** The verdict in words. It names only regions that were asked. */
 export function healthText({ health, problems, regions }) {
   const isWorst = (row) => row.severity !== "warning" && levelOf(row.severity) === levelOf(health);

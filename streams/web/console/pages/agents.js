@@ -12,6 +12,7 @@ import {
 } from "../files/kit.js";
 
 export const title = "Agents";
+export const joinsNodes = true;
 export const order = 60;
 export const module = "state";
 

@@ -1,8 +1,8 @@
 // The timeline of all regions; each event leads to the chart it is about.
 import { Empty, Events, html, Pages, Switch, usePages, useState } from "../files/kit.js";
-import { Problems } from "../files/problems.js";
 
 export const title = "Events";
+export const joinsNodes = true;
 export const order = 90;
 
 const LEVELS = [
@@ -11,12 +11,10 @@ const LEVELS = [
   ["warning", "Warnings"],
 ];
 
-export default function Timeline({ overview }) {
+export default function Timeline() {
   const [level, setLevel] = useState("");
   const list = usePages("/events", { limit: 40, ...(level && { level }) }, 2000);
-  const unheard = overview.problems.filter((row) => row.kind === "not_checked" && !row.node);
   return html`
-    <${Problems} rows=${unheard} />
     <div class="top">
       <div>
         <h1>Events</h1>

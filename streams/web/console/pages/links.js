@@ -29,6 +29,7 @@ import {
 import { LinkTable, sentForPayload } from "../files/linktable.js";
 
 export const title = "Links";
+export const joinsNodes = true;
 export const order = 20;
 export const module = "links";
 export const problemsOf = [module, "encoding"];

@@ -18,6 +18,7 @@ import {
   usePages,
   useState,
 } from "../files/kit.js";
+import { Warnings } from "../files/mirror.js";
 
 export const title = "State";
 export const order = 40;
@@ -77,9 +78,12 @@ function lagText(overview) {
 function Found({ search }) {
   const list = usePages("/entities", { search, limit: PAGE }, 3000);
   if (!list.data) return html`<p class="note">${list.error || "Loading …"}</p>`;
-  if (!list.data.entities.length)
+  const unsearched = list.data.unsearched_partitions?.length;
+  const gap = `This list lacks ${plural(unsearched ?? 0, "partition")}: a node is silent or still restoring.`;
+  if (!list.data.entities.length && !unsearched)
     return html`<${Empty} title="Nothing found">No entity has this in its id.<//>`;
   return html`
+    <${Warnings} texts=${unsearched ? [gap] : []} />
     <table class="list">
       <thead><tr>
         <th>Entity</th><th>Type</th><th>Last written in</th><th class="number">Last written, UTC</th>
