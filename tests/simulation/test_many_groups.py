@@ -105,6 +105,17 @@ async def test_nothing_fails_over_past_a_silent_node_unless_it_is_forced(regions
         assert homes(regions.target, "later") == "east"
 
 
+async def test_resume_says_that_a_silent_node_may_have_stopped_partitions(regions):
+    await regions.add_node()
+    rule = {"from": "east", "topic": "t"}
+    async with syncing(regions, is_direct=False):
+        regions.silence(*regions.others)
+        answer = await regions.ask(regions.target, "/mirror/resume", rule)
+        assert "does not answer" in answer["warnings"][-1]
+        with pytest.raises(InvalidChangeError, match="does not answer"):
+            await regions.ask(regions.target, "/mirror/resume", rule | {"at": "latest"})
+
+
 async def test_all_moves_the_rules_last_and_comes_back(regions, move):
     await regions.add_node()
     regions.east.create(TopicSpec("u", 2))

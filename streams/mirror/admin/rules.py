@@ -60,8 +60,9 @@ async def resume(region: MirrorRegion, source: str, topic: str, at: str | None) 
     """Go on mirroring a topic; `at` says where its stopped partitions do."""
     rules = region.mirror.rules
     rule = rules.covering(source, topic)
-    rows = [row for row in await region.topics() if row["from"] == source]
-    plan = plan_resume(rule, rules.of(source), rows, at or "", wall_ms())
+    statuses, silent = await region.siblings.statuses()
+    rows = [row for row in region.joined_topics(statuses) if row["from"] == source]
+    plan = plan_resume(rule, rules.of(source), rows, at or "", wall_ms(), silent=silent)
     return await _carry_out(region, rule, plan, stops=False)
 
 

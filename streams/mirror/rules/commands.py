@@ -142,7 +142,13 @@ def plan_pause(rule: Rule, rules: Sequence[Rule]) -> Plan:
 
 
 def plan_resume(
-    rule: Rule, rules: Sequence[Rule], rows: Sequence[TopicRow], at: str, now_ms: int
+    rule: Rule,
+    rules: Sequence[Rule],
+    rows: Sequence[TopicRow],
+    at: str,
+    now_ms: int,
+    *,
+    silent: Sequence[str] = (),
 ) -> Plan:
     """End a pause, pass stops or, if there is neither, clear warnings.
 
@@ -152,6 +158,7 @@ def plan_resume(
         rows: The status of that region's topics.
         at: The operator's choice for stopped partitions; empty: try again.
         now_ms: Unix time.
+        silent: The nodes whose partitions `rows` lack.
 
     Raises:
         InvalidChangeError: The choice applies to no partition, or one is needed.
@@ -171,11 +178,14 @@ def plan_resume(
         for other in _narrower(rule, rules)
         if other.paused
     ]
+    doubts = [f"node {name} does not answer, so its partitions may be stopped" for name in silent]
     stops = [*_stops(rows)]
     passed = [stop for stop in stops if stop.is_passed_by(at)]
     remaining = [stop for stop in stops if not stop.is_passed_by(at)]
     topics = {stop.topic for stop in passed}
     if not passed and not rule.paused:
+        if at and doubts and not remaining:
+            raise InvalidChangeError("at", at, f"{doubts[0]}: try again")
         _refuse_futile(rule, rows, remaining, at)
         cleared = [
             (row["topic"], warning)
@@ -202,7 +212,7 @@ def plan_resume(
             replace(old, paused=False, resume_at=at, resumed_ms=max(now_ms, old.resumed_ms + 1))
             for old in sorted(changed, key=lambda old: old.topic)
         ],
-        warnings,
+        warnings + doubts,
         [f"{stop.topic}/{stop.partition}" for stop in passed],
     )
 
