@@ -24,12 +24,17 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
+async def wait_for_event(event: asyncio.Event, seconds: float) -> None:
+    """Wait until an event is set, but no longer than this."""
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            await event.wait()
+
+
 class Wakeup(asyncio.Event):
     """Lets a periodic loop run early. A call during a round causes one more round."""
 
     async def sleep(self, seconds: float) -> None:
         """Sleep until `set` is called, but no longer than this."""
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self.wait()
+        await wait_for_event(self, seconds)
         self.clear()

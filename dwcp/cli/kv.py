@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 
 @click.group(
+    commands=[load, locks],
     epilog="""\b
 Examples:
   dwcp kv put jobs/next 7
@@ -30,14 +31,10 @@ Examples:
   dwcp kv dump --source eu-west --bootstrap kafka.us:9092 > keys.jsonl
   dwcp kv load keys.jsonl --region us-east
   dwcp kv locks
-"""
+""",
 )
 def kv() -> None:
     """Get, put, dump and load linearizable keys; list locks."""
-
-
-kv.add_command(load)
-kv.add_command(locks)
 
 
 @kv.command()

@@ -9,6 +9,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final
 
 from connectors.retries import PAUSE_MAX_S, Retries
+from connectors.timing import wait_for_event
 from schemas.consensus_errors import AnswerLostError, LogGapError, UnavailableError
 from schemas.errors import LogError, UnknownSchemaError, WriterFencedError
 from streams.consensus.group import Entry, Group, entry_of, from_snapshot
@@ -284,9 +285,7 @@ class GroupAgent:
                 if entry is None or not is_due:
                     retries.clear()
                     wait_s = (member.due_ms - _now_ms()) / 1_000 if entry is None else LOOK_S
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(wait_s):
-                            await self._wake.wait()
+                    await wait_for_event(self._wake, wait_s)
                     continue
                 with retries.attempt():
                     await self._log.append(entry.to_bytes())

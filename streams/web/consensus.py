@@ -16,7 +16,6 @@ from streams.consensus.scopes import Scope
 from streams.consensus.views import Key, KeyPage
 from streams.resources.account import ACCOUNTS
 from streams.web.api import keys as api
-from streams.web.api.common import Problem
 from streams.web.server.call import Call
 from streams.web.server.demands import refuse_freshness
 from streams.web.server.dispatcher import bind
@@ -107,11 +106,9 @@ class KeyRoutes:
         if not answer.refusal:
             shown = answer._replace(value=write.value) if write.operation == "put" else answer
             return web.json_response(shown_key(key, self._keys.spaces.place(key), shown))
-        error = Problem(reason=answer.refusal, message=explained(key, answer))
-        refusal = api.KeyRefusedError(error=error, version=answer.version)
-        if ticket is not None:
-            refusal["ticket"] = ticket
-        return web.json_response(refusal, status=409)
+        place = {} if ticket is None else {"ticket": ticket}
+        message = explained(key, answer)
+        return json_error(409, answer.refusal, message, version=answer.version, **place)
 
 
 def _is_batch(call: _Write) -> bool:

@@ -72,8 +72,6 @@ def show_logs(logs: "list[LogStatus]") -> None:
             _count(row["ignored_records"]),
             ", ".join(lags) or "-",
         )
-    for column in table.columns:
-        column.overflow = "fold"
     console.print(table)
     for row in logs:
         if (later := row["superseded_by"]) and not row["troubles"]:

@@ -1,12 +1,12 @@
 """Requests that wait for a key to change. One task for each group looks at all their keys."""
 
 import asyncio
-import contextlib
 from functools import partial
 from typing import Final
 
 from connectors.retries import Retries
 from connectors.supervisor import in_module
+from connectors.timing import wait_for_event
 from streams.consensus.agent import GroupAgent
 
 PAUSE_PER_KEY_S: Final = 0.000_05  # between two looks, so that they take a bounded share of a core
@@ -31,9 +31,7 @@ class KeyWaits:
         has_changed = asyncio.Event()
         waits[has_changed] = key, version
         try:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    await has_changed.wait()
+            await wait_for_event(has_changed, wait_s)
         finally:
             del waits[has_changed]
             if not waits:

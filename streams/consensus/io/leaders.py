@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final, Protocol, TypeVar
 
+from connectors.timing import wait_for_event
 from schemas.consensus_errors import AnswerLostError
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.key_lists import KeyQuery
@@ -76,9 +77,7 @@ async def at_leader(
         if answer is not None:
             return answer
         # Only an entry brings news. A fleet that polled would starve the election.
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(max(TICK_S, deadline_s - time.monotonic())):
-                await changed.wait()
+        await wait_for_event(changed, max(TICK_S, deadline_s - time.monotonic()))
     raise agent.unavailable()
 
 

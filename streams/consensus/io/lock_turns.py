@@ -14,6 +14,7 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
+from connectors.timing import wait_for_event
 from streams.consensus.agent import GroupAgent
 from streams.consensus.lock_queues import LockQueues, Waiter
 from streams.consensus.machine import Answer, Command
@@ -219,9 +220,7 @@ class LockTurns:
         self._plain_held_count += 1
         try:
             while time.monotonic() < until_s and self._would_overtake(agent, put):
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(min(LOOK_S, hold_s)):
-                        await agent.changed.wait()
+                await wait_for_event(agent.changed, min(LOOK_S, hold_s))
         finally:
             self._plain_held_count -= 1
 
@@ -261,9 +260,7 @@ class LockTurns:
             request.woken.clear()
             fresh_s = request.arrived_s + FRESH_S - now_s if is_first else math.inf
             pause_s = max(TICK_S, min(LOOK_S, request.hold_s, fresh_s))
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause_s):
-                    await request.woken.wait()
+            await wait_for_event(request.woken, pause_s)
         return False
 
     def _keep_or_leave(

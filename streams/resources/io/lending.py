@@ -7,13 +7,13 @@ leaves at worst a reservation that expires.
 
 import asyncio
 import json
-import time
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from connectors.producer import StateProducer
 from connectors.retries import Retries
+from connectors.timing import wall_ms
 from schemas.changes import check_text
 from schemas.consensus_errors import UnavailableError
 from schemas.errors import InvalidChangeError, WriterFencedError
@@ -164,7 +164,7 @@ class Lending:
             await (await self._producer.put(entity, statement, entity_type="grant"))
 
     async def _statement(self, lender: str, kind: str, stored: Any) -> Json:
-        grants = account.unexpired(stored, _now_ms())
+        grants = account.unexpired(stored, wall_ms())
         amounts = account.balance(grants, await self._offered(lender, kind))
         return {"region": lender, "kind": kind, **amounts, "grants": grants}
 
@@ -183,7 +183,7 @@ class Lending:
         offered = await self._offered(self.region, request.kind)
 
         def reserve(grants: Grants) -> Grants:
-            expires_ms = _now_ms() + round(query["ttl_s"] * 1_000)
+            expires_ms = wall_ms() + round(query["ttl_s"] * 1_000)
             grant = Grant(to=request.borrower, amount=request.amount, expires_ms=expires_ms)
             return account.with_grant(grants, offered, request.name, grant, is_new=query["is_new"])
 
@@ -227,7 +227,7 @@ class Lending:
         async with self._updating:
             for _ in range(ATTEMPTS):
                 stored, version = await self._keys.get(ACCOUNTS + kind)
-                before = account.unexpired(stored or {}, _now_ms())
+                before = account.unexpired(stored or {}, wall_ms())
                 after = change(before)
                 if after == before or await self._keys.swap(ACCOUNTS + kind, after, version):
                     return before, after
@@ -238,7 +238,3 @@ def _name(field: str, value: Any) -> str:
     if not check_text(field, value) or len(json.dumps(value, ensure_ascii=False)) > NAME_CHARS_MAX:
         raise InvalidChangeError(field, value, f"give 1 to {NAME_CHARS_MAX - 2} characters")
     return str(value)
-
-
-def _now_ms() -> int:
-    return time.time_ns() // 1_000_000

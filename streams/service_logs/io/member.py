@@ -140,13 +140,18 @@ class Member:
         A forced opt-in can overlook such a log, and an epoch would stop it. The region therefore
         stores none, and confirms nothing of the log with failover.
         """
+        own = await self.own_without_failover(name)
+        return own is not None and not own.history.index.is_empty
+
+    async def own_without_failover(self, name: str) -> StoredLog | None:
+        """Return this region's topic of a name, read to its end, unless an epoch is known."""
         if self._settings.membership(name).epoch:
-            return False
+            return None
         await self.catalog.list_topics()
         if (own := self.catalog.own(name)) is None:
-            return False
+            return None
         await own.refresh()
-        return not own.history.epoch and not own.history.index.is_empty
+        return None if own.history.epoch else own
 
     async def _store(self, name: str, told: Membership, sender: str) -> None:
         was_origin = self.catalog.region in told.residency

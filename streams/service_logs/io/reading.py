@@ -105,13 +105,14 @@ class LogReads:
     async def _answer(
         self, stored: StoredLog, history: History, from_index: int, limit: int
     ) -> LogPage | LogRefusal:
-        if from_index and history.index.is_gone(from_index):
-            for index, bridge_index in history.bridged():
-                count = index.count_between(from_index, bridge_index - 1)
-                if count and not index.is_gone(from_index):
-                    return await self._entries(
-                        stored, history, index, from_index, min(limit, count)
-                    )
+        index = history.index
+        if from_index and index.is_gone(from_index):
+            for covered, bridge_index in history.bridged():
+                count = covered.count_between(from_index, bridge_index - 1)
+                if count and not covered.is_gone(from_index):
+                    index, limit = covered, min(limit, count)
+                    break
+        if from_index and index.is_gone(from_index):
             snapshot_index = (history.snapshot or history.index.floor).index
             error = EntriesGoneError(
                 f"entry {from_index} is gone: load GET /logs/{stored.name}/snapshot, "
@@ -121,11 +122,6 @@ class LogReads:
                 error = EntriesGoneError(f"{error}. That snapshot is empty: try covered=true")
             summary = self._catalog.summary(stored, history)
             return LogRefusal(error, TrimmedLog(**summary, snapshot_index=snapshot_index))
-        return await self._entries(stored, history, history.index, from_index, limit)
-
-    async def _entries(
-        self, stored: StoredLog, history: History, index: LogIndex, from_index: int, limit: int
-    ) -> LogPage | LogRefusal:
         # Readers say 0 or 1 for the start. Without failover, any lower index has always meant it.
         if history.epoch and 1 < from_index <= index.floor.index:
             error = EntriesMissingError(

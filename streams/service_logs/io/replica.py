@@ -9,7 +9,7 @@ import contextlib
 from collections.abc import Iterator
 from typing import Final
 
-from connectors.timing import now_s
+from connectors.timing import now_s, wait_for_event
 from schemas.errors import DwcpError, LogError, first_error
 from streams.links.tunnel import Tunnel
 from streams.service_logs.epochs import Epoch
@@ -163,20 +163,16 @@ class Replica:
                 await asyncio.sleep(pause_s)
                 pause_s = min(STUCK_S, 1.5 * pause_s)
             else:
-                await self._rest(CAUGHT_UP_POLL_S if self.holds_all else RETRY_S)
+                rest_s = CAUGHT_UP_POLL_S if self.holds_all else RETRY_S
+                await wait_for_event(self._is_needed, rest_s)
 
     async def _wait_until_stuck(self) -> None:
         while self._tunnel is not None and not self._is_needed.is_set():
             was_fine = self.holds_all and not self.trouble
             known = self.progress
-            await self._rest(RETRY_S if self.trouble else STUCK_S)
+            await wait_for_event(self._is_needed, RETRY_S if self.trouble else STUCK_S)
             if not was_fine and self.progress is known:
                 return
-
-    async def _rest(self, pause_s: float) -> None:
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(pause_s):
-                await self._is_needed.wait()
 
     def _send_notice(self, tunnel: Tunnel) -> None:
         tunnel.send(self._member.notice(self._stored.name).model_dump_json().encode())

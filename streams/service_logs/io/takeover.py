@@ -65,16 +65,17 @@ class Takeover:
         topic_of(name)
         async with self._locks.setdefault(name, asyncio.Lock()):
             await self._settings.catch_up()
-            if halted := await self._halted_without_failover(name):
+            plain = await self._member.own_without_failover(name)
+            if plain and plain.history.halt:
                 if not is_forced:
                     raise ForceNeededError(
-                        f"{halted.topic} has a record of an unknown schema: add "
+                        f"{plain.topic} has a record of an unknown schema: add "
                         f"{FORCE} to opt in to failover, and continue without it"
                     )
                 first, survey = await self._origin.opt_in_halted(name, is_dry_run=is_dry_run)
                 if is_dry_run:
                     epoch = Epoch(first.number + 1, self._region)
-                    return Promotion(epoch, self._member.copy_of(halted), survey.unreachable)
+                    return Promotion(epoch, self._member.copy_of(plain), survey.unreachable)
             # A region that has lost its Kafka does not know the members.
             regions = self._settings.membership(name).members or self._member.directory.others()
             survey = await self._member.survey(name, regions, Membership())
@@ -87,15 +88,6 @@ class Takeover:
             await self._settings.merge(name, survey.membership, self._region)
             stored = await self._catalog.create(name)
             return await self._carry_out(stored, plan, is_forced=is_forced)
-
-    async def _halted_without_failover(self, name: str) -> StoredLog | None:
-        if self._settings.membership(name).epoch:
-            return None
-        await self._catalog.list_topics()
-        if (own := self._catalog.own(name)) is None:
-            return None
-        await own.refresh()
-        return own if own.history.halt and not own.history.epoch else None
 
     def _plan(self, name: str, survey: Survey, *, is_forced: bool) -> Promotion:
         best = self._best(name, survey)
