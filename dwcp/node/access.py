@@ -14,10 +14,10 @@ from dwcp.node.kafka_login import rotating_context, sasl_settings
 from schemas.errors import ConfigError
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.web.server.access import AccessSettings, Right
+from streams.web.server.access import Access, AccessSettings, Right
 from streams.web.server.bounds import SMALL_WRITES_MAX, WebLimits
 from streams.web.server.forwarding import Neighbours
-from streams.web.server.guard import Guard, GuardSettings
+from streams.web.server.guard import Guard
 from transport.aio.reloaded import Reloaded
 
 log = structlog.get_logger(__name__)
@@ -71,18 +71,17 @@ def web_guard(config: RegionConfig, tls: Reloaded[WebTls] | None) -> Guard:
     if not web.is_local and web.tls.cert is None:
         log.warning("web.PLAIN", bind=web.bind, text="tokens and state travel unencrypted: web.tls")
     small_writes_max = None if "writes_max" in web.model_fields_set else SMALL_WRITES_MAX
+    access = AccessSettings(
+        config.cluster,
+        tokens,
+        takes_certificates=web.tls.ca is not None,
+        write_token_reads=web.write_token_reads,
+    )
     return Guard(
-        GuardSettings(
-            (web.bind, web.port),
-            AccessSettings(
-                config.cluster,
-                tokens,
-                takes_certificates=web.tls.ca is not None,
-                write_token_reads=web.write_token_reads,
-            ),
-            WebLimits(web.connections_max, web.reads_max, web.writes_max, small_writes_max),
-            None if tls is None else lambda: tls.get().context,
-        )
+        (web.bind, web.port),
+        Access(access),
+        WebLimits(web.connections_max, web.reads_max, web.writes_max, small_writes_max),
+        None if tls is None else lambda: tls.get().context,
     )
 
 

@@ -21,6 +21,7 @@ from streams.ownership.assignment import MERGE_RULES, MERGED_TOPIC, NEW_LOGS, ST
 from streams.ownership.io.rejoin import request_rejoin
 from streams.state.agents import SnapshotTimes, add_agents, follow_group
 from streams.state.live.resumable import ResumableWatches
+from streams.state.live.source import Source
 from streams.state.merged.records import encode_value
 from streams.state.merged.topic import MergedTopic
 from streams.state.partitions.handover import Handover
@@ -136,9 +137,8 @@ class StateModule(Module):
         app.task(supervised(routes.search.run))
         if state.merged_topic:
             survey = partial(forwarder.survey, STATUS, within_s=KNOWN_S)
-            routes.resumable = ResumableWatches(
-                node.log, view, forwarder, survey, self._merged.to_json
-            )
+            source = Source(node.log, view, forwarder, survey, self._merged.to_json)
+            routes.resumable = ResumableWatches(source)
         routes.add_to(server.web)
         self.global_keys = GlobalKeys(self.partitions, routes.writer, forwarder)
         keys.add_routes(server.web, self.encryption, node.log, state.retention_hours)

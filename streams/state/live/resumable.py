@@ -5,16 +5,14 @@ It needs Kafka only: any node serves it, and it outlives a rebalance.
 
 import asyncio
 import contextlib
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Iterator, Sequence
 from typing import Any, Final
 
-from connectors.log import Log
 from streams.state.live.feeds import Feeds
 from streams.state.live.plain_watches import TooManyWatchersError
 from streams.state.live.positions import FROM, NOW, START, Position, hash_of
-from streams.state.live.source import Siblings, Source, StatusSurvey
+from streams.state.live.source import Source
 from streams.state.live.watch import TopicWatch
-from streams.state.partitions.view import StateView
 from streams.state.queries.client_table import ClientTable, IdBudget
 from streams.state.queries.filters import Filter
 
@@ -22,26 +20,10 @@ RESUMABLE_MAX: Final = 20_000
 
 
 class ResumableWatches:
-    """The watches with `from` at one node. None begins where it could miss a change.
+    """The watches with `from` at one node. None begins where it could miss a change."""
 
-    Args:
-        log_: The region's log.
-        view: Names the region, and decrypts.
-        siblings: The region's other nodes.
-        survey: Asks them.
-        status: Returns this node's `merged_topic` of `/status`.
-    """
-
-    def __init__(
-        self,
-        log_: Log,
-        view: StateView,
-        siblings: Siblings,
-        survey: StatusSurvey,
-        status: Callable[[], dict[str, Any] | None],
-    ) -> None:
-        self._region = view.region
-        self._source = Source(log_, view, siblings, survey, status)
+    def __init__(self, source: Source) -> None:
+        self._source = source
         self._feeds = Feeds(self._source)
         self._id_budget = IdBudget()
         self._handlers: set[asyncio.Task[Any] | None] = set()
@@ -83,7 +65,7 @@ class ResumableWatches:
             PositionExpiredError: Changes since the position may be missing.
             LogError: Kafka cannot tell.
         """
-        region = self._region
+        region = self._source.region
         given = None if start in (NOW, START) else Position.parse(start, region, wanted.identity)
         ends = await self._source.ends()
         cursors = ends.last_cursors if start == NOW else ends.first_cursors

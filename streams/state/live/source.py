@@ -91,7 +91,14 @@ class TopicEnds(NamedTuple):
 
 
 class Source:
-    """The topic of one region; see `ResumableWatches` for the arguments.
+    """The topic of one region.
+
+    Args:
+        log_: The region's log.
+        view: Names the region, and decrypts.
+        siblings: The region's other nodes.
+        survey: Asks them.
+        status: Returns this node's `merged_topic` of `/status`.
 
     Attributes:
         ends: Asks Kafka; raises LogError.
@@ -105,6 +112,7 @@ class Source:
         survey: StatusSurvey,
         status: Callable[[], dict[str, Any] | None],
     ) -> None:
+        self.region = view.region
         self._log = log_
         self._view = view
         self._siblings = siblings

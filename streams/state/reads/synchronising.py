@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from connectors.log import Log
@@ -71,7 +71,7 @@ class EntitySync:
             if not lacking:
                 return
             if time.monotonic() - began_s > wait_s:
-                why = "; ".join(self._why([r]) or f"{r}, {cause}" for r, cause in lacking.items())
+                why = "; ".join(self._why(r) or f"{r}, {cause}" for r, cause in lacking.items())
                 raise NotYetError(f"{name} is not there after {wait_s:g} s: {why}")
             await asyncio.sleep(_LOOK_S)
 
@@ -111,11 +111,10 @@ class EntitySync:
                 return str(error)
         return "" if _covers(offsets, wanted) else "not applied yet"
 
-    def _why(self, regions: Iterable[str]) -> str:
+    def _why(self, region: str) -> str:
         links = self._status()["links_out"]
         return "; ".join(
             f"{region}, link {link['state']} {link['error']}".strip()
-            for region in regions
             for link in links
             if link["peer"] == region
         )

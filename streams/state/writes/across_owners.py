@@ -51,7 +51,7 @@ class Owners(Protocol):
 class RemotePath(Protocol):
     """The `WritePath` of other nodes."""
 
-    async def write(
+    async def __call__(
         self, owner: str, request: WriteRequest, *, is_dry_run: bool
     ) -> WriteResult | None:
         """Return None if the node has stored nothing and never will.
@@ -147,7 +147,7 @@ class RegionWriter:
         self, owner: str, request: WriteRequest, *, is_dry_run: bool = False
     ) -> WriteResult:
         try:
-            result = await self._remote.write(owner, request, is_dry_run=is_dry_run)
+            result = await self._remote(owner, request, is_dry_run=is_dry_run)
         except OwnerTooOldError as error:
             if is_dry_run and not request.guards.needs_owner:
                 await self._path.check_for_older(request)

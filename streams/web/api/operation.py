@@ -131,7 +131,7 @@ class Operation(Generic[Q_co, B_co, H_co]):
         path_texts: Descriptions of its variable segments.
         query: A token, bound, filter or condition that this or `headers` lacks is refused.
         example: Of a body.
-        is_body_optional: Whether an empty body stands for `{}`.
+        is_body_optional: Whether an empty body stands for `{}`; not for a `RawBody`.
         body_limit: In place of the server's.
         answers: By status.
         is_published: Whether OpenAPI has it.

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Any, Final, Literal, NotRequired, Required
 
-from pydantic import Field
+from pydantic import AliasChoices, Field
 from typing_extensions import TypedDict
 
 from schemas.written_changes import parse_written
@@ -13,11 +13,11 @@ from streams.web.api.state import TokenQuery
 
 KEY_CHARS_MAX: Final = 255
 
-_Key = Annotated[
-    str,
-    Field(min_length=1, max_length=KEY_CHARS_MAX, pattern=r"^[ -~]*$"),
-    Remedy(f"give 1 to {KEY_CHARS_MAX} printable ASCII characters, such as a UUID"),
+_KEY_NAMES: Final = AliasChoices("Idempotency-Key", "X-Idempotency-Key")
+_KeyText = Annotated[
+    str, Remedy(f"give 1 to {KEY_CHARS_MAX} printable ASCII characters, such as a UUID")
 ]
+_Key = Annotated[_KeyText, Field(min_length=1, max_length=KEY_CHARS_MAX, pattern=r"^[ -~]*$")]
 _ETags = Annotated[
     str,
     Field(pattern=r'^(\*|"[!#-~]*"( *, *"[!#-~]*")*)$'),
@@ -29,20 +29,14 @@ _Absent = Annotated[Literal["*"], Remedy("give *, to write only if there is no s
 class WriteHeaders(Headers):
     """A write's idempotency key and condition."""
 
-    key: _Key | None = Field(None, alias="Idempotency-Key")
+    key: _Key | None = Field(None, alias="Idempotency-Key", validation_alias=_KEY_NAMES)
     """A repeat in the same region within 600 s succeeds, and changes nothing, however it is ordered
     or split. X-Idempotency-Key means the same"""
-    key_alias: Internal[str | None] = Field(None, alias="X-Idempotency-Key")
+    key_alias: Internal[_KeyText] = Field("", alias="X-Idempotency-Key")  # so that it is read
     if_match: _ETags | None = Field(None, alias="If-Match")
     """For one change: a read's ETag, or `*`. It holds among the HTTP writers of one region"""
     if_none_match: _Absent | None = Field(None, alias="If-None-Match")
     """For one change: only if the entity is absent"""
-
-
-class KeyAlias(Headers):
-    """The other name of the key, which is checked only where it counts: without the first."""
-
-    key: _Key = Field(alias="X-Idempotency-Key")
 
 
 class Change(TypedDict, total=False):

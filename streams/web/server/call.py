@@ -79,8 +79,7 @@ class Call(Generic[Q_co, B_co, H_co]):
         self.headers = parse(operation.headers, given) if given else _defaults(operation.headers)
         kind: Any = operation.body
         if isinstance(kind, RawBody):
-            is_left_out = operation.is_body_optional and not self.raw_body
-            body = decode(b"{}" if is_left_out else self.raw_body, kind.parse)
+            body = decode(self.raw_body, kind.parse)
         else:
             body = None if kind is None else parse(kind, self.json())
         self.body = body

@@ -60,16 +60,6 @@ class OwnerAwayError(NodeError):
         return NodeError().reason
 
 
-class SilentNodesError(NodeError):
-    """Some nodes gave no answer, so nothing is known about the region as a whole."""
-
-    is_retryable = True
-
-    def __init__(self, nodes: list[str]) -> None:
-        super().__init__(f"no answer from {', '.join(nodes)}: try again")
-        self.nodes = nodes
-
-
 @dataclass(frozen=True, slots=True)
 class Neighbours:
     """What forwarding has to know.
@@ -288,23 +278,6 @@ class Forwarder:
             raise OutcomeUnknownError(f"{url}: {error}") from error
         return None if is_unwritten else (answer.status, found)
 
-    async def ask_all(
-        self,
-        operation: AnyOperation,
-        query: Mapping[str, Any] | None = None,
-        *,
-        within_s: float = SILENCE_S,
-    ) -> list[dict[str, Any]]:
-        """Return the answers of all other nodes that an operation's `answerer` names.
-
-        Raises:
-            SilentNodesError: One has refused, or has not answered in time.
-        """
-        answers, silent = await self.survey(operation, query, within_s=within_s)
-        if silent:
-            raise SilentNodesError(silent)
-        return answers
-
     async def survey(
         self,
         operation: AnyOperation,
@@ -312,7 +285,7 @@ class Forwarder:
         *,
         within_s: float = SILENCE_S,
     ) -> tuple[list[dict[str, Any]], list[str]]:
-        """As `ask_all`, but return the names of the silent nodes, for an answer that shows them."""
+        """Ask the other nodes that `answerer` names; return the answers, and who gave none."""
         target = f"{operation.path}?{urlencode(list(spell_query(query or {})))}".removesuffix("?")
         nodes = self.siblings(operation.answerer)
         answers = await asyncio.gather(

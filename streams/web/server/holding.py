@@ -28,25 +28,22 @@ class Holding:
 
     async def until_owned(self, attempt: Callable[[], Awaitable[_T]]) -> _T:
         """Repeat an attempt for up to `HOLD_S` after its first `PartitionNotHeldError`."""
+        loop = asyncio.get_running_loop()
+        deadline_s = loop.time() + HOLD_S
+        failure_count = 1
         self._count += 1
         try:
-            return await self._repeat(attempt)
+            while True:
+                await asyncio.sleep(backoff_s(failure_count, _PAUSE_MAX_S))
+                try:
+                    return await attempt()
+                except PartitionNotHeldError:
+                    if self._is_stopping or loop.time() >= deadline_s:
+                        raise
+                failure_count += 1
         finally:
             self._count -= 1
 
     async def stop(self, _app: object) -> None:
         """Let clients go to another node, because this server shuts down."""
         self._is_stopping = True
-
-    async def _repeat(self, attempt: Callable[[], Awaitable[_T]]) -> _T:
-        loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + HOLD_S
-        failure_count = 1
-        while True:
-            await asyncio.sleep(backoff_s(failure_count, _PAUSE_MAX_S))
-            try:
-                return await attempt()
-            except PartitionNotHeldError:
-                if self._is_stopping or loop.time() >= deadline_s:
-                    raise
-            failure_count += 1

@@ -1,11 +1,13 @@
 """Answers that are one JSON object a line."""
 
+import contextlib
 import json
-from collections.abc import Mapping
+from collections.abc import AsyncGenerator, Mapping
 
 from aiohttp import web
 
 from connectors.json_lines import CONTENT_TYPE, END_HEADER, END_MARKER, PROGRESS_S, WITH_END_MARKER
+from schemas.errors import DwcpError
 from streams.web.api.fields import YES
 from streams.web.server.call import Call
 
@@ -43,6 +45,21 @@ async def begin_lines(call: Call, headers: Mapping[str, str] | None = None) -> w
     if end_marker(call):
         response.headers.update(WITH_END_MARKER)
     await response.prepare(call.request)
+    return response
+
+
+async def send_lines(
+    call: Call, chunks: AsyncGenerator[bytes, None], headers: Mapping[str, str] | None = None
+) -> web.StreamResponse:
+    """Answer with lines. A `DwcpError` that ends them becomes the last one."""
+    response = await begin_lines(call, headers)
+    try:
+        async with contextlib.aclosing(chunks):
+            async for chunk in chunks:
+                await response.write(chunk)
+        await response.write(end_marker(call))
+    except DwcpError as error:
+        await response.write(error_line(error.reason, str(error)))
     return response
 
 

@@ -1,13 +1,12 @@
 """The handlers that read, write and watch entities."""
 
-import contextlib
 from collections.abc import AsyncGenerator, Callable, Sequence
 from functools import partial
 
 from aiohttp import web
 
 from connectors.producer import StateProducer
-from schemas.errors import DwcpError, InvalidChangeError
+from schemas.errors import InvalidChangeError
 from streams.state.live.plain_watches import PlainWatches
 from streams.state.live.positions import FROM, PositionExpiredError
 from streams.state.live.resumable import ResumableWatches
@@ -20,7 +19,7 @@ from streams.web.api.state_writes import WRITE_ENTITIES
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 from streams.web.server.forwarding import FILTERED, Forwarder
-from streams.web.server.lines import begin_lines, error_line, wants_progress
+from streams.web.server.lines import send_lines, wants_progress
 from streams.web.server.statuses import json_error
 from streams.web.state.listing import Listing
 from streams.web.state.reading import Holders, RegionReader
@@ -56,15 +55,12 @@ class StateRoutes:
     def add_to(self, app: web.Application) -> None:
         """Add the routes."""
         bind(app, api.READ_ENTITY, self._reader.get)
-        bind(app, api.LIST_ENTITIES, self._list)
+        bind(app, api.LIST_ENTITIES, lambda call: Listing(call, self._reader, self.search).answer())
         bind(app, WRITE_ENTITIES, self.writer.post)
         bind(app, api.WATCH_ENTITIES, self._watch)
         app.on_shutdown.append(self.forwarder.holding.stop)
         if self.resumable is not None:
             app.on_shutdown.append(self.resumable.stop)
-
-    async def _list(self, call: Call[api.ListQuery]) -> web.StreamResponse:
-        return await Listing(call, self._reader, self.search).answer()
 
     async def _watch(self, call: _WatchCall) -> web.StreamResponse:
         query = call.query
@@ -90,7 +86,7 @@ class StateRoutes:
                 )
             except PositionExpiredError as error:
                 return json_error(410, error.reason, str(error))
-            return await _send(call, chunks)
+            return await send_lines(call, chunks, {FILTERED: "true"})
 
     async def _watch_owners(
         self, call: _WatchCall, wanted: Filter, demands: Demands
@@ -116,15 +112,5 @@ class StateRoutes:
             await self._reader.meet(call, holders)
             async with watch.following(holders.elsewhere, lines_at, keep_bound, next_move):
                 # Only now, because the client relies on all changes after our answer.
-                return await _send(call, watch.chunks(is_frequent=wants_progress(call)))
-
-
-async def _send(call: _WatchCall, chunks: AsyncGenerator[bytes, None]) -> web.StreamResponse:
-    response = await begin_lines(call, {FILTERED: "true"})
-    try:
-        async with contextlib.aclosing(chunks):
-            async for chunk in chunks:
-                await response.write(chunk)
-    except DwcpError as error:
-        await response.write(error_line(error.reason, str(error)))
-    return response
+                chunks = watch.chunks(is_frequent=wants_progress(call))
+                return await send_lines(call, chunks, {FILTERED: "true"})

@@ -5,6 +5,7 @@ import json
 
 from connectors.memory import MemoryLog
 from streams.state.live.resumable import ResumableWatches
+from streams.state.live.source import Source
 from streams.state.queries.filters import Filter
 from streams.web.server.forwarding import Forwarder, Neighbours
 
@@ -15,13 +16,14 @@ async def no_others():
 
 def watches_of(region):
     node = region.node
-    return ResumableWatches(
+    source = Source(
         MemoryLog(region.cluster),
         node.manager.view,
         Forwarder(Neighbours()),
         no_others,
         node.merged.to_json,
     )
+    return ResumableWatches(source)
 
 
 def lines_of(region, start, prefix=""):

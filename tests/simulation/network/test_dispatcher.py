@@ -4,7 +4,6 @@ import asyncio
 import contextlib
 import gzip
 
-import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 from prometheus_client.parser import text_string_to_metric_families
@@ -15,7 +14,7 @@ from streams.ownership.assignment import Owner
 from streams.web.api.fields import Flag, Query
 from streams.web.api.operation import Answerer, BodyLimit, DryRun, Operation, Queue, RawBody
 from streams.web.server.dispatcher import bind
-from streams.web.server.forwarding import Forwarder, Neighbours, SilentNodesError
+from streams.web.server.forwarding import Forwarder, Neighbours
 from streams.web.server.statuses import json_error
 from tests.harness.waiting import pause_s
 from tests.harness.web_node import ON, one_node
@@ -105,8 +104,6 @@ async def test_a_node_that_refuses_is_not_left_out_of_all():
     operation = Operation("GET", "/a", "", answerer=Answerer.STATE_NODES)
     async with serving(operation, busy) as client:
         forwarder = Forwarder(Neighbours("a", lambda: {0: Owner("b", str(client.make_url("")))}))
-        with pytest.raises(SilentNodesError, match="no answer from b"):
-            await forwarder.ask_all(operation)
         assert await forwarder.survey(operation) == ([], ["b"])
         await forwarder.close()
 

@@ -11,12 +11,12 @@ from aiohttp import web
 
 from streams.web.api.operation import all_operations
 from streams.web.server import admission, bounds
-from streams.web.server.access import AccessSettings, Right
+from streams.web.server.access import Access, AccessSettings, Right
 from streams.web.server.bounds import WebLimits
 from streams.web.server.call import FORWARDED
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.file_limit import Capacity
-from streams.web.server.guard import Guard, GuardSettings
+from streams.web.server.guard import Guard
 from tests.harness.certs import CLUSTER, Certificates
 from tests.harness.kafka import free_port
 from tests.harness.waiting import until
@@ -42,7 +42,7 @@ class Server(contextlib.AsyncExitStack):
         self._url = f"{'https' if context else 'http'}://127.0.0.1:{self.port}"
         access = AccessSettings(CLUSTER, dict.fromkeys(Right, TOKEN))
         address, context_of = ("127.0.0.1", self.port), context and (lambda: context)
-        self._guard = Guard(GuardSettings(address, access, WebLimits(**limits), context_of))
+        self._guard = Guard(address, Access(access), WebLimits(**limits), context_of)
 
     async def __aenter__(self):
         driver = SimpleNamespace(web_app=web.Application())

@@ -16,10 +16,10 @@ from aiohttp import web
 
 from streams.web.api.operation import all_operations
 from streams.web.server import admission, bounds
-from streams.web.server.access import AccessSettings, Right, client_uri, rights_of
+from streams.web.server.access import Access, AccessSettings, Right, client_uri, rights_of
 from streams.web.server.bounds import WebLimits
 from streams.web.server.dispatcher import bind
-from streams.web.server.guard import Guard, GuardSettings
+from streams.web.server.guard import Guard
 from tests.harness.certs import CLUSTER, Certificates
 from tests.harness.faults.attacks import silent
 from tests.harness.kafka import free_port
@@ -80,8 +80,7 @@ async def serving(
 ) -> AsyncIterator[Server]:
     port = free_port()
     context_of = None if context is None else lambda: context
-    settings = GuardSettings(("127.0.0.1", port), access, limits or WebLimits(), context_of)
-    guard = Guard(settings)
+    guard = Guard(("127.0.0.1", port), Access(access), limits or WebLimits(), context_of)
     server = Server(guard, f"{'http' if context is None else 'https'}://127.0.0.1:{port}")
     driver = SimpleNamespace(web_app=server.app)
     guard.add_to(driver)
