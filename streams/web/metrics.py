@@ -11,11 +11,20 @@ from streams.monitoring.health import OK, STATES
 from streams.monitoring.problems import ProblemRow
 from streams.web.consensus_metrics import consensus_metrics
 from streams.web.deprecated import deprecated_metrics
+from streams.web.metric_families import Samples, counter, gauge
 from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metrics
 from streams.web.move_metrics import move_metrics
 from streams.web.service_log_metrics import service_log_metrics
 from streams.web.state.merged_metrics import merged_metrics
 
+_NODE_COUNTERS = {
+    "changes_folded": ("Changes handled", "origin"),
+    "duplicates": ("Duplicate records ignored", "origin"),
+    "deadletters": ("Dead letters written", "reason"),
+    "contradictions": ("Times that a peer had the same version vector but different state", "peer"),
+    "refused_requests": ("HTTP requests refused as unauthorised", "reason"),
+    "refused_connections": ("Turned away", "reason"),
+}
 _LINK_COUNTERS = {
     "units": "Units sent",
     "raw_bytes": "Bytes of units before encoding",
@@ -29,7 +38,11 @@ _LINK_COUNTERS = {
     "probes": "Probes of the capacity",
     "probe_bytes": "Bytes that probes sent, before TLS",
 }
-_LINK_ESTIMATES = {
+_LINK_GAUGES = {
+    "rtt_ms": ("rtt_milliseconds", "Round trip"),
+    "rate_bytes_s": ("rate_bytes", "Peak bytes per second in the last minute"),
+    "limited_share": ("limited_ratio", "Share of the last minute in which the link was saturated"),
+    "repeated_share": ("repeated_ratio", "Share of the last minute's bytes that TCP retransmitted"),
     "capacity_bytes_s": ("capacity_bytes_per_second", "Estimated capacity"),
     "capacity_is_lower_bound": ("capacity_is_lower_bound", "1 if the link may carry far more"),
     "capacity_age_s": ("capacity_age_seconds", "Age of the evidence for the estimated capacity"),
@@ -68,28 +81,9 @@ class StatusCollector(Collector):
             "dwcp_uptime_seconds", "Time since the node started", status["uptime_s"]
         )
         zeros = _expected_labels(status)
-        for name, help_text, label, values in (
-            ("changes_folded", "Changes handled", "origin", status["changes_folded"]),
-            ("duplicates", "Duplicate records ignored", "origin", status["duplicates"]),
-            ("deadletters", "Dead letters written", "reason", status["deadletters"]),
-            (
-                "contradictions",
-                ("Times that a peer had the same version vector but different state"),
-                "peer",
-                status["contradictions"],
-            ),
-            (
-                "refused_requests",
-                "HTTP requests refused as unauthorised",
-                "reason",
-                status["refused_requests"],
-            ),
-            ("refused_connections", "Turned away", "reason", status["refused_connections"]),
-        ):
-            counter = CounterMetricFamily(f"dwcp_{name}", help_text, labels=[label])
-            for key, value in (dict.fromkeys(zeros.get(name, ()), 0) | values).items():
-                counter.add_metric([key], value)
-            yield counter
+        for name, (text, label) in _NODE_COUNTERS.items():
+            counts = dict.fromkeys(zeros.get(name, ()), 0) | status[name]
+            yield counter(f"dwcp_{name}", text, [label], counts.items())
         tls = status["encryption"]["tls"]
         if tls is not None:
             yield GaugeMetricFamily(
@@ -101,30 +95,13 @@ class StatusCollector(Collector):
         yield GaugeMetricFamily(
             "dwcp_partitions_held", "Partitions this node holds", len(ownership["holds"])
         )
-        trouble = GaugeMetricFamily(
-            "dwcp_partition_trouble",
-            "1 for each stopped state partition",
-            labels=["partition", "reason"],
-        )
-        for partition, found in ownership["troubles"].items():
-            trouble.add_metric([partition, found["reason"]], 1)
-        yield trouble
-        lag = GaugeMetricFamily(
-            "dwcp_lag_offsets",
-            "State records not applied here that a peer has, or an open transaction hides",
-            labels=["origin"],
-        )
-        for origin, offsets in status["lag"].items():
-            lag.add_metric([origin], offsets)
-        yield lag
-        stale = GaugeMetricFamily(
-            "dwcp_staleness_seconds",
-            "Upper bound on the age of a region's state on this node",
-            labels=["origin"],
-        )
-        for origin, seconds in status["staleness_s"].items():
-            stale.add_metric([origin], seconds)
-        yield stale
+        text = "1 for each stopped state partition"
+        troubles = ((number, row["reason"], 1) for number, row in ownership["troubles"].items())
+        yield gauge("dwcp_partition_trouble", text, ["partition", "reason"], troubles)
+        text = "State records not applied here that a peer has, or an open transaction hides"
+        yield gauge("dwcp_lag_offsets", text, ["origin"], status["lag"].items())
+        text = "Upper bound on the age of a region's state on this node"
+        yield gauge("dwcp_staleness_seconds", text, ["origin"], status["staleness_s"].items())
         if "open_transactions" in status:
             yield from _open_transactions(ownership["holds"], status["open_transactions"])
         if "memory" in status:
@@ -156,12 +133,8 @@ class StatusCollector(Collector):
 
 def _open_transactions(held: Iterable[int], rows: Iterable[dict[str, Any]]) -> Iterator[Metric]:
     text = "How long an open transaction has held back a state partition; no series if unknown"
-    gauge = GaugeMetricFamily("dwcp_open_transaction_seconds", text, labels=["partition"])
     ages_s = dict.fromkeys(held, 0.0) | {row["partition"]: row.get("age_s") for row in rows}
-    for partition, age_s in ages_s.items():
-        if age_s is not None:
-            gauge.add_metric([str(partition)], age_s)
-    yield gauge
+    yield gauge("dwcp_open_transaction_seconds", text, ["partition"], ages_s.items())
 
 
 def _memory(memory: dict[str, Any]) -> Iterator[Metric]:
@@ -172,12 +145,10 @@ def _memory(memory: dict[str, Any]) -> Iterator[Metric]:
 
 
 def _clear_text(key_spaces: dict[str, Any]) -> Iterator[Metric]:
-    for family, name in ((CounterMetricFamily, "changes"), (GaugeMetricFamily, "entities")):
+    for family, name in ((counter, "changes"), (gauge, "entities")):
         help_text = f"Unencrypted {name} in an encrypted key-space"
-        metric = family(f"dwcp_clear_text_{name}", help_text, labels=["key_space"])
-        for key_space, counts in key_spaces.items():
-            metric.add_metric([key_space], counts[name])
-        yield metric
+        samples = ((key_space, counts[name]) for key_space, counts in key_spaces.items())
+        yield family(f"dwcp_clear_text_{name}", help_text, ["key_space"], samples)
 
 
 def _expected_labels(status: dict[str, Any]) -> dict[str, Iterable[str]]:
@@ -197,40 +168,29 @@ def _reasons(base: type[DwcpError]) -> Iterator[str]:
 
 
 def _visible(visible: dict[str, Any]) -> Iterator[Metric]:
-    gauge = GaugeMetricFamily(
-        "dwcp_visible_milliseconds",
-        "Time from produce in another region until visible here",
-        labels=["quantile"],
-    )
-    gauge.add_metric(["0.5"], visible["p50"])
-    gauge.add_metric(["0.99"], visible["p99"])
-    yield gauge
+    text = "Time from produce in another region until visible here"
+    quantiles = [("0.5", visible["p50"]), ("0.99", visible["p99"])]
+    yield gauge("dwcp_visible_milliseconds", text, ["quantile"], quantiles)
 
 
 def _verdict(health: str, problems: Iterable[ProblemRow]) -> Iterator[Metric]:
     yield GaugeMetricFamily("dwcp_healthy", "1 if `dwcp status --check` passes", health == OK)
     text = "1 for each kind of problem that `dwcp status` shows"
-    gauge = GaugeMetricFamily("dwcp_problem", text, labels=["module", "kind", "severity"])
-    for values in sorted({(row["module"], row["kind"], row["severity"]) for row in problems}):
-        gauge.add_metric(values, 1)
-    yield gauge
+    kinds = {(row["module"], row["kind"], row["severity"], 1) for row in problems}
+    yield gauge("dwcp_problem", text, ["module", "kind", "severity"], sorted(kinds))
 
 
 def _modules(modules: dict[str, dict[str, str]]) -> Iterator[Metric]:
     text = "0 ok, 1 degraded, 2 failed; none: off"
-    gauge = GaugeMetricFamily("dwcp_module_health", text, labels=["module"])
-    for module, found in modules.items():
-        if found["health"] in STATES:
-            gauge.add_metric([module], STATES.index(found["health"]))
-    yield gauge
+    numbers: dict[str, int] = {health: number for number, health in enumerate(STATES)}
+    healths = ((name, numbers.get(module["health"])) for name, module in modules.items())
+    yield gauge("dwcp_module_health", text, ["module"], healths)
 
 
 def _received(links: list[dict[str, Any]]) -> Iterator[Metric]:
     text = "Bytes that came from a peer, after TLS"
-    counter = CounterMetricFamily("dwcp_link_received_bytes", text, labels=["peer"])
-    for values, count in _summed(([link["peer"]], link["wire_bytes"]) for link in links):
-        counter.add_metric(values, count)
-    yield counter
+    sizes = _summed(([link["peer"]], link["wire_bytes"]) for link in links)
+    yield counter("dwcp_link_received_bytes", text, ["peer"], sizes)
 
 
 def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
@@ -239,38 +199,14 @@ def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
         link | {"address": f"{link['node']}/{link['node_id']}"} if link.get("is_learned") else link
         for link in links
     ]
-    up = GaugeMetricFamily("dwcp_link_up", "1 while the link is up", labels=labels)
-    rtt = GaugeMetricFamily("dwcp_link_rtt_milliseconds", "Round trip", labels=labels)
-    rate = GaugeMetricFamily(
-        "dwcp_link_rate_bytes", "Peak bytes per second in the last minute", labels=labels
-    )
-    text = "Share of the last minute in which the link was saturated"
-    limited = GaugeMetricFamily("dwcp_link_limited_ratio", text, labels=labels)
-    text = "Share of the last minute's bytes that TCP retransmitted"
-    repeated = GaugeMetricFamily("dwcp_link_repeated_ratio", text, labels=labels)
-    for link in links:
-        rate.add_metric([link[label] for label in labels], link["rate_bytes_s"])
-        limited.add_metric([link[label] for label in labels], link["limited_share"])
-        repeated.add_metric([link[label] for label in labels], link["repeated_share"])
-        up.add_metric([link[label] for label in labels], link["state"] in ("up", "path"))
-        if link["rtt_ms"] is not None:
-            rtt.add_metric([link[label] for label in labels], link["rtt_ms"])
-    yield up
-    yield rtt
-    yield rate
-    yield limited
-    yield repeated
-    for key, (name, text) in _LINK_ESTIMATES.items():
-        gauge = GaugeMetricFamily(f"dwcp_link_{name}", text, labels=labels)
-        for link in links:
-            if link.get(key) is not None:
-                gauge.add_metric([link[label] for label in labels], link[key])
-        yield gauge
+    states = ((link["peer"], link["address"], link["state"] in ("up", "path")) for link in links)
+    yield gauge("dwcp_link_up", "1 while the link is up", labels, states)
+    for key, (name, text) in _LINK_GAUGES.items():
+        values = ((link["peer"], link["address"], link.get(key)) for link in links)
+        yield gauge(f"dwcp_link_{name}", text, labels, values)
     for name, text in _LINK_COUNTERS.items():
-        counter = CounterMetricFamily(f"dwcp_link_{name}", text, labels=labels)
-        for link in links:
-            counter.add_metric([link[label] for label in labels], link[name])
-        yield counter
+        counts = ((link["peer"], link["address"], link[name]) for link in links)
+        yield counter(f"dwcp_link_{name}", text, labels, counts)
 
 
 def _flows(status: dict[str, Any]) -> Iterator[Metric]:
@@ -284,37 +220,28 @@ def _flows(status: dict[str, Any]) -> Iterator[Metric]:
         for topic, flow in link["flows"].items()
     ]
     for name, text in _FLOW_COUNTERS.items():
-        counter = CounterMetricFamily(f"dwcp_hde_{name}", text, labels=labels)
-        for values, count in _summed((values, flow[name]) for values, flow in flows):
-            counter.add_metric(values, count)
-        yield counter
+        counts = _summed((values, flow[name]) for values, flow in flows)
+        yield counter(f"dwcp_hde_{name}", text, labels, counts)
     for name, unit in _ENCODING_COUNTERS.items():
         text = f"{unit} by encoding"
-        names = [*labels, "encoding"]
-        counter = CounterMetricFamily(f"dwcp_hde_encoding_{unit}", text, labels=names)
-        by_encoding = (
+        by_encoding = _summed(
             ([*values, encoding], one[name])
             for values, flow in flows
             for encoding, one in flow["encodings"].items()
         )
-        for values, count in _summed(by_encoding):
-            counter.add_metric(values, count)
-        yield counter
+        yield counter(f"dwcp_hde_encoding_{unit}", text, [*labels, "encoding"], by_encoding)
 
 
 def _baselines(baselines: dict[str, Any]) -> Iterator[Metric]:
-    held = GaugeMetricFamily("dwcp_hde_held_bytes", "Baselines held", labels=["region"])
-    sizes = (([one["region"]], one["bytes"]) for one in baselines["held"])
-    for values, count in _summed(sizes):
-        held.add_metric(values, count)
-    yield held
+    sizes = _summed(([held["region"]], held["bytes"]) for held in baselines["held"])
+    yield gauge("dwcp_hde_held_bytes", "Baselines held", ["region"], sizes)
     yield CounterMetricFamily("dwcp_baselines_made", "Baselines made here", baselines["made"])
 
 
-def _summed(counts: Iterable[tuple[list[str], float]]) -> Iterator[tuple[list[str], float]]:
+def _summed(counts: Iterable[tuple[list[str], float]]) -> Samples:
     """Add up what has the same labels: a peer may have several nodes and addresses."""
     sums: dict[tuple[str, ...], float] = {}
     for values, count in counts:
         sums[tuple(values)] = sums.get(tuple(values), 0) + count
     # Rounded, or seconds that are added in another order would look like a counter's reset.
-    return ((list(values), round(count, 9)) for values, count in sums.items())
+    return ((*values, round(count, 9)) for values, count in sums.items())

@@ -3,9 +3,10 @@
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from prometheus_client.core import GaugeMetricFamily, Metric
+from prometheus_client.core import Metric
 
 from streams.service_logs.summary import LogStatus, RegionLag
+from streams.web.metric_families import gauge
 
 
 def _snapshot_index(row: LogStatus) -> int | None:
@@ -39,15 +40,9 @@ def service_log_metrics(rows: Sequence[LogStatus]) -> Iterator[Metric]:
     """Yield the metrics of the status's `service_logs`."""
     labels = ["log", "origin"]
     for name, (text, of_log) in _OF_LOG.items():
-        gauge = GaugeMetricFamily(f"dwcp_service_log_{name}", text, labels=labels)
-        for row in rows:
-            if (value := of_log(row)) is not None:
-                gauge.add_metric([row["log"], row["origin"]], value)
-        yield gauge
+        values = ((row["log"], row["origin"], of_log(row)) for row in rows)
+        yield gauge(f"dwcp_service_log_{name}", text, labels, values)
+    targets = [(row, peer, lag) for row in rows for peer, lag in row["regions"].items()]
     for name, (text, of_target) in _OF_TARGET.items():
-        gauge = GaugeMetricFamily(f"dwcp_service_log_{name}", text, labels=[*labels, "peer"])
-        for row in rows:
-            for peer, lag in row["regions"].items():
-                if (value := of_target(lag)) is not None:
-                    gauge.add_metric([row["log"], row["origin"], peer], value)
-        yield gauge
+        lags = ((row["log"], row["origin"], peer, of_target(lag)) for row, peer, lag in targets)
+        yield gauge(f"dwcp_service_log_{name}", text, [*labels, "peer"], lags)
