@@ -11,6 +11,8 @@ CORRECTIONS = {
     r".*; 500.*": "400 InvalidChange",
     # The body of a GET followed the headers, so the client could not read the answer.
     r".*; HEAD; nothing": "200 x-ndjson",
+    # A client's `dry_run`, passed on by its node, was taken for a check and hid the entities.
+    r"GET /state.*between nodes.; .dry_run=.*; 200": "200 x-ndjson",
     # The drill looked at the topics of only one node.
     r"POST /mirror/drill; forwarded; .*": "200 x-ndjson",
 }

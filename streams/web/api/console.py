@@ -220,4 +220,5 @@ CUT_DEMO_LINK: Final = Operation(
     "Cut or heal a link of a demo",
     body=DemoLink,
     example={"from": "us-east", "to": "eu-west", "is_cut": True},
+    is_audited=False,
 )

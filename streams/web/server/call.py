@@ -30,6 +30,7 @@ class Call(Generic[Q_co, B_co, H_co]):
     Attributes:
         request: For preparing a streamed answer.
         path: The variable segments.
+        given_url: As the client has spelled it; forward `url` instead.
         is_forwarded: A node of this region has sent it, so it is not forwarded again.
         buffered_bytes: How much of the body may be in memory before it is read.
         is_small: The body is known to be no larger than a lock's.
@@ -60,15 +61,15 @@ class Call(Generic[Q_co, B_co, H_co]):
         self.is_forwarded = FORWARDED in request.headers
         self.buffered_bytes = buffered_bytes(request)
         self.is_small = self.buffered_bytes <= SMALL_BYTES_MAX
-        self._url = url = request.rel_url
+        self.given_url = url = request.rel_url
         if url.raw_query_string and operation.dry_run is DryRun.IN_URL:
             self.is_dry_run = any(text.lower() in YES for text in url.query.getall("dry_run", ()))
 
     def parse(self) -> None:
         """Set `query`, `headers` and `body`; raises `InvalidChangeError`."""
         operation = self.operation
-        if self._url.raw_query_string:
-            self.query = _parse_query(operation, self._url.query)
+        if self.given_url.raw_query_string:
+            self.query = _parse_query(operation, self.given_url.query)
         else:
             self.query = _defaults(operation.query)
         sent = self.request.headers
@@ -108,16 +109,16 @@ class Call(Generic[Q_co, B_co, H_co]):
     def url(self) -> URL:
         """The path and query to forward. An older node understands only `true` and `false`."""
         flags = flags_of(self.operation.query) | {"dry_run"}
-        given = list(self._url.query.items())
+        given = list(self.given_url.query.items())
         spelled = [(name, _canonical(text) if name in flags else text) for name, text in given]
-        return self._url if spelled == given else self._url.with_query(spelled)
+        return self.given_url if spelled == given else self.given_url.with_query(spelled)
 
     def with_query(self, **changes: Any) -> Self:
         """Return a copy to forward with other parameters; None leaves one out."""
-        kept = [(name, text) for name, text in self._url.query.items() if name not in changes]
-        url = self._url.with_query([*kept, *spell_query(changes)])
+        kept = [(name, text) for name, text in self.given_url.query.items() if name not in changes]
+        url = self.given_url.with_query([*kept, *spell_query(changes)])
         changed = copy.copy(self)
-        changed._url = url  # noqa: SLF001
+        changed.given_url = url
         changed.query = _parse_query(self.operation, url.query)
         return changed
 

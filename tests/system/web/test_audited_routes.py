@@ -6,7 +6,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from connectors.memory import MemoryCluster, MemoryLog
 from streams.security.audit import read_acts
 from streams.topics import TopicSettings, topic_specs
-from streams.web.api.operation import DryRun, Operation
+from streams.web.api.operation import DryRun, Operation, all_operations
 from streams.web.server.audit import Auditor
 from streams.web.server.dispatcher import bind, dispatcher_of
 
@@ -29,3 +29,17 @@ async def test_a_request_is_recorded_unless_its_route_only_checks() -> None:
             await client.post(path)
 
     assert [act["act"] for act in await read_acts(log)] == ["POST /undeclared", "POST /failover"]
+
+
+def test_only_data_logins_and_a_demos_links_are_left_out() -> None:
+    assert {operation.template for operation in all_operations() if not operation.is_audited} == {
+        "/demo/links",
+        "/federation/grant",
+        "/federation/release",
+        "/kv/{key}",
+        "/login",
+        "/logs/{log}",
+        "/logs/{log}/snapshot",
+        "/sessions/{space}",
+        "/state",
+    }
