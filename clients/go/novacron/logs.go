@@ -13,14 +13,20 @@ const (
 	framingBytes  = 100     // of an entry, at most
 )
 
-type logFields[T ~string] = struct {
+type logFields[T ~string] struct {
 	Term, Index uint64
 	Type        T
 	Data        []byte
 }
 
 // ConsensusLog matches NovaCron's type of log entries, so that this package need not import it.
-type ConsensusLog[T ~string] interface{ ~logFields[T] }
+type ConsensusLog[T ~string] interface {
+	~struct {
+		Term, Index uint64
+		Type        T
+		Data        []byte
+	}
+}
 
 // ReplicateLogs appends consecutive entries, and returns once all targets hold them. It is safe to
 // repeat with the same bytes. The stored data of each is its Type, a newline, and its Data.
