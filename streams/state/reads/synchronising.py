@@ -9,6 +9,7 @@ from connectors.log import Log
 from schemas.changes import DRIFT_MS_MAX
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import DwcpError, InvalidChangeError, NotYetError
+from schemas.partitioning import key_space_of
 from schemas.tokens import join_positions
 from streams import topics
 from streams.federation.peers import Peers
@@ -44,7 +45,7 @@ class EntitySync:
         self._peers = peers
         self._status = status
 
-    def regions(self, named: list[str]) -> list[str]:
+    def _regions(self, named: list[str]) -> list[str]:
         """Return the named regions, or else all; raises `InvalidChangeError` for an unknown one."""
         standings = self._remote.exchange.standings
         present = [region for region, standing in standings.items() if standing in PRESENT]
@@ -55,25 +56,42 @@ class EntitySync:
                 raise InvalidChangeError("regions", region, remedy)
         return named or linked
 
-    async def wait(self, name: str, regions: list[str], wait_s: float) -> None:
-        """Wait for an entity of this node; raises `NotFoundError` or `NotYetError`."""
+    async def wait(self, name: str, named: list[str], wait_s: float) -> list[str]:
+        """Wait for an entity of this node, and return the regions that have its newest write.
+
+        Raises `NotFoundError`, `NotYetError`, or `InvalidChangeError` for a named region that
+        must not have it.
+        """
+        regions = self._regions(named)
         partition = self._store.partition_of(name)
         began_s = time.monotonic()
         await self._apply_all(partition, wait_s)
         entity = self._store.get_stored(name)
         if entity is None or entity.newest is None:
             raise NotFoundError(name, {})
+        withheld = self._withheld_from(regions, name, entity.newest.region)
+        if named and withheld:
+            remedy = f"residency.key_spaces in {entity.newest.region} forbids it: leave it out"
+            raise InvalidChangeError("regions", withheld[0], remedy)
         wanted = self._offsets_of(entity, partition)
         lacking = dict.fromkeys(regions, "")
         while True:
             causes = await asyncio.gather(*(self._lacks(r, partition, wanted) for r in lacking))
             lacking = {r: cause for r, cause in zip(lacking, causes, strict=True) if cause}
             if not lacking:
-                return
+                return [region for region in regions if region not in withheld]
             if time.monotonic() - began_s > wait_s:
                 why = "; ".join(self._why(r) or f"{r}, {cause}" for r, cause in lacking.items())
                 raise NotYetError(f"{name} is not there after {wait_s:g} s: {why}")
             await asyncio.sleep(_LOOK_S)
+
+    def _withheld_from(self, regions: list[str], name: str, origin: str) -> list[str]:
+        """Return the regions whose offsets pass an origin's write although they never get it."""
+        exchange = self._remote.exchange
+        is_ours = origin == self._view.region
+        rules = exchange.settings.residency if is_ours else exchange.residencies().get(origin)
+        allowed = rules.key_spaces.get(key_space_of(name), regions) if rules else regions
+        return [region for region in regions if region not in (origin, *allowed)]
 
     async def _apply_all(self, partition: int, wait_s: float) -> None:
         """Apply what was written here before; a mark of time follows within a second."""

@@ -29,11 +29,11 @@ def add_region_routes(
 
     async def wait(call: Call[api.SyncQuery]) -> api.Synced | web.Response:
         entity_id = call.path["entity"]
-        regions = sync.regions(call.query.regions.split(",") if call.query.regions else [])
+        named = call.query.regions.split(",") if call.query.regions else []
         if (partition := view.store.partition_of(entity_id)) not in view.store.partitions:
             return await forwarder.fetch(call, partition, call.query.wait_s)
         try:
-            await sync.wait(entity_id, regions, call.query.wait_s)
+            regions = await sync.wait(entity_id, named, call.query.wait_s)
         except NotFoundError as error:
             return json_error(404, error.reason, str(error))
         return {"entity": entity_id, "regions": regions}

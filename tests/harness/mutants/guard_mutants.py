@@ -417,6 +417,15 @@ GUARDS: Final = {
         "test_a_silent_node_is_named_and_its_moves_are_not_denied",
     ),
     Mutant(
+        "state: sync confirms a region from which the write is withheld",
+        "streams.state.reads.synchronising:EntitySync.wait",
+        "named and withheld",
+        "False",
+    ): GuardTest(
+        "simulation/network/test_web_residency.py",
+        "test_sync_confirms_no_region_that_must_not_have_the_write",
+    ),
+    Mutant(
         "web: a body is read although its length is over the limit",
         "streams.web.server.body:BodyReader.check_length",
         "(request.content_length or 0) > most_bytes",

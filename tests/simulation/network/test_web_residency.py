@@ -78,3 +78,19 @@ async def test_a_region_is_not_asked_for_an_entity_that_it_must_not_have(
         await north.read("/answers/state/patients%2F1")
         async with north.client.get(f"/state/patients/1?{AHEAD}") as answer:
             assert (asked, answer.status) == (["/state/vm/1"], 503)
+
+
+async def test_sync_confirms_no_region_that_must_not_have_the_write() -> None:
+    async with web_world(["east", "north", "west"]) as world:
+        east, north, west = world
+        east.configure(state=STATE, residency=RULES)
+        north.configure(state=STATE)
+        west.configure(state=STATE)
+        await world.start()
+        await east.node.write(put("patients/1", {"name": "Ann"}))
+        path = "/federation/sync/patients/1?wait_s=50"
+
+        for node, holder in ((east.node, "north"), (north.node, "east")):
+            assert (await node.read(path))["regions"] == [holder]
+            assert (await node.get(f"{path}&regions={holder}"))[0] == 200
+            assert (await node.get(f"{path}&regions=west"))[0] == 400
