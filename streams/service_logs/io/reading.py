@@ -124,11 +124,11 @@ class LogReads:
             return LogRefusal(error, TrimmedLog(**summary, snapshot_index=snapshot_index))
         # Readers say 0 or 1 for the start. Without failover, any lower index has always meant it.
         if history.epoch and 1 < from_index <= index.floor.index:
-            error = EntriesMissingError(
+            missing = EntriesMissingError(
                 f"entries {from_index} to {index.floor.index} were never appended: "
                 f"read from {index.first_index}"
             )
-            return LogRefusal(error, self._catalog.summary(stored, history))
+            return LogRefusal(missing, self._catalog.summary(stored, history))
         return await self._page(stored, history, index, from_index, limit)
 
     async def snapshot(self, log: LogChoice, index: int | None) -> SnapshotDownload:
