@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from streams.service_logs.summary import LogEpoch, LogSummary
 
 PARALLEL_MAX: Final = 16  # each waits some seconds for a silent region
-COPY_S: Final = 900.0  # a takeover copies the snapshot before it answers
 _NO_FAILOVER: Final = "it has not opted in to failover at its origin; its copy stays readable"
 
 
@@ -66,6 +65,8 @@ class TakeoverReport:
 
     def fail(self, reason: str, message: str) -> None:
         """Note that the log is not promoted. A node asks for force before it changes anything."""
+        if self.outcome is TakeoverOutcome.PROMOTED:  # the node fell silent after its answer
+            return
         self.reason, self.message = reason, message
         if self.outcome is TakeoverOutcome.POSSIBLE or reason == "ForceNeeded":
             self.outcome = TakeoverOutcome.REFUSED
@@ -103,7 +104,7 @@ class LogTakeovers:
             nonlocal outage
             try:
                 if outage is None:
-                    await self._promote(report)
+                    await self.logs.while_answering(self._promote(report))
                 else:
                     report.fail(outage.reason, f"not tried, so repeat the command: {outage}")
             except ClientError as error:
@@ -112,7 +113,6 @@ class LogTakeovers:
                     outage = error
             on_end(report)
 
-        self.logs.allow_silence(COPY_S)
         await for_each(_possible(reports), promote, PARALLEL_MAX)
 
     async def _promote(self, report: TakeoverReport) -> None:

@@ -1,8 +1,9 @@
 """The client's calls about service logs, as the commands use them."""
 
+import asyncio
 import contextlib
-from collections.abc import AsyncIterator
-from typing import TYPE_CHECKING, cast
+from collections.abc import AsyncIterator, Awaitable, Iterator
+from typing import TYPE_CHECKING, Final, cast
 
 from connectors.urls import named_path
 from dwcp.client.http import NodeAccess, NodeClient, connected, get_json
@@ -11,6 +12,8 @@ from schemas.errors import NodeError
 
 if TYPE_CHECKING:
     from streams.service_logs.summary import LogStatus, LogSummary
+
+PROBE_S: Final = 30.0
 
 
 class RegionLogs(Logs):
@@ -26,9 +29,17 @@ class RegionLogs(Logs):
         self.region = region
         self.other_regions = other_regions
 
-    def allow_silence(self, seconds: float) -> None:
-        """Wait that long for an answer from now on."""
-        self._nodes.silence_s = seconds
+    async def while_answering(self, calls: Awaitable[None]) -> None:
+        """Let calls use their whole `wait_s`, but only while the node answers other requests."""
+        self._nodes.silence_s, self._nodes.timeout_s = None, PROBE_S
+        task = asyncio.ensure_future(calls)
+        try:
+            while not (await asyncio.wait([task], timeout=PROBE_S))[0]:
+                with _any_answer():
+                    await self._nodes.ask(Request("/federation"))
+            task.result()
+        finally:
+            task.cancel()
 
     async def names(self) -> list[tuple[str, str]]:
         """Return the name and the origin of each log."""
@@ -46,11 +57,8 @@ class RegionLogs(Logs):
     async def rows(self) -> "list[LogStatus]":
         """Return the status of each log, also of those that the node had not read yet."""
         for name, origin in await self.names():
-            try:
+            with _any_answer():  # the row says what is wrong with the log
                 await self.summary(name, origin)
-            except ClientError as error:  # the row says what is wrong with the log
-                if not error.status:
-                    raise
         status = await self._nodes.ask(Request("/status"))
         return cast("list[LogStatus]", status.get("service_logs", []))
 
@@ -59,6 +67,16 @@ class RegionLogs(Logs):
         answer = await self._nodes.ask(Request(f"{named_path('/logs', name)}/regions"))
         targets = answer["regions"].items()
         return [region for region, row in targets if row["holds_all"] is None or row["reason"]]
+
+
+@contextlib.contextmanager
+def _any_answer() -> Iterator[None]:
+    """Let a block fail only if the node does not answer."""
+    try:
+        yield
+    except ClientError as error:
+        if not error.status:
+            raise
 
 
 @contextlib.asynccontextmanager

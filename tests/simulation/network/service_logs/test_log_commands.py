@@ -1,10 +1,12 @@
 """`dwcp log`, as an operator types it."""
 
+import asyncio
 import json
 
 import pytest
 
 from connectors.log import NewRecord
+from connectors.timing import now_s
 from dwcp.cli import terminal
 from dwcp.client.log_takeovers import LogTakeovers
 from tests.harness.cli import typed
@@ -144,6 +146,19 @@ async def test_no_further_log_is_tried_once_the_node_is_gone(opted_in, monkeypat
     text = (await typed("log promote --all --from a --to b", b.node)).stdout
     assert "raft: unfinished" in text
     assert "second: refused: not tried" in text
+
+
+async def test_a_silent_node_is_not_taken_for_a_long_copy(opted_in, monkeypatch):
+    async def lose_power(*_, **__):
+        b.node.unplug()
+        await asyncio.Event().wait()
+
+    _, b, _ = opted_in
+    monkeypatch.setattr(b.node.logs.takeover, "_carry_out", lose_power)
+    began_s = now_s()
+
+    assert await promote(b, "raft") == (1, {"raft": "Unreachable"})
+    assert now_s() - began_s < 120
 
 
 async def test_a_planned_takeover_and_its_failback_are_no_trouble(opted_in):
