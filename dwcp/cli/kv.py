@@ -118,7 +118,7 @@ async def _list(prefix: str, url: str, access: NodeAccess, *, as_json: bool) -> 
     from dwcp.client.keys import Keys  # noqa: PLC0415 - `dwcp --help` stays fast
 
     async with Keys(url, access) as keys:
-        rows = await keys._rows(prefix)  # noqa: SLF001 - `Found` cannot show a lease to `kv load`
+        rows = await keys.rows(prefix)
     for row in rows:
         del row["scope"]
     if as_json:

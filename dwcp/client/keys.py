@@ -123,7 +123,8 @@ class Keys:
             async for key, found in self._commands.scan(prefix):
                 yield key, Found(*found)
 
-    async def _rows(self, prefix: str) -> list[dict[str, Any]]:
+    async def rows(self, prefix: str) -> list[dict[str, Any]]:
+        """Return the keys with a prefix as `GET /kv` lists them, which also shows their leases."""
         with _translated(prefix):
             return [row async for row in self._commands.rows(prefix)]
 

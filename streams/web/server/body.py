@@ -8,9 +8,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from schemas.errors import InvalidChangeError
-from streams.web.api.operation import (
-    BodyLimit,
-)
+from streams.web.api.operation import BodyLimit
 from streams.web.server.statuses import BodyError
 
 BODY_S: Final = 30.0
@@ -100,7 +98,8 @@ def decode(body: bytes, parse: Callable[[bytes], Any]) -> Any:
     try:
         return parse(body)
     except (ValueError, RecursionError) as error:
-        raise InvalidChangeError("body", "", f"send JSON ({error})") from error
+        shown = "..." if body else ""  # it may hold a token, and errors are audited
+        raise InvalidChangeError("body", shown, f"send JSON ({error})") from error
 
 
 def _too_large(request: web.Request, limit: BodyLimit | None) -> BodyError:

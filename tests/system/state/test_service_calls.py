@@ -256,6 +256,7 @@ def calls_of_services(silent_address):
     amount, grant = {"region": "west", "kind": "ram", "amount": 1}, {"id": "api", "region": "west"}
     entries, graph = [{"term": 1, "index": 1}], {"name": "shop", "tasks": [{"name": "db"}]}
     lists = "status ready federation federation/metrics logs consensus links/shape baselines moves"
+    lists += " events deadletters"
     return [
         (200, "/state", {"entity": "api/vm", "document": {"host": "h1"}, "ttl_s": 600}),
         (200, "/state", vm, key),
