@@ -2,12 +2,13 @@
 
 import functools
 import math
-from typing import Annotated, Literal
+from typing import Annotated, Literal, get_origin
 
 import pytest
 from pydantic import Field
 
 from schemas.errors import InvalidChangeError
+from streams.web.api import fields
 from streams.web.api.fields import Base64, Body, Flag, Internal, Items, Query, Remedy, Seconds
 from streams.web.api.parsing import parse
 
@@ -48,7 +49,7 @@ class Search(Query):
         ({"either": []}, "either = []: give a whole number, or a string"),
         ({"entries": [3]}, "entries[0] = 3: give an object with index"),
         ({"entries": [{}]}, "entries[0].index = None: give a whole number from 1 up to 9"),
-        ({"entries": [{"indx": 1}]}, "entries[0].indx = 1: known are index, data"),
+        ({"entries": [{"indez": 1}]}, "entries[0].indez = 1: known are index, data"),
         (
             {"entries": [{"index": 1, "data": "é"}]},
             "entries[0].data = 'é': encode the bytes in base64",
@@ -82,3 +83,10 @@ def test_a_flag_means_what_it_says():
     assert [parse(Search, {"deleted": text}).deleted for text in spellings] == [True] * 5 + [
         False
     ] * 5
+
+
+def test_field_types_can_be_optional_on_every_python():
+    """Before 3.11.9, `X | None` raises unless X can be hashed."""
+    kinds = [kind for kind in vars(fields).values() if get_origin(kind) is Annotated]
+
+    assert Items in set(kinds)

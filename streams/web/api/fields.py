@@ -8,7 +8,6 @@ from pydantic import (
     BaseModel,
     BeforeValidator,
     ConfigDict,
-    FailFast,
     Field,
     GetJsonSchemaHandler,
     WithJsonSchema,
@@ -86,7 +85,7 @@ Base64 = Annotated[
 ]
 Repeated = Annotated[list[str], WithJsonSchema({"type": "string"})]
 """A parameter that is described as one string, but whose repeats all count."""
-Items = Annotated[list[_T], FailFast()]
+Items = Annotated[list[_T], Field(fail_fast=True)]
 """A list that stops at its first error, because a million errors would fill the memory."""
 Internal = Annotated[_T, Field(json_schema_extra={INTERNAL: True})]
 """A field that only nodes send to each other. OpenAPI leaves it out."""
