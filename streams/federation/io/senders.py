@@ -9,6 +9,7 @@ from functools import partial
 import structlog
 
 from connectors.retries import Retries
+from schemas.errors import LogError
 from streams.federation.io.known_nodes import KnownNodes
 from streams.federation.peers import Peer, Peers
 from streams.links.io.dialler import run_sender
@@ -22,6 +23,7 @@ from streams.settings_topic import SettingsView, save_setting
 log = structlog.get_logger(__name__)
 
 PREFIX = "peer/"
+READ_BACK_S = 5.0
 
 
 class PeerSenders:
@@ -84,6 +86,9 @@ class PeerSenders:
             LogError: Kafka did not take it.
         """
         await save_setting(self._view.log, PREFIX + region, self.peers.setting(region, peer))
+        # The caller's next request must find it. It is stored, so a failed read is no refusal.
+        with contextlib.suppress(LogError):
+            await self._view.catch_up(READ_BACK_S)
 
     def unreached(self, held: frozenset[int]) -> Iterator[Unreached]:
         """Yield what no session reaches, of peers' nodes and the partitions that we hold."""

@@ -125,7 +125,8 @@ def _parameter_entries(name, function):
 def go_surface(root):
     """Describe what the Go client and its Raft adapter export, and their import paths."""
     modules = [root / "clients/go", root / "clients/go/raft"]
-    command = ["go", "run", Path(__file__).with_name("exported.go"), *modules]
+    packages = [root / "clients/go/novacron", root / "clients/go/raftlog"]
+    command = ["go", "run", Path(__file__).with_name("exported.go"), *modules, *packages]
     entries = set(subprocess.check_output(command, text=True).splitlines())
     for module in filter(Path.is_dir, modules):
         entries.add("go " + re.search(r"(?m)^module \S+", (module / "go.mod").read_text())[0])

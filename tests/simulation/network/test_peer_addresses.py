@@ -116,3 +116,12 @@ async def test_a_sender_shows_an_unexpected_error_and_tries_again(pair):
     assert "a bug" in sender.status.error
 
     assert await pair.ship() == ["new"]
+
+
+async def test_a_change_of_peers_is_in_effect_when_it_is_acknowledged():
+    senders = Pair().senders
+    await senders.load()
+
+    await senders.change("iad", Peer(state="left"))
+
+    assert senders.peers.left == {"iad"}

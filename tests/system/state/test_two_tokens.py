@@ -205,6 +205,7 @@ CALLS = {
         "add": lambda keys, _: keys.add("jobs/c", 1),
         "get": lambda keys, _: keys.get("jobs/c"),
         "scan": lambda keys, _: first(keys.scan("jobs/")),
+        "rows": lambda keys, _: keys.rows("jobs/"),
         "renew": renew,
         "lock": wait_for_lock,
     },
