@@ -79,7 +79,9 @@ async def test_the_next_session_goes_on_with_the_count_of_the_last() -> None:
     assert not steering.counting.decisions
 
 
-async def test_a_link_that_is_too_narrow_gets_typed_differences() -> None:
+async def test_a_link_that_is_too_narrow_gets_typed_differences(monkeypatch) -> None:
+    # Otherwise the session first has to send five times its cache, which takes about a minute here.
+    monkeypatch.setattr("transport.session.outbound._DELTA_START_SHARE", 100)
     source, target = Region("eu-west"), Region("us-east")
     steering = a_steering(source, StreamLimits(most=1))
     dice = Random(1)
