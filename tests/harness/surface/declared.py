@@ -61,9 +61,14 @@ def config_entries(annotation, prefix=""):
 
 
 def route_entries(root):
-    for path in (root / "streams").rglob("*.py"):
-        for method, route in _ROUTE.findall(path.read_text()):
-            yield f"route {method.upper()} {re.sub(r'{[^}]*}', '*', route)}"
+    if (root / "streams/web/api").is_dir():
+        operations = importlib.import_module("streams.web.api.operation").all_operations()
+        routes = [(operation.method, operation.template) for operation in operations]
+    else:  # releases up to 0.5.0 declare no operations
+        paths = (root / "streams").rglob("*.py")
+        routes = [route for path in paths for route in _ROUTE.findall(path.read_text())]
+    for method, route in routes:
+        yield f"route {method.upper()} {re.sub(r'{[^}]*}', '*', route)}"
 
 
 def documented_imports(root):

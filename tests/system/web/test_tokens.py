@@ -21,6 +21,8 @@ from dwcp.config.region import parse_config
 from dwcp.node.access import neighbours_of, web_guard
 from schemas.consensus_errors import UnavailableError
 from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.web.api.node import LOG_IN
+from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder, Neighbours
 
 READ, WRITE = "r" * 32, "w" * 32
@@ -68,7 +70,8 @@ async def serving(**settings):
         return web.json_response(fields)
 
     app = web.Application()
-    access.add_to(app)
+    dispatcher_of(app).access = access
+    bind(app, LOG_IN, access.log_in)
     app.router.add_route("*", "/{path:.*}", answer)
     async with TestServer(app) as server:
         node.url = str(server.make_url("")).rstrip("/")
