@@ -9,7 +9,7 @@ from jsonschema import Draft202012Validator
 
 from streams.web import openapi
 
-OPEN = ("Status", "LastDrill", "RecentCutover")  # they say that they have further keys
+OPEN = ("Status", "LastDrill", "RecentCutover", "Page")  # they say that they have further keys
 
 
 class Description:

@@ -106,7 +106,7 @@ class DemoLink(Body):
 
 
 class Page(TypedDict):
-    """A page."""
+    """A page of a list, which is in further keys."""
 
     next: str | None
     """Give it as `page`; null at the end"""

@@ -239,6 +239,11 @@ async def test_a_watch_goes_on_at_another_node_and_misses_no_delete(west):
     first, second = west.nodes
     await until_shared(west.nodes, 2, 2)
     wanted, table = {f"vm-{number}": {"n": number} for number in range(12)}, {}
+
+    async def can_search_east():
+        lines = get_lines(second.url, "/keys/remains", {"subject": "patients/2"})
+        return [line["unsearched"] async for line in lines] == [[]]
+
     async with Client(first.url) as before, Client(second.url) as after:
         for name, document in wanted.items():
             await before.put(name, document)
@@ -253,6 +258,7 @@ async def test_a_watch_goes_on_at_another_node_and_misses_no_delete(west):
         for number in range(6):
             await after.delete(f"vm-{number}")
             del wanted[f"vm-{number}"]
+        await eventually(can_search_east, "the link from east after the rebalance")
         arguments = ["patients/1", "--wait-s", "120", "--json", "--url", second.url]
         done = await asyncio.to_thread(CliRunner().invoke, erase, arguments)
         report = json.loads(done.stdout.splitlines()[-1])

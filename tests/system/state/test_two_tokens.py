@@ -205,12 +205,12 @@ CALLS = {
         "add": lambda keys, _: keys.add("jobs/c", 1),
         "get": lambda keys, _: keys.get("jobs/c"),
         "scan": lambda keys, _: first(keys.scan("jobs/")),
-        "rows": lambda keys, _: keys.rows("jobs/"),
         "renew": renew,
         "lock": wait_for_lock,
     },
 }
 CALLS[ClientKeys] = CALLS[Keys] | {"leader": lambda keys, _: keys.leader("busy")}
+CALLS[Keys]["rows"] = lambda keys, _: keys.rows("jobs/")
 
 
 def commands_with_url(command=main, words=()):
