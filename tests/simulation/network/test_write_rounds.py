@@ -2,11 +2,14 @@
 
 import asyncio
 import itertools
+from functools import partial
 from random import Random
 from typing import NamedTuple
 
 import pytest
 
+from schemas.clocks import pack_stamp
+from schemas.registry import decode_event
 from streams import topics
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.writes import rounds
@@ -86,13 +89,25 @@ class Request(NamedTuple):
         return tuple((place["offset"], place["index"]) for place in answer["stored"])
 
 
-async def check_against_twin(node, requests, outcomes):
-    """Write a twin in the order of the log; each refusal must be its answer at some point."""
+def order_of_effect(region, rules, places):
+    """Under merge rules 1, a put's stamp can be ahead of a write that overlaps it."""
+    if rules == 2:
+        return places
+    offset, index = places[0]
+    stored = region.cluster.read(topics.STATE, region.partition_of("e"), offset, offset + 1)
+    (record,) = stored.records
+    changes = decode_event(record.value)[1]["changes"]
+    stamp = changes[index]["hybrid_timestamp"] if index < len(changes) else None
+    return stamp or pack_stamp(record.record_time_ms), places
+
+
+async def check_against_twin(node, requests, outcomes, order):
+    """Write a twin in the order of effect; each refusal must be its answer at some point."""
     pairs = [*zip(outcomes, requests, strict=True)]
     stored = {places: request for places, request in pairs if isinstance(places, tuple)}
     refused = [(reason, request) for reason, request in pairs if isinstance(reason, str)]
     assert len({*map(id, stored.values())}) == len(stored), "a key has stored twice"
-    for places in [None, *sorted(stored)]:
+    for places in [None, *sorted(stored, key=order)]:
         if places:
             assert isinstance(await stored[places].send(node, "twin"), tuple), stored[places]
         refused = [
@@ -112,12 +127,19 @@ async def check_against_twin(node, requests, outcomes):
 )
 async def test_concurrent_writes_equal_the_same_writes_one_after_another(rules, seed):
     dice = Random(seed)
+    acknowledged, acknowledged_before = [], {}
 
     async def send_soon(request):
         await asyncio.sleep(dice.choice([0, 0, dice.random() / 50]))
-        return await request.send(node, "e")
+        earlier = acknowledged_before.setdefault(id(request), [*acknowledged])
+        places = await request.send(node, "e")
+        if isinstance(places, tuple):
+            assert all(other < order(places) for other in earlier), "it has overtaken one"
+            acknowledged.append(order(places))
+        return places
 
     async with running(rules) as node:
+        order = partial(order_of_effect, node.region, rules)
         for _ in range(10):
             requests = [Request.any(dice, rules) for _ in range(10)]
             requests += [request for request in requests if "Idempotency-Key" in request.headers][
@@ -126,7 +148,8 @@ async def test_concurrent_writes_equal_the_same_writes_one_after_another(rules, 
             node.region.kafka.delay_s = lambda: dice.random() / 250
             outcomes = await asyncio.gather(*map(send_soon, requests))
             node.region.kafka.delay_s = lambda: 0
-            await check_against_twin(node, requests, outcomes)
+            await check_against_twin(node, requests, outcomes, order)
+            acknowledged_before.clear()
 
         assert node.region.count(topics.DEADLETTER) == 0
 
