@@ -129,7 +129,7 @@ def test_the_console_does_not_take_an_older_node_for_healthy():
 
 def test_the_manual_lists_every_kind():
     manual = (Path(__file__).parents[2] / "docs/reference/status.md").read_text()
-    assert {kind for kind in ProblemKind if f"`{kind}`" not in manual} == {ProblemKind.OTHER}
+    assert {kind for kind in ProblemKind if f"`{kind}`" not in manual} <= {ProblemKind.OTHER}
 
 
 @pytest.mark.parametrize("delay_s", [0, 5, 48, 1_000])

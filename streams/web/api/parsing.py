@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from typing import Any, Final, TypeVar, get_args, get_origin
 
 from pydantic import BaseModel, ValidationError
-from pydantic_core import ErrorDetails
 
 from schemas.errors import InvalidChangeError
 from streams.web.api.fields import INTERNAL, REMEDY
@@ -77,7 +76,7 @@ def _schema_of(model: type[BaseModel]) -> Schema:
     return model.model_json_schema()
 
 
-def _translated(error: ErrorDetails, root: Schema, name: str) -> InvalidChangeError:
+def _translated(error: Mapping[str, Any], root: Schema, name: str) -> InvalidChangeError:
     field = ""
     parent = schema = _plain(root, root)
     for step in error["loc"]:

@@ -2,9 +2,9 @@
 
 import contextlib
 import json
-from typing import Final
+from typing import Any, Final
 
-from pydantic_core import to_jsonable_python
+from pydantic import TypeAdapter
 
 from schemas.errors import DwcpError
 from streams.mirror.admin import cutover
@@ -20,6 +20,10 @@ from streams.web.api.parsing import parse
 from streams.web.mirror.topics import Handlers
 from streams.web.server.call import Call
 from streams.web.server.lines import begin_lines, end_marker, error_line
+
+
+def _as_json(answer: object) -> object:
+    return TypeAdapter[Any](Any).dump_python(answer, mode="json", by_alias=True)
 
 
 async def _drill(region: MirrorRegion, call: Call[Query, api.DrillRequest]) -> object:
@@ -54,9 +58,9 @@ async def _reverse(region: MirrorRegion, call: Call[api.ReversalQuery]) -> objec
     if call.is_dry_run and call.query.show == "settings":
         body = parse(api.SettingsQuestion, call.body)
         preview = cutover.preview_settings(region, body.source, body.topics, body.keep_retention)
-        return to_jsonable_python(await preview)
+        return _as_json(await preview)
     order = _order(parse(api.TopicOrder, call.body), call)
-    return to_jsonable_python(await reverse(region, order))
+    return _as_json(await reverse(region, order))
 
 
 async def _step(region: MirrorRegion, call: Call[api.CutoverStepQuery, api.CutoverStep]) -> object:
@@ -88,7 +92,7 @@ async def _reconcile(
     findings = await cutover.reconcile(
         region.mirror, call.body, call.query.cutover, appends=appends, is_dry_run=call.is_dry_run
     )
-    return to_jsonable_python(findings)
+    return _as_json(findings)
 
 
 async def _undo_settings(region: MirrorRegion, call: Call[Query, api.PromotedTopics]) -> object:
