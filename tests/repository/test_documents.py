@@ -264,7 +264,8 @@ def test_a_generated_table_is_current(page, generate):
 @pytest.mark.parametrize(
     ("page", "names"),
     [
-        ("mirror.md", [*STATES, *Cause]),
+        ("mirror.md", [*STATES]),
+        ("rare-cases/mirror.md", [*Cause]),
         ("failover.md", [*Verdict]),
         (
             "reference/status.md",
@@ -301,4 +302,4 @@ def test_the_table_of_settings_is_the_configuration_s_own() -> None:
     rows = [line for line in table.splitlines() if line.startswith("| `")]
 
     assert rows == list(settings(RegionConfig))
-    assert original_table() in (ROOT / "docs/reference/novacron.md").read_text()
+    assert original_table() in (ROOT / "docs/novacron.md").read_text()

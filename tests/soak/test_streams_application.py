@@ -1,4 +1,4 @@
-"""Real Kafka Streams moves to another cluster, as docs/reference/applications.md describes."""
+"""Real Kafka Streams moves to another cluster, as docs/failover.md describes."""
 
 import collections
 import random

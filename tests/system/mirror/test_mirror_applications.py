@@ -1,4 +1,4 @@
-"""Real Debezium moves to another cluster, as docs/reference/applications.md describes."""
+"""Real Debezium moves to another cluster, as docs/rare-cases/mirror.md describes."""
 
 import shlex
 import shutil
