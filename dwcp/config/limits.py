@@ -75,7 +75,7 @@ _PLACES: Final = {
     ),
     "change.drift_ms": (
         "schemas.changes:DRIFT_MS_MAX",
-        "lead of a change's timestamp over its append time; then dead-lettered",
+        "timestamp's lead over its append time; then replaced (merge rules 1: dead-lettered)",
     ),
     "change.amount": (
         "schemas.changes:AMOUNT_MAX",
