@@ -282,7 +282,7 @@ class LinkConfig(Section):
 
 
 class HdeConfig(Section):
-    """How links encode what they carry; see docs/internals/encoding.md."""
+    """How links encode what they carry; see docs/internals/protocols.md."""
 
     enabled: bool = Field(default=True, description="false: links do not compress")
     compression_level: int = Field(3, ge=0, le=19, description="zstd level; 0: no compression")

@@ -2,7 +2,7 @@
 
 `FlowEncoder` and `FlowDecoder` are what a session knows of encoding: bytes in, bytes out. An epoch
 begins with a key unit and ends by `reset`, which the session does when the peer could not decode a
-unit. See docs/internals/encoding.md for the encodings and the rule that chooses.
+unit. See docs/internals/protocols.md for the encodings and the rule that chooses.
 """
 
 from collections.abc import Callable, Container
