@@ -4,13 +4,13 @@ from typing import Final
 
 from schemas.errors import DwcpError
 
-HINT: Final = "see docs/state/log-trouble.md"
+HINT: Final = "see docs/rare-cases/state.md"
 
 
 class LogTroubleError(DwcpError):
     """A partition's log is not what it was: nothing of it goes on before a human has decided.
 
-    The ways out are in docs/state/log-trouble.md.
+    The ways out are in docs/rare-cases/state.md.
     """
 
     def __init__(self, topic: str, partition: int, text: str) -> None:

@@ -30,7 +30,7 @@ Examples:
 """
 )
 def topics() -> None:
-    """Recover from truncated, recreated or restored state topics: see docs/state/log-trouble.md."""
+    """Recover from truncated, recreated or restored state topics: see docs/rare-cases/state.md."""
 
 
 @topics.command()
@@ -113,7 +113,7 @@ async def _end_undecided(
         if not undecided:
             remedy = (
                 "Kafka lists no undecided transaction of it that this login may read. Before "
-                "Kafka 3.0 it lists none: see docs/state/log-trouble.md"
+                "Kafka 3.0 it lists none: see docs/rare-cases/state.md"
             )
             raise ConfigError("--transactional-id", transactional_id, remedy)
         path = _save(undecided)

@@ -1,6 +1,6 @@
 """DWCP in your own Faust app: merged state and service logs in, changes out.
 
-See docs/state/faust.md.
+See docs/services/faust.md.
 """
 
 from dwcp.faust.app import App

@@ -1,4 +1,4 @@
-"""Linked regions for the tests of your own services: a pytest plugin, see docs/state/testing.md."""
+"""Linked regions for tests of your own services: a pytest plugin, see docs/services/faust.md."""
 
 from collections.abc import Iterator
 from typing import Any

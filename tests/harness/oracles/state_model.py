@@ -1,7 +1,7 @@
 """What all regions have to hold, from the state topics alone.
 
 The changes are folded by the replay of `state.py`. Only chained patches are resolved here, as
-docs/state/producing.md says: each is a whole document, its base with fields laid over it.
+docs/reference/merge-rules.md says: each is a whole document, its base with fields laid over it.
 """
 
 import json
