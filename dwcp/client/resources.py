@@ -1,4 +1,4 @@
-"""Resources that regions lend each other; see docs/state/resources.md."""
+"""Resources that regions lend each other; see docs/services/placement.md."""
 
 import secrets
 from typing import Any

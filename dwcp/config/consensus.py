@@ -41,7 +41,7 @@ class LocalConfig(Section):
 
 
 class ConsensusConfig(Section):
-    """Which promises the region's key-spaces have; see docs/state/consensus.md."""
+    """Which promises the region's key-spaces have; see docs/services/keys-and-locks.md."""
 
     enabled: bool = Field(
         default=True,

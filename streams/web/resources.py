@@ -1,4 +1,4 @@
-"""Handlers of resource sharing; see docs/state/resources.md."""
+"""Handlers of resource sharing; see docs/services/placement.md."""
 
 from collections.abc import Callable, Collection
 

@@ -1,4 +1,4 @@
-"""The handlers for the consensus logs that services replicate; see docs/state/service-logs.md."""
+"""The handlers for the consensus logs that services replicate; see docs/services/raft.md."""
 
 import asyncio
 import contextlib

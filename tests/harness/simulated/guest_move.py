@@ -1,4 +1,4 @@
-"""The move of one simulated guest through a node's routes, judged by docs/state/move.md."""
+"""The move of one simulated guest through a node's routes, judged by docs/rare-cases/moves.md."""
 
 import asyncio
 import json
