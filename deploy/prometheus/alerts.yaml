@@ -1,4 +1,4 @@
-# Runbook: docs/runbook.md#alerts
+# Runbook: docs/monitoring.md#alerts
 # increase() misses the event that creates a series, so `X unless X offset 10m` counts a new series in full.
 groups:
   - name: dwcp

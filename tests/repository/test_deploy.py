@@ -52,4 +52,4 @@ def test_every_alert_has_a_firing_case_and_a_remedy():
     cases = (DEPLOY / "prometheus/alerts.test.yaml").read_text()
 
     assert set(re.findall(r'alertname="(\w+)".*value: 1', cases)) == alerts
-    assert set(re.findall(r"`(Dwcp\w+)`", (ROOT / "docs/runbook.md").read_text())) >= alerts
+    assert set(re.findall(r"`(Dwcp\w+)`", (ROOT / "docs/monitoring.md").read_text())) >= alerts

@@ -5,7 +5,7 @@ from enum import Enum, auto
 from typing import Final
 
 # A region that is silent here may be alive, so no status suggests the command that evicts it.
-IF_GONE: Final = "if it is gone for good, see Leaving in docs/state/federation.md"
+IF_GONE: Final = "if it is gone for good, see Leaving in docs/deployment.md"
 
 
 class Departure(Enum):

@@ -1,1 +1,1 @@
-"""Carries each region's log to every other, directly or by neighbours: docs/state/federation.md."""
+"""Carries each region's log to every other, directly or by neighbours: docs/deployment.md."""

@@ -87,5 +87,5 @@ def awaited_regions(
         else:
             continue
         if standing is Standing.LEFT:
-            reason += "; it has left, but counts while it may return: see docs/state/federation.md"
+            reason += "; it has left, but counts while it may return: see docs/deployment.md"
         yield Awaited(name, None, reason)

@@ -35,5 +35,5 @@ def gap_problems(
                 f"changes of {origin} to {', '.join(names)} may be missing here: an earlier "
                 "residency rule, or another region's, has withheld them",
                 f"link with {origin} and write those entities again there, or replace this "
-                "region; see docs/state/compliance.md",
+                "region; see docs/rare-cases/operations.md",
             )

@@ -203,5 +203,5 @@ def _without_offer(exchange: Exchange, origin: str) -> Reason:
     return Reason(
         "no neighbour receives them",
         "check the nodes, links and `gossip.enabled` on the way; "
-        f"if {origin} is gone for good, see docs/state/federation.md",
+        f"if {origin} is gone for good, see Leaving in docs/deployment.md",
     )
