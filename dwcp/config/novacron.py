@@ -208,7 +208,7 @@ def _translate(translation: Translation, origin: str, value: Any) -> None:
 
 
 def original_table() -> str:
-    """Return the table of `docs/reference/novacron.md`; a test fails when the page is stale."""
+    """Return the table of `docs/novacron.md`; a test fails when the page is stale."""
     rows = [
         f"| {key} | {advice.removeprefix('write ')} |"
         for key, advice in ORIGINAL_KEYS.items()
