@@ -172,6 +172,13 @@ def _suggestion(error: click.UsageError) -> str:
     help="""Cross-region replication for Kafka.
 
 \b
+  Share state between regions   dwcp state
+  Fail a Raft service over      dwcp log
+  Lock, and elect leaders       dwcp lock, dwcp kv
+  Move and place VMs            dwcp move, dwcp place
+  Mirror topics exactly once    dwcp mirror
+
+\b
 To try it on this machine:
   dwcp up
 

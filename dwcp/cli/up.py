@@ -78,12 +78,15 @@ def up(regions: str, topology: str | None, merge_rules: int | None, *, as_json: 
         )
     first, second = found["regions"][0]["region"], found["regions"][:2][-1]["region"]
     console.print(
-        "\nTry:\n"
+        "\nShare state:\n"
+        f"  dwcp state patch vm-1 /power=on --region {first}\n"
+        f"  dwcp state get vm-1 --region {second}\n"
+        "\nMirror a topic:\n"
         f"  dwcp kafka topics --region {first} --create --topic orders\n"
         f"  dwcp mirror add orders --from {first} --to {second}\n"
         f"  echo hello | dwcp kafka console-producer --region {first} --topic orders\n"
         f"  dwcp kafka console-consumer --region {second} --topic {first}.orders "
         "--from-beginning --max-messages 1\n"
         "  dwcp mirror status\n"
-        "  dwcp down",
+        "\n`dwcp --help` also has Raft logs, locks and VM moves. `dwcp down` stops the regions.",
     )
