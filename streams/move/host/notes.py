@@ -146,7 +146,7 @@ class ArrivalNotes:
         return (self._folder / move_id).exists() and self.monitor(move_id) is None
 
     def has_started(self, move_id: str) -> bool:
-        """Tell whether a move's guest was taken over, whatever became of it since."""
+        """Tell whether a move's guest may have run here, whatever became of it since."""
         return (self._started / move_id).exists()
 
     def mark_started(self, move_id: str) -> None:
@@ -154,6 +154,14 @@ class ArrivalNotes:
         self._started.mkdir(exist_ok=True)
         (self._started / move_id).touch()
         sync_folder(self._started)
+
+    def unmark_started(self, move_id: str) -> None:
+        """Take that back, because QEMU could not start the guest."""
+        (self._started / move_id).unlink(missing_ok=True)
+
+    def finish(self, move_id: str) -> None:
+        """Keep only the mark of a guest that was taken over."""
+        self.mark_started(move_id)
         self.delete(move_id)
         for old in sorted(self._started.iterdir(), key=os.path.getmtime)[:-_STARTED_MAX]:
             old.unlink()

@@ -57,6 +57,7 @@ async def survey_qemu(qemu: Monitor, folder: Path, first_mark: int | None = None
         disks=disks,
         cpu=await describe_cpu(qemu),
         migrates_bitmaps=await qemu.has_capability("dirty-bitmaps"),
+        ignores_shared_memory=await qemu.has_capability("x-ignore-shared"),
     )
 
 

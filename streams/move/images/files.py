@@ -217,6 +217,10 @@ class HalfImage:
 
     def close(self) -> None:
         """Close the files; what is half there stays for the next try."""
+        if self._half_path != self._path:
+            with contextlib.suppress(OSError):  # a finished image has its own name by now
+                if self._half_path.stat().st_size == 0:
+                    self._half_path.unlink()
         os.close(self._half)
         if self._old is not None:
             os.close(self._old)

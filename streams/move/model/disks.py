@@ -172,6 +172,7 @@ class Survey(BaseModel):
     disks: list[Disk]
     cpu: Cpu | None = None
     migrates_bitmaps: bool = False
+    ignores_shared_memory: bool | None = None  # 0.5.0 does not say
 
     @property
     def images(self) -> list[Image]:
@@ -259,6 +260,12 @@ def plan_steps(ours: Survey, theirs: Survey) -> list[Step]:
         raise MoveError(
             f"the guest is a {ours.machine} and the waiting QEMU a {theirs.machine}: "
             "start both with the same options (-machine)"
+        )
+    if {ours.ignores_shared_memory, theirs.ignores_shared_memory} == {True, False}:
+        end = "the guest" if ours.ignores_shared_memory else "the waiting QEMU"
+        raise MoveError(
+            f"only {end} has the capability x-ignore-shared: "
+            "turn it off with `migrate-set-capabilities`"
         )
     steps: list[Step] = []
     for disk in ours.disks:

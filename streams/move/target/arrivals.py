@@ -127,20 +127,18 @@ class Arrivals:
         folder = target_folder(self._folder)
         _require_id(move_id)
         notes = ArrivalNotes(folder)
-        is_repeated = move_id in self._resumed_s or notes.has_started(move_id)
-        if not is_repeated:
-            if notes.is_gone(move_id):
-                raise GuestGoneError("the target QEMU has ended or was restarted")
+        if move_id not in self._resumed_s:
             was_running = self._were_running.get(move_id, True)
             if unit["body"]:
                 was_running = from_body(Handover, unit["body"]).was_running
-            has_resumed = await take_over(path_below(folder, unit["path"]), was_running=was_running)
+            path = path_below(folder, unit["path"])
+            has_resumed = await take_over(path, notes, move_id, was_running=was_running)
             _remember(self._resumed_s, move_id, time.monotonic() if has_resumed else None)
         resumed_s = self._resumed_s.get(move_id)
         ago_s = None if resumed_s is None else time.monotonic() - resumed_s
         answer(is_done=True, held=to_body(Resumed(ago_s=ago_s)))
         with contextlib.suppress(OSError):  # an error now would start the source's guest too
-            notes.mark_started(move_id)
+            notes.finish(move_id)
 
     async def close(self) -> None:
         """Stop all work. The next start ends the QEMUs that have half a guest."""

@@ -118,6 +118,18 @@ async def test_after_a_restart_of_both_ends_only_the_rest_travels(
     assert move.sent_bytes < 2.1 * EXTENT_BYTES
 
 
+async def test_a_move_that_is_cancelled_before_any_data_leaves_no_file(ends, monkeypatch):
+    write(ends.here / NAME, image(1))
+    monkeypatch.setattr("streams.move.images.receiving.AHEAD", 0)
+    async with ends.linked():
+        move = ends.source.start(MoveOrder(NAME, "iad"))
+        await until(ends.arrived, WAIT_S, "the hidden file")
+        await ends.source.cancel(move.id)
+        await ends.target.close()
+
+    assert ends.arrived() == []
+
+
 async def test_a_move_whose_disk_fails_ends_and_the_next_one_arrives(
     ends: Movers, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -696,6 +696,7 @@ async def test_an_interrupted_move_leaves_the_guest_as_it_was(hosts, midway, poi
     midway[point] = hang
     await hosts.pair()
     await hosts.guest.ask("migrate-set-parameters", **{"downtime-limit": 250})
+    await leave_settings(hosts.guest, ["multifd", "return-path"])
     before = await hosts.guest.settings()
     async with hosts.linked():
         move = hosts.source.start(hosts.order)
@@ -863,6 +864,49 @@ async def test_a_guest_that_ran_at_a_rebooted_target_does_not_resume_at_the_sour
     hosts.waiting = await replaced(hosts, hosts.waiting, hosts.there / "web.qmp", *disk)
     await restart_target(hosts)
     await arrives(hosts)
+
+
+async def crash_target_at_cont(hosts, *, is_started):
+    async def ask_until_cont(qemu, command, **arguments):
+        if command != "cont":
+            return await ask(qemu, command, **arguments)
+        if is_started:
+            await ask(qemu, command)
+        reached.set()
+        raise asyncio.CancelledError
+
+    reached, ask = asyncio.Event(), qmp.Monitor.ask
+    await hosts.pair()
+    with mock.patch.object(qmp.Monitor, "ask", ask_until_cont):
+        async with hosts.linked():
+            hosts.source.start(hosts.order)
+            await until(reached.is_set, WAIT_S, "the handover")
+    await restart_target(hosts)
+
+
+async def test_a_guest_that_outlived_its_target_s_node_does_not_resume_on_its_old_disk(hosts):
+    await crash_target_at_cont(hosts, is_started=True)
+    hosts.waiting.process.kill()
+    hosts.waiting.process.wait()
+    assert (await hosts.move_guest()).state == status.DONE
+    await hosts.guest.reaches("ended")
+
+
+async def test_a_target_that_ended_just_before_cont_starts_the_guest(hosts):
+    await crash_target_at_cont(hosts, is_started=False)
+    await arrives(hosts)
+
+
+async def test_a_guest_that_cannot_start_at_the_target_continues(hosts, monkeypatch):
+    async def refuse_cont(qemu, command, **arguments):
+        if command == "cont" and qemu.pid == hosts.waiting.process.pid:
+            raise qmp.CommandError("no image lock")
+        return await ask(qemu, command, **arguments)
+
+    ask = qmp.Monitor.ask
+    await hosts.pair()
+    monkeypatch.setattr(qmp.Monitor, "ask", refuse_cont)
+    await fails(hosts, "no image lock")
 
 
 async def test_a_late_handover_does_not_end_another_qemu_at_the_source(hosts):
@@ -1194,6 +1238,13 @@ async def test_leftover_settings_are_put_back_if_the_guest_stays(hosts, midway, 
     midway[point] = mock.AsyncMock(side_effect=OSError("a bad sector"))
     await fails(hosts, "a bad sector")
     assert await hosts.guest.settings() == before
+
+
+@pytest.mark.parametrize("end", ["guest", "waiting"])
+async def test_a_dry_run_names_a_capability_that_both_ends_need(hosts, end):
+    await hosts.pair()
+    await leave_settings(getattr(hosts, end), ["x-ignore-shared"])
+    assert "x-ignore-shared" in (await hosts.move_guest(dry_run=True)).reason
 
 
 async def test_a_dry_run_says_how_to_prepare_a_qemu_that_listens_already(hosts):
