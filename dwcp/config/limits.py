@@ -135,7 +135,7 @@ _PLACES: Final = {
     ),
     "listener.data_streams": (
         "streams.links.io.listener:DATA_STREAMS_MAX",
-        "incoming data streams, one thread each; more are refused",
+        "incoming data streams, one thread each; more are refused, except a session's first",
     ),
     "session.data_streams": (
         "streams.links.io.inbound:STREAMS_MAX",

@@ -29,7 +29,7 @@ from transport.session.handshake import Greeting, this_node, unknown_session
 
 # Fewer than the listener lets in: whoever has a session may add data streams to it.
 SESSIONS_MAX: Final = 192
-DATA_STREAMS_MAX: Final = 1_024  # one thread each; every session starts with four
+DATA_STREAMS_MAX: Final = 1_024  # one thread each; a session's first is never refused
 # Connections that asked which node this is, and are held open while a peer looks for another.
 UNDECIDED_MAX: Final = 128
 UNDECIDED_S: Final = 20.0
@@ -101,7 +101,8 @@ class LinkListener:
             if greeting.token in self._past_tokens:
                 raise LinkClosedError("a data connection of a session that has ended")
             raise UnknownSessionError("a data connection with a token of no session")
-        if sum(one.stream_count for one in self._takings) >= DATA_STREAMS_MAX:
+        is_full = sum(link.stream_count for link in self._takings) >= DATA_STREAMS_MAX
+        if is_full and taking.stream_count:
             raise TooManyConnectionsError(f"{DATA_STREAMS_MAX} data streams are open")
         await taking.take(wire, greeting)
 

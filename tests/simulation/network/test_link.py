@@ -337,6 +337,43 @@ async def test_too_many_connections_are_turned_away_and_the_link_goes_on(
             await other.up()
 
 
+async def test_a_node_takes_sessions_from_192_hypervisors(ams, iad):
+    """The manual's limit: 96 in each of two other regions, or 64 in each of three."""
+
+    def dial(number):
+        identity = replace(ams.identity, node=f"host-{number}", partitions=())
+        return stack.enter_async_context(shipping(ams, "iad", iad.address, identity=identity))
+
+    def linked_count():
+        return sum(link.stream_count > 0 for link in receiver._takings)
+
+    ams.settings = iad.settings = LinkSettings()
+    async with iad.listening() as receiver, contextlib.AsyncExitStack() as stack:
+        for number in range(192):
+            await dial(number)
+        await until(lambda: linked_count() == 192, 60, "a data stream from each")
+        receiver.refused.clear()
+        surplus = await dial(192)
+        await until(lambda: receiver.refused["TooManyConnections"], WAIT_S, "a refusal")
+
+        assert (linked_count(), surplus.status.sessions) == (192, 0)
+
+
+async def test_a_session_gets_a_data_stream_although_others_have_all(
+    ams, iad, receiver, monkeypatch
+):
+    monkeypatch.setattr(listener_module, "DATA_STREAMS_MAX", 2)
+    streams = StreamSettings(count=2)
+    async with shipping(region("fra"), "iad", iad.address, streams=streams) as first:
+        await first.up()
+        await until(lambda: receiver._takings[0].stream_count == 2, WAIT_S, "both streams")
+        async with shipping(ams, "iad", iad.address, streams=streams):
+            await ams.produce(10)
+            await arrived(iad, ams)
+
+            assert [link.stream_count for link in receiver._takings] == [2, 1]
+
+
 async def test_who_says_nothing_is_pushed_out_by_who_comes_later(
     ams: Region, iad: Region, receiver: LinkListener
 ) -> None:
