@@ -17,7 +17,7 @@ class FleetHost:
         self.folder = images / "web"
         self.folder.mkdir(parents=True)
         self.monitor = self.folder / "qmp.sock"
-        self._command = [program, "-url", url]
+        self._command = [program, "-url", url, "-ttl", "120s"]  # a killed service seems alive
         self._environment = environment
         disk = blank(self.folder / "disk.img", disk_start)
         qemu = shlex.join(guest_command(*drive(disk), is_linux=False))

@@ -212,11 +212,13 @@ def fleet_hosts(regions, tmp_path):
 
 @pytest.mark.skipif(why_missing() is not None, reason=str(why_missing()))
 async def test_go_fleet_moves_a_supervised_guest_while_its_service_is_dead(regions, fleet_hosts):
-    async def settles(host, outcome):
-        wanted = {"phase": "settled", "host": host, "outcome": outcome}.items()
+    async def reaches(*wanted):
+        def is_reached(row):
+            custody = row["document"]["custody"]
+            return (custody["phase"], custody["host"].split("@")[0], custody["outcome"]) == wanted
+
         for region in (regions["east"], regions["west"]):
-            path = "/state/guests/web"
-            await shows(region, path, lambda row: wanted <= row["document"]["custody"].items())
+            await shows(region, "/state/guests/web", is_reached)
 
     async def orders(count):
         def is_listed(answer):
@@ -231,7 +233,7 @@ async def test_go_fleet_moves_a_supervised_guest_while_its_service_is_dead(regio
     await until(east.counted, 90, "the guest")
     async with monitor(east.monitor):  # which keeps a move in its first phase
         await post_json(regions["east"].url, "/moves/cancel", {"id": await orders(1)}, ACCESS)
-    await settles("east", "stayed")
+    await reaches("settled", "east", "stayed")
 
     async with monitor(east.monitor) as qemu:
         await qemu.set_capability("multifd", is_on=True)
@@ -241,13 +243,24 @@ async def test_go_fleet_moves_a_supervised_guest_while_its_service_is_dead(regio
     await shows(regions["east"], "/moves", lambda answer: answer["moves"][-1]["state"] == "done")
     east.start_service()
     west.start_service()
-    await settles("west", "arrived")
+    await reaches("settled", "west", "arrived")
     await until(west.counted, 90, "the guest to count on")
     assert min(west.counted()) > max(east.counted())
 
     west.kill_qemu()
     await until(lambda: 1 in west.counted(), 90, "a boot from the moved disk")
-    assert (east.launches(), west.launches()) == (["boot"], ["wait", "wait", "boot"])
+
+    east.kill_service()
+    assert west.accepts("move", "web", "east")
+    await reaches("offered", "west", "unknown")
+    assert not west.accepts("settle", "web", "east")
+    assert west.accepts("settle", "web", "west")
+    await reaches("settled", "west", "stayed")
+
+    east.start_service()
+    assert west.accepts("move", "web", "east")
+    await reaches("settled", "east", "arrived")
+    assert (east.launches(), west.launches()) == (["boot", "wait"], ["wait", "wait", "boot"])
 
 
 def calls_of_services(silent_address):

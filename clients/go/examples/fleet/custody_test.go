@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"testing"
 
 	"example.com/dwcp"
@@ -25,13 +26,14 @@ type world struct {
 // fakeHost is a machine and its node.
 type fakeHost struct {
 	*world
-	name     string
-	alias    string
-	other    *fakeHost
-	saved    custody
-	qemu     runState
-	moves    []dwcp.Move
-	inFlight []dwcp.MoveOrder
+	name      hostID
+	alias     string
+	withdrawn string // the alias whose QEMU the other node is to end
+	other     *fakeHost
+	saved     custody
+	qemu      runState
+	moves     []dwcp.Move
+	inFlight  []dwcp.MoveOrder
 }
 
 type crash struct{}
@@ -76,9 +78,12 @@ func (h *fakeHost) when(state runState, apply func()) error {
 	return h.effect(apply)
 }
 
-func (h *fakeHost) endIfWaiting() (runState, error) {
+func (h *fakeHost) endIf(states ...runState) (runState, error) {
 	before := h.qemu
-	return before, h.when(waiting, func() { h.qemu = absent })
+	if !slices.Contains(states, before) {
+		return before, nil
+	}
+	return before, h.effect(func() { h.qemu = absent })
 }
 
 func (h *fakeHost) Moves(context.Context) ([]dwcp.Move, error) { return h.moves, h.effect(func() {}) }
@@ -107,6 +112,9 @@ func (h *fakeHost) advance(move *dwcp.Move) {
 	case move.Phase == "" && h.qemu == running && reaches && h.other.qemu == waiting && !h.strikes(5):
 		h.qemu, h.other.qemu = "postmigrate", paused
 		move.Phase, move.IsGiven = "handover", true
+	case move.Phase == "" && reaches && h.other.qemu == waiting && h.strikes(2): // in the switchover
+		h.other.qemu, move.State = paused, "failed"
+		h.withdrawn = move.TargetPath
 	case move.Phase == "handover" && reaches && h.other.qemu == paused:
 		h.newest, move.Phase = h.other, "arrived"
 		h.other.run()
@@ -124,6 +132,9 @@ func (h *fakeHost) advance(move *dwcp.Move) {
 }
 
 func (h *fakeHost) stepNode() {
+	if h.withdrawn == h.other.alias && h.other.qemu == paused && (!h.hasFaults || h.strikes(10)) {
+		h.other.qemu = absent
+	}
 	if len(h.inFlight) > 0 && h.strikes(8) {
 		h.takeOrder(0)
 	}
@@ -150,7 +161,7 @@ func (h *fakeHost) stepService() {
 	if h.strikes(5) {
 		shared.Custody = h.published[h.dice.IntN(len(h.published))]
 	}
-	err := keeper{h.name, dwcp.MoveOrder{To: h.name}, h, h}.tend(context.Background(), shared)
+	err := keeper{h.name, dwcp.MoveOrder{To: string(h.name)}, h, h}.tend(context.Background(), shared)
 	if errors.Is(err, errInDoubt) && h.qemu == absent && h.other.qemu == absent {
 		h.request = request{Step: h.saved.Step, Host: h.newest.name, Settles: true}
 	}
@@ -166,6 +177,8 @@ func (w *world) step() {
 		host.qemu = absent
 	case w.strikes(4) && w.latest().Phase == settled:
 		w.request = request{Step: w.latest().Step, Host: host.name}
+	case w.strikes(10) && w.latest().Phase != returned: // only there is the operator trusted
+		w.request = request{Step: w.latest().Step, Host: host.name, Settles: true}
 	case w.dice.IntN(3) == 0:
 		host.stepNode()
 	default:
@@ -173,14 +186,87 @@ func (w *world) step() {
 	}
 }
 
+func newWorld(t *testing.T, seed uint64) *world {
+	w := &world{t: t, seed: seed, dice: rand.New(rand.NewPCG(seed, 0))}
+	first := &fakeHost{world: w, name: "h1", qemu: absent}
+	first.other = &fakeHost{world: w, name: "h2", qemu: absent, other: first}
+	w.hosts, w.newest = [2]*fakeHost{first, first.other}, first
+	w.published = []custody{{Step: 1, Phase: created, Host: first.name}}
+	return w
+}
+
+// moveUntil takes a move without faults to a phase.
+func moveUntil(t *testing.T, wanted phase) (source, target *fakeHost) {
+	w := newWorld(t, 0)
+	w.request = request{Step: 2, Host: "h2"}
+	for w.latest().Phase != wanted {
+		w.step()
+	}
+	return w.hosts[0], w.hosts[1]
+}
+
+// supervises tells whether a host restarts the guest while the other one is silent.
+func (h *fakeHost) supervises() bool {
+	h.stepService()
+	h.qemu = absent
+	h.stepService()
+	return h.qemu == running && h.latest().Phase == settled
+}
+
+func TestTheSourceGoesOnAfterTheTargetHasDied(t *testing.T) {
+	source, target := moveUntil(t, ordered)
+	target.qemu = absent
+	source.stepNode()
+	if !source.supervises() {
+		t.Errorf("%+v", source.saved)
+	}
+}
+
+func TestAnOfferToASilentTargetIsWithdrawn(t *testing.T) {
+	source, target := moveUntil(t, offered)
+	target.stepService()
+	source.published = source.published[:len(source.published)-1]
+	source.request = request{Step: source.saved.Step, Host: source.name, Settles: true}
+	isSupervised := source.supervises()
+	target.stepService()
+	if !isSupervised || target.qemu != absent {
+		t.Errorf("%+v, and the target's QEMU is %s", source.saved, target.qemu)
+	}
+}
+
+func TestTheTargetKeepsARunningGuestWhoseSourceHasDied(t *testing.T) {
+	source, target := moveUntil(t, ordered)
+	target.request = request{Step: source.saved.Step, Host: target.name, Settles: true}
+	source.stepNode()
+	source.stepNode()
+	if !target.supervises() {
+		t.Errorf("%+v", target.saved)
+	}
+}
+
+func TestAHostThatLostTheGuestsFolderBootsNothing(t *testing.T) {
+	source, _ := moveUntil(t, offered)
+	source.saved, source.qemu = custody{}, absent
+	source.stepService()
+	if source.qemu != absent {
+		t.Errorf("%+v", source.saved)
+	}
+}
+
+func TestAGuestIsNotMovedOntoTheDiskOfItsNamesake(t *testing.T) {
+	_, target := moveUntil(t, offered)
+	namesake := custody{ID: "other", Step: 2, Phase: settled, Host: target.name}
+	target.saved, target.qemu = namesake, paused
+	target.stepService()
+	if target.saved != namesake || target.qemu != paused {
+		t.Errorf("%+v is %s", target.saved, target.qemu)
+	}
+}
+
 func TestAGuestRunsOnceThroughCrashesStaleReadsAndLateOrders(t *testing.T) {
 	endings := map[string]int{}
 	for seed := range uint64(1000) {
-		w := &world{t: t, seed: seed, dice: rand.New(rand.NewPCG(seed, 0))}
-		first := &fakeHost{world: w, name: "h1", qemu: absent}
-		first.other = &fakeHost{world: w, name: "h2", qemu: absent, other: first}
-		w.hosts, w.newest = [2]*fakeHost{first, first.other}, first
-		w.published = []custody{{Step: 1, Phase: settled, Host: first.name}}
+		w := newWorld(t, seed)
 		for step := range 800 {
 			w.hasFaults = step < 600
 			w.step()

@@ -5,7 +5,7 @@
 //	fleet -url URLS create VM HOST     create a VM, unless it exists
 //	fleet -url URLS boot GUEST HOST    run a QEMU guest on the host that has its disk
 //	fleet -url URLS move GUEST HOST    move it there while it runs
-//	fleet -url URLS settle GUEST HOST  say which host has its disk, after a move in doubt
+//	fleet -url URLS settle GUEST HOST  keep it there, if its move cannot settle by itself
 package main
 
 import (
@@ -30,8 +30,8 @@ type vm struct {
 }
 
 type hostDocument struct {
-	Name       string `json:"name"`
-	RunsGuests bool   `json:"runs_guests,omitempty"`
+	Name string `json:"name"`
+	ID   hostID `json:"id,omitempty"` // if it supervises guests
 }
 
 type hostOptions struct{ folder, launcher, region, node string }
@@ -54,16 +54,17 @@ func main() {
 	case *ttl < 6*time.Second: // an idle region is heard from about once a second
 		err = fmt.Errorf("-ttl %v: give at least 6s", *ttl)
 	case role == "host" && flag.NArg() == 2:
+		host := hostDocument{Name: name}
 		if options.folder != "" {
-			err = startSupervisor(ctx, client, name, options)
+			host.ID, err = startSupervisor(ctx, client, name, options)
 		}
 		if err == nil {
-			err = sendHeartbeats(ctx, client, hostDocument{name, options.folder != ""}, *ttl)
+			err = sendHeartbeats(ctx, client, host, *ttl)
 		}
 	case role == "boot" && flag.NArg() == 3:
 		err = createGuest(ctx, client, name, flag.Arg(2))
 	case (role == "move" || role == "settle") && flag.NArg() == 3:
-		err = sendRequest(ctx, client, name, request{Host: flag.Arg(2), Settles: role == "settle"})
+		err = sendRequest(ctx, client, name, flag.Arg(2), role == "settle")
 	case role == "scheduler" && flag.NArg() == 2:
 		err = standForElection(ctx, client, name, *ttl)
 	case role == "create" && flag.NArg() == 3:

@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -43,11 +44,7 @@ func (q qemu) save(c custody) error {
 	if err != nil {
 		return err
 	}
-	draft := q.path(custodyFile + "~")
-	if err := errors.Join(os.MkdirAll(q.folder, 0o700), os.WriteFile(draft, content, 0o600), flush(draft)); err != nil {
-		return err
-	}
-	return errors.Join(os.Rename(draft, q.path(custodyFile)), flush(q.folder), flush(filepath.Dir(q.folder)))
+	return writeDurably(q.path(custodyFile), content)
 }
 
 func (q qemu) boot() error { return q.launch() }
@@ -77,43 +74,61 @@ func (q qemu) startWaiting(alias string) error {
 }
 
 func (q qemu) launch(options ...string) error {
-	lock, err := lockFile(q.path(processLock))
+	lock, err := q.claim()
 	if errors.Is(err, syscall.EWOULDBLOCK) {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	defer lock.Close()
 	command := exec.Command(q.launcher, append(options, "-qmp", "unix:"+monitorFile+",server=on,wait=off")...)
 	command.Dir, command.Stderr = q.folder, os.Stderr
 	command.ExtraFiles = []*os.File{lock}
 	command.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // the guest outlives the service
 	if err := command.Start(); err != nil {
-		return err
+		return errors.Join(err, unlock(lock))
 	}
-	go command.Wait()
+	go func() {
+		defer lock.Close() // not earlier, because a launcher such as sudo closes its copy
+		_ = command.Wait()
+	}()
 	return nil
 }
 
-func (q qemu) isAbsent() bool {
+// claim returns the process lock, or EWOULDBLOCK if a QEMU exists, also one without the lock.
+func (q qemu) claim() (*os.File, error) {
 	lock, err := lockFile(q.path(processLock))
-	return err == nil && lock.Close() == nil
+	if err != nil {
+		return nil, err
+	}
+	connection, err := net.DialTimeout("unix", q.path(monitorFile), qemuTimeout)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED) {
+		return lock, nil
+	}
+	if err == nil {
+		err = errors.Join(syscall.EWOULDBLOCK, connection.Close())
+	}
+	return nil, errors.Join(err, unlock(lock))
+}
+
+func (q qemu) isAbsent() bool {
+	lock, err := q.claim()
+	return err == nil && unlock(lock) == nil
 }
 
 func (q qemu) state() (runState, error) {
 	return q.withMonitor(func(monitor, runState) error { return nil })
 }
 
-// endIfWaiting holds the monitor that the node needs, so no guest arrives between look and quit.
-func (q qemu) endIfWaiting() (runState, error) {
+// endIf holds the monitor that the node needs, so no guest arrives between look and quit.
+func (q qemu) endIf(states ...runState) (runState, error) {
 	return q.withMonitor(func(m monitor, state runState) error {
-		if state != waiting {
+		if !slices.Contains(states, state) {
 			return nil
 		}
 		_, err := m.ask("quit") // QEMU may end without an answer
 		for end := time.Now().Add(qemuTimeout); !q.isAbsent(); time.Sleep(qemuPoll) {
 			if time.Now().After(end) {
-				return errors.Join(errors.New("the waiting QEMU does not end"), err)
+				return errors.Join(errors.New("QEMU does not end"), err)
 			}
 		}
 		return nil
@@ -176,6 +191,19 @@ func lockFile(path string) (*os.File, error) {
 		return nil, errors.Join(err, file.Close())
 	}
 	return file, nil
+}
+
+// unlock does not rely on Close, because the launch of another guest briefly shares all open files.
+func unlock(file *os.File) error {
+	return errors.Join(syscall.Flock(int(file.Fd()), syscall.LOCK_UN), file.Close())
+}
+
+func writeDurably(path string, content []byte) error {
+	folder, draft := filepath.Dir(path), path+"~"
+	if err := errors.Join(os.MkdirAll(folder, 0o700), os.WriteFile(draft, content, 0o600), flush(draft)); err != nil {
+		return err
+	}
+	return errors.Join(os.Rename(draft, path), flush(folder), flush(filepath.Dir(folder)))
 }
 
 func flush(path string) error {

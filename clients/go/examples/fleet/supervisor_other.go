@@ -9,6 +9,6 @@ import (
 	"example.com/dwcp"
 )
 
-func startSupervisor(context.Context, *dwcp.Client, string, hostOptions) error {
-	return errors.New("-folder: guests need a Unix host")
+func startSupervisor(context.Context, *dwcp.Client, string, hostOptions) (hostID, error) {
+	return "", errors.New("-folder: guests need a Unix host")
 }
