@@ -14,6 +14,7 @@ from schemas.tokens import join_positions
 from streams import topics
 from streams.federation.peers import Peers
 from streams.state.crdt.entity import Entity
+from streams.state.crdt.entity_records import entity_record
 from streams.state.crdt.locations import unpack_location
 from streams.state.gossip.origins import PRESENT
 from streams.state.gossip.remote import RemoteState
@@ -21,6 +22,7 @@ from streams.state.gossip.routes import OriginPartition
 from streams.state.partitions.view import StateView
 from streams.state.reads.entity import NotFoundError
 from streams.state.repair.digests import Gossip
+from streams.state.repair.filtering import clear_writes
 
 _LOOK_S: Final = 0.1  # peers say what they hold with each heartbeat
 
@@ -69,10 +71,9 @@ class EntitySync:
         entity = self._store.get_stored(name)
         if entity is None or entity.newest is None:
             raise NotFoundError(name, {})
-        withheld = self._withheld_from(regions, name, entity.newest.region)
+        withheld = self._withheld_from(regions, entity, entity.newest.region)
         if named and withheld:
-            remedy = f"residency.key_spaces in {entity.newest.region} forbids it: leave it out"
-            raise InvalidChangeError("regions", withheld[0], remedy)
+            raise InvalidChangeError("regions", *min(withheld.items()))
         wanted = self._offsets_of(entity, partition)
         lacking = dict.fromkeys(regions, "")
         while True:
@@ -85,13 +86,32 @@ class EntitySync:
                 raise NotYetError(f"{name} is not there after {wait_s:g} s: {why}")
             await asyncio.sleep(_LOOK_S)
 
-    def _withheld_from(self, regions: list[str], name: str, origin: str) -> list[str]:
-        """Return the regions whose offsets pass an origin's write although they never get it."""
+    def _withheld_from(self, regions: list[str], entity: Entity, origin: str) -> dict[str, str]:
+        """Return the regions whose offsets pass a write that they never get, each with a remedy."""
+        if self._keeps_clear_text(entity):
+            remedy = "encryption.clear_text keeps unencrypted values here: write them encrypted"
+            return dict.fromkeys(regions, remedy)
         exchange = self._remote.exchange
+        key_space = key_space_of(entity.entity_id)
         is_ours = origin == self._view.region
         rules = exchange.settings.residency if is_ours else exchange.residencies().get(origin)
-        allowed = rules.key_spaces.get(key_space_of(name), regions) if rules else regions
-        return [region for region in regions if region not in (origin, *allowed)]
+        allowed = rules.key_spaces.get(key_space, regions) if rules else regions
+        has_path = exchange.directory.has_path
+        withheld = {}
+        for region in regions:
+            if region not in (origin, *allowed):
+                withheld[region] = f"residency.key_spaces in {origin} forbids it: leave it out"
+            elif not has_path(key_space, origin, region) and has_path("", origin, region):
+                withheld[region] = f"residency.key_spaces stops it on the way: link with {origin}"
+        return withheld
+
+    def _keeps_clear_text(self, entity: Entity) -> bool:
+        """Tell whether an entity has a value that was written here, and may not leave."""
+        rules = self._remote.exchange.settings.residency
+        if key_space_of(entity.entity_id) not in rules.clear_text:
+            return False
+        writes = clear_writes(entity_record(entity, {}))
+        return any(write.region == self._view.region for write in writes)
 
     async def _apply_all(self, partition: int, wait_s: float) -> None:
         """Apply what was written here before; a mark of time follows within a second."""

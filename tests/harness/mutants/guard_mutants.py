@@ -52,6 +52,15 @@ class GuardTest:
 
 
 GUARDS: Final = {
+    Mutant(  # found in the real code
+        "move: a guest starts at the target before that is noted",
+        "streams.move.target.takeover:_start",
+        "notes.mark_started(move_id)",
+        "pass",
+    ): GuardTest(
+        "system/link/test_move_guest.py",
+        "test_a_guest_that_outlived_its_target_s_node_does_not_resume_on_its_old_disk",
+    ),
     Mutant(
         "failover: a silent node agrees",
         "streams.mirror.admin.region:MirrorRegion.survey",
@@ -424,6 +433,24 @@ GUARDS: Final = {
     ): GuardTest(
         "simulation/network/test_web_residency.py",
         "test_sync_confirms_no_region_that_must_not_have_the_write",
+    ),
+    Mutant(
+        "state: sync confirms clear text that is withheld",
+        "streams.state.reads.synchronising:EntitySync._withheld_from",
+        "self._keeps_clear_text(entity)",
+        "False",
+    ): GuardTest(
+        "simulation/network/test_web_residency.py",
+        "test_sync_confirms_no_clear_text_that_is_withheld",
+    ),
+    Mutant(
+        "state: sync confirms a write that a forwarder withholds",
+        "streams.state.reads.synchronising:EntitySync._withheld_from",
+        "not has_path(key_space, origin, region)",
+        "False",
+    ): GuardTest(
+        "simulation/network/test_web_residency.py",
+        "test_sync_confirms_no_region_behind_one_that_passes_nothing_on",
     ),
     Mutant(
         "web: a body is read although its length is over the limit",

@@ -6,7 +6,9 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
-from tests.harness.web_node import one_node, put, web_world
+from tests.harness.simulated.nodes.seams import Timers
+from tests.harness.waiting import until
+from tests.harness.web_node import encrypted, one_node, put, web_world
 
 RULES = {"key_spaces": {"patients": ["north"]}}
 STATE = {"partition_count": 1}
@@ -94,3 +96,44 @@ async def test_sync_confirms_no_region_that_must_not_have_the_write() -> None:
             assert (await node.read(path))["regions"] == [holder]
             assert (await node.get(f"{path}&regions={holder}"))[0] == 200
             assert (await node.get(f"{path}&regions=west"))[0] == 400
+
+
+@pytest.mark.parametrize(("ruler", "allowed"), [("north", ["east"]), ("east", ["west"])])
+async def test_sync_confirms_no_region_behind_one_that_passes_nothing_on(ruler, allowed):
+    edges = [("east", "north"), ("north", "west")]
+    async with web_world(["east", "north", "west"], Timers.NONE, edges=edges) as world:
+        east, _, west = world
+        for region in world:
+            region.configure(state=STATE, gossip={"enabled": True})
+        world[ruler].configure(residency={"key_spaces": {"patients": allowed}})
+        await world.start()
+        await east.node.write(put("vm/1", {}))
+        await west.node.write(put("vm/2", {}))
+        await until(lambda: west.shown("vm/1") == east.shown("vm/2") == {}, 60, "the gossip")
+        await east.node.write(put("patients/1", {"name": "Ann"}))
+
+        status, _ = await east.node.get("/federation/sync/patients/1?wait_s=50&regions=west")
+
+        assert (status, west.shown("patients/1")) == (400, None)
+        assert (await east.node.get("/federation/sync/vm/1?wait_s=50&regions=west"))[0] == 200
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+async def test_sync_confirms_no_clear_text_that_is_withheld(tmp_path, merge_rules):
+    async with web_world(["east", "west"]) as world:
+        east, west = world
+        for region in world:
+            region.configure(state=STATE | {"merge_rules": merge_rules})
+            region.configure(**encrypted(tmp_path, "patients"))
+        east.configure(encryption={"clear_text": "withhold"})
+        await world.start()
+        await east.produce(put("patients/1", {"name": "Ann"}))
+        path = "/federation/sync/patients/1?wait_s=50"
+
+        assert (await east.node.read(path))["regions"] == []
+        assert (await east.node.get(f"{path}&regions=west"))[0] == 400
+        assert west.shown("patients/1") is None
+
+        await east.node.write(put("patients/1", {"name": "Ann"}))
+
+        assert (await east.node.read(f"{path}&regions=west"))["regions"] == ["west"]
