@@ -27,6 +27,7 @@ type Peer struct {
 	Region, State string
 	Addresses     []string
 	Links         []struct{ Address, State, Error string }
+	FileAddresses []string `json:"file_addresses"` // from the node's configuration
 }
 
 // Metrics are one node's counts since it started. A nil figure is unknown.

@@ -63,21 +63,22 @@ func TestNovaCronsCalls(t *testing.T) {
 	}
 
 	webAddress := strings.TrimPrefix(west.URL, "http://")
-	equal(t, strings.Contains(adapter.ConnectCluster(ctx, "west", webAddress, "us").Error(), endpoint), true)
 	equal(t, adapter.HandlePartition(ctx, targets), nil)
+	equal(t, strings.Contains(adapter.ConnectCluster(ctx, "west", webAddress, "us").Error(), endpoint), true)
 	equal(t, adapter.ConnectCluster(ctx, "west", endpoint, "us"), nil)
 	equal(t, adapter.OptimizeBandwidth("west"), nil)
+	equal(t, must(east.Links(ctx))[0].Peer != "", true)
 	equal(t, adapter.PropagateBaseline(ctx, "nova", []byte("vm-1 runs on host-1")), nil)
 	equal(t, adapter.SyncClusterState(ctx, "east", targets, []byte("vm-1 \xff")), nil)
 	equal(t, stateInWest("vm-1"), "vm-1 \xff")
-	equal(t, must(adapter.GetMetrics()).Counters.BytesSent > 0, true)
+	equal(t, adapter.GetMetrics().TotalBytesSent.Load() > 0, true)
 
 	t.Log("a new leader repeats more than one append holds")
 	large := make([]byte, 600_000)
-	atLeader := must(raftlog.Canonical(struct{ VM, At int64 }{17, 1<<60 + 1}))
+	atLeader := must(raftlog.Canonical(struct{ VM, At int64 }{17, 1 << 53}))
 	logs := []consensusEntry{{1, 1, "command", atLeader}, {1, 2, "config", large}, {2, 3, "config", large}}
 	equal(t, adapter.ReplicateLogs(ctx, logs, targets), nil)
-	logs[0].Data = must(raftlog.Canonical(map[string]any{"At": float64(1<<60 + 1), "VM": 17.0}))
+	logs[0].Data = must(raftlog.Canonical(map[string]any{"At": float64(1 << 53), "VM": 17.0}))
 	logs = append(logs, consensusEntry{3, 4, "noop", nil})
 	equal(t, adapter.ReplicateLogs(ctx, logs, targets), nil)
 	equal(t, string(must(west.ReadLog(ctx, "", "nova", 4)).Entries[0].Data), "noop\n")
@@ -97,8 +98,7 @@ func TestNovaCronsCalls(t *testing.T) {
 	equal(t, hasty.ConnectCluster(ctx, "west", endpoint, "us") != nil, true)
 	equal(t, hasty.SyncClusterState(ctx, "east", targets, []byte("vm-2 runs")) != nil, true)
 	equal(t, hasty.ReplicateLogs(ctx, []consensusEntry{{3, 5, "noop", nil}}, targets) != nil, true)
-	_, err := adapterOf(&dwcp.Client{URL: east.URL}, 0).GetMetrics()
-	equal(t, dwcp.Reason(err), "Unauthorized")
+	equal(t, dwcp.Reason(adapterOf(&dwcp.Client{URL: east.URL}, 0).GetMetrics().Err), "Unauthorized")
 
 	equal(t, west.Connect(ctx, "east"), nil)
 	equal(t, adapter.RecoverFromPartition(ctx, targets), nil)

@@ -160,6 +160,7 @@ func TestEveryCallIsTestedUnderTwoTokens(t *testing.T) {
 	equal(t, east.ReadToken != "" && east.WriteToken != "" && east.ReadToken != east.WriteToken, true)
 	source := string(must(os.ReadFile("live_test.go"))) + string(must(os.ReadFile("live_fleet_test.go")))
 	source += string(must(os.ReadFile("live_logs_test.go"))) + string(must(os.ReadFile("live_move_test.go")))
+	source += string(must(os.ReadFile("live_novacron_test.go")))
 	client := reflect.TypeOf(east)
 	for i := range client.NumMethod() {
 		call := "." + client.Method(i).Name + "("

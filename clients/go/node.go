@@ -40,6 +40,27 @@ func (c *Client) Health(ctx context.Context) (Health, error) {
 	return call[Health](ctx, c, "/status", nil)
 }
 
+// Link leads from a node to a node of a peer.
+type Link struct {
+	Peer, State string
+	Control     struct{ State LinkEncoding } // of changes to entities
+}
+
+// LinkEncoding is the compression that a link has chosen, and why.
+type LinkEncoding struct {
+	Encoding, Reason string
+	Level            int
+	IsAdaptive       bool `json:"is_adaptive"` // it follows the link's load; an older node does not say
+}
+
+// Links returns the outgoing links of the node that answers.
+func (c *Client) Links(ctx context.Context) ([]Link, error) {
+	status, err := call[struct {
+		Links []Link `json:"links_out"`
+	}](ctx, c, "/status", nil)
+	return status.Links, err
+}
+
 // LinkShape is how much one node may send to a peer.
 type LinkShape struct {
 	Peer          string         `json:"peer,omitempty"`

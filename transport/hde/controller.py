@@ -173,6 +173,7 @@ class EncodingController:
             "level": self.mode.level,
             "reason": self.reason,
             "switches": self.switches,
+            "is_adaptive": len(self.modes) > 1,
         }
 
     def _cheapest(self, demand: float, room: float) -> Mode:

@@ -12,6 +12,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"example.com/dwcp"
@@ -25,6 +26,9 @@ const (
 
 // ErrNotReached means that the node has no working link to a cluster.
 var ErrNotReached = errors.New("novacron: the cluster is not reached")
+
+// ErrNotAdapting means that a link does not compress more as it fills.
+var ErrNotAdapting = errors.New("novacron: the link's compression does not follow its load")
 
 // To the client, no targets mean all regions, and a log's targets are for good.
 var errNoTargets = errors.New("novacron: targets is empty: name at least one cluster")
@@ -45,8 +49,14 @@ type State struct {
 	Data   []byte `json:"data"`
 }
 
-// Adapter has NovaCron's federation calls. It keeps no state, and is safe for concurrent use.
-type Adapter[L ConsensusLog[T], T ~string] struct{ config Config }
+// Adapter has NovaCron's federation calls. It is safe for concurrent use.
+type Adapter[L ConsensusLog[T], T ~string] struct {
+	config Config
+
+	mutex         sync.Mutex
+	lastMetrics   dwcp.Metrics
+	failedMetrics Count
+}
 
 // New takes NovaCron's type of log entries, as in New[shared.ConsensusLog](config).
 func New[L ConsensusLog[T], T ~string](config Config) (*Adapter[L, T], error) {
@@ -57,7 +67,13 @@ func New[L ConsensusLog[T], T ~string](config Config) (*Adapter[L, T], error) {
 		return nil, fmt.Errorf("novacron: Config.Wait = %s: give up to %s", config.Wait, maxWait)
 	}
 	config.Wait = cmp.Or(config.Wait, defaultWait)
-	return &Adapter[L, T]{config}, nil
+	return &Adapter[L, T]{config: config}, nil
+}
+
+// bound ends a call to a silent node: NovaCron holds its lock meanwhile, and may give no deadline.
+// It leaves a working node the time to say which cluster it has waited for in vain.
+func (a *Adapter[L, T]) bound(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, 2*a.config.Wait)
 }
 
 // ConnectCluster returns once the link is up. The endpoint is the link address of each of the
@@ -72,10 +88,12 @@ func (a *Adapter[L, T]) ConnectCluster(ctx context.Context, cluster, endpoint, _
 	peer := peerOf(federation, cluster)
 	addresses := strings.Fields(strings.ReplaceAll(endpoint, ",", " "))
 	isNew := func(address string) bool { return !slices.Contains(peer.Addresses, address) }
+	hasNew := slices.ContainsFunc(addresses, isNew)
+	mayBeMistyped := len(peer.FileAddresses) == 0 && checkLink(federation, cluster) != nil
 	switch {
-	case len(peer.Addresses) == 0:
+	case len(peer.Addresses) == 0, hasNew && mayBeMistyped:
 		err = a.config.Client.Connect(ctx, cluster, addresses...)
-	case slices.ContainsFunc(addresses, isNew): // it would replace the addresses at all of our nodes
+	case hasNew: // it would replace the addresses at all of our nodes
 		const remedy = "give one of those, or change them with `dwcp federation join`"
 		err = fmt.Errorf("novacron: endpoint = %q, but %q is at %q: %s", endpoint, cluster, peer.Addresses, remedy)
 	case peer.State != "linked":
@@ -96,6 +114,8 @@ func (a *Adapter[L, T]) SyncClusterState(ctx context.Context, source string, tar
 	if slices.Contains(targets, "") {
 		return fmt.Errorf("novacron: targets = %q: name each cluster", targets)
 	}
+	ctx, cancel := a.bound(ctx)
+	defer cancel()
 	id := a.config.EntityOf(source, state)
 	change := dwcp.Change{Entity: id, Document: State{source, state}}
 	result, err := a.config.Client.Submit(ctx, change, dwcp.WriteOptions{})
@@ -115,48 +135,63 @@ func (a *Adapter[L, T]) SyncClusterState(ctx context.Context, source string, tar
 // PropagateBaseline returns once this region has stored a compression baseline for all its links.
 // It does not wait for peers: a link uses a baseline only after its peer has acknowledged it.
 func (a *Adapter[L, T]) PropagateBaseline(ctx context.Context, id string, data []byte) error {
+	ctx, cancel := a.bound(ctx)
+	defer cancel()
 	_, err := a.config.Client.PropagateBaseline(ctx, id, data)
 	return err
 }
 
 // HandlePartition takes clusters out until [Adapter.RecoverFromPartition]. Their backlog stays in Kafka.
 func (a *Adapter[L, T]) HandlePartition(ctx context.Context, clusters []string) error {
-	return a.config.Client.HandlePartition(ctx, clusters...)
+	ctx, cancel := a.bound(ctx)
+	defer cancel()
+	return forEach(clusters, func(cluster string) error { return a.config.Client.HandlePartition(ctx, cluster) })
 }
 
 // RecoverFromPartition returns once each cluster is reached again. Its backlog may still be under way.
 func (a *Adapter[L, T]) RecoverFromPartition(ctx context.Context, clusters []string) error {
 	ctx, cancel := context.WithTimeout(ctx, a.config.Wait)
 	defer cancel()
-	for _, cluster := range clusters {
+	return forEach(clusters, func(cluster string) error {
 		if err := a.config.Client.Connect(ctx, cluster); err != nil {
 			return err
 		}
-	}
-	for _, cluster := range clusters {
-		if err := a.await(ctx, cluster, checkRoute); err != nil {
-			return err
-		}
-	}
-	return nil
+		return a.await(ctx, cluster, checkRoute)
+	})
 }
 
-// OptimizeBandwidth fails unless the link is up. It changes nothing, because links adapt by themselves.
+// forEach handles all clusters at once, so that one that fails or stays away holds up no other.
+func forEach(clusters []string, handle func(cluster string) error) (failures error) {
+	results := make(chan error)
+	for _, cluster := range clusters {
+		go func() { results <- handle(cluster) }()
+	}
+	for range clusters {
+		failures = errors.Join(failures, <-results)
+	}
+	return failures
+}
+
+// OptimizeBandwidth succeeds only if the link's compression follows its load. NovaCron makes that
+// choice in this call. A node makes it every second, so the call has nothing to change.
 func (a *Adapter[L, T]) OptimizeBandwidth(cluster string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), a.config.Wait)
+	ctx, cancel := a.bound(context.Background())
 	defer cancel()
-	federation, err := a.config.Client.Federation(ctx)
+	links, err := a.config.Client.Links(ctx)
 	if err != nil {
 		return err
 	}
-	return checkLink(federation, cluster)
-}
-
-// GetMetrics returns one node's counts. Unlike NovaCron's it can fail, as zeros would look healthy.
-func (a *Adapter[L, T]) GetMetrics() (dwcp.Metrics, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), a.config.Wait)
-	defer cancel()
-	return a.config.Client.Metrics(ctx)
+	links = slices.DeleteFunc(links, func(link dwcp.Link) bool { return link.Peer != cluster || link.State != "up" })
+	if len(links) == 0 {
+		return fmt.Errorf("%w: no link to %q is up: see `dwcp federation list`", ErrNotReached, cluster)
+	}
+	for _, link := range links {
+		if chosen := link.Control.State; !chosen.IsAdaptive {
+			const remedy = "remove the node's `hde` settings, or upgrade it"
+			return fmt.Errorf("%w: state goes to %q as %q: %s", ErrNotAdapting, cluster, chosen.Encoding, remedy)
+		}
+	}
+	return nil
 }
 
 func (a *Adapter[L, T]) await(ctx context.Context, cluster string, check func(dwcp.Federation, string) error) error {

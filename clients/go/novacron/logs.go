@@ -28,7 +28,7 @@ type ConsensusLog[T ~string] interface {
 	}
 }
 
-// ReplicateLogs appends consecutive entries, and returns once all targets hold them. It is safe to
+// ReplicateLogs appends committed entries, and returns once all targets hold them. It is safe to
 // repeat with the same bytes. The stored data of each is its Type, a newline, and its Data.
 func (a *Adapter[L, T]) ReplicateLogs(ctx context.Context, logs []L, targets []string) error {
 	if len(targets) == 0 {
@@ -50,7 +50,10 @@ func (a *Adapter[L, T]) ReplicateLogs(ctx context.Context, logs []L, targets []s
 		if entries = entries[len(batch):]; len(entries) == 0 {
 			options.Wait = dwcp.WaitAll // a target confirms the whole log
 		}
-		if _, err := a.config.Client.ReplicateLog(ctx, a.config.Log, batch, options); err != nil {
+		bounded, cancel := a.bound(ctx)
+		_, err := a.config.Client.ReplicateLog(bounded, a.config.Log, batch, options)
+		cancel()
+		if err != nil {
 			return err
 		}
 		options.PreviousTerm = batch[len(batch)-1].Term

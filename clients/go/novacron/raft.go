@@ -1,56 +1,94 @@
 package novacron
 
 import (
+	"cmp"
+	"context"
+	"errors"
 	"fmt"
-	"sync"
+	"log/slog"
 
+	"example.com/dwcp"
 	"example.com/dwcp/raftlog"
 )
 
-// RaftSource is a [raftlog.Source] that holds all commands which one Raft node has applied.
-//
-// NovaCron's Raft keeps its whole log in memory, but lets nobody read it, and applies it from the
-// start after a restart. Its apply messages have no term, so these entries have none.
-type RaftSource struct {
-	Node interface {
-		GetState() (term int64, isLeader bool)
+const defaultSnapshotBytes = 16 << 20
+
+// Node is what [Raft] needs of NovaCron's Raft node.
+type Node interface {
+	GetState() (term int64, isLeader bool)
+	Submit(command any) (index, term int64, isLeader bool)
+}
+
+// Service is the state that Raft's commands change. Its methods are called one at a time, and
+// must not change the bytes that they are given.
+type Service interface {
+	// Apply takes a command as JSON, which is the same on every node and after a restore.
+	Apply(command []byte)
+	Snapshot() ([]byte, error)
+	Restore(snapshot []byte) error
+}
+
+// RaftConfig needs the Client and Log of its Config.
+type RaftConfig struct {
+	raftlog.Config
+	Start Checkpoint // from [ReadCheckpoint], if this cluster continues the log of another
+
+	// SnapshotAfterBytes of commands, a snapshot trims the log. The default is 16 MiB. A larger
+	// state is snapshotted after as many bytes as it has itself.
+	SnapshotAfterBytes int
+}
+
+// Raft applies what one node of NovaCron's Raft commits, and ships it to other regions.
+type Raft struct {
+	source  *source
+	shipper *raftlog.Shipper
+}
+
+// NewRaft takes an empty service. Pass all apply messages to [Raft.Apply], and run [Raft.Ship].
+func NewRaft(config RaftConfig, node Node, service Service) (*Raft, error) {
+	if node == nil || service == nil {
+		return nil, errors.New("novacron: give a node and a service")
 	}
-	Epoch uint64 // of the takeover from which this cluster was restored, if any
-
-	mutex    sync.Mutex
-	commands [][]byte
-	failure  error
-}
-
-// Apply takes each apply message, before the service can change its command. If one is missed,
-// or is not JSON, [raftlog.Shipper.Ship] ends with the cause.
-func (s *RaftSource) Apply(index int64, command any) {
-	data, err := raftlog.Canonical(command)
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	switch next := int64(len(s.commands)) + 1; {
-	case s.failure != nil:
-	case index != next:
-		s.failure = fmt.Errorf("novacron: index = %d, but %d is next: pass every apply message since the node's start", index, next)
-	case err != nil:
-		s.failure = fmt.Errorf("novacron: command %d is not JSON: %w", index, err)
-	default:
-		s.commands = append(s.commands, data)
+	if config.SnapshotAfterBytes < 0 || config.SnapshotAfterBytes > maxSnapshotBytes {
+		return nil, fmt.Errorf("novacron: SnapshotAfterBytes = %d: give up to 1 GiB", config.SnapshotAfterBytes)
 	}
+	config.SnapshotAfterBytes = cmp.Or(config.SnapshotAfterBytes, defaultSnapshotBytes)
+	config.Logger = cmp.Or(config.Logger, slog.Default())
+	source, err := newSource(config, node, service)
+	if err != nil {
+		return nil, err
+	}
+	shipper, err := raftlog.New(config.Config, source)
+	if err != nil {
+		return nil, err
+	}
+	return &Raft{source, shipper}, nil
 }
 
-// Status implements [raftlog.Source].
-func (s *RaftSource) Status() raftlog.Status {
-	term, isLeader := s.Node.GetState()
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	applied := uint64(len(s.commands))
-	return raftlog.Status{IsLeader: isLeader, Term: uint64(term), CommitIndex: applied, Epoch: s.Epoch, Ended: s.failure}
-}
+// Apply passes a committed command to the service. It fails if a message was missed, or if the
+// command is not JSON. Nothing is applied or shipped after that, so stop the node.
+func (r *Raft) Apply(index int64, command any) error { return r.source.apply(index, command) }
 
-// Entry implements [raftlog.Source].
-func (s *RaftSource) Entry(index uint64) (raftlog.Entry, error) {
-	s.mutex.Lock()
-	defer s.mutex.Unlock()
-	return raftlog.Entry{Data: s.commands[index-1]}, nil
+// Ship is [raftlog.Shipper.Ship]. Run it on every node, and stop the node when it returns.
+func (r *Raft) Ship(ctx context.Context) error { return r.shipper.Ship(ctx) }
+
+// Submit returns once the service has applied a command and the targets hold it. After an error,
+// the command may still take effect only if that error matches [dwcp.ErrOutcomeUnknown].
+func (r *Raft) Submit(ctx context.Context, command any) error {
+	if _, err := raftlog.Canonical(command); err != nil {
+		return err
+	}
+	index, term, isLeader := r.source.node.Submit(command)
+	if !isLeader {
+		return raftlog.ErrNotLeader
+	}
+	err := r.shipper.Confirm(ctx, r.source.config.Start.Index+uint64(index))
+	// A later leader may have given the index to another command. ErrNotLeader would invite a repeat.
+	if now, _ := r.source.node.GetState(); now != term || errors.Is(err, raftlog.ErrNotLeader) {
+		err = errors.New("novacron: the leader has changed")
+	}
+	if err != nil {
+		return fmt.Errorf("%w; %w", err, dwcp.ErrOutcomeUnknown)
+	}
+	return nil
 }

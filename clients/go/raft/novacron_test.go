@@ -1,124 +1,169 @@
 //go:build live
 
-// A Raft like NovaCron's shares these regions: it has no terms, and sends commands as JSON.
-
 package dwcpraft
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"log/slog"
 	"math"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"example.com/dwcp"
 	"example.com/dwcp/novacron"
 	"example.com/dwcp/raftlog"
 )
 
-type startVM struct {
-	VM    string
-	AtNs  int64
-	Share float32
-	Exact uint64 `json:",string"`
+// journal is a service whose state shows each command that was lost, repeated or changed.
+type journal struct{ text string }
+
+func (j *journal) Apply(command []byte)      { j.text += fmt.Sprintf("%x ", crc32.ChecksumIEEE(command)) }
+func (j *journal) Snapshot() ([]byte, error) { return []byte(j.text), nil }
+
+func (j *journal) Restore(snapshot []byte) error {
+	j.text = string(snapshot)
+	return nil
 }
 
-// received returns a command as a follower has it.
-func received(t *testing.T, command any) (decoded any) {
-	check(t, json.Unmarshal(must(json.Marshal(command)), &decoded))
-	return decoded
+// novaNode stands for a node of NovaCron's Raft that commits at once.
+type novaNode struct {
+	t          *testing.T
+	raft       *novacron.Raft
+	service    journal
+	isLeader   atomic.Bool
+	term       atomic.Int64
+	applied    int64
+	losesIndex bool // to the command of a leader in between
 }
 
-type termlessNode struct {
-	*raftlog.Shipper
-	source   *novacron.RaftSource
-	isLeader atomic.Bool
-	applied  int64
+func novaConfig(t *testing.T, region string) novacron.RaftConfig {
+	return novacron.RaftConfig{Config: raftlog.Config{Client: client(region), Log: logOf(t)}, SnapshotAfterBytes: 1_050} // ten commands
 }
 
-func startTermless(t *testing.T, region string, epoch uint64, commands ...any) *termlessNode {
-	node := &termlessNode{}
-	node.source = &novacron.RaftSource{Node: node, Epoch: epoch}
-	node.Shipper = must(raftlog.New(raftlog.Config{Client: client(region), Log: logOf(t)}, node.source))
-	node.apply(commands...)
-	go node.Ship(t.Context())
+func startNova(t *testing.T, config novacron.RaftConfig) *novaNode {
+	node := &novaNode{t: t}
+	node.raft = must(novacron.NewRaft(config, node, &node.service))
+	go node.raft.Ship(t.Context())
 	return node
 }
 
-func (n *termlessNode) GetState() (int64, bool) { return 1, n.isLeader.Load() }
+func (n *novaNode) GetState() (int64, bool) { return n.term.Load(), n.isLeader.Load() }
 
-func (n *termlessNode) apply(commands ...any) {
-	for _, command := range commands {
+func (n *novaNode) Submit(command any) (int64, int64, bool) {
+	term, isLeader := n.GetState()
+	if n.losesIndex {
+		n.term.Add(2)
+		command = "of another leader"
+	}
+	if isLeader {
+		n.apply(1, command)
+	}
+	return n.applied, term, isLeader
+}
+
+func (n *novaNode) apply(count int, command any) {
+	for range count {
 		n.applied++
-		n.source.Apply(n.applied, command)
+		check(n.t, n.raft.Apply(n.applied, command))
 	}
 }
 
-// lead makes the node a leader, and confirms all that it has applied.
-func (n *termlessNode) lead(timeout time.Duration) error {
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+func (n *novaNode) lead(command any) error {
+	ctx, cancel := context.WithTimeout(n.t.Context(), patience)
 	defer cancel()
 	n.isLeader.Store(true)
-	return n.Confirm(ctx, uint64(n.applied))
+	return n.raft.Submit(ctx, command)
 }
 
-func TestCanonicalBytesAreTheSameOnEveryServer(t *testing.T) {
-	for want, command := range map[string]any{
-		`{"AtNs":9007199254740992,"Exact":"18446744073709551615","Share":0.1,"VM":"a"}`: &startVM{"a", 1<<53 + 1, 0.1, math.MaxUint64},
-		`[1,100,-0,1e+21,1e-7,{"a":null,"b":[]}]`:                                       json.RawMessage(`[1.0, 1E2, -0.0, 1000000000000000000000, 0.0000001, {"b": [], "a": null}]`),
-		`{"10":"AQ==","9":null}`:                                                        map[int][]byte{9: nil, 10: {1}},
-		"\"\\u003c\ufffd\"":                                                             "<\xff",
-	} {
-		for _, form := range []any{command, received(t, command), json.RawMessage(want)} {
-			if got := string(must(raftlog.Canonical(form))); got != want {
-				t.Errorf("%T gives %s, want %s", form, got, want)
-			}
-		}
+// failOver returns a node of a new cluster, which must have this node's state.
+func (n *novaNode) failOver(region string) *novaNode {
+	n.t.Helper()
+	config := novaConfig(n.t, region)
+	if _, err := novacron.ReadCheckpoint(n.t.Context(), config.Client, config.Log, &journal{}); err == nil {
+		n.t.Fatal("a checkpoint was read from a copy, which may be behind")
 	}
+	promote(n.t, region)
+	config.Start = must(novacron.ReadCheckpoint(n.t.Context(), config.Client, config.Log, &journal{}))
+	restored := startNova(n.t, config)
+	if restored.service != n.service {
+		n.t.Fatalf("restored %q, want %q", restored.service.text, n.service.text)
+	}
+	return restored
 }
 
-func TestATermlessRaftChangesLeaderAndRegion(t *testing.T) {
+func TestNovaCronTrimsAndFailsOverTwice(t *testing.T) {
 	t.Parallel()
-	start := startVM{"vm-17", 1_800_000_000_123_456_789, 0.1, 1}
-	first := startTermless(t, "east", 0, start, "tick")
-	second := startTermless(t, "east", 0, received(t, start))
-	check(t, first.lead(patience))
-	expectError(t, second.Confirm(t.Context(), 1), raftlog.ErrNotLeader)
-
-	t.Log("the new leader has applied less than the old one has shipped")
-	expectError(t, second.lead(time.Second), context.DeadlineExceeded)
-	second.apply("tick", start, "tick")
-	check(t, second.lead(patience))
-
-	t.Log("the old leader has not noticed, and repeats a command")
-	first.apply(received(t, start), "tick")
-	check(t, first.lead(patience))
-
-	t.Log("a cluster that lost its stores ends with the same command")
-	expectError(t, startTermless(t, "east", 0, "other", "tick", start, "tick").lead(patience), raftlog.ErrDiverged)
-
-	promote(t, "west")
-	page := must(client("west").ReadLog(t.Context(), "", logOf(t), 1))
-	restored := startTermless(t, "west", page.Epoch)
-	for _, entry := range page.Entries {
-		restored.apply(json.RawMessage(entry.Data))
+	east := novaConfig(t, "east")
+	first, second := startNova(t, east), startNova(t, east)
+	start := startVM{"vm-17", 1, 0.1, math.MaxUint64}
+	expectDiverged := func() {
+		t.Helper()
+		amnesiac := startNova(t, east)
+		amnesiac.apply(100, "tick")
+		expectError(t, amnesiac.lead("tick"), raftlog.ErrDiverged)
 	}
-	restored.apply("in west")
-	check(t, restored.lead(patience))
-	awaitLog(t, "south", "all commands", func(log dwcp.LogSummary) bool { return log.LastIndex == 5 })
-	second.apply("too late")
-	expectError(t, second.lead(patience), raftlog.ErrSuperseded)
+	check(t, first.lead(start))
+	first.apply(8, "tick")
+	check(t, first.lead("tick"))
+	awaitLog(t, "west", "the trim", func(log dwcp.LogSummary) bool { return log.Snapshot != nil && log.FirstIndex == 11 })
+
+	t.Log("a cluster that lost its Raft log cannot replace a log that ends with a snapshot")
+	expectDiverged()
+
+	t.Log("the new leader has dropped commands that nobody has shipped")
+	first.isLeader.Store(false)
+	second.apply(1, received(t, start))
+	second.apply(43, "tick")
+	check(t, second.lead("tick"))
+
+	t.Log("nor one that ends with an equal command")
+	expectDiverged()
+
+	inWest := second.failOver("west")
+	check(t, inWest.lead("in west"))
+	expectError(t, second.lead("too late"), raftlog.ErrSuperseded)
+	check(t, inWest.lead(strings.Repeat("x", 10_000_000)))
+	check(t, inWest.lead("after a command that no append holds"))
+	check(t, inWest.failOver("south").lead("in south"))
+}
+
+func TestNovaCronConfirmsOnlyWhatWasSubmitted(t *testing.T) {
+	t.Parallel()
+	node := startNova(t, novaConfig(t, "east"))
+	expectError(t, node.raft.Submit(t.Context(), "tick"), raftlog.ErrNotLeader)
+	expectError(t, node.lead(startVM{AtNs: 1<<53 + 1}), raftlog.ErrInexact)
+	if node.applied != 0 {
+		t.Fatal("a refused command has reached Raft")
+	}
+	check(t, node.lead("tick"))
+	node.losesIndex = true
+	expectError(t, node.lead("lost"), dwcp.ErrOutcomeUnknown)
+}
+
+func TestACommandThatRaftHasRoundedIsReported(t *testing.T) {
+	var output bytes.Buffer
+	config := novaConfig(t, "east")
+	config.Logger = slog.New(slog.NewTextHandler(&output, nil))
+	leader, follower := startNova(t, config), startNova(t, config)
+	leader.apply(1, 1<<53+1)
+	follower.apply(1, received(t, 1<<53+1))
+	if leader.service != follower.service || !strings.Contains(output.String(), "9007199254740993") {
+		t.Fatalf("states %v and %v, with the log %q", leader.service, follower.service, output.String())
+	}
 }
 
 func TestALostApplyMessageEndsShipping(t *testing.T) {
 	for index, cause := range map[int64]string{1: "not JSON", 2: "1 is next"} {
-		node := startTermless(t, "east", 0)
-		node.source.Apply(index, math.NaN())
-		node.apply("later")
-		if err := node.lead(patience); err == nil || !strings.Contains(err.Error(), cause) {
-			t.Errorf("got %v, want %q", err, cause)
+		server := must(novacron.NewRaft(novaConfig(t, "east"), &novaNode{}, &journal{}))
+		err := server.Apply(index, math.NaN())
+		if err == nil || !strings.Contains(err.Error(), cause) || !errors.Is(server.Apply(1, "later"), err) {
+			t.Fatalf("got %v, want %q for good", err, cause)
 		}
+		expectError(t, server.Ship(t.Context()), err)
 	}
 }

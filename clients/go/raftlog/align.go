@@ -2,12 +2,16 @@ package raftlog
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"io"
 
 	"example.com/dwcp"
 )
+
+var errEndUnread = errors.New("raftlog: the end of the log cannot be read yet")
 
 // align finds where to continue: another leader, or a call without an answer, may have added entries.
 func (s *appender) align(ctx context.Context) error {
@@ -48,6 +52,14 @@ func (s *appender) compare(ctx context.Context, log dwcp.LogSummary) error {
 	from := log.LastIndex
 	if from == 0 {
 		return nil
+	}
+	if s.server.digests != nil {
+		return s.compareDigest(ctx, log)
+	}
+	if s.server.snapshots != nil {
+		if _, err := s.server.newestSnapshot(); err != nil { // its entries would pass unseen
+			return err
+		}
 	}
 	last, err := s.server.source.Entry(from)
 	switch {
@@ -94,4 +106,38 @@ func (s *appender) comparePage(ctx context.Context, from, last uint64) (next uin
 		}
 	}
 	return next, nil
+}
+
+func (s *appender) compareDigest(ctx context.Context, log dwcp.LogSummary) error {
+	digest, err := s.server.digests.Digest(log.LastIndex)
+	if err != nil {
+		return err
+	}
+	stored, err := s.server.config.readEnd(ctx, log, len(digest))
+	if err == nil && !bytes.HasPrefix(stored, digest) {
+		return ErrDiverged
+	}
+	return err
+}
+
+// readEnd returns the log's last entry, or the first bytes of the snapshot that includes it.
+func (c Config) readEnd(ctx context.Context, log dwcp.LogSummary, snapshotBytes int) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	if log.Snapshot == nil || log.Snapshot.Index < log.LastIndex {
+		page, err := c.Client.ReadLog(ctx, "", c.Log, log.LastIndex)
+		if err != nil || len(page.Entries) == 0 {
+			return nil, cmp.Or(err, errEndUnread)
+		}
+		return page.Entries[0].Data, nil
+	}
+	snapshot, err := c.Client.OpenSnapshot(ctx, c.Log)
+	if err != nil {
+		return nil, err
+	}
+	defer snapshot.Close()
+	if snapshot.Index != log.LastIndex {
+		return nil, errEndUnread
+	}
+	return io.ReadAll(io.LimitReader(snapshot, int64(snapshotBytes)))
 }

@@ -44,6 +44,7 @@ type Shipper struct {
 	config    Config
 	source    Source
 	snapshots Snapshots // nil if the source has none
+	digests   Digests   // likewise
 	wake      chan struct{}
 
 	mutex    sync.Mutex
@@ -59,7 +60,7 @@ type progress struct {
 	hasEnded  bool
 }
 
-// New takes a source that may also have [Snapshots]. Run [Shipper.Ship] next.
+// New takes a source that may also have [Snapshots] and [Digests]. Run [Shipper.Ship] next.
 func New(config Config, source Source) (*Shipper, error) {
 	if config.Client == nil || config.Log == "" || source == nil {
 		return nil, errors.New("raftlog: set Config.Client and Config.Log, and give a source")
@@ -67,7 +68,8 @@ func New(config Config, source Source) (*Shipper, error) {
 	config.Wait = cmp.Or(config.Wait, dwcp.WaitOne)
 	config.Logger = cmp.Or(config.Logger, slog.Default()).With("log", config.Log)
 	snapshots, _ := source.(Snapshots)
-	return &Shipper{config: config, source: source, snapshots: snapshots, wake: make(chan struct{}, 1), changed: make(chan struct{})}, nil
+	digests, _ := source.(Digests)
+	return &Shipper{config: config, source: source, snapshots: snapshots, digests: digests, wake: make(chan struct{}, 1), changed: make(chan struct{})}, nil
 }
 
 func (c Config) describe(ctx context.Context) (dwcp.LogSummary, error) {

@@ -114,7 +114,7 @@ func (s *appender) bridge(ctx context.Context, index uint64) error {
 	if s.server.snapshots == nil {
 		return fmt.Errorf("%w: entry %d is gone or above %d bytes: give the source Snapshots", ErrNeedsSnapshot, index, maxEntryBytes)
 	}
-	snapshot, err := s.server.snapshots.NewestSnapshot()
+	snapshot, err := s.server.newestSnapshot()
 	switch {
 	case err != nil:
 		return err

@@ -52,6 +52,14 @@ type Snapshots interface {
 	TakeSnapshot() error
 }
 
+// Digests is for a [Source] whose entries have no terms. It lets a new leader recognise its cluster's
+// log without reading all of it. Such a source needs it for [Snapshots], which leave nothing to read.
+type Digests interface {
+	// Digest returns a hash of all commands up to a committed index, even if that entry is gone.
+	// The entry's Data must begin with these bytes, and so must a snapshot at that index.
+	Digest(index uint64) ([]byte, error)
+}
+
 // Snapshot describes the state after an entry.
 type Snapshot struct {
 	ID          string

@@ -3,6 +3,7 @@ package raftlog
 import (
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"time"
 
@@ -32,7 +33,7 @@ func (s *Shipper) trim(ctx context.Context, storedIndex uint64) (uint64, error) 
 		return storedIndex, nil
 	}
 	now, _ := s.observe()
-	snapshot, err := s.snapshots.NewestSnapshot()
+	snapshot, err := s.newestSnapshot()
 	if err != nil || snapshot.Index > now.shipped {
 		return storedIndex, err
 	}
@@ -45,6 +46,15 @@ func (s *Shipper) trim(ctx context.Context, storedIndex uint64) (uint64, error) 
 		return storedIndex, nil
 	}
 	return snapshot.Index, s.upload(ctx, snapshot)
+}
+
+// Without terms or digests, a cluster that lost its stores could replace the log with its own state.
+func (s *Shipper) newestSnapshot() (Snapshot, error) {
+	snapshot, err := s.snapshots.NewestSnapshot()
+	if err == nil && snapshot.Index > 0 && snapshot.Term == 0 && s.digests == nil {
+		err = errors.New("raftlog: the snapshot has no term: set it, or give the source Digests")
+	}
+	return snapshot, err
 }
 
 // upload does nothing if the log has a snapshot that is as new. Another server's may have other bytes.

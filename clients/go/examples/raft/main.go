@@ -1,6 +1,6 @@
 // Replicates the log of an etcd Raft group to two regions, through a cut and a leader change.
 //
-//	dwcp up
+//	dwcp up --regions eu-west,us-east,ap-south
 //	go run . ORIGIN_URL TARGET_URL TARGET_URL
 //
 // It takes the last region out with HandlePartition. With -manual it asks you to cut its link.
