@@ -12,7 +12,7 @@ from rich.table import Table
 from dwcp.cli import terminal
 from dwcp.cli.client import asks_node
 from dwcp.cli.literal import styled, visible
-from dwcp.cli.output import FAILED, check_option, console, emit_json
+from dwcp.cli.output import FAILED, check_option, console, emit_json, report_silent
 from dwcp.client.http import NodeAccess, get_json, post_json
 from schemas.errors import NodeError
 from streams.move import status
@@ -39,7 +39,7 @@ Examples:
   dwcp moves list
   dwcp moves list --active --check --json
 
-Exit code 1: a node is silent; with --check, also if one went down or a move is in doubt.""",
+Exit code 1: a node is silent or went down; with --check, also if a move is in doubt.""",
 )
 @click.option("--active", is_flag=True, help="Only moves that are under way or in doubt.")
 @check_option
@@ -54,9 +54,7 @@ def list_moves(url: str, access: NodeAccess, *, active: bool, check: bool, as_js
         show_moves(rows)
         console.print(visible(f"moves on {', '.join(answer['nodes'])}: {len(rows):,}"))
         console.print("A node that is down may have other moves.", style="dim")
-    _name_silent(answer)
-    if any(check or not node["has_left"] for node in answer["silent"]):  # it may be retired
-        raise SystemExit(FAILED)
+    _report_silent(answer)
     if check and any(move["is_in_doubt"] for move in rows):
         raise SystemExit(FAILED)
 
@@ -100,8 +98,8 @@ def cancel(
         console.print(visible(f"{row['id']}: {row['message']}"), style="red")
     console.print(f"moves cancelled: {len(cancelled):,}")
     if is_all:
-        _name_silent(answer)
-    if failed or (is_all and answer["silent"]):
+        _report_silent(answer)
+    if failed:
         raise SystemExit(FAILED)
 
 
@@ -157,7 +155,6 @@ def _is_open(move: Move) -> bool:
     return move["state"] not in status.ENDED or move["is_in_doubt"]
 
 
-def _name_silent(answer: dict[str, Any]) -> None:
-    for node in answer["silent"]:
-        text = f"the moves of {node['node']} are unknown: {node['reason']}"
-        console.print(visible(text), style="bold red")
+def _report_silent(answer: dict[str, Any]) -> None:
+    text = "the moves of {node} are unknown: {reason}"
+    report_silent([visible(text.format_map(node)) for node in answer["silent"]])

@@ -12,7 +12,7 @@ from schemas.errors import InvalidChangeError, NotYetError, OutcomeUnknownError
 from streams.move.mover import Mover
 from streams.move.status import Move, is_cut_off
 from streams.ownership.assignment import Owner
-from streams.web.api.moves import CANCEL_MOVE, MOVES, Moves, UnheardNode
+from streams.web.api.moves import CANCEL_MOVE, MOVES, Moves
 from streams.web.server.forwarding import KNOWN_S, Forwarder, Neighbours
 from streams.web.server.statuses import AnsweredError
 
@@ -41,9 +41,7 @@ class RegionMoves:
         answer = Moves(moves=[], nodes=[], silent=[])
         for owner, moves, obstacle in sorted([own, *others], key=lambda listing: listing.owner):
             if obstacle:
-                has_left = owner in self.departed()
-                unheard = UnheardNode(node=owner.node, reason=obstacle, has_left=has_left)
-                answer["silent"].append(unheard)
+                answer["silent"].append({"node": owner.node, "reason": obstacle})
             else:
                 answer["nodes"].append(owner.node)
                 answer["moves"] += ({**move, "source_node": owner.node} for move in moves)

@@ -16,8 +16,6 @@ class UnheardNode(TypedDict):
 
     node: str
     reason: str
-    has_left: bool
-    """It left the region's consumer group within a day, so it is down or retired"""
 
 
 class Moves(MayBeOff):
