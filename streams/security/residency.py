@@ -1,15 +1,14 @@
-"""Which topics and key-spaces may leave the region, and for where; asked before anything is sent.
+"""A region's restrictions as they are now, and the questions that its ways out put to the gate.
 
-A key-space is what an entity's id has before its first `/`. A change that a peer must not have
-leaves a gap in its record that says nothing, so that all others keep their place in the log. Pure.
+A change that a peer must not have leaves a gap in its record that says nothing, so that all others
+keep their place in the log. Pure.
 """
 
-from collections.abc import Collection, Mapping
-from fnmatch import fnmatchcase
+from collections.abc import Callable, Collection
+from dataclasses import replace
 from typing import Final
 
 from connectors.ciphertext.clear_text import is_clear_change, may_name
-from connectors.encryption import KEYS_TOPIC
 from connectors.log import LogRecord, RecordRange
 from schemas.changes import WITHHELD, StateChange
 from schemas.errors import EventError
@@ -17,10 +16,11 @@ from schemas.partitioning import key_space_of
 from schemas.registry import Record, encode_event
 from schemas.state_records import MARK, changes_of
 from schemas.time_marks import MarkKind
-from streams.topics import LOG, MERGED
+from streams.security import gate
+from streams.security.gate import Entities, Restrictions, Rules, State, Target, Topic
 
-Rules = Mapping[str, Collection[str]]
-"""Regions by topic or key-space; none: it never leaves."""
+# Programs import it from here.
+from streams.security.gate import is_merged as is_merged  # noqa: PLC0414
 
 INHERITED: Final = "inherited-residency/"  # of keys in dwcp.settings: `<topic>/<origin>`
 
@@ -38,18 +38,11 @@ _GAP: Final[Record] = {
 
 
 class Residency:
-    """The rules of one region.
-
-    Args:
-        topics: By topic; `*` and `?` stand for any characters, and the strictest rule holds.
-            `dwcp.keys` is held back by its name only: its keys are encrypted, and erasures go the
-            same way.
-        key_spaces: By key-space.
-        clear_text: Key-spaces whose changes leave only if they are encrypted.
-        is_replicated: Whether other regions get this region's state at all.
+    """The restrictions that bind one region. The arguments are those of `Restrictions`.
 
     Attributes:
-        topics: As given; `key_spaces` likewise.
+        restrictions: What binds now. It can change, so do not keep a verdict.
+        listeners: Called after each change.
     """
 
     def __init__(
@@ -60,11 +53,31 @@ class Residency:
         *,
         is_replicated: bool = True,
     ) -> None:
-        self.topics = topics or {}
-        self.key_spaces = key_spaces or {}
-        self.clear_text = clear_text
-        self._is_replicated = is_replicated
+        self.listeners: list[Callable[[], None]] = []
         self._inherited: dict[str, dict[str, Collection[str] | None]] = {}
+        self._set(Restrictions(topics or {}, key_spaces or {}, clear_text, is_replicated))
+
+    @property
+    def topics(self) -> Rules:
+        """The rules by topic."""
+        return self.restrictions.topics
+
+    @property
+    def key_spaces(self) -> Rules:
+        """The rules by key-space."""
+        return self.restrictions.key_spaces
+
+    @property
+    def clear_text(self) -> Collection[str]:
+        """The key-spaces whose changes leave only if they are encrypted."""
+        return self.restrictions.clear_text
+
+    def bind(self, restrictions: Restrictions) -> None:
+        """Replace the restrictions, and tell the listeners if they differ."""
+        if restrictions != self.restrictions:
+            self._set(restrictions)
+            for listener in list(self.listeners):
+                listener()
 
     def inherit(self, own_region: str, key: str, regions: Collection[str] | None) -> None:
         """Take the rule of another region whose service log this one may continue."""
@@ -75,102 +88,108 @@ class Residency:
     def inherited_refusal(self, topic: str, target: str) -> str:
         """Return why another origin's rule keeps a service log from a region; empty if none."""
         for origin, regions in self._inherited.get(topic, {}).items():
-            if regions is not None and target not in regions:
-                return f"residency.topics of {origin}: {topic} {_where(regions)}"
+            inherited = Restrictions({} if regions is None else {topic: regions})
+            if refusal := gate.refusal(inherited, Topic(topic), target):
+                return f"{refusal.setting} of {origin}: {refusal.reason}"
         return ""
 
     def allowed_regions(self, topic: str) -> frozenset[str] | None:
         """Return where this region's own rules let a topic go; None if anywhere."""
-        rules = self.topics.items()
-        limits = [frozenset(regions) for pattern, regions in rules if fnmatchcase(topic, pattern)]
-        return frozenset.intersection(*limits) if limits else None
+        if not self._refusal(Topic(topic), Target.EVERYWHERE):
+            return None
+        rules = (*self.topics.values(), *self.key_spaces.values())
+        named = {region for regions in rules for region in regions}
+        return frozenset(region for region in named if not self._refusal(Topic(topic), region))
 
     def refusal(self, topic: str, target: str) -> str:
         """Return why a topic must not be copied to a region; empty if it may."""
-        for pattern, regions in self.topics.items():
-            is_meant = fnmatchcase(topic, pattern) and (topic != KEYS_TOPIC or pattern == topic)
-            if is_meant and target not in regions:
-                return f"residency.topics: {pattern} {_where(regions)}"
-        if is_merged(topic):
-            return self.state_refusal(target)
-        if topic.startswith(LOG):
-            return self._key_space_refusal(target)
-        return self.inherited_refusal(topic, target)
+        return self._refusal(Topic(topic), target) or self.inherited_refusal(topic, target)
 
     def state_refusal(self, target: str) -> str:
         """Return why a region must not have all entities; empty if it may."""
-        if not self._is_replicated:
-            return "state.replicated: this region keeps its state to itself"
-        if self.clear_text:
-            return f"encryption.clear_text: it may hold clear text of {min(self.clear_text)}"
-        return self._key_space_refusal(target)
+        return self._refusal(State.ANY, target)
 
-    def _key_space_refusal(self, target: str) -> str:
-        if kept := self.kept_from(target):
-            return f"residency.key_spaces: it may hold {kept[0]}, which must not be in {target}"
-        return ""
+    def log_refusal(self, target: str | Target) -> str:
+        """Return why a region must not have our log or a state transfer, even with gaps."""
+        return self._refusal(State.FILTERED, target)
+
+    def entity_refusal(self, target: str, entity_id: str) -> str:
+        """Return why an entity, or its id, must not go to a region; empty if it may."""
+        return self._refusal(Entities(key_space_of(entity_id)), target)
+
+    def may_have(self, peer: str, entity_id: str) -> bool:
+        """Tell whether an entity, or its id, may go to a region."""
+        return not self.entity_refusal(peer, entity_id)
+
+    def kept_from(self, peer: str | Target) -> list[str]:
+        """Return the key-spaces whose changes become gaps for a region, even if encrypted."""
+        return [
+            key_space
+            for key_space in self.key_spaces
+            if gate.refusal(self._for_gaps, Entities(key_space, is_encrypted=True), peer)
+        ]
 
     def withhold(self, ranges: list[RecordRange], peer: str) -> tuple[list[RecordRange], int]:
-        """Return records of the state topic as a peer may have them, and how many were changed."""
-        kept = self.kept_from(peer)
-        if not kept and not self.clear_text:
+        """Return records of the state topic as a peer may have them, and how many were changed.
+
+        Ask `log_refusal` first.
+        """
+        suspects = self._suspects(peer)
+        if not suspects:
             return ranges, 0
-        count = 0
-        found = []
+        changed_count = 0
+        allowed = []
         for part in ranges:
-            records = [_without(record, kept, self.clear_text) for record in part.records]
-            count += sum(a is not b for a, b in zip(records, part.records, strict=True))
-            found.append(part._replace(records=records))
-        return found, count
+            records = [self._with_gaps(record, suspects, peer) for record in part.records]
+            changed_count += sum(a is not b for a, b in zip(records, part.records, strict=True))
+            allowed.append(part._replace(records=records))
+        return allowed, changed_count
 
     def is_free(self, record: LogRecord) -> bool:
         """Tell whether a record of the state topic may go anywhere."""
-        return _without(record, list(self.key_spaces), self.clear_text) is record
+        if self.log_refusal(Target.EVERYWHERE):
+            return False
+        suspects = self._suspects(Target.EVERYWHERE)
+        return self._with_gaps(record, suspects, Target.EVERYWHERE) is record
 
     def to_json(self) -> dict[str, dict[str, list[str]]]:
         """Return the rules as JSON values."""
         return {
-            name: {what: sorted(regions) for what, regions in sorted(rules.items())}
+            name: {what: list(regions) for what, regions in rules.items()}
             for name, rules in (("topics", self.topics), ("key_spaces", self.key_spaces))
         }
 
-    def may_have(self, peer: str, entity_id: str) -> bool:
-        """Tell whether an entity, or its id, may go to a region."""
-        return key_space_of(entity_id) not in (*self.kept_from(peer), *self.clear_text)
+    def _set(self, restrictions: Restrictions) -> None:
+        self.restrictions = restrictions
+        # A gap is for ever. A log that is not replicated waits instead, and can follow later.
+        self._for_gaps = replace(restrictions, is_replicated=True)
 
-    def kept_from(self, peer: str) -> list[str]:
-        """Return the key-spaces that a region must not have."""
-        return [space for space, regions in self.key_spaces.items() if peer not in regions]
+    def _refusal(self, content: gate.Content, target: str | Target) -> str:
+        return str(gate.refusal(self.restrictions, content, target) or "")
 
+    def _suspects(self, peer: str | Target) -> list[str]:
+        """Return the key-spaces for which a record has to be opened."""
+        return [*self.kept_from(peer), *self.clear_text]
 
-def is_merged(topic: str) -> bool:
-    """Tell whether a topic is `dwcp.merged` or a copy of it, over however many regions."""
-    return f".{topic}".endswith(f".{MERGED}")
+    def _with_gaps(self, record: LogRecord, suspects: list[str], peer: str | Target) -> LogRecord:
+        """Return a record without the changes that a region must not have; the same if it has none.
 
+        A record that names a suspect key-space and cannot be read does not leave at all.
+        """
+        text = (record.value or b"") + (record.key or b"")
+        if not may_name(text, (f"{key_space}/" for key_space in suspects)):
+            return record
+        try:
+            producer, changes = changes_of(record.value, "")
+        except EventError:
+            return record._replace(key=None, value=MARK, headers=(MarkKind.TIME_ONLY.header,))
+        allowed = [_GAP if self._is_kept(change, peer) else change for change in changes]
+        if _GAP not in allowed:
+            return record
+        batch = {"producer": producer, "changes": allowed}
+        return record._replace(key=None, value=encode_event("StateBatch", batch), headers=())
 
-def _where(regions: Collection[str]) -> str:
-    return f"may only go to {', '.join(sorted(regions))}" if regions else "never leaves its region"
-
-
-def _without(record: LogRecord, kept: Collection[str], clear_text: Collection[str]) -> LogRecord:
-    """Return a record without the changes of some key-spaces; the same one if it has none.
-
-    One that names such a key-space and cannot be read does not leave at all.
-    """
-
-    def stays(change: StateChange) -> bool:
-        space = key_space_of(change["entity_id"])
-        return space in kept or (space in clear_text and is_clear_change(change))
-
-    text = (record.value or b"") + (record.key or b"")
-    if not may_name(text, (f"{space}/" for space in (*kept, *clear_text))):
-        return record
-    try:
-        producer, changes = changes_of(record.value, "")
-    except EventError:
-        return record._replace(key=None, value=MARK, headers=(MarkKind.TIME_ONLY.header,))
-    left = [_GAP if stays(one) else one for one in changes]
-    if _GAP not in left:
-        return record
-    batch = {"producer": producer, "changes": left}
-    return record._replace(key=None, value=encode_event("StateBatch", batch), headers=())
+    def _is_kept(self, change: StateChange, peer: str | Target) -> bool:
+        key_space = key_space_of(change["entity_id"])
+        is_encrypted = key_space in self.clear_text and not is_clear_change(change)
+        return gate.refusal(self._for_gaps, Entities(key_space, is_encrypted), peer) is not None
