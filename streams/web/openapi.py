@@ -14,7 +14,7 @@ from pydantic import BaseModel, ConfigDict, TypeAdapter
 from pydantic.json_schema import GenerateJsonSchema
 
 from streams.web.api.common import Error
-from streams.web.api.fields import INTERNAL, REMEDY, Query
+from streams.web.api.fields import INTERNAL, REMEDY, UNAUDITED, Query
 from streams.web.api.operation import (
     BYTES,
     JSON,
@@ -202,6 +202,7 @@ class _Generator(GenerateJsonSchema):
     def generate_inner(self, schema: Any) -> Json:
         described = super().generate_inner(schema)
         described.pop(REMEDY, None)
+        described.pop(UNAUDITED, None)
         if described.get("minLength") == 0:
             del described["minLength"]
         return described

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, Field
 
 from connectors.encryption import subject_of
-from streams.web.api.fields import Body, Query, Remedy
+from streams.web.api.fields import Body, Query, Remedy, Unaudited
 from streams.web.api.operation import Operation, refusal
 
 _REMEDY: Final = "write KEY-SPACE/NAME, as patients/17"
@@ -17,7 +17,7 @@ def _checked_subject(subject: str) -> str:
     return subject
 
 
-_Subject = Annotated[str, AfterValidator(_checked_subject), Remedy(_REMEDY)]
+_Subject = Unaudited[Annotated[str, AfterValidator(_checked_subject), Remedy(_REMEDY)]]
 
 
 class DestroyBody(Body):

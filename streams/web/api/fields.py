@@ -18,6 +18,7 @@ YES: Final = ("true", "1", "yes", "on")
 NO: Final = ("false", "0", "no", "off")
 REMEDY: Final = "x-remedy"
 INTERNAL: Final = "x-internal"
+UNAUDITED: Final = "x-unaudited"
 
 _T = TypeVar("_T")
 
@@ -89,3 +90,5 @@ Items = Annotated[list[_T], Field(fail_fast=True)]
 """A list that stops at its first error, because a million errors would fill the memory."""
 Internal = Annotated[_T, Field(json_schema_extra={INTERNAL: True})]
 """A field that only nodes send to each other. OpenAPI leaves it out."""
+Unaudited = Annotated[_T, Field(json_schema_extra={UNAUDITED: True})]
+"""A field that holds a user's value or id. The audit log keeps only its name."""
