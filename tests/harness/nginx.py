@@ -21,10 +21,23 @@ _BUFFERS = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 @contextlib.asynccontextmanager
 async def nginx(folder, upstream_url):
     """Run one process on loopback, with its files in a folder, and yield its URL."""
+    async with nginx_with(folder, f"location / {{ proxy_pass {upstream_url}; }}") as url:
+        yield url
+
+
+@contextlib.asynccontextmanager
+async def nginx_with(folder, locations, port=None):
+    """As `nginx`, with these directives in its one server."""
     nginx_program()
-    port = free_port()
-    async with _running(folder, _config(folder, port, upstream_url)):
+    port = port or free_port()
+    async with _running(folder, _config(folder, port, locations)):
         yield f"http://{LOOPBACK}:{port}"
+
+
+def prefix_location(prefix, upstream_url):
+    """Return the deployment guide's location for a path prefix."""
+    _, text = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
+    return text.replace("/eu-west", prefix).replace("https://dwcp", upstream_url)
 
 
 @contextlib.asynccontextmanager
@@ -43,7 +56,7 @@ async def fleet_nginx(folder, node_ports, certificate):
 
 def fleet_config(pid_path, port, node_ports, certificate):
     """Return the deployment guide's nginx.conf; ca.pem and the key lie beside the certificate."""
-    (text,) = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
+    text, _ = fenced((ROOT / "docs" / "deployment.md").read_text(), "nginx")
     for theirs, ours in {
         "user www-data;": "",
         "worker_processes auto": "worker_processes 1",
@@ -88,12 +101,10 @@ def _temp_paths(folder):
     return [f"{kind}_temp_path {folder / kind};" for kind in _BUFFERS]
 
 
-def _config(folder, port, upstream_url):
+def _config(folder, port, locations):
     """Change only where it listens and writes."""
     site = _temp_paths(folder)
-    site.append(
-        f"server {{ listen {LOOPBACK}:{port}; location / {{ proxy_pass {upstream_url}; }} }}"
-    )
+    site.append(f"server {{ listen {LOOPBACK}:{port}; {locations} }}")
     text = SHIPPED.read_text()
     for directive, replacement in {
         "user ": "",

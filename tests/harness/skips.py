@@ -15,6 +15,7 @@ EXPECTED = [
     "this kernel is older than",
     "neither `docker compose` nor `docker-compose`",
     "no container engine: ",
+    "this machine has no IPv6",
 ]
 if not (ROOT / "../shared/data").is_dir():  # the recorded data sets are not in the repository
     EXPECTED += ["shared/data", "set DWCP_DATA", r"empty parameter set.*\bpath\b"]
