@@ -15,6 +15,7 @@ from dwcp.cli.output import ERROR, FAILED, console, emit_json, json_option, prog
 
 if TYPE_CHECKING:
     from dwcp.client.http import NodeAccess
+    from dwcp.config.region import RegionConfig
 
 config_argument = click.argument("path", type=click.Path(path_type=Path, dir_okay=False))
 
@@ -103,7 +104,8 @@ def diff(
 ) -> None:
     """Print the settings that are not the defaults; with another file, those that differ.
 
-    Exit code 1: a setting differs that must be equal in all regions.
+    Exit code 1: a setting differs that must be equal in all regions. Restrictions that differ are
+    only a warning, because a rolling restart changes them.
     """
     from dwcp.client.http import get_json  # noqa: PLC0415
     from dwcp.config.loading import validate  # noqa: PLC0415
@@ -122,8 +124,9 @@ def diff(
     before, after = flat_settings(theirs), flat_settings(ours)
     differ = {name: [before[name], after[name]] for name in before if before[name] != after[name]}
     wrong = [one for one in SHARED if other is not None and one in differ]
+    unequal = _unequal_restrictions(ours, theirs) if other is not None or url is not None else []
     if as_json:
-        emit_json({"settings": differ, "must_be_equal": wrong})
+        emit_json({"settings": differ, "must_be_equal": wrong, "restrictions": unequal})
     else:
         table = Table("setting", *names, box=None)
         for name, values in differ.items():
@@ -132,8 +135,27 @@ def diff(
         console.print(table)
         for name in wrong:
             console.print(f"{name} must be equal in all regions", style="red")
+        if unequal:
+            is_one_region = ours.region == theirs.region
+            effect = (
+                "the stricter node binds both" if is_one_region else "each region keeps its own"
+            )
+            text = f"these restrictions differ, and {effect}: {', '.join(unequal)}"
+            console.print(styled("warning:", "yellow"), visible(text))
     if wrong:
         raise SystemExit(FAILED)
+
+
+def _unequal_restrictions(ours: "RegionConfig", theirs: "RegionConfig") -> list[str]:
+    """Name the restrictions that two nodes of a region, or two regions, should agree on."""
+    from streams.security.rule_checks import added_rules, differing_rules  # noqa: PLC0415
+
+    own, other = ours.restrictions, theirs.restrictions
+    if ours.region == theirs.region:
+        rules = [*added_rules(own, other), *added_rules(other, own)]
+    else:
+        rules = differing_rules(own, other, (ours.region, theirs.region))
+    return sorted(set(map(str, rules)))
 
 
 def _differences(name: str, before: Any, after: Any) -> Iterator[tuple[str, str, str]]:

@@ -12,6 +12,7 @@ from dwcp.client.http import NodeAccess, get_json, get_lines
 from dwcp.config.region import RegionConfig
 from dwcp.inputs.documents import EntityDocument, read_jsonl
 from schemas.errors import ConfigError, InvalidChangeError, NodeError
+from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
 from streams.state.admin.backup import TypedField
 from streams.state.admin.dump_matching import DELETED, WritePolicy, digest_of, has_ciphertext
@@ -65,7 +66,8 @@ async def restore_dump(
     directory = DirectoryStore(config.region, SettingsView(log), lambda: None)
     await directory.load()
     residencies = {name: entry.residency for name, entry in directory.directory.entries.items()}
-    residencies[config.region] = config.residency.rules()
+    own = residencies.setdefault(config.region, Residency())  # other nodes' files bind it too
+    own.bind(own.restrictions.strictest(config.restrictions))
     policy = WritePolicy(config.region, residencies, config.encryption.key_spaces)
     dumped, wanted, encrypted_count = set(), set(), 0
     for item in _items(path, config.region):

@@ -41,6 +41,7 @@ from streams.mirror.rules.commands import check_target_is_free
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.naming import CONTROL_TOPICS, target_name
 from streams.mirror.rules.rule import Rule
+from streams.security.gate import Restrictions
 
 _PORT_MAX = 65_535
 
@@ -447,6 +448,12 @@ class RegionConfig(Section):
         web = self.web
         scheme = "http" if web.tls.cert is None else "https"
         return web.advertise.rstrip("/") or f"{scheme}://{web.bind}:{web.port}"
+
+    @property
+    def restrictions(self) -> Restrictions:
+        """What this file keeps from other regions. Other nodes' files may add to it."""
+        topics, key_spaces = self.residency.topics, self.residency.key_spaces
+        return Restrictions(topics, key_spaces, self.encryption.withheld, self.state.replicated)
 
     @property
     def shared_hash(self) -> str:

@@ -123,7 +123,8 @@ class Mirror:
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         copies = self.copies = Copies(self._tasks)
-        self.inspector = Inspector(region, log_, Queries(), self._refusal, self._record_refusal)
+        queries = Queries(settings.lease)
+        self.inspector = Inspector(region, log_, queries, self._refusal, self._record_refusal)
         own_ids = OwnIds(region, settings.registry, self.rules, self._origin_of)
         self.inspector.add_own_ids = own_ids.add_to
         self.tables = Tables(self.inspector, self.rules, self._translate_schemas)
@@ -214,7 +215,7 @@ class Mirror:
         transit: Sequence[str] = (),
     ) -> None:
         """Serve a node of another region; `begun` is told who takes its messages."""
-        settings = self.source_settings()
+        settings = replace(self.source_settings(), confirm=self.settings.lease.guard())
         if transit:
             settings = replace(
                 settings, transit=transit, groups=None, window_bytes=TUNNEL_WINDOW_BYTES

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.registry.client import Registry
+from streams.security.io.lease import Lease
 from streams.security.kafka_access import group_of
 from streams.security.residency import Residency
 
@@ -31,6 +32,7 @@ class MirrorSettings:
         group_id: Its consumer group, unless that is the region's.
         has_strimzi: Strimzi's User Operator may manage the clusters' ACLs.
         adapts_window: Let `window_bytes` grow with a link's bandwidth x delay.
+        lease: Keeps `residency` recent enough to send by.
     """
 
     region: str
@@ -51,6 +53,7 @@ class MirrorSettings:
     group_id: str = ""
     has_strimzi: bool = False
     adapts_window: bool = False
+    lease: Lease = field(default_factory=Lease)
 
     def follows_rules_for(self, source: str) -> bool:
         """Tell whether a source's stored rules hold here, or only for other files' processes."""

@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from connectors.stalls import PROGRESS, ProgressListener, ignore_progress, stall_timeout
 from schemas.errors import DwcpError, LogUnavailableError, MalformedMessageError
+from streams.security.io.lease import Lease
 
 CAPABILITY: Final = "mirror-query"
 TIMEOUT_S: Final = 20.0
@@ -88,7 +89,9 @@ class QueryServer:
         handlers: Mapping[str, Handler],
         send: Callable[[bytes], None],
         on_progress: Callable[[int, float], None] = lambda *_: None,
+        lease: Lease | None = None,
     ) -> None:
+        self._lease = lease or Lease()
         self._on_progress = on_progress
         self._peer = peer
         self._handlers = handlers
@@ -113,9 +116,11 @@ class QueryServer:
         while True:
             query = await self._waiting.get()
             PROGRESS.set(partial(self._on_progress, query["id"]))
+            confirm = self._lease.guard()
             try:
                 async with stall_timeout(query["timeout_s"]):
                     reply = await self._handlers[query["kind"]](self._peer, query)
+                    await confirm()
             except DwcpError as error:
                 reply = {"error": f"{error.reason}: {error}"}
             except TimeoutError:
@@ -134,7 +139,8 @@ class QueryServer:
 class Queries:
     """The sessions that a node can ask over, and its own `handlers` by kind of query."""
 
-    def __init__(self) -> None:
+    def __init__(self, lease: Lease | None = None) -> None:
+        self.lease = lease
         self.handlers: dict[str, Handler] = {}
         self._clients: defaultdict[str, list[QueryClient]] = defaultdict(list)
 

@@ -15,6 +15,7 @@ from streams.links.io.queries import (
     QueryServer,
 )
 from streams.links.io.tunnels import Tunnel, Tunnels
+from streams.security.io.lease import Lease
 
 SERVICE: Final = "query"
 
@@ -22,8 +23,8 @@ SERVICE: Final = "query"
 class RegionQueries(Queries):
     """Asks other regions, and answers them from `handlers`."""
 
-    def __init__(self, tunnels: Tunnels) -> None:
-        super().__init__()
+    def __init__(self, tunnels: Tunnels, lease: Lease | None = None) -> None:
+        super().__init__(lease)
         self._tunnels = tunnels
         tunnels.services[SERVICE] = self._serve
 
@@ -43,7 +44,7 @@ class RegionQueries(Queries):
 
     async def _serve(self, tunnel: Tunnel) -> None:
         """Answer until the caller closes the tunnel, which also cancels its query."""
-        server = QueryServer(tunnel.path[0], self.handlers, tunnel.send)
+        server = QueryServer(tunnel.path[0], self.handlers, tunnel.send, lease=self.lease)
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(server.run())
             while True:

@@ -57,8 +57,9 @@ class GroupSender:
         self._groups = groups
         self._send = send
         self._sent_homes: list[Home] = []
+        queries = groups.queries
         self._server = QueryServer(
-            peer, groups.queries.handlers, lambda reply: send(answer(reply=reply))
+            peer, queries.handlers, lambda reply: send(answer(reply=reply)), lease=queries.lease
         )
 
     def on_request(self, message: Record) -> None:

@@ -21,6 +21,7 @@ from streams.mirror.protocol.units import (
 )
 from streams.mirror.rules.rule import BATCH_BYTES_MAX, PRIORITIES
 from streams.mirror.source.outbox import Flight, Outbox
+from streams.security.io.lease import Confirm, nothing_to_confirm
 from transport.amst.traffic import Traffic
 from transport.hde.controller import EncodingController
 
@@ -40,6 +41,7 @@ class Shipping:
         controller: Of the session's link; its choice overrides `has_window`.
         link: What is known of the session's link, if it has one.
         adapts_window: Let `window_bytes` grow to what fills that link.
+        confirm: Awaited between reading batches and sending them.
     """
 
     has_window: bool
@@ -48,6 +50,7 @@ class Shipping:
     controller: EncodingController | None = field(default=None, kw_only=True)
     link: LinkControl | None = field(default=None, kw_only=True)
     adapts_window: bool = field(default=False, kw_only=True)
+    confirm: Confirm = field(default=nothing_to_confirm, kw_only=True)
 
 
 class LocalTarget(NamedTuple):
@@ -163,6 +166,7 @@ class Shipper:
             fetches = await reader.read()
             failed = [(fetch, self.flights.get(fetch[:2])) for fetch in fetches if fetch.error]
             for traffic, ranges in self._ranges(fetches).items():
+                await self._settings.confirm()
                 self._hold(traffic, await self._fitted(ranges))
             for fetch, flight in failed:
                 if flight is not None and self.flights.get(fetch[:2]) is flight:

@@ -46,6 +46,7 @@ class LogSettings:
         self.view.subscribe(EPOCHS, self._on_epoch)
         self.view.subscribe(MEMBERS, self._on_member)
         self.view.subscribe(INHERITED, self._on_residency)
+        residency.listeners.append(self._on_restrictions)
 
     async def catch_up(self) -> None:
         """Read all that any node has stored by now; raises LogError."""
@@ -133,6 +134,11 @@ class LogSettings:
         name, origin = key.removeprefix(SERVICE_LOGS).split("/")
         limit = self._own_limit(name) if origin == self._region else regions
         self._learn(name, Membership(residency={origin: limit}))
+
+    def _on_restrictions(self) -> None:
+        for name, membership in list(self.memberships.items()):
+            if self._region in membership.residency:
+                self._learn(name, Membership(residency={self._region: self._own_limit(name)}))
 
     def _learn(self, name: str, fact: Membership) -> None:
         self.memberships[name] = self.membership(name).merge(fact)

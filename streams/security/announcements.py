@@ -1,0 +1,122 @@
+"""What a node announces of its file's restrictions, and which earlier node it replaces. Pure.
+
+An announcement binds the whole region until it is deleted. Its node's absence does not do that:
+only a successor that has joined the group, or an operator.
+"""
+
+import hashlib
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable
+from functools import reduce
+from typing import Final, Self
+
+from pydantic import BaseModel, ConfigDict
+
+from streams.ownership.assignment import Member, Owner
+from streams.security.gate import Restrictions
+
+PREFIX: Final = "restrictions/"  # of keys in dwcp.settings
+ROLE: Final = "restrictions:"  # and the digest of its file's; a node up to 0.6.0 has no such role
+EQUAL_MAX: Final = 100  # absent nodes that are remembered for equal restrictions
+
+
+class Announcement(BaseModel):
+    """The restrictions in one node's file.
+
+    Attributes:
+        group: The node's consumer group.
+        host: With `url`, the node's place, which tells nodes of one name apart.
+        has_namesake: Another node has been in the group under this name.
+        is_heard: The notice has passed, so that every node obeys it or sends nothing.
+    """
+
+    model_config = ConfigDict(frozen=True)
+
+    node: str
+    group: str
+    host: str
+    url: str
+    topics: dict[str, tuple[str, ...]] = {}
+    key_spaces: dict[str, tuple[str, ...]] = {}
+    clear_text: tuple[str, ...] = ()
+    is_replicated: bool = True
+    has_namesake: bool = False
+    is_heard: bool = False
+
+    @property
+    def restrictions(self) -> Restrictions:
+        """What it binds the region to."""
+        return Restrictions(self.topics, self.key_spaces, self.clear_text, self.is_replicated)
+
+    @property
+    def owner(self) -> Owner:
+        """Its node, as the consumer group knows it."""
+        return Owner(self.node, self.url)
+
+    @property
+    def key(self) -> str:
+        """Its key without `PREFIX`. Another content has another, so no late delete can hit that."""
+        identity = [self.group, self.host, self.url, self.has_namesake, role_of(self.restrictions)]
+        return f"{self.node}/{_digest(identity)}"
+
+    def shares_place(self, other: Self) -> bool:
+        """Tell whether both nodes listen at one address of one host, so that only one can run."""
+        return (self.host, self.url) == (other.host, other.url)
+
+    def replaces(self, earlier: Self, members: Collection[Member]) -> bool:
+        """Tell whether its node, now one of `members`, has taken over from that of `earlier`."""
+        if earlier.group != self.group:
+            return False
+        if earlier.node == self.node and self.shares_place(earlier):
+            return earlier.restrictions == self.restrictions or not earlier.is_running(members)
+        others = [Owner(member.node, member.url) for member in members]
+        if self.owner in others:
+            others.remove(self.owner)
+        has_same_name = earlier.node == self.node and not earlier.has_namesake
+        return (has_same_name or self.shares_place(earlier)) and earlier.owner not in others
+
+    def is_running(self, members: Iterable[Member]) -> bool:
+        """Tell whether its node is one of `members`, and has not changed its file since."""
+        role = role_of(self.restrictions)
+        return any(self.owner == (one.node, one.url) and role in one.roles for one in members)
+
+
+def role_of(restrictions: Restrictions) -> str:
+    """Return the role by which a node tells its consumer group what its file restricts."""
+    rules = (restrictions.topics, restrictions.key_spaces)
+    return ROLE + _digest([*rules, restrictions.clear_text, restrictions.is_replicated])
+
+
+def is_older(member: Member) -> bool:
+    """Tell whether a member's release neither makes announcements nor reads them."""
+    return not any(role.startswith(ROLE) for role in member.roles)
+
+
+def strictest_of(announcements: Iterable[Announcement]) -> Restrictions:
+    """Return the restrictions that allow only what all announcements allow."""
+    each = (announcement.restrictions for announcement in announcements)
+    return reduce(Restrictions.strictest, each, Restrictions())
+
+
+def covers(restrictions: Restrictions, other: Restrictions) -> bool:
+    """Tell whether `other` adds nothing to these restrictions."""
+    return restrictions.strictest(other) == restrictions
+
+
+def surplus(
+    announcements: Iterable[Announcement], members: Collection[Member]
+) -> list[Announcement]:
+    """Return the oldest of absent nodes that `EQUAL_MAX` later ones repeat.
+
+    Containers that get a new name at every start would otherwise add to them for ever.
+    """
+    by_role = defaultdict[str, list[Announcement]](list)
+    for announcement in announcements:
+        if not announcement.is_running(members):
+            by_role[role_of(announcement.restrictions)].append(announcement)
+    return [announcement for equal in by_role.values() for announcement in equal[:-EQUAL_MAX]]
+
+
+def _digest(value: object) -> str:
+    return hashlib.sha256(json.dumps(value).encode()).hexdigest()[:16]

@@ -1,0 +1,1 @@
+"""The parts of security that use Kafka or a clock."""

@@ -1,0 +1,152 @@
+"""Binds a node to the strictest of the restrictions that its region's nodes have announced.
+
+They are stored in `dwcp.settings`. A node whose file restricts nothing stores nothing.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Collection, Iterable
+from typing import Any, NoReturn
+
+import structlog
+
+from connectors.retries import Retries
+from schemas.errors import UnknownPartitionError
+from streams.ownership.assignment import Member
+from streams.security.announcements import PREFIX, Announcement, covers, strictest_of, surplus
+from streams.security.gate import Restrictions
+from streams.security.io.lease import NOTICE_S, Lease
+from streams.security.residency import Residency
+from streams.settings_topic import SettingsView
+
+log = structlog.get_logger(__name__)
+
+
+class RegionRestrictions:
+    """One node's view of its region's announcements.
+
+    Attributes:
+        own: What this node announces.
+        residency: The strictest of all, for every way out of the region.
+        lease: Says whether `residency` is recent enough to send by.
+        members: Of the node's consumer group; none until it has joined.
+    """
+
+    def __init__(self, own: Announcement, view: SettingsView) -> None:
+        self.own = own
+        self.residency = Residency()
+        self.residency.bind(own.restrictions)
+        self.lease = Lease(self.residency, self._read)
+        self.members: Collection[Member] = ()
+        self._view = view
+        self._stored: dict[str, Announcement] = {}
+        self._lost: dict[str, Announcement] = {}  # gone from the topic without a tombstone
+        self._earlier: list[Announcement] = []  # found at the start; some may be replaced
+        self._is_outdated = False
+        self._settled = asyncio.Event()
+        self._settled.set()
+        self._changed = asyncio.Event()
+        view.subscribe(PREFIX, self._on_setting, self._on_reset)
+        view.listeners.append(self._on_told)
+
+    @property
+    def announcements(self) -> list[Announcement]:
+        """All that bind the region, the oldest first."""
+        announced = self._lost | self._stored
+        if self._restricts:
+            announced.setdefault(self.own.key, self.own)
+        return [*announced.values()]
+
+    @property
+    def is_settled(self) -> bool:
+        """False while a node that this one may replace still binds it more strictly."""
+        return self._settled.is_set()
+
+    async def announce(self) -> None:
+        """Read the other nodes' restrictions, store ours, and give notice of any that are new."""
+        await self._view.load()
+        former = [*self._stored.values()]
+        namesakes = [one for one in former if one.has_namesake and one.node == self.own.node]
+        if any(map(self.own.shares_place, namesakes)):
+            self.own = self.own.model_copy(update={"has_namesake": True})
+        self._earlier = [one for one in former if one.key != self.own.key]
+        staying = [one for one in self.announcements if not self._would_replace(one)]
+        if strictest_of(staying) != self.residency.restrictions:
+            self._settled.clear()  # what it withheld until it has joined would be missed for good
+        retries = Retries("residency.not_announced")
+        await retries.until_done(self._store_missing)
+        heard = strictest_of(one for one in self._stored.values() if one.is_heard)
+        if not covers(heard, self.own.restrictions):
+            await asyncio.sleep(NOTICE_S)
+        self.own = self.own.model_copy(update={"is_heard": True})
+        await retries.until_done(self._store_missing)
+
+    def assign(self, members: Collection[Member]) -> None:
+        """Follow a rebalance of the node's consumer group."""
+        self.members = members
+        self._changed.set()
+
+    async def run(self) -> NoReturn:
+        """Retire the nodes that this one replaces, and store again what is lost."""
+        retries = Retries("residency.not_announced")
+        while True:
+            await self._changed.wait()
+            self._changed.clear()
+            await retries.until_done(self._reconcile)
+
+    async def retire(self, announcements: Collection[Announcement]) -> None:
+        """End these announcements; raises LogError. A node that still runs repeats its own."""
+        await self._view.delete([PREFIX + announcement.key for announcement in announcements])
+        for announcement in announcements:
+            log.info("residency.retired", node=announcement.node, url=announcement.url)
+
+    @property
+    def _restricts(self) -> bool:
+        return self.own.restrictions != Restrictions()
+
+    def _would_replace(self, announcement: Announcement) -> bool:
+        return announcement in self._earlier and self.own.replaces(announcement, ())
+
+    async def _read(self) -> None:
+        await self._settled.wait()
+        # Nobody can announce anything in a deleted topic, and what it held still binds.
+        with contextlib.suppress(UnknownPartitionError):
+            await self._view.catch_up()
+
+    async def _reconcile(self) -> None:
+        namesakes = [member for member in self.members if member.node == self.own.node]
+        if len(namesakes) > 1 and not self.own.has_namesake:
+            self._earlier += [self.own] if self._restricts else []
+            self.own = self.own.model_copy(update={"has_namesake": True})
+        await self._store_missing()
+        if self.members and self._earlier:
+            replaced = [one for one in self._earlier if self.own.replaces(one, self.members)]
+            await self.retire([*replaced, *surplus(self._earlier, self.members)])
+            self._earlier = []
+            self._settled.set()
+
+    async def _store_missing(self) -> None:
+        missing: Iterable[Announcement] = self._lost.values()
+        stored = self._stored.get(self.own.key)
+        if self._restricts and (stored is None or stored.is_heard < self.own.is_heard):
+            missing = [*missing, self.own]
+        await self._view.save({PREFIX + one.key: one.model_dump(mode="json") for one in missing})
+
+    def _on_reset(self) -> None:
+        self._lost |= self._stored
+        self._stored = {}
+        self._is_outdated = True
+
+    def _on_setting(self, key: str, value: Any) -> None:
+        if value is None:
+            self._stored.pop(key, None)
+        else:
+            self._stored[key] = Announcement.model_validate(value)
+        self._lost.pop(key, None)
+        self._is_outdated = True
+
+    def _on_told(self) -> None:
+        if self._is_outdated:
+            self._is_outdated = False
+            self._changed.set()
+            self.residency.bind(strictest_of(self.announcements))

@@ -1,0 +1,96 @@
+"""Finds restrictions that differ from others, and rules that seem to miss their aim. Pure."""
+
+import difflib
+from collections.abc import Collection, Iterator
+from typing import Final, NamedTuple
+
+from streams.security import gate
+from streams.security.gate import Content, Entities, Restrictions, Setting, Target, Topic
+
+_SIMILARITY_MIN: Final = 0.75  # of a misspelt name with the right one
+
+
+class Rule(NamedTuple):
+    """One entry of a setting; `name` is empty for a setting that has no entries."""
+
+    setting: Setting
+    name: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.setting}.{self.name}" if self.name else str(self.setting)
+
+
+class UnknownRegion(NamedTuple):
+    """A name in a rule that no region has; `meant` is a region that it resembles, if any."""
+
+    rule: Rule
+    name: str
+    meant: str | None
+
+
+def added_rules(restrictions: Restrictions, stricter: Restrictions) -> list[Rule]:
+    """Return the rules by which `stricter` adds to these restrictions."""
+    both = restrictions.strictest(stricter)
+    before = dict(_entries(restrictions))
+    added = [rule for rule, regions in _entries(both) if before.get(rule) != regions]
+    if both.clear_text != restrictions.clear_text:
+        added.append(Rule(Setting.CLEAR_TEXT))
+    if both.is_replicated != restrictions.is_replicated:
+        added.append(Rule(Setting.REPLICATED))
+    return added
+
+
+def differing_rules(ours: Restrictions, theirs: Restrictions, pair: Collection[str]) -> list[Rule]:
+    """Return the residency rules for which no one file could serve a pair of regions.
+
+    A region's rule says nothing about that region itself. So only third regions can be compared.
+    """
+    entries = [*_entries(ours), *_entries(theirs)]
+    named = {region for _, regions in entries for region in regions}
+    targets: list[str | Target] = [Target.EVERYWHERE, *named.difference(pair)]
+    return [
+        rule
+        for rule in sorted({rule for rule, _ in entries})
+        if any(_refuses(ours, rule, one) != _refuses(theirs, rule, one) for one in targets)
+    ]
+
+
+def unenforced_topics(source: Restrictions, reader: Restrictions, region: str) -> list[Rule]:
+    """Return the source's topic rules that fail where a region reads its Kafka directly.
+
+    No node of the source takes part then, so only the reader's own rules hold.
+    """
+    rules = [Rule(Setting.TOPICS, pattern) for pattern in source.topics]
+    return [r for r in rules if _refuses(source, r, region) and not _refuses(reader, r, region)]
+
+
+def unknown_regions(restrictions: Restrictions, known: Collection[str]) -> Iterator[UnknownRegion]:
+    """Yield the names in rules that are more likely a mistake than a spare name for later.
+
+    A spare name stands beside a known region, and resembles none that the rule leaves out.
+    """
+    for rule, regions in _entries(restrictions):
+        names = [name for name in regions if name not in known]
+        for name in names:
+            similar = difflib.get_close_matches(name, sorted(known), 1, _SIMILARITY_MIN)
+            if similar and similar[0] not in regions:
+                yield UnknownRegion(rule, name, similar[0])
+            elif len(names) == len(regions):
+                yield UnknownRegion(rule, name, None)
+
+
+def _entries(restrictions: Restrictions) -> Iterator[tuple[Rule, Collection[str]]]:
+    for name, regions in restrictions.topics.items():
+        yield Rule(Setting.TOPICS, name), regions
+    for name, regions in restrictions.key_spaces.items():
+        yield Rule(Setting.KEY_SPACES, name), regions
+
+
+def _refuses(restrictions: Restrictions, rule: Rule, target: str | Target) -> bool:
+    """Ask the gate about what a rule names, under the setting of that rule alone."""
+    content: Content
+    if rule.setting is Setting.TOPICS:
+        alone, content = Restrictions(topics=restrictions.topics), Topic(rule.name)
+    else:
+        alone, content = Restrictions(key_spaces=restrictions.key_spaces), Entities(rule.name)
+    return gate.refusal(alone, content, target) is not None
