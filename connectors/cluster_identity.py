@@ -13,6 +13,8 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
+from schemas.addresses import join_address
+
 IDENTITY: Final = "cluster_identity"  # the key of a `ClusterIdentity` in a client's settings
 REMEMBERED_S: Final = 60.0  # for how long a refused cluster is reported
 WAITING_S: Final = 10.0  # a client that waits for its cluster tries more often than this
@@ -78,7 +80,7 @@ class Refusal(NamedTuple):
         """Name both clusters."""
         host, port = self.address
         twin = "another " if str(self.cluster) == self.expected else ""
-        return f"{host}:{port} leads to {twin}{self.cluster}, not to {self.expected}"
+        return f"{join_address(host, port)} leads to {twin}{self.cluster}, not to {self.expected}"
 
 
 class ClusterIdentity:

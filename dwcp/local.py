@@ -23,6 +23,7 @@ from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.host import data_folder
 from dwcp.client.http import STATUS_S, get_json
 from dwcp.topology import MESH
+from schemas.addresses import split_address
 from schemas.errors import ConfigError, DwcpError, NodeError, PortInUseError
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ async def down_regions(regions: Sequence[dict[str, Any]]) -> list[str]:
     async def answers(one: dict[str, Any]) -> bool:
         try:
             async with asyncio.timeout(STATUS_S):
-                _, writer = await asyncio.open_connection(*one["bootstrap"].split(":"))
+                _, writer = await asyncio.open_connection(*split_address(one["bootstrap"]))
                 writer.close()
                 return bool((await get_json(one["url"], "/status"))["is_ready"])
         except (OSError, NodeError):

@@ -8,7 +8,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from connectors.embedded.folder import BrokerFolder
-from connectors.embedded.host import LOOPBACK
+from connectors.embedded.host import local_address
 from connectors.embedded.launch import Launch, prepared
 from connectors.embedded.process import GuardedProcess
 from connectors.embedded.ready import wait_until_ready
@@ -59,7 +59,7 @@ class KafkaBroker:
     @property
     def bootstrap(self) -> str:
         """Address for Kafka clients."""
-        return f"{LOOPBACK}:{self.port}"
+        return local_address(self.port)
 
     @property
     def kafka_version(self) -> str:

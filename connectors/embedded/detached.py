@@ -16,7 +16,7 @@ import psutil
 
 from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.guard import guarded
-from connectors.embedded.host import LOOPBACK
+from connectors.embedded.host import local_address
 from connectors.embedded.launch import Launch, prepared
 from connectors.embedded.ready import answers, wait_until_ready
 from connectors.embedded.settings import BROKER_CLASS, identity
@@ -48,7 +48,7 @@ class BrokerStatus:
     @property
     def bootstrap(self) -> str | None:
         """Address for Kafka clients."""
-        return None if self.port is None else f"{LOOPBACK}:{self.port}"
+        return None if self.port is None else local_address(self.port)
 
 
 async def start_detached(

@@ -1,6 +1,7 @@
 """What the machine has to give: folders of the user, free disk, free ports on loopback."""
 
 import contextlib
+import errno
 import os
 import secrets
 import shutil
@@ -10,9 +11,23 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
+from schemas.addresses import join_address
 from schemas.errors import DiskSpaceError, PortInUseError
 
-LOOPBACK: Final = "127.0.0.1"
+
+def _loopback() -> str:
+    try:
+        with socket.socket() as probe:
+            probe.bind(("127.0.0.1", 0))
+    except OSError as error:
+        if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+            return "::1"
+    return "127.0.0.1"
+
+
+LOOPBACK: Final = _loopback()
+"""This machine's own address, which is that of IPv6 only if it has none of IPv4."""
+_FAMILY: Final = socket.AF_INET6 if ":" in LOOPBACK else socket.AF_INET
 _CONNECT_TIMEOUT_S: Final = 1.0
 _PORTS: Final = (20_000, 32_000)
 _given: set[int] = set()
@@ -62,6 +77,11 @@ def require_room(folder: Path, needed_bytes: int) -> None:
         )
 
 
+def local_address(port: int) -> str:
+    """Return `host:port` for a port on loopback."""
+    return join_address(LOOPBACK, port)
+
+
 def free_port(first: int | None = None) -> int:
     """Return a TCP port that nobody listened on a moment ago, on loopback, never the same twice.
 
@@ -88,11 +108,11 @@ def require_free_port(port: int) -> None:
         PortInUseError: Somebody does, or the port may not be bound.
     """
     # Binding alone is not enough: BSD lets 127.0.0.1 be bound beside a listener on all addresses.
-    with socket.socket() as probe:
+    with socket.socket(_FAMILY) as probe:
         probe.settimeout(_CONNECT_TIMEOUT_S)
         if probe.connect_ex((LOOPBACK, port)) == 0:
             raise port_in_use(port)
-    with socket.socket() as probe:
+    with socket.socket(_FAMILY) as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind((LOOPBACK, port))

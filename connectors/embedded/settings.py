@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from connectors.embedded.class_archive import archive_flags
-from connectors.embedded.host import LOOPBACK
+from connectors.embedded.host import local_address
 from connectors.embedded.jars import KAFKA_VERSION
 from connectors.embedded.java import Java
 from schemas.errors import ConfigError
@@ -118,15 +118,15 @@ def broker_properties(
         if key in _OURS:
             raise ConfigError(f"settings[{key}]", value, "is set by DWCP itself; leave it out")
     ways = {"PLAINTEXT": Listener(port, "PLAINTEXT")} | ({"SECURE": more} if more else {})
-    clients = ",".join(f"{name}://{LOOPBACK}:{way.port}" for name, way in ways.items())
+    clients = ",".join(f"{name}://{local_address(way.port)}" for name, way in ways.items())
     protocols = ",".join(f"{name}:{way.protocol}" for name, way in ways.items())
     lines = {
         "process.roles": "broker,controller",
         "node.id": "1",
         # Static voters: the ports may be others at the next start, nothing on disk names them.
-        "controller.quorum.voters": f"1@{LOOPBACK}:{controller_port}",
+        "controller.quorum.voters": f"1@{local_address(controller_port)}",
         "controller.listener.names": "CONTROLLER",
-        "listeners": f"{clients},CONTROLLER://{LOOPBACK}:{controller_port}",
+        "listeners": f"{clients},CONTROLLER://{local_address(controller_port)}",
         "advertised.listeners": clients,
         "listener.security.protocol.map": f"CONTROLLER:PLAINTEXT,{protocols}",
         "inter.broker.listener.name": "PLAINTEXT",
@@ -150,8 +150,8 @@ def front(port: int, proxy_port: int) -> dict[str, str]:
         proxy_port: Where the proxy listens.
     """
     return {
-        "listeners": f"FRONT://{LOOPBACK}:{port}",
-        "advertised.listeners": f"FRONT://{LOOPBACK}:{proxy_port}",
+        "listeners": f"FRONT://{local_address(port)}",
+        "advertised.listeners": f"FRONT://{local_address(proxy_port)}",
         "listener.security.protocol.map": "FRONT:PLAINTEXT",
     }
 

@@ -23,6 +23,7 @@ from connectors.kafka.broker_connection import Connection, Silence, open_connect
 from connectors.kafka.identification import ForeignClusterError, check_cluster
 from connectors.kafka.protocol.capabilities import Capabilities
 from connectors.kafka.transfers import LOOK_S, OVERDUE_S
+from schemas.addresses import join_address
 
 IDLE_MS: Final = 180_000  # less than load balancers allow before they drop a connection silently
 CLOSE_S: Final = 1.0  # a silent broker never confirms
@@ -196,9 +197,7 @@ class Connections:
             for (other_address, _), other in self._open.items():
                 if other_address == address and other.is_idle:  # a NAT forgets them all at once
                     other.close(reason=CloseReason.IDLE_DROP)
-            raise errors.RequestTimedOutError(
-                f"no answer from {address[0]}:{address[1]}"
-            ) from error
+            raise errors.RequestTimedOutError(f"no answer from {join_address(*address)}") from error
         except (NotImplementedError, errors.IncompatibleBrokerVersion) as error:
             raise unsupported(type(request), connection.versions) from error
         except asyncio.CancelledError:
@@ -259,7 +258,7 @@ class Connections:
         except OSError as error:
             self._note_break()
             raise errors.KafkaConnectionError(
-                f"cannot connect to {address[0]}:{address[1]} ({str(error) or 'no answer'})"
+                f"cannot connect to {join_address(*address)} ({str(error) or 'no answer'})"
             ) from error
         connection.receive_in_place()
         self.tcp_round_trip_s = connection.tcp_round_trip_s

@@ -14,6 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from schemas.access_errors import WrongIdentityError
+from schemas.addresses import bare_host
 from schemas.errors import ConfigError
 from transport.aio.tls import read_identity
 from transport.session.events import CertifiedPeer
@@ -136,7 +137,7 @@ def names(uris: Sequence[str], hosts: Sequence[str] = ()) -> x509.SubjectAlterna
 
 def _host_name(host: str) -> x509.GeneralName:
     try:
-        return x509.IPAddress(ipaddress.ip_address(host))
+        return x509.IPAddress(ipaddress.ip_address(bare_host(host)))
     except ValueError:
         pass  # a name, then
     try:

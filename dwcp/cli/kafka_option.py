@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 
 import click
 
+from connectors.embedded.host import local_address
 from dwcp.cli.client import (
     CREDENTIALS,
     credential_options,
@@ -28,7 +29,7 @@ from streams.federation.peers import check_address
 
 R = TypeVar("R")
 
-BOOTSTRAP = "127.0.0.1:9092"
+BOOTSTRAP = local_address(9092)
 _DATA = ("produce",)
 _LOOPBACK = ("127.", "localhost", "::1", "[::1]")
 
@@ -120,7 +121,7 @@ def _kafka_of(url: str, credentials: dict[str, Any]) -> _RegionKafka:
 
     config = asyncio.run(get_json(url, "/config", node_access(credentials)))
     kafka = config["kafka"]
-    bootstrap: str = kafka["bootstrap"] or f"127.0.0.1:{kafka['port']}"
+    bootstrap: str = kafka["bootstrap"] or local_address(kafka["port"])
     if kafka["client"]["security_protocol"] != "PLAINTEXT":
         raise ConfigError("--url", url, "this node's Kafka needs credentials: give --config")
     if bootstrap.startswith(_LOOPBACK) and not str(urlsplit(url).hostname).startswith(_LOOPBACK):

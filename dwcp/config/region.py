@@ -18,6 +18,7 @@ from pydantic import (
     model_validator,
 )
 
+from connectors.embedded.host import LOOPBACK, local_address
 from dwcp.config import loading
 from dwcp.config.access import Section, TlsConfig, WebConfig, raised_by
 from dwcp.config.baselines import BaselineConfig
@@ -33,6 +34,7 @@ from dwcp.config.move import MoveConfig
 from dwcp.config.presets import Preset, with_preset
 from dwcp.config.residency import ResidencyConfig
 from dwcp.config.state_registry import StateRegistryConfig
+from schemas.addresses import ALL_HOSTS, join_address
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 from streams.federation.peers import check_address
@@ -215,7 +217,10 @@ class LinkConfig(Section):
         default=True,
         description="false: no links; the region catches up when they are enabled again",
     )
-    listen: Address = Field("127.0.0.1:7400", description="listen address for links, host:port")
+    listen: Address = Field(
+        local_address(7400),
+        description="listen address for links, host:port; the host * is all addresses",
+    )
     tls: TlsConfig = TlsConfig()
     plain: bool = Field(
         default=False,
@@ -447,7 +452,8 @@ class RegionConfig(Section):
         """Where the region's other nodes reach this one's HTTP API."""
         web = self.web
         scheme = "http" if web.tls.cert is None else "https"
-        return web.advertise.rstrip("/") or f"{scheme}://{web.bind}:{web.port}"
+        host = LOOPBACK if web.bind == ALL_HOSTS else web.bind
+        return web.advertise.rstrip("/") or f"{scheme}://{join_address(host, web.port)}"
 
     @property
     def restrictions(self) -> Restrictions:

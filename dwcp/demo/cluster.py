@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from connectors.embedded.broker import KafkaBroker
-from connectors.embedded.host import free_port
+from connectors.embedded.host import LOOPBACK, free_port, local_address
 from connectors.embedded.process import GuardedProcess
 from dwcp.certs.authority import Authority
 from dwcp.client.http import NodeAccess, get_json, post_json
@@ -313,7 +313,7 @@ class DemoCluster:
     def _shaped(self, port: int) -> ShapedLink:
         settings = self._settings
         return ShapedLink(
-            "127.0.0.1",
+            LOOPBACK,
             port,
             delay_ms=settings.delay_ms,
             rate_bytes_per_s=settings.rate_bytes_per_s,
@@ -323,4 +323,4 @@ class DemoCluster:
         links = [self._make_link(node.link_port) for node in target.nodes]
         self.links[origin.name, target.name] = links
         ports = [await link.start() for link in links]
-        origin.peers[target.name] = [f"127.0.0.1:{port}" for port in ports]
+        origin.peers[target.name] = [local_address(port) for port in ports]

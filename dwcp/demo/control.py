@@ -6,7 +6,7 @@ from typing import Any
 
 from aiohttp import web
 
-from connectors.embedded.host import free_port, port_in_use
+from connectors.embedded.host import LOOPBACK, free_port, local_address, port_in_use
 from dwcp.demo.shaper import ShapedLink
 from streams.web.server.access import Access, AccessSettings
 from streams.web.server.body import decode
@@ -29,7 +29,7 @@ class LinkControl:
     def __init__(self, links: Links) -> None:
         self._links = links
         self._port = free_port()
-        self.url = f"http://127.0.0.1:{self._port}"
+        self.url = f"http://{local_address(self._port)}"
         self._runner: web.AppRunner | None = None
 
     async def start(self) -> None:
@@ -41,7 +41,7 @@ class LinkControl:
         self._runner = web.AppRunner(app, access_log=None)
         await self._runner.setup()
         try:
-            await web.TCPSite(self._runner, "127.0.0.1", self._port).start()
+            await web.TCPSite(self._runner, LOOPBACK, self._port).start()
         except OSError as error:
             raise port_in_use(self._port) from error
 

@@ -11,8 +11,9 @@ from typing import Any, Final
 
 import aiohttp
 
-from connectors.embedded.host import LOOPBACK, free_port
+from connectors.embedded.host import LOOPBACK, free_port, local_address
 from connectors.embedded.process import GuardedProcess
+from schemas.addresses import join_address
 from schemas.errors import NodeError, PortInUseError
 
 READY_S: Final = 180.0
@@ -52,7 +53,7 @@ class NodeProcess:
         self.folder = folder
         self.link_port = free_port()
         self.web_port = free_port(web_port)
-        self.url = f"http://127.0.0.1:{self.web_port}"
+        self.url = f"http://{local_address(self.web_port)}"
         self.profile_path = folder / "node.profile"
         self._is_profiled = is_profiled
         self._host = host
@@ -61,7 +62,7 @@ class NodeProcess:
     @property
     def link_address(self) -> str:
         """Where peers reach it."""
-        return f"{self._host}:{self.link_port}"
+        return join_address(self._host, self.link_port)
 
     @property
     def config_path(self) -> Path:

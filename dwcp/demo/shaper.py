@@ -17,6 +17,7 @@ import asyncio
 import socket
 from typing import Literal
 
+from connectors.embedded.host import LOOPBACK
 from dwcp.demo.ends import End
 from dwcp.demo.lane import Lane
 from transport.aio.listening import Listening
@@ -28,7 +29,7 @@ Direction = Literal["forward", "backward", "both"]
 
 
 class ShapedLink:
-    """A link with delay, rate and faults to one target; listens on 127.0.0.1.
+    """A link with delay, rate and faults to one target; listens on loopback.
 
     Args:
         target_host: Where to connect through to.
@@ -87,7 +88,7 @@ class ShapedLink:
         assert self._server is None, "a link is started once"
         # A connection that cannot be accepted is one more fault of the link: its client retries.
         self._server = Listening(self._accept, on_error=lambda _: None)
-        await self._server.start("127.0.0.1", 0)
+        await self._server.start(LOOPBACK, 0)
         return self._server.port
 
     async def stop(self) -> None:

@@ -12,6 +12,7 @@ import structlog
 
 from connectors.embedded.guard import guarded
 from dwcp.config.region import RegionConfig
+from schemas.addresses import join_address, split_address
 from schemas.errors import ConfigError
 
 log = structlog.get_logger(__name__)
@@ -32,8 +33,7 @@ def worker_config(config: RegionConfig, index: int) -> RegionConfig:
         return config
     link = config.link
     if config.is_linked:
-        host, _, port = link.listen.rpartition(":")
-        listen = f"{host}:{_shifted('link.listen', int(port), index)}"
+        listen = _shifted_address("link.listen", link.listen, index)
         link = link.model_copy(update={"listen": listen})
     web = {
         "port": _shifted("web.port", config.web.port, index),
@@ -62,7 +62,7 @@ def check_workers(config: RegionConfig, count: int) -> None:
         if value is not None:
             remedy = "workers cannot share it: start each node with a file of its own"
             raise ConfigError(field, str(value), remedy)
-    link_port = int(config.link.listen.rpartition(":")[2])
+    _, link_port = split_address(config.link.listen)
     if config.is_linked and abs(link_port - config.web.port) < count:
         remedy = f"workers use consecutive ports: keep it at least {count} away from link.listen"
         raise ConfigError("web.port", config.web.port, remedy)
@@ -76,12 +76,20 @@ def _shifted(field: str, port: int, index: int) -> int:
     return port + index
 
 
+def _shifted_address(field: str, address: str, index: int) -> str:
+    host, port = split_address(address)
+    return join_address(host, _shifted(field, port, index))
+
+
 def _shifted_url(url: str, index: int) -> str:
     parts = urlsplit(url)
-    host, _, port = parts.netloc.rpartition(":")
-    if not port.isdecimal():
-        raise ConfigError("web.advertise", url, "workers use consecutive ports: name the first")
-    return parts._replace(netloc=f"{host}:{_shifted('web.advertise', int(port), index)}").geturl()
+    try:
+        return parts._replace(
+            netloc=_shifted_address("web.advertise", parts.netloc, index)
+        ).geturl()
+    except ValueError as error:
+        remedy = "workers use consecutive ports: name the first"
+        raise ConfigError("web.advertise", url, remedy) from error
 
 
 @dataclass(slots=True)

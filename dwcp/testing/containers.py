@@ -10,7 +10,7 @@ import threading
 import warnings
 from typing import Any, Final
 
-from connectors.embedded.host import LOOPBACK, free_port
+from connectors.embedded.host import LOOPBACK, free_port, local_address
 from connectors.embedded.ready import answers
 from connectors.embedded.settings import new_cluster_id
 from schemas.errors import BrokerStartError, ConfigError
@@ -64,7 +64,7 @@ def _obstacle(*, is_forced: bool) -> str:
 def _shares_loopback(engine: Any) -> bool:
     from testcontainers.core.utils import inside_container
 
-    if engine.host() not in ("localhost", LOOPBACK, "::1"):
+    if engine.host() not in ("localhost", "127.0.0.1", "::1"):
         return False
     # A container has the engine's host name if it runs the engine itself, or uses its network.
     return not inside_container() or engine.client.info().get("Name") == socket.gethostname()
@@ -79,7 +79,7 @@ class ContainerBroker:
         self._image = os.environ.get("DWCP_KAFKA_IMAGE") or IMAGE
         self._container: Any = None
         self._launching: asyncio.Task[None] | None = None
-        self.bootstrap = f"{LOOPBACK}:{self._port}"
+        self.bootstrap = local_address(self._port)
 
     async def start(self) -> None:
         """Start the container and wait until Kafka answers; raises BrokerStartError."""
@@ -124,17 +124,17 @@ class ContainerBroker:
     def _launch(self) -> None:
         from testcontainers.core.container import DockerContainer
 
-        internal = f"BROKER://{LOOPBACK}:9094"  # the published port does not exist in there
+        internal = "BROKER://127.0.0.1:9094"  # the published port does not exist in there
         settings = {
             "NODE_ID": "1",
             "PROCESS_ROLES": "broker,controller",
-            "LISTENERS": f"CLIENT://:{_CLIENT_PORT},CONTROLLER://{LOOPBACK}:9093,{internal}",
+            "LISTENERS": f"CLIENT://:{_CLIENT_PORT},CONTROLLER://127.0.0.1:9093,{internal}",
             "ADVERTISED_LISTENERS": f"CLIENT://{self.bootstrap},{internal}",
             "LISTENER_SECURITY_PROTOCOL_MAP": (
                 "CLIENT:PLAINTEXT,CONTROLLER:PLAINTEXT,BROKER:PLAINTEXT"
             ),
             "CONTROLLER_LISTENER_NAMES": "CONTROLLER",
-            "CONTROLLER_QUORUM_VOTERS": f"1@{LOOPBACK}:9093",
+            "CONTROLLER_QUORUM_VOTERS": "1@127.0.0.1:9093",
             "INTER_BROKER_LISTENER_NAME": "BROKER",
             "LOG_DIRS": "/var/lib/kafka/data",
             "AUTO_CREATE_TOPICS_ENABLE": "false",

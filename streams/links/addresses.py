@@ -8,6 +8,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 from urllib.parse import urlsplit
 
+from schemas.addresses import ALL_HOSTS, bare_host, join_address, split_address
 from streams.ownership.assignment import LINK, Member
 from transport.session.nodes import NamedNode
 
@@ -23,11 +24,10 @@ def announced_address(listen: str, web_url: str) -> str:
         >>> announced_address("0.0.0.0:7400", "https://eu.example.com:6066")
         'eu.example.com:7400'
     """
-    host, _, port = listen.rpartition(":")
+    host, port = split_address(listen)
     ip, web_host = _ip(host), _host_of(web_url)
-    if ip is None or not ip.is_unspecified or not web_host:
-        return listen
-    return f"[{web_host}]:{port}" if ":" in web_host else f"{web_host}:{port}"
+    is_everywhere = host == ALL_HOSTS or (ip is not None and ip.is_unspecified)
+    return join_address(web_host, port) if is_everywhere and web_host else listen
 
 
 def named_node(region: str, member: Member) -> NamedNode:
@@ -51,13 +51,13 @@ def own_addresses(
     match = _ADDRESS.fullmatch(node.address)
     if match is None or int(match[2]) > _PORT_MAX:
         return []
-    host, port = match.groups()
-    listed_hosts = [address.rpartition(":")[0] for address in listed]
+    host, port = match[1], int(match[2])
+    listed_hosts = [split_address(address)[0] for address in listed]
     is_peer_here = any(map(_is_loopback, listed_hosts))
     is_usable = is_peer_here if _is_loopback(host) else _is_routable(host)
     addresses = [node.address] if is_usable else []
     if not is_usable or sum(other.address.startswith(f"{host}:") for other in nodes) > 1:
-        addresses += [f"{listed_host}:{port}" for listed_host in listed_hosts]
+        addresses += [join_address(listed_host, port) for listed_host in listed_hosts]
     return [address for address in dict.fromkeys(addresses) if address not in listed]
 
 
@@ -83,8 +83,8 @@ def _is_routable(host: str) -> bool:
 def _ip(host: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address | None:
     """Return a host's IP address; None for a name."""
     try:
-        if host.startswith("["):
-            ip = ipaddress.IPv6Address(host.strip("[]"))
+        if ":" in host:
+            ip = ipaddress.IPv6Address(bare_host(host))
             return ip.ipv4_mapped or ip
         return ipaddress.IPv4Address(host)
     except ValueError:

@@ -12,6 +12,8 @@ from transport.session.nodes import NODES_MAX, NamedNode, node_records, read_nod
         ("10.0.0.2:7400", "http://eu.example.com:6066", "10.0.0.2:7400"),
         ("0.0.0.0:7401", "https://eu.example.com", "eu.example.com:7401"),
         ("[::]:7400", "http://[::2]:6066", "[::2]:7400"),
+        ("*:7400", "http://[::2]:6066/dwcp", "[::2]:7400"),
+        ("*:7400", "https://eu.example.com", "eu.example.com:7400"),
         ("0.0.0.0:7400", "http://:::6066", "0.0.0.0:7400"),
     ],
 )
@@ -30,6 +32,9 @@ def test_a_node_on_all_interfaces_announces_its_web_host(listen, web_url, announ
         ("localhost:7400", []),
         ("[::ffff:127.0.0.1]:7400", []),
         ("[fe80::1]:7400", []),
+        ("[fd00::2]:7400", ["[fd00::2]:7400"]),
+        ("[::1]:7401", ["west.example:7401"]),
+        ("[::]:7401", ["west.example:7401"]),
         ("10.0.0.2:70000", []),
         ("a b:7400", []),
         ("", []),

@@ -6,6 +6,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Final
 
+from schemas.addresses import split_address as split_address  # noqa: PLC0414 - it was released here
 from schemas.errors import LinkClosedError, PeerSilentError
 from transport.aio.options import keep_trying
 from transport.aio.tls import LinkTls
@@ -19,12 +20,6 @@ ATTEMPTS_MAX: Final = 8  # at the same time
 _NS: Final = 1_000_000_000
 
 Place = tuple[int, int, int, Any]  # family, kind, protocol, address
-
-
-def split_address(address: str) -> tuple[str, int]:
-    """Split `host:port`."""
-    host, _, port = address.rpartition(":")
-    return host.strip("[]"), int(port)
 
 
 async def dial(

@@ -14,6 +14,7 @@ from typing import Final, Generic, TypeVar
 
 import structlog
 
+from schemas.addresses import split_address
 from schemas.errors import (
     CrowdedOutError,
     DwcpError,
@@ -22,7 +23,6 @@ from schemas.errors import (
     UnknownSessionError,
 )
 from transport.aio.accept_queue import AcceptQueue
-from transport.aio.connection import split_address
 from transport.aio.listening import Listening
 from transport.aio.tls import LinkTls
 from transport.aio.wire import Wire

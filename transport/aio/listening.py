@@ -1,6 +1,7 @@
 """Listening sockets whose connections are handed over bare, as they come."""
 
 import asyncio
+import errno
 import itertools
 import socket
 from collections.abc import Callable
@@ -8,11 +9,14 @@ from typing import Any, Final
 
 import structlog
 
+from schemas.addresses import ALL_HOSTS
+
 BACKLOG: Final = 4_096
 ACCEPTS_PER_TURN: Final = 64
 log = structlog.get_logger(__name__)
 
 NO_DESCRIPTORS_S: Final = 0.5  # as asyncio does: what is short now may not be then
+_NO_SUCH_ADDRESS: Final = (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 
 
 class Listening:
@@ -42,15 +46,22 @@ class Listening:
         return int(self._listeners[0].getsockname()[1])
 
     async def start(self, host: str, port: int) -> None:
-        """Listen on all addresses of a name; `OSError` when that is not possible."""
-        loop = asyncio.get_running_loop()
-        found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        try:
-            for family, _, _, _, target in dict.fromkeys(found):
+        """Listen on those addresses of a name that this machine has, or on `ALL_HOSTS`.
+
+        Raises:
+            OSError: It has none of them, or the port is taken at one.
+        """
+        absent: list[OSError] = []
+        for family, target in await _targets(host, port):
+            try:
                 self._listeners.append(_listen(family, target))
-        except OSError:
-            await self.stop()
-            raise
+            except OSError as error:
+                if not is_absent_address(error):
+                    await self.stop()
+                    raise
+                absent.append(error)
+        if not self._listeners:
+            raise absent[0]
         self._tasks = [asyncio.ensure_future(self._accept_all(one)) for one in self._listeners]
 
     async def stop(self) -> None:
@@ -83,6 +94,27 @@ class Listening:
         except Exception:  # otherwise the port would stay open, and nobody would accept
             log.exception("connection.failed")
             connection.close()
+
+
+def is_absent_address(error: OSError) -> bool:
+    """Tell whether listening failed because this machine lacks the address, or its whole family."""
+    return isinstance(error, socket.gaierror) or error.errno in _NO_SUCH_ADDRESS
+
+
+def listening_remedy(error: OSError) -> str:
+    """Say what to do about an error of `Listening.start`."""
+    if is_absent_address(error):
+        return f'give an address of this machine, or "{ALL_HOSTS}" for all ({error})'
+    return f"choose a free port ({error})"
+
+
+async def _targets(host: str, port: int) -> list[tuple[int, Any]]:
+    """Return the family and the socket address of each place to listen at."""
+    if host == ALL_HOSTS:
+        return [(socket.AF_INET, ("", port)), (socket.AF_INET6, ("", port))]
+    loop = asyncio.get_running_loop()
+    found = await loop.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+    return [(family, target) for family, _, _, _, target in dict.fromkeys(found)]
 
 
 async def _until_readable(listener: socket.socket) -> None:

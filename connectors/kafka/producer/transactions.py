@@ -51,6 +51,7 @@ from connectors.kafka.protocol.error_codes import broker_error, explain
 from connectors.kafka.protocol.requests import AddPartitionsToTxn, EndTxn, InitProducerId, by_topic
 from connectors.kafka.protocol.topic_ids import TopicQuestion
 from connectors.log import OpenTransaction, Outcome, ReadStatus, TopicPartition, Undecided
+from schemas.addresses import join_address
 from schemas.errors import LogError, LogUnavailableError
 
 log = structlog.get_logger(__name__)
@@ -131,7 +132,8 @@ class Transactions(IdempotentProducer):
         host, port = self._coordinator
         return (
             f"the last transaction of {name} does not complete. If all partitions have a "
-            f"leader and enough in-sync replicas, restart its coordinator, {host}:{port}"
+            f"leader and enough in-sync replicas, restart its coordinator, "
+            f"{join_address(host, port)}"
         )
 
     async def start(self, names: Sequence[str], purpose: Purpose = Purpose.RECORDS) -> bool:

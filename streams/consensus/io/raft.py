@@ -17,6 +17,7 @@ import structlog
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, SyncObjConsumer, replicated
 from pysyncobj.transport import TCPTransport
 
+from schemas.addresses import split_address
 from schemas.errors import OffsetOutOfRangeError, OutcomeUnknownError
 from streams.consensus.log import Part, Written
 
@@ -138,7 +139,7 @@ def _without_brackets(address: str) -> str:
 
 
 def _is_loopback(address: str) -> bool:
-    return ipaddress.ip_address(address.rpartition(":")[0]).is_loopback
+    return ipaddress.ip_address(split_address(address)[0]).is_loopback
 
 
 class _Records(SyncObjConsumer):  # type: ignore[misc] # PySyncObj has no types

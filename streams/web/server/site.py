@@ -14,6 +14,7 @@ import structlog
 from aiohttp import web
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
+from schemas.addresses import join_address
 from streams.web.api.operation import (
     Urgency,
 )
@@ -62,8 +63,7 @@ class BoundedSite(web.BaseSite):
     @property
     def name(self) -> str:
         """Where it is."""
-        host, port = self._address
-        return f"{'https' if self._context else 'http'}://{host}:{port}"
+        return f"{'https' if self._context else 'http'}://{join_address(*self._address)}"
 
     async def start(self) -> None:
         """Listen; `OSError` when that is not possible."""

@@ -1,0 +1,37 @@
+"""Network addresses as text. An IPv6 host has brackets beside a port, and none on its own."""
+
+from typing import Final
+
+ALL_HOSTS: Final = "*"
+"""A host to listen on: all addresses of the machine, both IPv4 and IPv6."""
+
+
+def bare_host(host: str) -> str:
+    """Return a host as sockets and certificates take it."""
+    return host.removeprefix("[").removesuffix("]")
+
+
+def url_host(host: str) -> str:
+    """Return a host as a URL has it."""
+    host = bare_host(host)
+    return f"[{host}]" if ":" in host else host
+
+
+def join_address(host: str, port: int) -> str:
+    """Return `host:port`.
+
+    Example:
+        >>> join_address("::1", 7400)
+        '[::1]:7400'
+    """
+    return f"{url_host(host)}:{port}"
+
+
+def split_address(address: str) -> tuple[str, int]:
+    """Return the host and the port of `host:port`.
+
+    Raises:
+        ValueError: The port is no number.
+    """
+    host, _, port = address.rpartition(":")
+    return bare_host(host), int(port)
