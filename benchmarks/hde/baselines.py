@@ -29,6 +29,7 @@ from streams import topics
 from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
+from streams.security.residency import Residency
 from transport.hde.flow import FlowEncoder
 from transport.hde.unit import compact_unit
 from transport.session.events import Identity, LinkSettings
@@ -105,7 +106,7 @@ async def compare(records: Sequence[LogRecord], unit_changes: int, link: str) ->
     await log.create_topics([TopicSpec(topics.STATE, _PARTITIONS), TopicSpec(topics.BASELINES, 1)])
     status = SenderStatus("west", "", state="up", sessions=1)
     sender = OutboundSettings(_no_identity, LinkSettings(), (), status)
-    baselines = Baselines("east", "east-1", log, [sender], BaselineSettings())
+    baselines = Baselines("east", "east-1", log, [sender], BaselineSettings(), Residency())
     ours, rival = _encoder(), _encoder()
     transfer_bytes = rival_bytes = 0
     percents = []

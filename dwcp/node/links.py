@@ -74,7 +74,9 @@ def exchange_settings(config: RegionConfig) -> ExchangeSettings:
     """Return how a node exchanges state with other regions."""
     return ExchangeSettings(
         flush_ms=config.link.flush_ms,
-        residency=config.residency.rules(config.encryption.withheld),
+        residency=config.residency.rules(
+            config.encryption.withheld, is_replicated=config.state.replicated
+        ),
         is_replicated=config.state.replicated,
         gives_snapshots=config.state.replicated,
         relays=config.fallback.relays,

@@ -69,6 +69,17 @@ class Entities:
     is_encrypted: bool = False
 
 
+@dataclass(frozen=True, slots=True)
+class Mention:
+    """A request or a report that may name an entity, but is not made of the region's state.
+
+    Attributes:
+        key_space: That of the entity; None if it may be any.
+    """
+
+    key_space: str | None = None
+
+
 class State(enum.Enum):
     """State whose key-spaces are not named."""
 
@@ -78,7 +89,7 @@ class State(enum.Enum):
     """A log or a state transfer, each change of which also passes the gate as `Entities`."""
 
 
-Content = Topic | Entities | State
+Content = Topic | Entities | Mention | State
 
 
 class Target(enum.Enum):
@@ -114,15 +125,17 @@ def refusal(restrictions: Restrictions, content: Content, target: str | Target) 
     """Return why content must not go to a region; None if it may."""
     if isinstance(content, Topic):
         return _topic_refusal(restrictions, content.name, target)
-    if not restrictions.is_replicated:
+    if not restrictions.is_replicated and not isinstance(content, Mention):
         return _NOT_REPLICATED
-    if isinstance(content, Entities):
-        return _entities_refusal(restrictions, content, target)
-    if content is State.FILTERED:
-        return None
-    if restrictions.clear_text:
-        return _clear_text_refusal(min(restrictions.clear_text))
-    return _any_key_space_refusal(restrictions, target)
+    match content:
+        case State.FILTERED:
+            return None
+        case Entities():
+            return _entities_refusal(restrictions, content, target)
+        case Mention(key_space=str(key_space)):
+            return _entities_refusal(restrictions, Entities(key_space), target)
+        case _:
+            return _any_entity_refusal(restrictions, target)
 
 
 def is_merged(topic: str) -> bool:
@@ -151,6 +164,12 @@ def _entities_refusal(
     if entities.key_space in restrictions.clear_text and not entities.is_encrypted:
         return _clear_text_refusal(entities.key_space)
     return None
+
+
+def _any_entity_refusal(restrictions: Restrictions, target: str | Target) -> Refusal | None:
+    if restrictions.clear_text:
+        return _clear_text_refusal(min(restrictions.clear_text))
+    return _any_key_space_refusal(restrictions, target)
 
 
 def _any_key_space_refusal(restrictions: Restrictions, target: str | Target) -> Refusal | None:

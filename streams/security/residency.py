@@ -4,7 +4,7 @@ A change that a peer must not have leaves a gap in its record that says nothing,
 keep their place in the log. Pure.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -17,7 +17,7 @@ from schemas.registry import Record, encode_event
 from schemas.state_records import MARK, changes_of
 from schemas.time_marks import MarkKind
 from streams.security import gate
-from streams.security.gate import Entities, Restrictions, Rules, State, Target, Topic
+from streams.security.gate import Entities, Mention, Restrictions, Rules, State, Target, Topic
 
 # Programs import it from here.
 from streams.security.gate import is_merged as is_merged  # noqa: PLC0414
@@ -43,6 +43,7 @@ class Residency:
     Attributes:
         restrictions: What binds now. It can change, so do not keep a verdict.
         listeners: Called after each change.
+        federation: Returns all other regions, each with its rules if it has announced them.
     """
 
     def __init__(
@@ -54,6 +55,7 @@ class Residency:
         is_replicated: bool = True,
     ) -> None:
         self.listeners: list[Callable[[], None]] = []
+        self.federation: Callable[[], Mapping[str, Residency | None]] = dict
         self._inherited: dict[str, dict[str, Collection[str] | None]] = {}
         self._set(Restrictions(topics or {}, key_spaces or {}, clear_text, is_replicated))
 
@@ -120,6 +122,27 @@ class Residency:
     def may_have(self, peer: str, entity_id: str) -> bool:
         """Tell whether an entity, or its id, may go to a region."""
         return not self.entity_refusal(peer, entity_id)
+
+    def may_mention(self, peer: str, entity_id: str) -> bool:
+        """Tell whether a caller's request for an entity may be passed to a region."""
+        return not self._refusal(Mention(key_space_of(entity_id)), peer)
+
+    def held_refusal(self, content: gate.Content, target: str) -> str:
+        """Return why content of unknown origin must not go to a region; empty if it may.
+
+        Any region may have written it, so the rules of all count. What their other restrictions
+        keep back has never come here.
+        """
+        if text := self._refusal(content, target):
+            return text
+        for origin, rules in sorted(self.federation().items()):
+            if rules is None or origin == target:
+                continue
+            if refusal := gate.refusal(
+                Restrictions(rules.topics, rules.key_spaces), content, target
+            ):
+                return f"{refusal} (a rule of {origin})"
+        return ""
 
     def kept_from(self, peer: str | Target) -> list[str]:
         """Return the key-spaces whose changes become gaps for a region, even if encrypted."""

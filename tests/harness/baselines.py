@@ -10,6 +10,7 @@ from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.dialler import run_sender
 from streams.links.io.outbound_settings import OutboundSettings
 from streams.links.status import SenderStatus
+from streams.security.residency import Residency
 from tests.harness.links import PATIENT, PATIENT_STREAMS, Region
 from tests.harness.memory_region import in_background
 
@@ -24,7 +25,9 @@ class BaselineRegion(Region):
     def __init__(self, name):
         super().__init__(name)
         self.senders = []
-        self.baselines = baselines = Baselines(name, f"{name}-1", self.log, self.senders, LIMITS)
+        self.baselines = baselines = Baselines(
+            name, f"{name}-1", self.log, self.senders, LIMITS, Residency()
+        )
         self.listener_hooks = {
             "on_baseline": baselines.on_baseline,
             "find": baselines.directory.find,

@@ -10,6 +10,7 @@ import pytest
 from benchmarks.hde.baselines import compare, fleet_records
 from streams import topics
 from streams.links.baseline_choice import Ledger, LinkUse, train_for
+from streams.security.gate import Restrictions
 from tests.harness.waiting import until
 from tests.harness.web_node import put, web_world
 from transport.hde.flow import FlowSettings
@@ -124,3 +125,43 @@ async def test_an_absent_peer_gets_no_withdrawn_or_outdated_one(is_posted):
         await (baselines.withdraw() if is_posted else baselines.review())
         await asyncio.sleep(10)
         assert sender.links.baseline is None
+
+
+@pytest.mark.parametrize(
+    "sections",
+    [{"state": {"replicated": False}}, {"residency": {"key_spaces": {"patients": ["north"]}}}],
+    ids=["not replicated", "residency"],
+)
+@pytest.mark.parametrize("edges", [None, ()], ids=["linked", "before any link"])
+async def test_nothing_restricted_is_trained_on(sections, edges):
+    async with web_world(["east", "west"], edges=edges) as world:
+        east, _ = world
+        east.configure(**sections)
+        await world.start()
+        await east.node.write(put("patients/1", {"name": "Ann Example"}))
+        baselines = east.node.module("links")._baselines
+
+        name = (await baselines.make())["baseline"]
+
+        assert b"Ann Example" not in baselines.directory.content(int(name or "0", 16))
+
+
+async def test_one_that_was_trained_before_a_stricter_rule_is_not_sent():
+    async with web_world(["east", "west"]) as world:
+        east, west = world
+        await world.start("east")
+        links = east.node.module("links")
+        await east.node.write(put("patients/1", {"name": "Ann Example"}))
+        await links._baselines.make()
+
+        links.exchange.settings.residency.bind(Restrictions(key_spaces={"patients": []}))
+        await world.start("west")
+        await asyncio.sleep(10)
+        await links._baselines.make()
+        await asyncio.sleep(10)
+
+        theirs = west.node.module("links")._baselines
+        contents = [
+            theirs.directory.content(int(row["name"], 16)) for row in theirs.to_json()["held"]
+        ]
+        assert not any(b"Ann Example" in content for content in contents)

@@ -13,6 +13,7 @@ from schemas.registry import encode_event
 from streams import topics
 from streams.links.baselines import Chain
 from streams.links.io.baselines import Baselines, BaselineSettings
+from streams.security.residency import Residency
 from tests.harness.memory_region import (
     MemoryRegion,
     in_background,
@@ -60,7 +61,7 @@ class FailingLog(MemoryLog):
 async def test_a_log_that_cannot_be_read_is_tried_again(failures: tuple[LogError | None]) -> None:
     region = MemoryRegion("ams")
     log = FailingLog(region, *failures)
-    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings())
+    baselines = Baselines("ams", "ams-1", log, [], BaselineSettings(), Residency())
     record, _ = Chain("iad", "iad-1").add(b"what iad holds", 1)
     following = asyncio.ensure_future(follow(baselines, log))
     async with in_background(following):

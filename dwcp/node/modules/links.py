@@ -114,7 +114,6 @@ class LinksModule(Module):
             self.senders.links, node.settings, lambda: self._name, probes
         )
         mover.ask_capacity = self.capacities.ask
-        self._baselines = make_baselines(node, self.senders.senders)
         self.exchange = exchange = Exchange(
             exchange_settings(config),
             node.peers,
@@ -123,6 +122,7 @@ class LinksModule(Module):
             self._gossip.digest,
             self._hear,
         )
+        self._baselines = make_baselines(node, self.senders.senders, exchange.settings.residency)
         view.progress.explain_with(partial(obstacle, exchange, state.transactions))
         self._verifier.has_other_history = exchange.has_other_history
         state.on_moved = partial(exchange.restart, "partitions moved")
@@ -348,7 +348,6 @@ class LinksModule(Module):
             moves=node.rebalances,
             steer=steering.run,
             baseline=self._baselines.baseline,
-            residency=self.exchange.settings.residency,
         )
 
     def _forget_steering(self, sender: OutboundSettings) -> None:

@@ -25,6 +25,7 @@ from streams.links.baselines import POSTED, Chain, Directory, name_bytes
 from streams.links.control import STATE
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.status import SenderStatus
+from streams.security.residency import Residency
 from transport.hde.controller import Mode
 from transport.hde.flow import FlowSettings
 
@@ -79,6 +80,7 @@ class Baselines:
         log_: The region's log.
         senders: Whose peers get what we make.
         settings: Limits.
+        residency: A baseline goes to all peers, so only unrestricted records are trained on.
 
     Attributes:
         directory: What is held.
@@ -92,11 +94,15 @@ class Baselines:
         log_: Log,
         senders: Sequence[OutboundSettings],
         settings: BaselineSettings,
+        residency: Residency,
     ) -> None:
         self._region = region
         self._log = log_
         self._senders = senders
         self._settings = settings
+        self._residency = residency
+        self._is_outdated = False  # the restrictions have changed since the chain began
+        residency.listeners.append(self._on_restrictions)
         self.directory = Directory(settings.memory_bytes)
         self.made_count = 0
         self._chain = Chain(region, node, settings.chain_max)
@@ -144,6 +150,7 @@ class Baselines:
         async with self._making:
             if (posted := self._posted) is not None:
                 return {"baseline": (posted.key or b"").hex()}
+            self._expire()
             with self._retries.occasion():
                 await self._make()
             name = self._chain.newest.name
@@ -249,7 +256,7 @@ class Baselines:
         records: list[LogRecord] = []
         added_bytes = 0
         async for _, record in records_until(self._log, topics.STATE, last, ends):
-            if record.value and all(sender.residency.is_free(record) for sender in self._senders):
+            if record.value and self._residency.is_free(record):
                 records.append(record)
                 added_bytes += record.size_bytes
             if added_bytes > SAMPLED_BYTES:
@@ -272,7 +279,7 @@ class Baselines:
         name = self._chain.newest.name
         whole = await asyncio.to_thread(self._chain.whole, time.time_ns() // 1_000_000)
         for peer in peers:
-            if peer.links.taken != name:
+            if peer.links.taken != name and not self._is_outdated:
                 peer.offer(name, encode_event("Baseline", whole))
 
     def _offer_posted(self, peer: _Peer) -> None:
@@ -288,9 +295,17 @@ class Baselines:
             peer.withdraw(int.from_bytes(key))
         self._start_chain()
 
+    def _on_restrictions(self) -> None:
+        self._is_outdated = True
+        if self._posted is None:
+            for peer in self._peers.values():
+                peer.links.baseline = None
+
     def _expire(self) -> None:
         self.directory.expire(time.time_ns() // 1_000_000 - _HELD_MS)
-        if self._chain.names and not self.directory.content(self._chain.names[0]):
+        is_broken = self._chain.names and not self.directory.content(self._chain.names[0])
+        if is_broken or self._is_outdated:
+            self._is_outdated = False
             self._start_chain()
 
     def _start_chain(self) -> None:

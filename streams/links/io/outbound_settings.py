@@ -11,7 +11,6 @@ from streams.links.reach import Reached
 from streams.links.shaping import Shape
 from streams.links.status import SenderStatus
 from streams.ownership.io.rebalance_signal import RebalanceSignal
-from streams.security.residency import Residency
 from transport.aio.node_finder import NodeFinder
 from transport.aio.shared_pacer import SharedPacer
 from transport.aio.stream_pool import StreamPool, StreamSettings
@@ -188,7 +187,6 @@ class OutboundSettings:
         moves: Moves of our partitions: each ends the session, the next one names what we hold.
         steer: Run beside every session, to steer its data streams.
         baseline: What the peer holds by name, to begin a flow with.
-        residency: What a baseline must not contain.
     """
 
     identity: Callable[[], Identity]
@@ -201,7 +199,6 @@ class OutboundSettings:
     moves: RebalanceSignal = field(default_factory=RebalanceSignal)
     steer: Callable[[LinkSession], Coroutine[Any, Any, None]] | None = None
     baseline: Callable[["OutboundSettings"], bytes] = lambda _: b""
-    residency: Residency = field(default_factory=Residency)
 
     def finder(self, address: str) -> NodeFinder:
         """Return what finds the peer's nodes at an address, for all of its senders."""

@@ -52,15 +52,16 @@ class WritePolicy:
         self._encrypted = encrypted
         self._leaks: dict[str, str] = {}
         for origin, rules in residencies.items():
-            for space, allowed in rules.key_spaces.items():
-                if origin != region and region in allowed:  # so its dump may have the origin's
-                    for target in sorted(residencies.keys() - {origin, *allowed}):
-                        if space not in residencies[region].kept_from(target):
-                            self._leaks[space] = (
-                                f"{origin} keeps {space} from {target}, but {region} would send it "
-                                f"there: restore {origin} first, or give {region} the same "
-                                "residency.key_spaces"
-                            )
+            if origin == region:
+                continue
+            for target in sorted(residencies.keys() - {origin}):
+                dumped = set(rules.kept_from(target)).difference(rules.kept_from(region))
+                for space in dumped.difference(residencies[region].kept_from(target)):
+                    self._leaks[space] = (
+                        f"{origin} keeps {space} from {target}, but {region} would send it "
+                        f"there: restore {origin} first, or give {region} the same "
+                        "residency.key_spaces"
+                    )
 
     def refusal(self, entity_id: str, document: Any, fields: Sequence[TypedField]) -> str:
         """Return why an entity must not be written; empty if it may."""

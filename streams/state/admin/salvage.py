@@ -175,7 +175,7 @@ class Salvage:
         batch = {"producer": "salvage", "changes": [{**change, "seen": positions(seen)}]}
         value = encode_event("StateBatch", batch)
         part = RecordRange(partition, 0, 1, [record._replace(value=value)])
-        if self._residency.withhold([part], region)[1]:
+        if self._residency.log_refusal(region) or self._residency.withhold([part], region)[1]:
             remedy = f"residency keeps it from {region}: dump it in {self._origin}"
             raise InvalidChangeError("entity_id", change["entity_id"], remedy)
         return {

@@ -95,11 +95,10 @@ class EntitySync:
         key_space = key_space_of(entity.entity_id)
         is_ours = origin == self._view.region
         rules = exchange.settings.residency if is_ours else exchange.residencies().get(origin)
-        allowed = rules.key_spaces.get(key_space, regions) if rules else regions
         has_path = exchange.directory.has_path
         withheld = {}
         for region in regions:
-            if region not in (origin, *allowed):
+            if region != origin and rules is not None and key_space in rules.kept_from(region):
                 withheld[region] = f"residency.key_spaces in {origin} forbids it: leave it out"
             elif not has_path(key_space, origin, region) and has_path("", origin, region):
                 withheld[region] = f"residency.key_spaces stops it on the way: link with {origin}"

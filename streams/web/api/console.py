@@ -8,7 +8,7 @@ from typing_extensions import TypedDict
 from schemas.errors import InvalidChangeError
 from streams.web.api.common import MayBeOff
 from streams.web.api.fields import Body, Headers, Internal, Query, Whole
-from streams.web.api.operation import Answer, DryRun, Operation, Permission, Urgency, refusal
+from streams.web.api.operation import Answer, DryRun, Operation, Permission, Shown, Urgency, refusal
 
 LIMIT_MAX: Final = 1_000
 LETTERS_MAX: Final = 200
@@ -185,6 +185,7 @@ FIND_ENTITIES: Final = Operation(
     query=EntitySearchQuery,
     answers={200: Answer(EntityPage)},
     may_be_stale=True,
+    shows=Shown.ENTITIES,
 )
 LIST_LETTERS: Final = Operation(
     "GET",
@@ -192,6 +193,7 @@ LIST_LETTERS: Final = Operation(
     "Dead letters, newest first",
     query=LetterQuery,
     answers={200: Answer(Page)},
+    shows=Shown.ENTITIES,
 )
 READ_LETTER: Final = Operation(
     "GET",
@@ -199,6 +201,7 @@ READ_LETTER: Final = Operation(
     "One dead letter with its whole content",
     path_texts=_LETTER,
     answers={404: refusal()},
+    shows=Shown.ENTITIES,
 )
 REPLAY_LETTER: Final = Operation(
     "POST",

@@ -17,6 +17,7 @@ from streams.web.api.operation import (
     Operation,
     Queue,
     RawBody,
+    Shown,
     Urgency,
     refusal,
 )
@@ -46,6 +47,7 @@ LIST_KEYS: Final = Operation(
     query=KeyListQuery,
     answers={200: Answer(KeyPage), 503: refusal("`Unavailable`: a group has no leader")},
     answerer=Answerer.LEADER,
+    shows=Shown.ENTITIES,
 )
 
 
@@ -73,6 +75,7 @@ READ_KEY: Final = Operation(
     answers={200: Answer(Key), 503: _NO_LEADER},
     urgency=lambda query, _: Urgency.ORDINARY if query.changed_from is None else Urgency.WAITING,
     answerer=Answerer.LEADER,
+    shows=Shown.ENTITIES,
 )
 
 _WaiterName = Annotated[str, Field(pattern="^[A-Za-z0-9_-]{1,64}$")]

@@ -8,7 +8,7 @@ from typing_extensions import TypedDict
 from streams.links.shaping import SHARE_MAX
 from streams.web.api.common import MayBeOff
 from streams.web.api.fields import Base64, Body
-from streams.web.api.operation import Answer, DryRun, Operation
+from streams.web.api.operation import Answer, DryRun, Operation, Shown
 
 _PACING_MAX: Final = (1 << 64) // 125_000  # the kernel takes bytes a second in 64 bits
 
@@ -185,7 +185,7 @@ FORECASTS: Final = Operation(
     "GET",
     "/forecasts",
     "What each link of this node can carry in the next seconds",
-    shows_entities=False,
+    shows=Shown.NOTHING,
     answers={200: Answer(Forecasts)},
 )
 BASELINES: Final = Operation(

@@ -33,6 +33,7 @@ from streams.web.api.operation import (
     DryRun,
     Operation,
     Queue,
+    Shown,
     refusal,
 )
 
@@ -215,6 +216,7 @@ READ_LOG: Final = Operation(
     },
     queue=Queue.LOG,
     may_be_stale=True,
+    shows=Shown.SERVICE_LOG,
 )
 APPEND_TO_LOG: Final = Operation(
     "POST",
@@ -247,6 +249,7 @@ READ_SNAPSHOT: Final = Operation(
         410: refusal("`RecordsDeleted`"),
     },
     queue=Queue.LOG,
+    shows=Shown.SERVICE_LOG,
 )
 STORE_SNAPSHOT: Final = Operation(
     "PUT",

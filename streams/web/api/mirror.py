@@ -14,7 +14,7 @@ from streams.mirror.answers.topics import (
 )
 from streams.mirror.model.topic_rows import Direction
 from streams.web.api.fields import Body, Flag, Internal, Query, Repeated, Text, Whole
-from streams.web.api.operation import Answer, Answerer, B_co, Operation, Q_co, RawBody
+from streams.web.api.operation import Answer, Answerer, B_co, Operation, Q_co, RawBody, Shown
 
 Source = Annotated[Text, Field(alias="from", description="The source region")]
 Target = Annotated[str | None, Field(description="Refuse unless this is the node's region")]
@@ -22,11 +22,19 @@ SPAN_S_MAX: Final = 3_600  # of a topic's history
 ORDERS: Final = {"from": "eu-west", "to": "us-east", "topic": "orders"}
 
 
-def mirror_read(path: str, summary: str, query: type[Q_co], *answers: Any) -> Operation[Q_co]:
+def mirror_read(
+    path: str, summary: str, query: type[Q_co], *answers: Any, shows: Shown = Shown.MENTIONS
+) -> Operation[Q_co]:
     """Declare a GET that the nodes which mirror answer."""
     answer = {200: Answer(*answers)}
     return Operation(
-        "GET", path, summary, query=query, answers=answer, answerer=Answerer.MIRROR_NODES
+        "GET",
+        path,
+        summary,
+        query=query,
+        answers=answer,
+        answerer=Answerer.MIRROR_NODES,
+        shows=shows,
     )
 
 
@@ -158,7 +166,7 @@ STATUS: Final = Operation(
     query=MirrorStatusQuery,
     answers={200: Answer(MirrorStatus)},
     answerer=Answerer.MIRROR_NODES,
-    shows_entities=False,
+    shows=Shown.NOTHING,
 )
 RULES: Final = mirror_read(
     "/mirror/rules",
@@ -209,6 +217,7 @@ CHECKSUM: Final = mirror_read(
     "Number and checksum of the records of a topic here, null if some of them are gone",
     ChecksumQuery,
     offsets.RangeChecksum,
+    shows=Shown.TOPIC,
 )
 REPEATS: Final = mirror_read(
     "/mirror/repeats",
@@ -216,6 +225,7 @@ REPEATS: Final = mirror_read(
     "null if it differs in anything else",
     RepeatsQuery,
     offsets.RangeDuplicates,
+    shows=Shown.TOPIC,
 )
 TRANSLATE: Final = mirror_read(
     "/mirror/translate",

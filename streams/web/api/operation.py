@@ -122,6 +122,22 @@ def refusal(text: str = "An error with its reason", *, raised: _Raised = ()) -> 
     return Answer(Error, text=text, raised=raised)
 
 
+class Shown(enum.Enum):
+    """What an answer holds of users' data."""
+
+    NOTHING = enum.auto()
+    MENTIONS = enum.auto()
+    """It may name an entity, but holds no value."""
+    ENTITIES = enum.auto()
+    """The entity in the path, or else any."""
+    SERVICE_LOG = enum.auto()
+    """Records of the service log in the path."""
+    TOPIC = enum.auto()
+    """A value that is derived from the records of the query's `topic`."""
+    PLACEMENTS = enum.auto()
+    """Task graphs, or where their tasks run."""
+
+
 @dataclass(frozen=True, eq=False)
 class Operation(Generic[Q_co, B_co, H_co]):
     """One method at one path, with all that the server knows about it.
@@ -138,7 +154,7 @@ class Operation(Generic[Q_co, B_co, H_co]):
         is_audited: Whether a write is recorded. Only writes of users' data are not.
         urgency: A function is given the query and the body, unless that is large.
         may_be_stale: It uses replicated data without waiting, so a token or bound is refused.
-        shows_entities: Whether residency may keep the answer from another region.
+        shows: What the answer holds, which decides whether another region may have it.
     """
 
     method: str
@@ -163,7 +179,7 @@ class Operation(Generic[Q_co, B_co, H_co]):
     urgency: Urgency | Callable[[Any, Any], Urgency] = Urgency.ORDINARY
     may_be_stale: bool = False
     lifetime: Lifetime | None = None
-    shows_entities: bool = True
+    shows: Shown = Shown.MENTIONS
     answerer: Answerer = Answerer.NODE
 
     @cached_property

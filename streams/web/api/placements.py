@@ -5,7 +5,7 @@ from typing import Final, NotRequired
 from typing_extensions import TypedDict
 
 from schemas.errors import EventError, TaskGraphError
-from streams.web.api.operation import Answer, DryRun, Operation, RawBody, refusal
+from streams.web.api.operation import Answer, DryRun, Operation, RawBody, Shown, refusal
 
 _GRAPH: Final = r"/placements/{graph:[\s\S]+}"
 
@@ -71,6 +71,7 @@ PLACEMENTS: Final = Operation(
     "Where the tasks of each graph run, and what crosses between regions",
     may_be_stale=True,
     answers={200: Answer(Placements)},
+    shows=Shown.PLACEMENTS,
 )
 SUBMIT_GRAPH: Final = Operation(
     "POST",
@@ -95,6 +96,7 @@ READ_GRAPH: Final = Operation(
         404: refusal("`NotFound`"),
         503: refusal("`NotYet`: the graph is not placed yet"),
     },
+    shows=Shown.PLACEMENTS,
 )
 DELETE_GRAPH: Final = Operation(
     "DELETE",

@@ -9,7 +9,7 @@ from typing_extensions import TypedDict
 from schemas.errors import InvalidChangeError, LogError
 from streams.web.api.common import EndMarker, Error, ListHeaders, WatchHeaders
 from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Repeated, Seconds
-from streams.web.api.operation import LINES, Answer, Answerer, Operation, Urgency, refusal
+from streams.web.api.operation import LINES, Answer, Answerer, Operation, Shown, Urgency, refusal
 
 _AnyFlag = Annotated[
     list[LenientFlag], WithJsonSchema({"type": "boolean"})
@@ -255,6 +255,7 @@ READ_ENTITY: Final = Operation(
         503: _NOT_FRESH,
     },
     answerer=Answerer.OWNER,
+    shows=Shown.ENTITIES,
 )
 LIST_ENTITIES: Final = Operation(
     "GET",
@@ -275,6 +276,7 @@ LIST_ENTITIES: Final = Operation(
         503: _NOT_FRESH,
     },
     answerer=Answerer.STATE_NODES,
+    shows=Shown.ENTITIES,
 )
 WATCH_ENTITIES: Final = Operation(
     "GET",
@@ -298,4 +300,5 @@ WATCH_ENTITIES: Final = Operation(
     },
     urgency=Urgency.WAITING,
     answerer=Answerer.STATE_NODES,
+    shows=Shown.ENTITIES,
 )

@@ -2,12 +2,13 @@
 
 import asyncio
 import json
+import re
 import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, TypeVar
-from urllib.parse import unquote, urlencode
+from urllib.parse import parse_qsl, unquote, urlencode
 
 import structlog
 
@@ -22,6 +23,7 @@ log = structlog.get_logger(__name__)
 NODE_S: Final = 1.0
 REGION_S: Final = NODE_S + 0.5  # or one silent node would make its whole region seem silent
 REST_S: Final = 5.0  # a node that did not answer is left alone for so long
+_BEFORE_ID: Final = re.compile("^/(state|kv|federation/sync)/")
 
 Json = dict[str, Any]
 _Asked = TypeVar("_Asked", Owner, str)
@@ -85,8 +87,9 @@ class Federation:
 
         A region is not asked for an entity that it must not have.
         """
-        entity_id = unquote(path).removeprefix("/state/")  # other paths have no key-space
-        asked = [one for one in self.regions if self.forwarder.residency.may_have(one, entity_id)]
+        may_mention = self.forwarder.residency.may_mention
+        ids = _named_ids(path)
+        asked = [name for name in self.regions if all(may_mention(name, id_) for id_ in ids)]
         found = await asyncio.gather(
             *(self._ask(self.regions[one], path, self.answer_s, is_ours=False) for one in asked)
         )
@@ -122,3 +125,9 @@ class Federation:
             log.info("console.unheard", url=url, error=str(error))
             self._resting[url] = time.monotonic() + REST_S
             return None
+
+
+def _named_ids(target: str) -> list[str]:
+    """Return the parts of a request's path and query that may be an entity's id or its prefix."""
+    path, _, query = target.partition("?")
+    return [_BEFORE_ID.sub("", unquote(path)), *(value for _, value in parse_qsl(query))]

@@ -1,17 +1,35 @@
-"""Refuses a node of another region what `residency.key_spaces` keeps from that region."""
+"""Puts to the gate what a node of another region asks for over HTTP."""
 
+from schemas.partitioning import key_space_of
+from streams import topics
+from streams.security.gate import Content, Entities, Mention, State, Topic
 from streams.security.residency import Residency
+from streams.web.api.operation import Shown
 from streams.web.server.call import REGION, Call
 from streams.web.server.statuses import AnsweredError
 
 
 def check_residency(call: Call, residency: Residency) -> None:
-    """Let such a node read single entities that it may have, and operations that show none."""
+    """Refuse a call whose answer could hold what the calling region must not have."""
     region = call.request.headers[REGION]
-    is_kept = residency.kept_from(region)
-    if call.operation.shows_entities and (is_kept or residency.clear_text):
-        entity_id = call.path.get("entity")
-        if entity_id is None or not residency.may_have(region, entity_id):
-            setting = "residency.key_spaces" if is_kept else "encryption.clear_text"
-            text = f"{setting}: the response could contain data that must not be in {region}"
+    for content in _contents(call):
+        if refusal := residency.held_refusal(content, region):
+            text = f"{refusal}: the response could contain data that must not be in {region}"
             raise AnsweredError(403, "Residency", text)
+
+
+def _contents(call: Call) -> list[Content]:
+    match call.operation.shows:
+        case Shown.NOTHING:
+            return []
+        case Shown.MENTIONS:
+            return [Mention()]
+        case Shown.ENTITIES:
+            entity_id = call.path.get("entity")
+            return [State.ANY if entity_id is None else Entities(key_space_of(entity_id))]
+        case Shown.SERVICE_LOG:
+            return [Mention(), Topic(topics.SERVICE_LOGS + call.path["log"])]
+        case Shown.TOPIC:
+            return [Mention(), *map(Topic, call.request.query.getall("topic", ()))]
+        case Shown.PLACEMENTS:
+            return [Mention(), Topic(topics.TASKS), Topic(topics.PLACEMENTS)]

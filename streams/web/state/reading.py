@@ -83,7 +83,7 @@ class RegionReader:
         if partition not in self.view.readable:
             return await self.forwarder.fetch(call, partition)
         if ahead := await self.freshness.meet([partition], demands, may_forward=True):
-            if self.forwarder.residency.may_have(ahead, entity_id):
+            if self.forwarder.residency.may_mention(ahead, entity_id):
                 return await self.forwarder.fetch_from(ahead, call)
             await self.freshness.meet([partition], demands)
         state = self.freshness.state(partition)

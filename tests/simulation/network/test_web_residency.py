@@ -1,4 +1,4 @@
-"""Nodes that ask each other over HTTP keep to `residency.key_spaces`."""
+"""Nodes that ask each other over HTTP keep to all restrictions."""
 
 import contextlib
 
@@ -6,6 +6,7 @@ import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
 
+from connectors.log import NewRecord, TopicSpec
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.waiting import until
 from tests.harness.web_node import encrypted, one_node, put, web_world
@@ -137,3 +138,99 @@ async def test_sync_confirms_no_clear_text_that_is_withheld(tmp_path, merge_rule
         await east.node.write(put("patients/1", {"name": "Ann"}))
 
         assert (await east.node.read(f"{path}&regions=west"))["regions"] == ["west"]
+
+
+@contextlib.asynccontextmanager
+async def west_asks_east(**sections):
+    async with web_world(["east", "west"], edges=()) as world:
+        east, west = world
+        east.configure(state=STATE)
+        east.configure(**sections)
+        west.configure(state=STATE, web={"regions": {"east": east.urls[0]}})
+        await world.start()
+        yield east.node, west.node
+
+
+async def answer_of_east(node, path):
+    return (await node.read(f"/answers/{path}"))["answers"].get("east")
+
+
+async def test_state_that_is_not_replicated_is_not_shown_to_another_region():
+    async with west_asks_east(state={"replicated": False}) as (east, west):
+        await east.write(put("vm/1", {"name": "Ann"}))
+
+        for path in ("state/vm%2F1", "state", "entities", "deadletters", "kv"):
+            assert await answer_of_east(west, path) is None, path
+        assert (await west.get(f"/state/vm/1?{AHEAD}"))[0] == 403
+        assert await answer_of_east(west, "status") is not None
+
+
+async def test_a_region_that_keeps_its_own_state_still_asks_others():
+    async with web_world(["east", "west"], edges=()) as world:
+        east, west = world
+        east.configure(state=STATE)
+        west.configure(state=STATE | {"replicated": False}, web={"regions": {"east": east.urls[0]}})
+        await world.start()
+        await east.node.write(put("vm/1", {"name": "Ann"}))
+
+        assert (await answer_of_east(west.node, "state/vm%2F1"))["document"] == {"name": "Ann"}
+        assert (await west.node.read(f"/state/vm/1?{AHEAD}"))["document"] == {"name": "Ann"}
+
+
+async def test_a_restricted_service_log_is_not_shown_to_another_region():
+    rules = {"topics": {"dwcp.wal.votes": []}}
+    async with west_asks_east(residency=rules, mirror={"enabled": True}) as (east, west):
+        for name in ("votes", "jobs"):
+            entries = {"entries": [{"term": 1, "index": 1, "data": "aGk="}]}
+            async with east.client.post(f"/logs/{name}", json=entries) as answer:
+                assert answer.status == 200
+
+        assert await answer_of_east(west, "logs/votes") is None
+        assert (await answer_of_east(west, "logs/jobs"))["entries"]
+
+
+@pytest.mark.parametrize(("topic", "is_shown"), [("payments", False), ("orders", True)])
+async def test_no_checksum_of_a_restricted_topic_goes_to_another_region(topic, is_shown):
+    rules = {"topics": {"payments": []}}
+    async with web_world(["east", "west"], edges=()) as world:
+        east, west = world
+        east.configure(residency=rules, mirror={"enabled": True})
+        west.configure(web={"regions": {"east": east.urls[0]}})
+        await world.start()
+        await east.open_log().create_topics([TopicSpec(topic, 1)])
+        await east.open_log().append(topic, 0, [NewRecord(b"card", b"4111")])
+
+        path = f"mirror/checksum?topic={topic}&partition=0&from_offset=0&to_offset=1"
+        assert (await east.node.get(f"/{path}"))[0] == 200
+        assert (await answer_of_east(west.node, path) is not None) == is_shown
+
+
+async def test_a_region_without_the_rule_does_not_show_what_the_origin_restricts():
+    async with web_world(["east", "north", "west"]) as world:
+        east, north, west = world
+        east.configure(state=STATE, residency=RULES)
+        north.configure(state=STATE)
+        west.configure(state=STATE, web={"regions": {"north": north.urls[0]}})
+        await world.start()
+        await east.node.write(put("patients/1", {"name": "Ann"}), put("vm/1", {}))
+        await until(lambda: north.shown("patients/1"), 60, "the copy")
+
+        async def shown(path):
+            return (await west.node.read(f"/answers/{path}"))["answers"]["north"]
+
+        assert await shown("state/patients%2F1") is None
+        assert await shown("entities") is None
+        assert await shown("state/vm%2F1") is not None
+
+
+@pytest.mark.parametrize(
+    "path", ["kv/patients/1", "federation/sync/patients%2F1", "state?prefix=patients%2F1"]
+)
+async def test_no_other_request_takes_a_restricted_id_to_a_region(path):
+    async with web_world(["east", "west"], edges=()) as world:
+        east, west = world
+        west.configure(residency=RULES, web={"regions": {"east": east.urls[0]}})
+        await world.start()
+
+        assert (await west.node.read(f"/answers/{path}"))["answers"] == {}
+        assert "east" in (await west.node.read("/answers/state/vm/patients/1"))["answers"]

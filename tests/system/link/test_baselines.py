@@ -7,6 +7,7 @@ from connectors.log import NewRecord
 from schemas.registry import decode_event
 from streams import topics
 from streams.links.io.baselines import Baselines
+from streams.security.residency import Residency
 from tests.harness.baselines import LIMITS, BaselineRegion
 from tests.harness.links import WAIT_S
 from tests.harness.waiting import until
@@ -74,7 +75,7 @@ async def test_a_restart_knows_what_stands_in_the_topic() -> None:
     await ams.change_all(2)
     await ams.baselines.make()
     held = ams.baselines.to_json()["held"]
-    again = Baselines("ams", "ams-1", ams.log, [], LIMITS)
+    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency())
 
     ams.load(again)
 
@@ -85,7 +86,7 @@ async def test_a_restart_knows_what_stands_in_the_topic() -> None:
 async def test_garbage_in_the_topic_is_named_and_skipped() -> None:
     ams = await BaselineRegion("ams").start()
     await ams.log.append(topics.BASELINES, 0, [NewRecord(b"x" * 8, b"rubbish")])
-    again = Baselines("ams", "ams-1", ams.log, [], LIMITS)
+    again = Baselines("ams", "ams-1", ams.log, [], LIMITS, Residency())
     ams.load(again)
 
     assert again.to_json()["held"] == []

@@ -14,6 +14,7 @@ from schemas.errors import PartitionNotHeldError
 from schemas.partitioning import key_space_of
 from streams import topics
 from streams.links.channel import OutboundPort
+from streams.security.gate import Entities
 from streams.state.gossip.exchange import Exchange
 from transport.aio.time_slices import in_time_slices
 from transport.amst.traffic import Traffic
@@ -87,13 +88,13 @@ class CacheSweeper:
         return unwanted
 
     def _withheld_key_spaces(self) -> set[str]:
-        """An entry does not name its origin, so every region's rules count."""
-        peer = self._port.peer
-        withheld = set(self._exchange.settings.residency.kept_from(peer))
-        for region, rules in self._exchange.residencies().items():
-            if rules is not None and region != peer:
-                withheld.update(rules.kept_from(peer))
-        return withheld
+        """Return those that must not stay in the cache, whose entries name no origin."""
+        residency = self._exchange.settings.residency
+        return {
+            key_space
+            for key_space in self._exchange.view.store.resident
+            if residency.held_refusal(Entities(key_space, is_encrypted=True), self._port.peer)
+        }
 
     def _is_visible(self, entity_id: str) -> bool:
         try:
