@@ -94,6 +94,7 @@ def _build() -> str:
     document = {
         "openapi": "3.1.0",
         "info": {"title": "A DWCP node", "version": "1", "description": _INTRODUCTION},
+        "servers": [{"url": "."}],  # beside this document, so a proxy's path prefix stays
         "security": [*({name: []} for name in _SECURITY), {}],
         "paths": paths,
         "components": {

@@ -16,6 +16,7 @@ import pytest
 import yaml
 
 from dwcp.client.http import NodeAccess, get_json
+from schemas.addresses import join_address, url_host
 from tests.harness.mirror_run import MirrorRun
 from tests.harness.repository import ROOT
 
@@ -42,10 +43,12 @@ def render(values):
 class Pod:
     """A pod whose volumes are below `folder`, and whose addresses are loopback.
 
-    `secrets` has the text of the user's Secrets, by name and key.
+    `secrets` has the text of the user's Secrets, by name and key. With an `address` of its own, the
+    pod listens as the chart says, so that is only for a network namespace.
     """
 
-    def __init__(self, manifests, index, folder, secrets):
+    def __init__(self, manifests, index, folder, secrets, address=None):
+        self._address = address
         stateful_set = manifests["StatefulSet", "dr"]["spec"]
         spec = stateful_set["template"]["spec"]
         (self._container,) = spec["containers"]
@@ -75,7 +78,9 @@ class Pod:
     def _local(self, text):
         paths = "|".join(mount["mountPath"] for mount in self._container["volumeMounts"])
         text = re.sub(paths, lambda path: f"{self._folder}{path[0]}", text)
-        return re.sub(rf"0\.0\.0\.0|{self._host}", "127.0.0.1", text)
+        if self._address:
+            return text.replace(self._host, url_host(self._address))
+        return re.sub(rf"(?<=')\*(?='|:\d)|{self._host}", "127.0.0.1", text)
 
     def _value(self, variable):
         match variable:
@@ -111,7 +116,8 @@ class Pod:
         """Make one attempt of a probe, as a kubelet does."""
         probe = self._container[name]
         request = probe["httpGet"]
-        url = f"{request['scheme']}://127.0.0.1:{self.ports[request['port']]}{request['path']}"
+        address = join_address(self._address or "127.0.0.1", self.ports[request["port"]])
+        url = f"{request['scheme']}://{address}{request['path']}"
         with (
             contextlib.suppress(OSError),
             urllib.request.urlopen(url, timeout=probe["timeoutSeconds"]),  # noqa: S310 - loopback

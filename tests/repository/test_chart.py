@@ -73,6 +73,30 @@ def test_the_example_makes_a_configuration():
     assert config.web_url.endswith("//dr-1.dr-nodes.kafka.svc:6066")
 
 
+def test_pods_listen_on_both_families_unless_the_values_say_otherwise():
+    def addresses(**sections):
+        manifests = render(REGION_VALUES | {"config": REGION_VALUES["config"] | sections})
+        config = parse_config(yaml.safe_load(file_of(manifests, "node.yaml").replace("@POD@", "a")))
+        (container,) = pod_of(manifests)["spec"]["containers"]
+        assert {"name": "link", "containerPort": 7400} in container["ports"]
+        (url,) = (entry["value"] for entry in container["env"] if entry["name"] == "DWCP_URL")
+        return config.web.bind, config.link.listen, url.removeprefix("http://")
+
+    assert addresses() == ("*", "*:7400", "127.0.0.1:6066")
+    only_ipv6 = {"web": {"bind": "::"}, "link": {"listen": "[::]:7400"}}
+    assert addresses(**only_ipv6) == ("::", "[::]:7400", "[::1]:6066")
+
+
+@pytest.mark.parametrize("link", [{}, {"ipFamilyPolicy": "PreferDualStack"}])
+def test_services_take_the_clusters_family_unless_links_are_to_have_both(link):
+    manifests = render(REGION_VALUES | {"link": REGION_VALUES["link"] | link})
+
+    for (kind, name), manifest in manifests.items():
+        if kind == "Service":
+            expected = link.get("ipFamilyPolicy") if "-link" in name else None
+            assert manifest["spec"].get("ipFamilyPolicy") == expected
+
+
 def test_the_file_arrives_unchanged_in_a_secret_and_a_change_restarts_the_pods():
     manifests = render(MIRROR)
     changed = render({"mirrorMaker": {"file": FILE + "groups = g", "target": "B"}})

@@ -38,6 +38,8 @@ link:
   podServices: true
   serviceType: LoadBalancer
   serviceAnnotations: {}
+  # PreferDualStack gives them addresses of both IPv4 and IPv6. Empty: the cluster's default family.
+  ipFamilyPolicy: ""
 
 # Both need the Prometheus Operator, and the labels by which your Prometheus selects them.
 podMonitor:

@@ -1,6 +1,8 @@
 """Serves the console's own files: the frame, one file for each page, and vendored libraries."""
 
 import asyncio
+import base64
+import hashlib
 from collections.abc import Iterable
 from functools import cache
 from pathlib import Path
@@ -22,10 +24,20 @@ _TYPES: Final = {
     ".svg": "image/svg+xml",
     ".woff2": "font/woff2",
 }
+# The page's addresses are relative, so `/prefix` must become `/prefix/`. Only the browser knows the
+# prefix, and it cannot find a script file before that.
+_ADD_SLASH: Final = (
+    'if (!location.pathname.endsWith("/")) '
+    "location.replace(`${location.origin}${location.pathname}/${location.search}${location.hash}`)"
+)
+_ADD_SLASH_HASH: Final = base64.b64encode(hashlib.sha256(_ADD_SLASH.encode()).digest()).decode()
 # Nothing is loaded from elsewhere, and nobody may frame a page that has buttons.
 _HEADERS: Final = {
     "Cache-Control": "no-cache",
-    "Content-Security-Policy": "default-src 'self'; img-src 'self' data:; frame-ancestors 'none'",
+    "Content-Security-Policy": (
+        f"default-src 'self'; script-src 'self' 'sha256-{_ADD_SLASH_HASH}'; "
+        "img-src 'self' data:; frame-ancestors 'none'"
+    ),
     "X-Content-Type-Options": "nosniff",
 }
 
@@ -45,6 +57,7 @@ def add_site(app: web.Application, modules_off: Iterable[str]) -> None:
     pages = sorted(path.stem for path in (FOLDER / "pages").glob("*.js"))
     index = (FOLDER / "files" / "index.html").read_text().replace("PAGES", " ".join(pages))
     index = index.replace("MODULES_OFF", " ".join(modules_off))
+    index = index.replace("ADD_SLASH", _ADD_SLASH)
 
     async def show_index(call: Call[Query, object, api.IndexHeaders]) -> web.Response:
         headers = _HEADERS | {"Vary": "Accept"}

@@ -11,15 +11,20 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ if dig "web" "tls" "cert" "" .Values.config }}https{{ else }}http{{ end }}
 {{- end }}
 
+{{/* A pod's loopback has 127.0.0.1 even in an IPv6 cluster, but `::` does not listen there. */}}
+{{- define "dwcp.loopback" -}}
+{{ if contains ":" (dig "web" "bind" "" .Values.config | toString) }}[::1]{{ else }}127.0.0.1{{ end }}
+{{- end }}
+
 {{- define "dwcp.linkListen" -}}
-{{ dig "link" "listen" "0.0.0.0:7400" .Values.config }}
+{{ dig "link" "listen" "*:7400" .Values.config }}
 {{- end }}
 
 {{- define "dwcp.defaultConfig" -}}
 node: "@POD@"
 data_dir: /data
 web:
-  bind: 0.0.0.0
+  bind: "*"
   port: {{ include "dwcp.webPort" . }}
   advertise: {{ include "dwcp.webScheme" . }}://@POD@.{{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc:{{ include "dwcp.webPort" . }}
   read_token: {env: DWCP_READ_TOKEN}

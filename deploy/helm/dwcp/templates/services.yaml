@@ -30,6 +30,9 @@ metadata:
   annotations: {{ toJson .Values.link.serviceAnnotations }}
 spec:
   type: {{ .Values.link.serviceType }}
+  {{- with .Values.link.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   # A pod needs its links before it is ready.
   publishNotReadyAddresses: true
   selector: {{- include "dwcp.labels" . | nindent 4 }}
@@ -47,6 +50,9 @@ metadata:
   annotations: {{ toJson $.Values.link.serviceAnnotations }}
 spec:
   type: {{ $.Values.link.serviceType }}
+  {{- with $.Values.link.ipFamilyPolicy }}
+  ipFamilyPolicy: {{ . }}
+  {{- end }}
   {{- if ne $.Values.link.serviceType "ClusterIP" }}
   externalTrafficPolicy: Local
   {{- end }}

@@ -61,7 +61,7 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             # For commands under `kubectl exec`: the node, and where `mirror run` notes its aliases.
             - name: DWCP_URL
-              value: {{ include "dwcp.webScheme" . }}://127.0.0.1:{{ include "dwcp.webPort" . }}
+              value: {{ include "dwcp.webScheme" . }}://{{ include "dwcp.loopback" . }}:{{ include "dwcp.webPort" . }}
             - name: XDG_DATA_HOME
               value: /data
             {{- range list "DWCP_READ_TOKEN" "DWCP_WRITE_TOKEN" }}

@@ -1,5 +1,5 @@
 // A line chart over time, drawn by uPlot; all charts of a page show the same moment under the pointer.
-import { useEffect, useRef, useState } from "/console/vendor/htm/standalone.module.js";
+import { useEffect, useRef, useState } from "../vendor/htm/standalone.module.js";
 import { html } from "./markup.js";
 
 // 1, 2, 5, 10, ...

@@ -1,5 +1,5 @@
 // The frame: navigation, clock, login, and the page that the address names.
-import { render, useErrorBoundary } from "/console/vendor/htm/standalone.module.js";
+import { render, useErrorBoundary } from "../vendor/htm/standalone.module.js";
 import {
   access,
   clock,
@@ -34,7 +34,7 @@ async function loadPages() {
   const names = document.body.dataset.pages.split(" ");
   const found = await Promise.all(
     names.map((name) =>
-      import(`/console/pages/${name}.js`).then(
+      import(`../pages/${name}.js`).then(
         (page) => ({ name, ...page }),
         (error) => ({
           name,

@@ -1,5 +1,5 @@
 // What pages are made of: live data, states, units, tables. A page imports from here only.
-import { useEffect, useMemo, useRef, useState } from "/console/vendor/htm/standalone.module.js";
+import { useEffect, useMemo, useRef, useState } from "../vendor/htm/standalone.module.js";
 import { parseJson } from "./json.js";
 import { html, shellWord, visible } from "./markup.js";
 
@@ -8,8 +8,12 @@ export { Chart } from "./chart.js";
 
 // ---- talking to the node ----
 
+/** The node's address as the browser sees it, with any path prefix of a proxy. */
+export const NODE_URL = new URL("../..", import.meta.url).href.slice(0, -1);
+
 export const access = { onDenied: () => {} }; // the frame shows the login
 
+const PATH_HEADER = "Dwcp-Path"; // the node refuses a path that a proxy has changed
 const END_MARKER = "Dwcp-End-Marker"; // behind a proxy, only that line shows that a list is whole
 
 /** An answer of JSON lines as a list; its last line may be an error. */
@@ -27,9 +31,11 @@ async function linesOf(response) {
 async function ask(method, path, body, signal) {
   const options = { method, signal, headers: { [END_MARKER]: "true" } };
   if (body !== undefined) options.body = JSON.stringify(body);
+  const [route] = path.split("?");
+  if (/(\/|%2F)(\/|%2F|\.)/.test(route)) options.headers[PATH_HEADER] = route;
   let response;
   try {
-    response = await fetch(path, options);
+    response = await fetch(NODE_URL + path, options);
   } catch (error) {
     return { status: 0, data: null, error: "The node does not answer." };
   }

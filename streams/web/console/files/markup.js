@@ -1,5 +1,5 @@
 // Templates in which users' text can neither hide characters nor reverse its neighbours.
-import { html as rawHtml } from "/console/vendor/htm/standalone.module.js";
+import { html as rawHtml } from "../vendor/htm/standalone.module.js";
 import { LongInteger } from "./json.js";
 
 // As in the commands: C0 and C1 controls, line separators and bidirectional overrides.

@@ -100,7 +100,7 @@ export default function Agents() {
     </div></div>
     ${data.nodes.map((node, row) => html`<${Node} key=${row} row=${row} node=${node} rates=${rates} />`)}
     <p class="note">
-      Faust's raw data: <a href="/stats">counters</a> and <a href="/assignment/">partitions</a> as JSON, and${" "}
-      <a href="/graph/">its service graph</a>, which is DOT text unless the node has Graphviz.
+      Faust's raw data: <a href="stats">counters</a> and <a href="assignment/">partitions</a> as JSON, and${" "}
+      <a href="graph/">its service graph</a>, which is DOT text unless the node has Graphviz.
     </p>`;
 }

@@ -63,7 +63,7 @@ function Letter({ number, region, overview }) {
   const letter = pick(answer.data);
   if (!letter) return html`<p class="bad">${answer.error || `${region} does not answer.`}</p>`;
   const { topic, partition, offset, change_index: index } = letter;
-  const url = `${regionOf(overview, region)?.url}/#/deadletters`;
+  const url = `${regionOf(overview, region)?.url?.replace(/\/$/, "")}/#/deadletters`;
   return html`<div class="box">
     <p>${letter.detail}</p>
     <${Facts} rows=${[

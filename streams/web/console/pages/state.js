@@ -9,6 +9,7 @@ import {
   Facts,
   html,
   Mark,
+  NODE_URL,
   Pages,
   plural,
   post,
@@ -298,7 +299,7 @@ function Entity({ entity, overview }) {
         </section>
         <section>
           <h2>From the command line</h2>
-          <${Command} words=${["state", "get", "--url", location.origin]} name=${entity} />
+          <${Command} words=${["state", "get", "--url", NODE_URL]} name=${entity} />
         </section>
       </aside>
     </div>`;
@@ -311,6 +312,6 @@ export default function State({ overview, args: [entity] }) {
       <p class="note"><a href="#/state">State</a></p>
       <h1>${entity}</h1>
       <p class="verdict">A browser cannot put this id into a URL. Read it from the command line:</p>
-      <${Command} words=${["state", "get", "--url", location.origin]} name=${entity} />`;
+      <${Command} words=${["state", "get", "--url", NODE_URL]} name=${entity} />`;
   return html`<${Entity} key=${entity} entity=${entity} overview=${overview} />`;
 }
