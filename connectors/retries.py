@@ -12,6 +12,7 @@ import structlog
 
 from connectors.supervisor import SUPERVISOR, Supervisor, Work
 from schemas.errors import DwcpError, LogError, WriterFencedError
+from schemas.safe_text import safe_text
 
 log = structlog.get_logger(__name__)
 
@@ -30,10 +31,10 @@ def backoff_s(failure_count: int, max_s: float = PAUSE_MAX_S) -> float:
 
 
 def describe(error: BaseException) -> str:
-    """Return an error as text for a status. A bug's message is left out: it may hold secrets."""
+    """Return an error as text for a status, without users' values or a bug's message."""
     if _is_bug(error):
         return f"unexpected {type(error).__name__}: see this node's log"
-    return str(error) or type(error).__name__
+    return safe_text(error) or type(error).__name__
 
 
 class Retries:

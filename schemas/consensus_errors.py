@@ -23,6 +23,8 @@ class AnswerLostError(DwcpError):
 class LeaderError(NodeError):
     """The node that leads a group answered with an error, which the client gets unchanged."""
 
+    text_without_values = "the group's leader answered with an error"
+
     @property
     def reason(self) -> str:
         """See `DwcpError`."""

@@ -54,9 +54,16 @@
 
 `is_retryable` says whether the same call may succeed later; `is_definite` whether it is certain
 that nothing happened. Foreign exceptions are mapped at the adapter that met them.
+
+A message may quote a user's value or id only if its error has a `text_without_values`, which logs,
+health and the audit log get in its place: see `schemas.safe_text`.
 """
 
-from typing import ClassVar
+import weakref
+from collections import deque
+from typing import ClassVar, Final, Self
+
+_FORMATTED: Final[deque["weakref.ref[DwcpError]"]] = deque(maxlen=16)
 
 
 class DwcpError(Exception):
@@ -64,11 +71,36 @@ class DwcpError(Exception):
 
     is_retryable: ClassVar[bool] = False
     is_definite: ClassVar[bool] = True
+    text_without_values = ""  # empty if the message has none
+
+    def __str__(self) -> str:
+        """Return the whole message; see `recently_formatted`."""
+        self._note_formatted()
+        return super().__str__()
+
+    def __repr__(self) -> str:
+        """Return the class and the whole message."""
+        self._note_formatted()
+        return super().__repr__()
+
+    def logged_as(self, text_without_values: str) -> Self:
+        """Give this one error a second text, because its message quotes a user's value."""
+        self.text_without_values = text_without_values
+        return self
+
+    def _note_formatted(self) -> None:
+        if (reference := weakref.ref(self)) not in tuple(_FORMATTED):
+            _FORMATTED.append(reference)
 
     @property
     def reason(self) -> str:
         """Name this kind of error in one word, for metrics, dead letters and JSON."""
         return type(self).__name__.removesuffix("Error")
+
+
+def recently_formatted() -> list[DwcpError]:
+    """Return the errors whose messages may be part of a string that is logged now."""
+    return [error for reference in tuple(_FORMATTED) if (error := reference()) is not None]
 
 
 class ConfigError(DwcpError):
@@ -175,9 +207,13 @@ class NotYetError(DwcpError):
 class PreconditionFailedError(DwcpError):
     """The entity is not as a conditional write demands."""
 
+    text_without_values = "the entity is not as the write's condition demands"
+
 
 class IdempotencyKeyReusedError(DwcpError):
     """An earlier request with other changes had the same key."""
+
+    text_without_values = "the idempotency key was used for other changes"
 
 
 class TooManyIdempotencyKeysError(DwcpError):
@@ -189,13 +225,19 @@ class TooManyIdempotencyKeysError(DwcpError):
 class EventError(DwcpError):
     """Bytes in a topic that are no event of ours."""
 
+    text_without_values = "the record cannot be applied"
+
 
 class MalformedEventError(EventError):
     """The bytes do not decode by the schema they name."""
 
+    text_without_values = "the record is malformed"
+
 
 class UnknownSchemaError(EventError):
     """The bytes name a schema fingerprint nobody registered."""
+
+    text_without_values = ""
 
 
 class NewerSchemaError(DwcpError):
@@ -227,33 +269,49 @@ class ConversionPendingError(DwcpError):
 class WrongEventTypeError(EventError):
     """A known event, but not one that this topic carries."""
 
+    text_without_values = ""
+
 
 class WrongPartitionError(EventError):
     """The entity's key belongs to another partition (murmur2, Java's default)."""
+
+    text_without_values = "the entity belongs to another partition: partition by murmur2"
 
 
 class WrongRegionError(EventError):
     """The change names another region than the one whose log it stands in."""
 
+    text_without_values = "origin_region names another region: correct the producer"
+
 
 class ClockAheadError(EventError):
     """The hybrid timestamp is further ahead of the append time than allowed."""
+
+    text_without_values = ""
 
 
 class StampTooOldError(EventError):
     """The hybrid timestamp is older than deletions are remembered: it could revive an entity."""
 
+    text_without_values = ""
+
 
 class ConflictError(EventError):
     """A change cannot be applied to what its entity holds, such as an add to a string."""
+
+    text_without_values = "the change does not fit what its entity holds"
 
 
 class EntityDeletedError(ConflictError):
     """A patch of an entity that was deleted less than a week ago."""
 
+    text_without_values = "the entity was deleted: put it before you patch it"
+
 
 class UnknownBaseError(EventError):
     """A patch against a version that its producer did not write last: no document follows."""
+
+    text_without_values = "a patch whose base is not held: send the whole document"
 
     def __init__(self, producer: str, entity_id: str, base_version: int) -> None:
         self.producer, self.entity_id = producer, entity_id
@@ -263,6 +321,8 @@ class UnknownBaseError(EventError):
 
 class MissingOriginError(EventError):
     """A record in a replica topic without readable origin headers."""
+
+    text_without_values = ""
 
 
 class DecryptionError(DwcpError):
@@ -274,7 +334,10 @@ class ResidencyError(DwcpError):
 
 
 class InvalidChangeError(DwcpError):
-    """A change that cannot be: names the field, the value and the remedy."""
+    """A change that cannot be: names the field, the value and the remedy.
+
+    The field may be a path that a user chose. The remedy must not repeat it, or the value.
+    """
 
     def __init__(self, field: str, value: object, remedy: str) -> None:
         try:
@@ -282,6 +345,7 @@ class InvalidChangeError(DwcpError):
         except (RecursionError, ValueError):  # nested too deep, or an integer with too many digits
             shown = "..."
         super().__init__(f"{field} = {shown[:200]}: {remedy}")
+        self.text_without_values = f"a value was refused: {remedy}"
         self.field = field
         self.remedy = remedy
 
@@ -293,6 +357,8 @@ class MoveError(DwcpError):
 class TaskGraphError(ConfigError):
     """A task graph that cannot be placed: names the task, file or line."""
 
+    text_without_values = "the task graph cannot be placed"
+
 
 class PlannerError(DwcpError):
     """The process that places tasks gave no answer."""
@@ -300,6 +366,8 @@ class PlannerError(DwcpError):
 
 class ClockTooFarError(DwcpError):
     """What is to be overwritten was stamped by a clock far ahead of ours: we would lose."""
+
+    text_without_values = "an entity is stamped far ahead of Kafka's clock: correct the clocks"
 
     is_retryable = True
 

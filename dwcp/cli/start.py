@@ -12,6 +12,8 @@ from typing import Any
 import click
 
 from dwcp.cli.output import emit_json, json_option, protect_inputs
+from schemas.errors import DwcpError
+from schemas.safe_text import safe_text
 
 
 @click.command(
@@ -94,7 +96,11 @@ async def _node_until_signal(config: Any) -> dict[str, Any]:
 
     stop = stop_on_signal()
     node = RegionNode(config)
-    await node.run(stop)
+    try:
+        await node.run(stop)
+    except DwcpError as error:
+        error.args = (safe_text(error),)  # it becomes the last line of the node's log
+        raise
     return node.status()
 
 

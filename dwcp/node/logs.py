@@ -1,11 +1,15 @@
-"""Logs of a node: one line an event, names and values, through structlog."""
+"""Logs of a node: one line an event, through structlog. Errors appear without users' values."""
 
+import copy
 import logging
 import sys
 import time
+from types import TracebackType
 
 import structlog
 from structlog.typing import EventDict
+
+from schemas.safe_text import safe_text, safe_traceback, without_values
 
 # Expected while brokers start and stop, and repeated many times a second.
 _QUIET = ("aiokafka", "faust", "mode", "aiohttp")
@@ -32,6 +36,38 @@ class RepeatFilter(logging.Filter):
         return True
 
 
+class SafeFormatter(logging.Formatter):
+    """Formats a library's message as `hide_values` does our own."""
+
+    def format(self, record: logging.LogRecord) -> str:
+        """Return the line, and its traceback."""
+        error = record.exc_info[1] if record.exc_info else None
+        safe = copy.copy(record)
+        if isinstance(record.args, tuple):
+            safe.args = tuple(_safe_argument(argument) for argument in record.args)
+        message = safe.getMessage()
+        if record.name == "asyncio":  # it goes on with a callback's arguments or a task's result
+            message = message.partition("\n")[0].partition("(")[0]
+        safe.msg, safe.args = without_values(message, error), None
+        safe.exc_info, safe.exc_text = None, error and safe_traceback(error)
+        return super().format(safe)
+
+
+def hide_values(_logger: object, _level: str, event: EventDict) -> EventDict:
+    """Give each error in an event its safe text, and turn `exc_info` into such a traceback."""
+    error = event.pop("exc_info", None)
+    if error and not isinstance(error, BaseException):
+        error = error[1] if isinstance(error, tuple) else sys.exception()
+    for name, value in event.items():
+        if isinstance(value, str):
+            event[name] = without_values(value, error or None)
+        elif isinstance(value, BaseException):
+            event[name] = safe_text(value)
+    if error:
+        event["exception"] = safe_traceback(error)
+    return event
+
+
 def configure_logs(*, as_json: bool, level: str = "info") -> None:
     """Send our own events and the libraries' warnings to stderr.
 
@@ -48,7 +84,7 @@ def configure_logs(*, as_json: bool, level: str = "info") -> None:
         processors=[
             structlog.processors.add_log_level,
             structlog.processors.TimeStamper(fmt="iso"),
-            structlog.processors.format_exc_info,
+            hide_values,
             *([] if as_json else [_quote_control_characters]),
             renderer,
         ],
@@ -58,12 +94,13 @@ def configure_logs(*, as_json: bool, level: str = "info") -> None:
     )
     handler = logging.StreamHandler(sys.stderr)
     handler.addFilter(RepeatFilter())
-    formatter = logging.Formatter("%(asctime)s %(levelname)s %(name)s %(message)s", _TIME_FORMAT)
+    formatter = SafeFormatter("%(asctime)s %(levelname)s %(name)s %(message)s", _TIME_FORMAT)
     formatter.converter = time.gmtime
     handler.setFormatter(formatter)
     logging.basicConfig(level=logging.WARNING, handlers=[handler])
     for name in _QUIET:
         logging.getLogger(name).setLevel(logging.ERROR)
+    sys.excepthook = _print_crash
 
 
 def name_in_logs(**fields: object) -> None:
@@ -72,6 +109,14 @@ def name_in_logs(**fields: object) -> None:
     structlog.configure(
         processors=[lambda _logger, _level, event: {**fields, **event}, *processors]
     )
+
+
+def _safe_argument(argument: object) -> object:
+    return safe_text(argument) if isinstance(argument, BaseException) else argument
+
+
+def _print_crash(_kind: object, error: BaseException, _frames: TracebackType | None) -> None:
+    sys.stderr.write(f"{safe_traceback(error)}\n")
 
 
 def _quote_control_characters(_logger: object, _level: str, event: EventDict) -> EventDict:

@@ -8,6 +8,7 @@ from typing import Any
 import structlog
 
 from schemas.errors import ConfigError
+from schemas.safe_text import HIDDEN
 from streams.state.crdt.field_types import Merge
 
 log = structlog.get_logger(__name__)
@@ -43,7 +44,7 @@ def _guarded(name: str, merge: Merge) -> Merge:
         except MemoryError:
             raise
         except Exception:
-            log.exception("merge.failed", function=name, path=path)
+            log.exception("merge.failed", function=name, path=HIDDEN)
             return values
         return merged
 

@@ -199,7 +199,7 @@ async def look_at_due(placements: Placements, placing: Placing) -> None:
             continue
         except PlannerError as error:
             log.warning("placement.failed", graph=name, error=str(error))
-            placements.troubles[name] = str(error)
+            placements.troubles[name] = error
             found = None
         placements.looked(name, time.monotonic(), found)
 
@@ -318,7 +318,8 @@ async def _decide(request: Record) -> Record | None:
             process.kill()
             await process.wait()
     if process.returncode == REFUSED_EXIT_CODE:
-        raise PlannerError(json.loads(written))
+        refusal = PlannerError(json.loads(written))
+        raise refusal.logged_as("it cannot be placed: GET /placements/GRAPH says why")
     if process.returncode:
         raise PlannerError(f"it ended with code {process.returncode}; its trace is on stderr")
     found: Record | None = json.loads(written)

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from schemas.errors import TaskGraphError
 from schemas.registry import Record
+from schemas.safe_text import safe_traceback
 from streams.placement.graph import Links, Region, TaskGraph, check_regions
 from streams.placement.measures import measure
 from streams.placement.planner import Plan, plan
@@ -145,3 +146,5 @@ if __name__ == "__main__":
     except TaskGraphError as error:
         json.dump(str(error), sys.stdout)
         sys.exit(REFUSED_EXIT_CODE)
+    except Exception as error:  # noqa: BLE001 - stderr is the node's log
+        sys.exit(safe_traceback(error))

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from schemas.errors import TaskGraphError
+from schemas.errors import PlannerError, TaskGraphError
 from schemas.registry import Record
 
 GRAPHS_MAX: Final = 1_000
@@ -30,7 +30,7 @@ class Placements:
         self._interval_s = interval_s
         self.graphs: dict[str, Record] = {}
         self.newest: dict[str, Record] = {}
-        self.troubles: dict[str, str] = {}
+        self.troubles: dict[str, PlannerError] = {}
         self.down: set[str] = set()
         self.next_offset = 0
         self.is_caught_up = True

@@ -21,6 +21,7 @@ from connectors.errors import NoTransactionsError, UndecidedTransactionError
 from connectors.log import FencedWriter, Log, LogRecord, NewRecord, Outcome
 from schemas.changes import dump_text
 from schemas.errors import DwcpError, LogUnavailableError, OutcomeUnknownError, WriterFencedError
+from schemas.safe_text import HIDDEN, without_credentials
 from streams import topics
 from streams.security.kafka_access import group_of
 
@@ -66,7 +67,8 @@ async def write_act(
     if len(dump_text(content)) > CONTENT_MAX:
         content = "too large to be kept"
     elif isinstance(content, dict):
-        content = {n: "***" if _is_secret(n) else value for n, value in content.items()}
+        content = {n: HIDDEN if _is_secret(n) else value for n, value in content.items()}
+    content = _without_credentials(content)
     async with _TURNS.setdefault(log_, asyncio.Lock()):  # else a node would fence itself
         return await _append(log_, region, {"time": time, **act, "content": content})
 
@@ -185,6 +187,14 @@ def verify(acts: Iterable[Act], head: str = "") -> str:
     if not is_found:
         raise AuditError(f"no record has the hash {head}: the log was truncated or rewritten")
     return previous
+
+
+def _without_credentials(content: Any) -> Any:
+    if isinstance(content, dict):
+        return {name: _without_credentials(value) for name, value in content.items()}
+    if isinstance(content, list):
+        return [_without_credentials(value) for value in content]
+    return without_credentials(content) if isinstance(content, str) else content
 
 
 def _is_secret(name: str) -> bool:

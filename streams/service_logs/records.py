@@ -20,6 +20,7 @@ from schemas.registry import (
     encode_bare,
     encode_event,
 )
+from schemas.safe_text import safe_text
 from streams.service_logs.epochs import Epoch, Lineage, Overwrite
 from streams.service_logs.index import Point, check_batch
 
@@ -182,7 +183,7 @@ def parse(value: bytes | None) -> Parsed:
     except UnknownSchemaError:
         return Parsed(Unknown(value[len(MAGIC) : HEADER_BYTES].hex()))
     except InvalidChangeError as error:
-        return Parsed(Unreadable(str(error)))
+        return Parsed(Unreadable(safe_text(error)))
     except MalformedEventError:
         pass
     return Parsed(Unreadable(f"it is no {BATCH} in Avro's single-object encoding"))

@@ -42,7 +42,7 @@ async def _show_graph(placements: Placements, call: Call) -> object:
     placement = placements.newest.get(name)
     if placement is None:
         raise NotYetError(f"{name!r} is not placed yet: {trouble or 'try again'}")
-    warnings = [trouble] if trouble else []
+    warnings = [str(trouble)] if trouble else []
     if assumed := placement.get("assumed_links"):
         warnings.append(assumption_warning(assumed))
     answer = placement | _row(placement)

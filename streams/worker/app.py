@@ -18,6 +18,7 @@ import faust
 
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
 from schemas.errors import DwcpError
+from schemas.safe_text import safe_text
 from streams.ownership.assignment import Assignment, Member, Owner
 from streams.ownership.io.assignor import SharingAssignor
 from streams.worker.batch_delivery import TopicRound
@@ -187,7 +188,7 @@ def watch_for_crash(app: faust.App, fail: Callable[[BaseException], None]) -> as
         lambda done: (
             None
             if done.cancelled()
-            else fail(DwcpError(f"a Faust service crashed: {app.crash_reason!r}"))
+            else fail(DwcpError(f"a Faust service crashed: {safe_text(app.crash_reason)}"))
         )
     )
     return crashed

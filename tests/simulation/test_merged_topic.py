@@ -313,7 +313,7 @@ async def test_a_record_in_the_wrong_partition_is_reported_and_deletes_nothing(
     await pause_s(10)
 
     assert [document for _, document in region.seen["a"]] == [{"n": 1}]
-    assert "'a' belongs in partition" in health(region.node)
+    assert "a key belongs in partition" in health(region.node)
 
     region.cluster.recreate(topics.MERGED)
     await pause_s(10)
@@ -461,7 +461,7 @@ async def test_merge_functions_apply_and_a_new_one_rewrites_what_it_changes(regi
     assert len(region.seen["b"]) == 1
 
     await region.restart(merges={"vm": lambda _, values: set(values)})
-    assert "'a' is no JSON" in health(region.node)
+    assert "offset 0 of dwcp.state/0 in ams is no JSON" in health(region.node)
     region.world.check()
 
 
@@ -472,7 +472,7 @@ async def test_a_merge_that_json_has_no_number_for_is_left_out(region, result):
     await region.restart(merges={"vm": lambda *_: result})
 
     assert region.table() == {"a": ("vm", {"v": [3]})}
-    assert "'a' is no JSON" in health(region.node)
+    assert "offset 0 of dwcp.state/0 in ams is no JSON" in health(region.node)
 
 
 async def test_a_document_that_is_too_large_holds_up_no_other(region):

@@ -14,6 +14,7 @@ import structlog
 from connectors.retries import backoff_s
 from schemas.access_errors import TlsError
 from schemas.errors import DwcpError, NodeUnreachedError, PeerRefusedError, first_error
+from schemas.safe_text import safe_text
 from streams.links.io.better_path import wait_until_better
 from streams.links.io.outbound import OutboundLink
 from streams.links.io.outbound_settings import LinkSession, OutboundSettings
@@ -40,7 +41,7 @@ async def run_sender(outgoing: OutboundSettings) -> None:
         except* DwcpError as group:
             error = first_error(group)
             is_refused = isinstance(error, PeerRefusedError | TlsError)
-            text = f"{error.reason}: {error}"
+            text = f"{error.reason}: {safe_text(error)}"
             if text != status.error:  # said once, not at every attempt
                 report = log.error if is_refused else log.warning
                 report("link.down", peer=status.peer, error=text)

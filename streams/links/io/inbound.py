@@ -18,6 +18,7 @@ from schemas.errors import (
     UnexpectedMessageError,
 )
 from schemas.registry import Record
+from schemas.safe_text import safe_text
 from streams.links.channel import Channel, Channels
 from streams.links.io.inbound_settings import InboundSettings
 from streams.links.reach import Reached
@@ -136,7 +137,7 @@ class InboundLink:
             await self._shake_hands()
             await self._serve()
         except DwcpError as error:
-            self.status.error = f"{error.reason}: {error}"
+            self.status.error = f"{error.reason}: {safe_text(error)}"
             raise
         finally:
             self.status.state = "down"

@@ -15,7 +15,8 @@ from functools import partial
 from typing import Any, Final
 
 from connectors.stalls import PROGRESS, ProgressListener, ignore_progress, stall_timeout
-from schemas.errors import DwcpError, LogUnavailableError, MalformedMessageError
+from schemas.errors import DwcpError, InvalidChangeError, LogUnavailableError, MalformedMessageError
+from schemas.safe_text import safe_text
 from streams.security.io.lease import Lease
 
 CAPABILITY: Final = "mirror-query"
@@ -59,7 +60,9 @@ class QueryClient:
             del self._pending[query_id]
             self._listeners.pop(query_id, None)
         if "error" in reply:
-            raise QueryError(f"{self._region}: {reply['error']}")
+            safe = reply.get("safe_error", reply["error"])
+            error = QueryError(f"{self._region}: {reply['error']}")
+            raise error.logged_as(f"{self._region}: {safe}")
         return reply
 
     def on_progress(self, query_id: int, bytes_per_s: float) -> None:
@@ -122,11 +125,11 @@ class QueryServer:
                     reply = await self._handlers[query["kind"]](self._peer, query)
                     await confirm()
             except DwcpError as error:
-                reply = {"error": f"{error.reason}: {error}"}
+                reply = _refusal(error)
             except TimeoutError:
                 reply = {"error": "its Kafka took too long"}
             except (LookupError, TypeError, ValueError) as error:
-                reply = {"error": f"the query was not understood ({error!r})"}
+                reply = {"error": f"the query was not understood ({safe_text(error)})"}
             self._reply(query, reply)
 
     def _reply(self, query: Json, reply: Json) -> None:
@@ -178,6 +181,14 @@ class Queries:
                 return None
 
         return [*filter(None, await asyncio.gather(*map(ask, self._clients[region])))]
+
+
+def _refusal(error: DwcpError) -> Json:
+    """Quote only what the asker has sent, and give it a text for its log as well."""
+    safe = f"{error.reason}: {safe_text(error)}"
+    if isinstance(error, InvalidChangeError):
+        return {"error": f"{error.reason}: {error}", "safe_error": safe}
+    return {"error": safe}
 
 
 def _encode(message: Json) -> bytes:

@@ -13,6 +13,7 @@ from typing import Any, Final
 
 from schemas.errors import DwcpError, LinkClosedError, LinkError, MalformedMessageError
 from schemas.registry import Record
+from schemas.safe_text import safe_text
 from streams.links.channel import Port
 from transport.frame import FrameType
 
@@ -160,7 +161,7 @@ class Tunnels:
             try:
                 self._check_ends(tunnel.path)
             except LinkClosedError as error:
-                tunnel.close(str(error))
+                tunnel.close(safe_text(error))
 
     def open(self, region: str, service: str, partition: int | None = None) -> Tunnel:
         """Open a tunnel to a region; raises `LinkClosedError` if there is no way."""
@@ -190,7 +191,7 @@ class Tunnels:
         try:
             await self._serve(tunnel, peer)
         except* DwcpError as group:
-            tunnel.close(str(group.exceptions[0]))
+            tunnel.close(safe_text(group.exceptions[0]))
         finally:
             self._served.remove(tunnel)
             tunnel.close()

@@ -52,6 +52,7 @@ from schemas.errors import (
     LogUnavailableError,
     WriterFencedError,
 )
+from schemas.safe_text import safe_text
 from streams.security.kafka_access import group_of
 from streams.state.merged.comparison import Comparison
 from streams.state.merged.records import (
@@ -466,7 +467,8 @@ class MergedPublisher:
                 try:
                     value = merged_value(entity, self._version, merges, self._shared.encode)
                 except (TypeError, ValueError, RecursionError) as error:
-                    self.left_out[entity_id] = f"is no JSON ({error}): correct state.merges"
+                    why = f"is no JSON ({safe_text(error)}): correct state.merges"
+                    self.left_out[entity_id] = why
                     continue
             elif entity is None and (why := self._misplaced(entity_id)):
                 self.left_out[entity_id] = why

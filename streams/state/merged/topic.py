@@ -19,7 +19,7 @@ from streams.state.merged.publisher import MergedPublisher, Publishing, id_prefi
 from streams.state.merged.records import Encode, encode_value
 from streams.state.merged.rounds import Rounds
 from streams.state.partitions.manager import PartitionManager
-from streams.topics import MERGED
+from streams.topics import MERGED, STATE
 
 log = structlog.get_logger(__name__)
 
@@ -168,11 +168,21 @@ class MergedTopic:
             await work()
 
 
+def _name_by_last_write(publisher: MergedPublisher, entity_id: str) -> str:
+    """Let an operator find an entity without its id, which health must not show."""
+    entity = publisher.owned.state.read(entity_id)
+    if entity is None or (newest := entity.newest) is None:
+        return "a key"
+    place = f"{STATE}/{publisher.owned.number} in {newest.region}"
+    return f"the entity written at offset {newest.offset} of {place}"
+
+
 def _trouble(publisher: MergedPublisher, behind_s: float) -> str:
     if publisher.retries.trouble:
         return f"is not written: {publisher.retries.trouble}"
     for entity_id, why in publisher.left_out.items():
-        return f"is outdated (entities: {len(publisher.left_out):,}): {entity_id!r} {why}"
+        name = _name_by_last_write(publisher, entity_id)
+        return f"is outdated (entities: {len(publisher.left_out):,}): {name} {why}"
     if behind_s > BEHIND_S:
         return f"is {behind_s:.0f} s behind" if publisher.is_filled else "is being filled"
     return ""

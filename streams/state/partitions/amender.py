@@ -23,6 +23,7 @@ from schemas.errors import (
     RecordTooLargeError,
 )
 from schemas.registry import encode_event, event_header
+from schemas.safe_text import safe_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.outcomes import Outcome, Position, as_batch
 from streams.state.crdt.partition import PartitionState
@@ -215,7 +216,9 @@ class Amender:
     def _on_written(self, task: "asyncio.Task[None]") -> None:
         self._writes.remove(task)
         if not task.cancelled() and (error := task.exception()) is not None:
-            self._lifecycle.lose(error if isinstance(error, DwcpError) else DwcpError(repr(error)))
+            self._lifecycle.lose(
+                error if isinstance(error, DwcpError) else DwcpError(safe_text(error))
+            )
 
     async def _write(self, first: list[NewRecord]) -> None:
         async with self._lock:

@@ -17,6 +17,8 @@ from streams.state.reads.documents import entity_detail, write_json
 class NotFoundError(DwcpError):
     """The region shows no such entity. `details` say as of when, and why."""
 
+    text_without_values = "there is no such entity in this region"
+
     def __init__(self, entity_id: str, details: dict[str, Any]) -> None:
         text = f"there is no entity {entity_id!r} in this region"
         if silent := details.get("unheard_regions"):

@@ -9,6 +9,7 @@ from connectors.log import Log, LogRecord, NewRecord
 from connectors.retries import Retries
 from schemas.errors import DwcpError, RecordTooLargeError
 from schemas.registry import Record, encode_event
+from schemas.safe_text import HIDDEN, safe_text
 from streams import topics
 from streams.state.records.dead_letters import Place, dead_letter
 
@@ -70,7 +71,7 @@ class DeadLetterWriter:
             if not await self._append(
                 topics.WANTED, NewRecord(None, encode_event("DocumentWanted", one))
             ):
-                log.warning("wanted.too_large", entity=one["entity_id"])  # no producer of ours
+                log.warning("wanted.too_large", entity=HIDDEN)  # no producer of ours
 
     async def _append(self, topic: str, *records: NewRecord) -> bool:
         """Append records as soon as Kafka takes them; False when one is too large for that."""
@@ -86,6 +87,5 @@ class DeadLetterWriter:
 
     def _note_written(self, origin: str, place: Place, error: DwcpError) -> None:
         self.written[error.reason] = self.written.get(error.reason, 0) + 1
-        log.warning(
-            "deadletter", reason=error.reason, origin=origin, place=place, detail=str(error)
-        )
+        detail = f"{safe_text(error)}; see `dwcp deadletter show {place.key.decode()}`"
+        log.warning("deadletter", reason=error.reason, origin=origin, place=place, detail=detail)

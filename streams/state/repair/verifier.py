@@ -17,6 +17,7 @@ import structlog
 
 from schemas.errors import LinkClosedError
 from schemas.registry import Record
+from schemas.safe_text import HIDDEN
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.view import StateView
@@ -97,7 +98,11 @@ class Asking:
             "seconds": round(time.monotonic() - began, 3),
         }
         if verdict.findings:
-            log.error("state.repaired", **found)
+            nameless = [
+                one._replace(entity=HIDDEN, undecided=(HIDDEN,) * len(one.undecided))._asdict()
+                for one in verdict.findings[:FINDINGS_SHOWN]
+            ]
+            log.error("state.repaired", **found | {"findings": nameless})
         return found
 
     async def _ask(self, request: Record) -> Record:

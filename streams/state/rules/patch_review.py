@@ -304,7 +304,8 @@ def write_step(excerpts: Excerpts, path: str, value: Any) -> Step:
         if not excerpts.has_decrypted:
             check_integers(None, [delta])
     except InvalidChangeError as error:
-        raise ConflictError(str(error)) from error
+        # The refused value is stored content, which the writer may have no permission to read.
+        raise ConflictError(f"path = {path!r:.200}: {error.remedy}") from error
     if excerpts.cipher is not None and excerpts.has_decrypted:
         content = excerpts.cipher.encrypt_content(excerpts.entity_id, {"deltas": [delta]})
         delta = content["deltas"][0]

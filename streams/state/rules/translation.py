@@ -143,7 +143,7 @@ def _check_counter(entity: Entity, path: str, current: Any) -> None:
     total = counter.read() if counter else 0
     if current not in (json_number(on_top), json_number(exact_sum(total, on_top))):
         raise ConflictError(
-            f"path = {path!r:.200}: it holds the plain number {current}, which merge rules 1 do "
+            f"path = {path!r:.200}: it holds a plain number, which merge rules 1 do "
             "not add to; start a counter at 0, or set state.merge_rules: 2"
         )
 

@@ -10,6 +10,7 @@ from streams.mirror.answers.topics import (
     MirrorRules,
     MirrorStatus,
     RuleChanged,
+    RuleOptions,
     TopicDetail,
 )
 from streams.mirror.model.topic_rows import Direction
@@ -154,8 +155,8 @@ class TranslationQuery(SourceQuery):
     to: Target = None
 
 
-def _rule_change(path: str, summary: str, body: type[B_co]) -> Operation[Any, B_co]:
-    return mirror_change(path, summary, body, Answer(RuleChanged), example=ORDERS)
+def _rule_change(path: str, summary: str, body: type[B_co], **options: Any) -> Operation[Any, B_co]:
+    return mirror_change(path, summary, body, Answer(RuleChanged), example=ORDERS, **options)
 
 
 STATUS: Final = Operation(
@@ -174,7 +175,9 @@ RULES: Final = mirror_read(
     Query,
     MirrorRules,
 )
-ADD: Final = _rule_change("/mirror", "Mirror a topic into this region", NewRule)
+ADD: Final = _rule_change(
+    "/mirror", "Mirror a topic into this region", NewRule, also_audited=RuleOptions
+)
 REMOVE: Final = _rule_change(
     "/mirror/remove",
     "Remove a mirror rule, or with `override` only what commands stored against the file; "

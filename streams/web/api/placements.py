@@ -10,6 +10,10 @@ from streams.web.api.operation import Answer, DryRun, Operation, RawBody, Shown,
 _GRAPH: Final = r"/placements/{graph:[\s\S]+}"
 
 
+class _NamedGraph(TypedDict):
+    name: str
+
+
 class Placement(TypedDict):
     """The newest placement of a graph; `tasks` are counted by region."""
 
@@ -78,6 +82,7 @@ SUBMIT_GRAPH: Final = Operation(
     "/placements",
     "Submit a task graph; it replaces the graph of the same name",
     body=RawBody(bytes),
+    also_audited=_NamedGraph,
     example={"name": "shop", "tasks": [{"name": "db"}, {"name": "web"}]},
     dry_run=DryRun.IN_URL,
     answers={

@@ -45,6 +45,7 @@ class Call(Generic[Q_co, B_co, H_co]):
     raw_body = b""
     is_parsed = False
     is_dry_run = False
+    has_audit_record = False
     urgency = Urgency.ORDINARY
     connection: Connection | None = None
     queues: tuple[asyncio.Semaphore, ...] = ()

@@ -8,7 +8,7 @@ as one of Faust's, gets the defaults of `Operation`.
 import contextlib
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from functools import partial
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple
@@ -83,6 +83,7 @@ class Dispatcher(Collector):
         self._calls: dict[object, Call] = {}  # by connection, which has one request at a time
         app.middlewares.insert(0, self._dispatch)
         app.on_response_prepare.append(self._begin_answer)
+        app.cleanup_ctx.append(self._while_serving)
 
     def bind(self, operation: AnyOperation, handler: Callable[[Any], Awaitable[object]]) -> None:
         """See the function `bind`."""
@@ -145,6 +146,8 @@ class Dispatcher(Collector):
 
     async def _answer(self, route: _Route, call: Call, handler: Handler) -> web.StreamResponse:
         operation, request = call.operation, call.request
+        is_administrative = operation.is_audited and not operation.is_read
+        auditor = self.auditor if is_administrative and route.demands is not None else None
         try:
             await self._admit(call)
             if route.demands is None:
@@ -154,13 +157,15 @@ class Dispatcher(Collector):
                 check_residency(call, self.forwarder.residency)
             if operation in self.preludes:
                 await self.preludes[operation]()
-            is_recorded = operation.is_audited and not (operation.is_read or call.is_dry_run)
-            if is_recorded and self.auditor is not None:
-                return await self.auditor.record(call, handler)
+            if auditor is not None and not call.is_dry_run:
+                return await auditor.record(call, handler)
             return await handler(request)
         except DwcpError as error:
             dry_runs.add_remedy(operation, error)
-            return error_response(error, operation)
+            response = error_response(error, operation)
+            if auditor is not None:
+                auditor.note_refusal(call, error, response.status)
+            return response
         except web.HTTPClientError as error:
             return http_error_response(error, request)
         except ConnectionError:  # that is how a watch usually ends, and aiohttp would log it
@@ -215,6 +220,10 @@ class Dispatcher(Collector):
         if matched.method != "*":
             self._routes[matched] = route
         return route
+
+    async def _while_serving(self, _: web.Application) -> AsyncIterator[None]:
+        async with self.auditor.refusals.writing() if self.auditor else contextlib.nullcontext():
+            yield
 
     async def _begin_answer(self, request: web.Request, response: web.StreamResponse) -> None:
         # A cache may otherwise reuse an answer (RFC 9111, 4.2.2), even a linearizable read.

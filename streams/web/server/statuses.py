@@ -32,6 +32,8 @@ _CLIENT_ERRORS: Final = {
 class AnsweredError(DwcpError):
     """An error that names its own status and reason. Its `details` stand beside `error`."""
 
+    text_without_values = "the request was refused"
+
     def __init__(
         self, status: int, reason: str, message: str, details: Mapping[str, object] | None = None
     ) -> None:

@@ -1,9 +1,11 @@
 """Which requests reach the audit log."""
 
+import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestClient, TestServer
 
 from connectors.memory import MemoryCluster, MemoryLog
+from connectors.supervisor import Supervisor
 from streams.security.audit import read_acts
 from streams.topics import TopicSettings, topic_specs
 from streams.web.api.operation import DryRun, Operation, all_operations
@@ -23,10 +25,11 @@ async def test_a_request_is_recorded_unless_its_route_only_checks() -> None:
     bind(app, Operation("POST", "/data", "", is_audited=False), answer)
     app.router.add_route("*", "/undeclared", answer)
     dispatcher_of(app).auditor = Auditor(log, "eu", "eu-1", lambda _: "token")
-    async with TestClient(TestServer(app)) as client:
-        await client.get("/undeclared")
-        for path in ("/failover?dry_run=true", "/data", "/none", "/undeclared", "/failover"):
-            await client.post(path)
+    with Supervisor(pytest.fail).supervising():
+        async with TestClient(TestServer(app)) as client:
+            await client.get("/undeclared")
+            for path in ("/failover?dry_run=true", "/data", "/none", "/undeclared", "/failover"):
+                await client.post(path)
 
     assert [act["act"] for act in await read_acts(log)] == ["POST /undeclared", "POST /failover"]
 

@@ -11,6 +11,7 @@ from connectors.follower import Follower, Update
 from connectors.log import LogRecord, NewRecord
 from connectors.memory import MemoryLog
 from connectors.records import records_until
+from connectors.retries import describe
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.links.questions import CapacityAnswer
@@ -290,7 +291,8 @@ async def test_a_graph_waits_for_its_only_region_to_come_back(node):
         node.placements.learn_unreachable(["us"], now_s)
     await node.write(task_graph() | {"regions": [{"name": "us"}]})
     await node.catch_up()
-    assert "all are down" in node.placements.troubles["shop"]
+    assert "all are down" in str(node.placements.troubles["shop"])
+    assert describe(node.placements.troubles["shop"]).startswith("it cannot be placed: GET")
 
     node.placements.learn_unreachable([], 15)
     await look_at_due(node.placements, node.placing)

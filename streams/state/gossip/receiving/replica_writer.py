@@ -15,6 +15,7 @@ import structlog
 
 from connectors.log import RecordRange
 from schemas.errors import BadUnitError, LinkError
+from schemas.safe_text import safe_text
 from streams import topics
 from streams.links.status import ReceiverStatus
 from streams.state.gossip.timed_encoding import decode_timed, in_thread_if_large
@@ -179,7 +180,7 @@ class ReplicaWriter:
         self.status.refused_epochs += 1
         self.status.flows[topics.STATE].nacks += 1
         self._send_ack()  # answers keep the order of the units
-        self._session.refuse_epoch(unit, str(error), self.cursors)
+        self._session.refuse_epoch(unit, safe_text(error), self.cursors)
         self.on_rewound()
 
     async def _append_all(self, ranges: Iterable[RecordRange]) -> None:

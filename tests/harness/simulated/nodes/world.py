@@ -23,6 +23,7 @@ from dwcp_client import Client
 
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.config.region import parse_config
+from dwcp.node.logs import hide_values
 from streams.security.kafka_access import group_of
 from tests.harness.loopback import current_loopback, on_loopback
 from tests.harness.network import Path
@@ -292,8 +293,9 @@ class World(contextlib.AsyncExitStack):
     def _watching_logs(self):
         def note(_logger, level, entry):
             if not self.has_ended:
+                logged = hide_values(None, level, entry | {"log_level": level})
+                self.events.append((time.monotonic(), OWNER.get(), logged))
                 entry = structlog.processors.format_exc_info(None, level, entry)
-                self.events.append((time.monotonic(), OWNER.get(), entry | {"log_level": level}))
                 if "exception" in entry:
                     self.crashes.append(entry)
             raise structlog.DropEvent
