@@ -22,6 +22,7 @@ Examples:
   dwcp federation join sa-east link.sa-east.example:7400 --url http://10.0.0.1:6066
   dwcp federation list
   dwcp federation leave sa-east
+  dwcp federation leave --node eu-west-2
   dwcp federation evict sa-east
   dwcp federation sync vm-17 --to us-east --to sa-east
   dwcp federation request cpu 8
@@ -68,12 +69,41 @@ def join(
 
 
 @federation.command()
-@click.argument("region")
+@click.argument("region", required=False)
+@click.option(
+    "--node",
+    "nodes",
+    multiple=True,
+    metavar="NAME",
+    help="Instead of REGION: retire this node of the region that is asked. Repeatable.",
+)
 @asks_node
-def leave(region: str, url: str, access: NodeAccess, *, as_json: bool) -> None:
-    """Close all links with REGION. Its data stays; it may rejoin."""
+def leave(
+    region: str | None, url: str, access: NodeAccess, *, nodes: tuple[str, ...], as_json: bool
+) -> None:
+    """Close all links with REGION. Its data stays; it may rejoin.
+
+    With --node, end the restrictions by which a node that is gone still binds its region.
+    """
+    if (region is None) != bool(nodes):
+        raise click.UsageError("give either REGION or --node")
+    if nodes:
+        _retire(nodes, url, access, as_json=as_json)
+        return
     found = asyncio.run(post_json(url, "/federation/leave", {"region": region}, access))
     _report(found, as_json=as_json)
+
+
+def _retire(nodes: tuple[str, ...], url: str, access: NodeAccess, *, as_json: bool) -> None:
+    answer = asyncio.run(post_json(url, "/federation/retire", {"nodes": list(nodes)}, access))
+    if as_json:
+        emit_json(answer)
+        return
+    for node in nodes:
+        if node in answer["retired"]:
+            click.echo(f"{node} is retired: its restrictions no longer bind {answer['in']}")
+        else:
+            click.echo(f"nothing changed: no node named {node} binds {answer['in']}")
 
 
 @federation.command()

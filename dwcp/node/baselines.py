@@ -15,17 +15,17 @@ from dwcp.node.module import Node, Server
 from streams import topics
 from streams.links.io.baselines import Baselines, BaselineSettings
 from streams.links.io.outbound_settings import OutboundSettings
-from streams.security.residency import Residency
 from streams.web.baselines import add_routes
 
 
-def make_baselines(
-    node: Node, senders: Sequence[OutboundSettings], residency: Residency
-) -> Baselines:
+def make_baselines(node: Node, senders: Sequence[OutboundSettings]) -> Baselines:
     """Make what a node holds, and sends to the peers of `senders`."""
     config, limits = node.config, node.config.baselines
     settings = BaselineSettings(limits.size_kib << 10, limits.memory_mib << 20, limits.chain_max)
-    return Baselines(config.region, config.node_name, node.log, senders, settings, residency)
+    residency = node.restrictions.residency
+    baselines = Baselines(config.region, config.node_name, node.log, senders, settings, residency)
+    baselines.lease = node.restrictions.lease
+    return baselines
 
 
 def add_baselines(node: Node, server: Server, baselines: Baselines) -> None:

@@ -1,18 +1,22 @@
 """Joins a node's features to its links: their channels, tunnels and the exchange of state."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 
 from dwcp.config.region import RegionConfig
+from dwcp.node.health.restrictions import federation_problems, name_problems
 from streams.links.channel import InboundFactory, OutboundFactory
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.departure import Departure, Departures
 from streams.mirror.routes import tunnel as tunnelled
 from streams.mirror.routes.link import MirrorReceiver, MirrorSender
+from streams.monitoring.problems import Problem
 from streams.move.channel import ImageReceiver, ImageSender
 from streams.move.mover import Mover
+from streams.security.io.region_restrictions import RegionRestrictions
 from streams.state.gossip.exchange import Exchange, ExchangeSettings
-from streams.state.gossip.origins import Standing
+from streams.state.gossip.origins import PRESENT, Standing
 from streams.state.gossip.peer_kafkas import CallerCheck, DialledCheck, PeerKafkas
 from streams.state.gossip.receiving.receiver import StateReceiver
 from streams.state.gossip.routes import OriginPartition
@@ -70,18 +74,30 @@ async def mirror_through_tunnels(mirror: Mirror, exchange: Exchange) -> None:
     await tunnelled.take_from_distant(mirror, exchange.distant_regions, exchange.tunnels.open)
 
 
-def exchange_settings(config: RegionConfig) -> ExchangeSettings:
+def exchange_settings(config: RegionConfig, restrictions: RegionRestrictions) -> ExchangeSettings:
     """Return how a node exchanges state with other regions."""
     return ExchangeSettings(
         flush_ms=config.link.flush_ms,
-        residency=config.residency.rules(
-            config.encryption.withheld, is_replicated=config.state.replicated
-        ),
-        is_replicated=config.state.replicated,
-        gives_snapshots=config.state.replicated,
+        residency=restrictions.residency,
+        lease=restrictions.lease,
         relays=config.fallback.relays,
         is_gossip_enabled=config.gossip.enabled,
     )
+
+
+def rule_problems(config: RegionConfig, exchange: Exchange) -> Iterator[Problem]:
+    """Check the region's residency rules against what is known of other regions."""
+    own = exchange.settings.residency.restrictions
+    others = {
+        name: entry.restrictions
+        for name, entry in exchange.directory.entries.items()
+        if exchange.standings.get(name) in PRESENT and name not in exchange.legacy
+    }
+    read_directly = {*config.fallback.kafka, *config.mirror.sources}
+    mirrored = read_directly if config.mirror.enabled else ()
+    yield from federation_problems(config.region, own, others, mirrored)
+    known = {config.region, *exchange.standings, *read_directly, *config.web.regions}
+    yield from name_problems(own, known)
 
 
 def obstacle(

@@ -13,12 +13,18 @@ from dwcp.node.registry_login import registry_of
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import publish_switch
 from streams.ownership.assignment import MIRROR
+from streams.security.io.region_restrictions import RegionRestrictions
 from streams.settings_topic import SettingsView
 from streams.worker.app import nodes
 
 
-def make_mirror(config: RegionConfig, view: SettingsView, peers: dict[str, Any]) -> Mirror:
-    """Make a node's mirror; peers may come and go."""
+def make_mirror(
+    config: RegionConfig,
+    view: SettingsView,
+    peers: dict[str, Any],
+    restrictions: RegionRestrictions | None = None,
+) -> Mirror:
+    """Make a node's mirror; peers may come and go. Without `restrictions`, the file's hold."""
     regions = ChainMap(peers, dict.fromkeys(config.mirror.sources))
     settings = replace(
         config.mirror.settings(config.region, regions, config.state.partition_count),
@@ -30,6 +36,8 @@ def make_mirror(config: RegionConfig, view: SettingsView, peers: dict[str, Any])
         node=config.node_name,
         group_id=config.group.id,
     )
+    if restrictions is not None:
+        settings = replace(settings, residency=restrictions.residency, lease=restrictions.lease)
     rules = config.mirror.rules(config.region)
     return Mirror(settings, view.log, rules, config.mirror.homes(), view)
 

@@ -1,8 +1,9 @@
 """What a module of a node is, and what it is given."""
 
+import socket
 from collections.abc import Iterable
 from contextlib import AsyncExitStack
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from typing import Any
 
 from aiohttp import web
@@ -14,6 +15,9 @@ from streams.federation.peers import Peers
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
 from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.security.announcements import Announcement
+from streams.security.io.region_restrictions import RegionRestrictions
+from streams.security.kafka_access import group_of
 from streams.settings_topic import SettingsView
 from streams.web.console import Sources
 from streams.web.server.forwarding import Forwarder, Neighbours
@@ -32,6 +36,7 @@ class Node:
         fail: Told of errors that must end the node.
         rebalances: Signalled whenever the node's state partitions change.
         replication_factor: Of new topics; known before any module is loaded.
+        restrictions: What all nodes of the region keep from other regions.
     """
 
     config: RegionConfig
@@ -42,6 +47,18 @@ class Node:
     fail: Fail
     rebalances: RebalanceSignal = field(default_factory=RebalanceSignal)
     replication_factor: int = 1
+    restrictions: RegionRestrictions = field(init=False)
+
+    def __post_init__(self) -> None:
+        config = self.config
+        own = Announcement(
+            node=config.node_name,
+            group=config.group.id or group_of(config.region),
+            host=socket.gethostname(),
+            url=config.web_url,
+            **asdict(config.restrictions),
+        )
+        self.restrictions = RegionRestrictions(own, self.settings)
 
 
 @dataclass(frozen=True, slots=True)

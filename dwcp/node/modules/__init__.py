@@ -4,6 +4,7 @@
 from dwcp.config.region import RegionConfig
 from dwcp.node.module import Module, Node
 from dwcp.node.modules.own_topics import OwnTopicsModule
+from dwcp.node.modules.restrictions import RestrictionsModule
 from streams.security.kafka_access import group_of
 
 
@@ -43,8 +44,9 @@ def modules_on(config: RegionConfig) -> dict[str, bool]:
 
 def build_modules(node: Node) -> list[Module]:
     """Return the modules that are on, in the order in which they start."""
-    modules = _mirror_only(node) if is_mirror_only(node.config) else _with_state_and_links(node)
-    return [*modules, OwnTopicsModule(node, modules)]
+    has_links = not is_mirror_only(node.config)
+    modules = _with_state_and_links(node) if has_links else _mirror_only(node)
+    return [RestrictionsModule(node, is_reporting=False), *modules, OwnTopicsModule(node, modules)]
 
 
 def _mirror_only(node: Node) -> list[Module]:

@@ -115,14 +115,14 @@ class LinksModule(Module):
         )
         mover.ask_capacity = self.capacities.ask
         self.exchange = exchange = Exchange(
-            exchange_settings(config),
+            exchange_settings(config, node.restrictions),
             node.peers,
             state.partitions,
             node.log,
             self._gossip.digest,
             self._hear,
         )
-        self._baselines = make_baselines(node, self.senders.senders, exchange.settings.residency)
+        self._baselines = make_baselines(node, self.senders.senders)
         view.progress.explain_with(partial(obstacle, exchange, state.transactions))
         self._verifier.has_other_history = exchange.has_other_history
         state.on_moved = partial(exchange.restart, "partitions moved")
@@ -156,6 +156,7 @@ class LinksModule(Module):
         """Learn who the peers are, the directory of regions, and whether our log is new."""
         await self.senders.load()
         await self.exchange.load()
+        self._node.restrictions.residency.listeners.append(self._on_restrictions)
         await Retries("links.kafka_id_unknown").until_done(self._read_kafka_id)
         if self._node.config.state.enabled:
             await self._switch.load()
@@ -390,6 +391,11 @@ class LinksModule(Module):
         self._peer_states = states
         self.regions[1:] = sorted(peers.linked)
         self.exchange.wake()
+
+    def _on_restrictions(self) -> None:
+        """End all sessions, because each has decided at its start what its peer may have."""
+        self.exchange.follow_restrictions()
+        self._node.rebalances.happened()
 
     def _note_siblings(self, assignment: Assignment) -> None:
         # The first capability that all nodes announce and release 0.2.0 lacks.

@@ -41,7 +41,7 @@ class MirrorModule(Module):
 
     def __init__(self, node: Node) -> None:
         config = node.config
-        self.mirror = make_mirror(config, node.settings, node.peers.known)
+        self.mirror = make_mirror(config, node.settings, node.peers.known, node.restrictions)
         rules = self.mirror.rules
         if rules.configured and not any(
             rules.wants_transactions(r.source) for r in rules.configured

@@ -25,6 +25,7 @@ from streams.links.baselines import POSTED, Chain, Directory, name_bytes
 from streams.links.control import STATE
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.status import SenderStatus
+from streams.security.io.lease import Lease
 from streams.security.residency import Residency
 from transport.hde.controller import Mode
 from transport.hde.flow import FlowSettings
@@ -84,6 +85,7 @@ class Baselines:
 
     Attributes:
         directory: What is held.
+        lease: Keeps `residency` recent enough to train by.
         made_count: How many this node has made since it started.
     """
 
@@ -101,6 +103,7 @@ class Baselines:
         self._senders = senders
         self._settings = settings
         self._residency = residency
+        self.lease = Lease()
         self._is_outdated = False  # the restrictions have changed since the chain began
         residency.listeners.append(self._on_restrictions)
         self.directory = Directory(settings.memory_bytes)
@@ -261,6 +264,7 @@ class Baselines:
                 added_bytes += record.size_bytes
             if added_bytes > SAMPLED_BYTES:
                 records, added_bytes = newest(records), 0
+        await self.lease.renew()  # a change outdates what is trained on them
         return newest(records)
 
     async def _keep(self, content: bytes) -> None:

@@ -4,20 +4,20 @@ They are stored in `dwcp.settings`. A node whose file restricts nothing stores n
 """
 
 import asyncio
-import contextlib
 from collections.abc import Collection, Iterable
 from typing import Any, NoReturn
 
 import structlog
 
 from connectors.retries import Retries
-from schemas.errors import UnknownPartitionError
+from schemas.errors import LogError, UnknownPartitionError
 from streams.ownership.assignment import Member
 from streams.security.announcements import PREFIX, Announcement, covers, strictest_of, surplus
 from streams.security.gate import Restrictions
 from streams.security.io.lease import NOTICE_S, Lease
 from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
+from streams.topics import SETTINGS
 
 log = structlog.get_logger(__name__)
 
@@ -43,6 +43,7 @@ class RegionRestrictions:
         self._lost: dict[str, Announcement] = {}  # gone from the topic without a tombstone
         self._earlier: list[Announcement] = []  # found at the start; some may be replaced
         self._is_outdated = False
+        self._is_topic_deleted = False
         self._settled = asyncio.Event()
         self._settled.set()
         self._changed = asyncio.Event()
@@ -109,9 +110,19 @@ class RegionRestrictions:
 
     async def _read(self) -> None:
         await self._settled.wait()
-        # Nobody can announce anything in a deleted topic, and what it held still binds.
-        with contextlib.suppress(UnknownPartitionError):
+        # Nobody can announce anything in a deleted topic, and a read of it takes long to fail.
+        if self._is_topic_deleted and await self._finds_topic_deleted():
+            return
+        try:
             await self._view.catch_up()
+        except LogError:
+            if not await self._finds_topic_deleted():
+                raise
+
+    async def _finds_topic_deleted(self) -> bool:
+        topic = (await self._view.log.inspect_topics([SETTINGS])).get(SETTINGS)
+        self._is_topic_deleted = topic is None or isinstance(topic, UnknownPartitionError)
+        return self._is_topic_deleted
 
     async def _reconcile(self) -> None:
         namesakes = [member for member in self.members if member.node == self.own.node]

@@ -12,6 +12,7 @@ from crdts import LWWMap, ScalarClock, StateUpdate
 from pydantic import BaseModel, ConfigDict
 
 from schemas.clocks import HybridClock
+from streams.security.gate import Restrictions
 from streams.security.residency import Residency
 
 REGIONS_MAX: Final = 256
@@ -44,6 +45,11 @@ class RegionEntry(BaseModel):
     merge_rules: int = 0
     notes_reviews: bool = False
     rules_awaited: tuple[str, ...] = ()
+
+    @property
+    def restrictions(self) -> Restrictions:
+        """All that it keeps from other regions."""
+        return Restrictions(self.topics, self.key_spaces, self.clear_text, self.is_replicated)
 
     @property
     def residency(self) -> Residency:

@@ -12,6 +12,7 @@ from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
 from streams import topics
+from streams.security.announcements import covers
 from streams.settings_topic import SettingsView, save_setting
 from streams.state.gossip.directory import Directory, RegionEntry, Update
 from streams.state.repair.rulebook import Gaps
@@ -59,10 +60,12 @@ class DirectoryStore:
     def announce(self, entry: RegionEntry) -> None:
         """Write our entry when this node's view changes. Nodes whose files differ do not fight.
 
-        They do agree about `merge_rules`, which an earlier release drops when it writes the entry.
+        They do agree about `merge_rules`, which an earlier release drops when it writes the entry,
+        and about restrictions, of which it writes only those in its own file.
         """
         current = self.directory.entries.get(self._region, entry)
-        if entry != self._announced or entry.merge_rules != current.merge_rules:
+        is_loosened = entry != current and not covers(current.restrictions, entry.restrictions)
+        if entry != self._announced or entry.merge_rules != current.merge_rules or is_loosened:
             self._announced = entry
             self.directory.announce(self._region, entry, time.time_ns() // 1_000_000)
             self._changed.set()

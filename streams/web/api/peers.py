@@ -86,6 +86,18 @@ class EvictionRequest(NamedRegion):
     if_silent: bool = False
 
 
+class NamedNodes(Body, extra="forbid"):
+    """Nodes of this region."""
+
+    nodes: Items[str]
+
+
+class NodesRetired(_In):
+    """The named nodes that had bound the region `in` until now."""
+
+    retired: list[str]
+
+
 FEDERATION: Final = Operation(
     "GET",
     "/federation",
@@ -109,6 +121,15 @@ LEAVE: Final = Operation(
     body=NamedRegion,
     example={"region": "sa-east"},
     answers={200: Answer(PeerChanged)},
+)
+RETIRE: Final = Operation(
+    "POST",
+    "/federation/retire",
+    "End the restrictions of this region's nodes that are gone",
+    description="A node that runs is refused. One that starts again binds the region again.",
+    body=NamedNodes,
+    example={"nodes": ["eu-west-2"]},
+    answers={200: Answer(NodesRetired)},
 )
 EVICT: Final = Operation(
     "POST",

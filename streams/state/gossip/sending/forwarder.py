@@ -51,6 +51,7 @@ class Forwarder:
         self._exchange = exchange
         self._log = exchange.log
         self._status = status
+        self._confirm = exchange.settings.lease.guard()
         self._outbox = outbox
         self._on_obstacle = on_obstacle
         self._active: dict[int, Subscription] = {}
@@ -97,6 +98,7 @@ class Forwarder:
                 tail = self._log.tail(topics.REPLICA, dict(reader.positions))
                 async with contextlib.aclosing(tail):
                     async for ranges in tail:
+                        await self._confirm()
                         for part in ranges:
                             self._forward(reader, part)
                         retries.clear()

@@ -1,0 +1,119 @@
+"""The problems of restrictions that differ between nodes or regions, or have no effect. Pure."""
+
+import shlex
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from typing import Final
+
+from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
+from streams.ownership.assignment import Member, Owner
+from streams.security.announcements import Announcement, role_of
+from streams.security.gate import Restrictions
+from streams.security.rule_checks import (
+    Rule,
+    added_rules,
+    differing_rules,
+    unenforced_topics,
+    unknown_regions,
+)
+
+SHOWN_MAX: Final = 5
+
+
+def binding_problems(
+    announcements: Collection[Announcement], members: Collection[Member]
+) -> Iterator[Problem]:
+    """Name the nodes that bind members more strictly than those members' files do."""
+    by_role = {role_of(one.restrictions): one.restrictions for one in announcements}
+    by_role[role_of(Restrictions())] = Restrictions()
+    files = [(one.node, by_role[role]) for one in members for role in one.roles & by_role.keys()]
+    binders = defaultdict[tuple[str, bool], list[str]](list)
+    for announcement in announcements:
+        role = role_of(announcement.restrictions)
+        binders[role, announcement.is_running(members)].append(announcement.node)
+    for (role, is_running), nodes in binders.items():
+        added = [(node, added_rules(file, by_role[role])) for node, file in files]
+        if bound := [node for node, rules in added if rules]:
+            stricter = _some(rule for _, rules in added for rule in rules)
+            cause = f"the stricter restrictions of {_some(nodes)} ({stricter}) bind {_some(bound)}"
+            yield _running_binder(cause) if is_running else _absent_binder(cause, nodes)
+
+
+def older_node_problems(
+    files: Mapping[Owner, Restrictions | None], binding: Restrictions
+) -> Iterator[Problem]:
+    """Name the nodes whose release obeys only its own file; None is a file that is not known."""
+    for (node, _), file in sorted(files.items(), key=lambda item: item[0]):
+        cause = f"{node} runs an older release, which obeys only its own file"
+        if file is None:
+            if binding != Restrictions():
+                yield _older(Severity.UNKNOWN, f"{cause}, and has not said what that restricts")
+        elif lacking := added_rules(file, binding):
+            yield _older(Severity.DEGRADED, f"{cause} and so does not enforce {_some(lacking)}")
+        elif unshared := added_rules(binding, file):
+            yield _older(Severity.DEGRADED, f"{cause}; only it enforces {_some(unshared)}")
+        elif binding != Restrictions():
+            yield _older(Severity.WARNING, f"{cause} and would not follow a stricter rule")
+
+
+def federation_problems(
+    region: str,
+    own: Restrictions,
+    others: Mapping[str, Restrictions],
+    read_directly: Collection[str],
+) -> Iterator[Problem]:
+    """Compare a region's rules with those of others, of which it reads some without a link."""
+    regions_by_rules = defaultdict[str, list[str]](list)
+    for other, theirs in sorted(others.items()):
+        if rules := differing_rules(own, theirs, (region, other)):
+            regions_by_rules[_some(rules)].append(other)
+        if other in read_directly and (rules := unenforced_topics(theirs, own, region)):
+            yield _ineffective(
+                f"{other} cannot enforce {_some(rules)} while this region reads its Kafka directly",
+                f"add these rules here, or remove {other} from `fallback.kafka` and "
+                "`mirror.sources`",
+            )
+    for names, regions in regions_by_rules.items():
+        cause = f"the rules of {region} differ from those of {_some(regions)}: {names}"
+        remedy = "each rule covers only its own region's data: give all regions the same"
+        yield _differing(cause, remedy)
+
+
+def name_problems(own: Restrictions, known: Collection[str]) -> Iterator[Problem]:
+    """Name the rules that allow a region which nobody knows, unless that looks like a spare."""
+    for rule, name, meant in [*unknown_regions(own, known)][:SHOWN_MAX]:
+        cause = f"{rule} allows {name}, which is no known region"
+        remedy = f"if you meant {meant}, write that" if meant else "correct the name"
+        yield _ineffective(cause, f"{remedy}; list a spare name beside the region that it is for")
+
+
+def _running_binder(cause: str) -> Problem:
+    return _differing(cause, "give all nodes of the region the same ones, and restart them")
+
+
+def _absent_binder(cause: str, nodes: Iterable[str]) -> Problem:
+    options = " ".join(f"--node {shlex.quote(node)}" for node in sorted(set(nodes)))
+    return _differing(
+        f"{cause}, although no node in the group has them now",
+        "restart each such node with the new file; if it is gone for good, run "
+        f"`dwcp federation leave {options}` in this region",
+    )
+
+
+def _differing(cause: str, remedy: str) -> Problem:
+    return Problem(NODE, ProblemKind.RESTRICTIONS_DIFFER, Severity.WARNING, cause, remedy)
+
+
+def _older(severity: Severity, cause: str) -> Problem:
+    remedy = "upgrade it; until then, keep the restrictions in all nodes' files equal"
+    return Problem(NODE, ProblemKind.RESTRICTIONS_UNSHARED, severity, cause, remedy)
+
+
+def _ineffective(cause: str, remedy: str) -> Problem:
+    return Problem(NODE, ProblemKind.RESTRICTION_INEFFECTIVE, Severity.WARNING, cause, remedy)
+
+
+def _some(items: Iterable[str | Rule]) -> str:
+    names = sorted(set(map(str, items)))
+    more = f" and {len(names) - SHOWN_MAX:,} more" if len(names) > SHOWN_MAX else ""
+    return ", ".join(names[:SHOWN_MAX]) + more
