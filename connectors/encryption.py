@@ -21,6 +21,7 @@ import hashlib
 import json
 import os
 import time
+from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -100,6 +101,8 @@ class Encryption:
         self._keys: dict[str, _SubjectKey] = {}
         self._by_subject: dict[str, list[_SubjectKey]] = {}  # the newest last
         self._unread: dict[str, str] = {}  # records that need a master key which is not here
+        self._needed: dict[str, str] = {}  # the id of that master key, for each of `_unread`
+        self._tried_masters: Sequence[Key] = ()
         self._destroyed: dict[str, str] = {}  # subjects by key, where we knew them
         self._stored = KeyTopics()
         self._erased_if_lost: dict[str, float] = {}  # until when, by key
@@ -261,6 +264,13 @@ class Encryption:
             )
         return texts
 
+    def missing_master_keys(self) -> Counter[str]:
+        """Return the ids of the master keys that are not here, and how many keys need each."""
+        if (masters := tuple(self._master_keys())) != self._tried_masters:
+            self._tried_masters = masters
+            self.read_again()
+        return Counter(self._needed.values())
+
     def read_again(self) -> int:
         """Return how many keys need a master key that is not here: nobody knows whose they are."""
         for kid, text in list(self._unread.items()):
@@ -323,6 +333,7 @@ class Encryption:
 
     def _forget(self, kid: str) -> None:
         self._unread.pop(kid, None)
+        self._needed.pop(kid, None)
         gone = self._keys.pop(kid, None)
         self._destroyed.setdefault(kid, "" if gone is None else gone.subject)
         if gone is not None:
@@ -356,8 +367,11 @@ class Encryption:
             if kid not in self._unread:
                 log.warning("key.unreadable", kid=kid, error=str(error))
             self._unread[kid] = text
+            if master_id := key_id(text):  # else it is no key at all
+                self._needed[kid] = master_id
             return
         self._unread.pop(kid, None)
+        self._needed.pop(kid, None)
         key = Key(kid, base64.b64decode(found["secret"]))
         self._add(_SubjectKey(key, found["subject"], found["created_s"]))
 

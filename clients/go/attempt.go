@@ -122,11 +122,17 @@ func (c *Client) prepare(ctx context.Context, url string, r request) (*http.Requ
 	if isUpload {
 		stream.attachTo(prepared)
 	}
+	token = strings.TrimSpace(token) // a variable often ends in a newline
+	if at := strings.IndexFunc(token, isNotForHeaders); at >= 0 {
+		return nil, fmt.Errorf("the bearer token holds %U, which no HTTP header can carry: write it on one line, as plain text", token[at])
+	}
 	if token != "" {
 		prepared.Header.Set("Authorization", "Bearer "+token)
 	}
 	return prepared, nil
 }
+
+func isNotForHeaders(r rune) bool { return (r < ' ' && r != '\t') || r == '\x7f' }
 
 func (r request) consume(response *http.Response) error {
 	defer response.Body.Close()

@@ -3,6 +3,7 @@
 aiokafka is pinned, and `tests/unit/test_private_names.py` fails when one of its names moves.
 """
 
+import contextlib
 import math
 import time
 import weakref
@@ -103,7 +104,6 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
 
     generation = 0
     on_silence: Callable[[Silence], None] | None = None
-    _sasl_plain_password: str | None
     _ssl_context: Any
     _replace_at_s = math.inf
     _connect_counting = using(AIOKafkaConnection.connect, AIOKafkaProtocol=_CountingProtocol)
@@ -141,8 +141,6 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
 
     async def connect(self) -> Any:
         """Connect and log in."""
-        if isinstance(self._sasl_plain_password, RotatingPassword):
-            self._sasl_plain_password = self._sasl_plain_password.current()
         if isinstance(self._ssl_context, RotatingContext):
             self._ssl_context = self._ssl_context.current()
         return await self._connect_counting()
@@ -257,6 +255,22 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
         self.on_silence(Silence((self.host, self.port), duty_of(request), overdue_s, give_up))
 
 
-open_connection: Callable[..., Awaitable[Connection]] = using(
-    create_conn, AIOKafkaConnection=Connection
-)
+_create: Callable[..., Awaitable[Connection]] = using(create_conn, AIOKafkaConnection=Connection)
+
+
+async def open_connection(host: str, port: int, **settings: Any) -> Connection:
+    """Connect and log in, as aiokafka's `create_conn` does."""
+    given = settings.get("sasl_plain_password")
+    if not isinstance(given, RotatingPassword):
+        return await _create(host, port, **settings)
+
+    async def log_in(spelling: str) -> Connection:
+        connection = await _create(host, port, **settings | {"sasl_plain_password": spelling})
+        given.password.note_accepted(spelling)
+        return connection
+
+    *earlier, last = given.password.spellings()
+    for spelling in earlier:
+        with contextlib.suppress(errors.SaslAuthenticationFailed):
+            return await log_in(spelling)
+    return await log_in(last)

@@ -179,16 +179,18 @@ def node_access(credentials: dict[str, Any]) -> "NodeAccess":
     DWCP_READ_TOKEN and DWCP_WRITE_TOKEN also configure nodes, so a shell may hold those of another
     node than the one that is asked. They yield to a token that was chosen for the command.
     """
-    from dwcp.client.contexts import Contexts  # noqa: PLC0415
+    from dwcp.client.contexts import SavedAccess  # noqa: PLC0415
     from dwcp.client.http import NodeAccess  # noqa: PLC0415 - `dwcp --help` stays fast
 
     source_of = click.get_current_context().get_parameter_source
     typed = {name for name in CREDENTIALS if source_of(name) is ParameterSource.COMMANDLINE}
+    stripped = {name: (credentials[name] or "").strip() or None for name in ("token", *_PAIR)}
+    credentials = credentials | stripped  # a blank variable must not hide another token
     is_pair = all(credentials[name] for name in _PAIR)
     if credentials["token"] and ("token" in typed or (is_pair and not typed & _PAIR)):
         credentials = credentials | dict.fromkeys(_PAIR - typed)
     is_chosen = credentials["token"] or credentials["cert"] or typed & _PAIR
-    return NodeAccess(**credentials, saved={} if is_chosen else Contexts().access())
+    return NodeAccess(**credentials, saved={} if is_chosen else SavedAccess())
 
 
 def credential_options(command: Callable[..., R]) -> Callable[..., R]:

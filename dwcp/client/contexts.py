@@ -2,6 +2,7 @@
 
 import json
 import os
+from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
@@ -10,6 +11,7 @@ from connectors.embedded.host import data_folder
 from dwcp.client.http import NodeAccess
 from dwcp.inputs.files import read_json
 from schemas.errors import ConfigError
+from transport.aio.reloaded import Reloaded
 
 # Stored beside the contexts, under "tokens": releases up to 0.2 refuse a context with more fields.
 _SEPARATE_TOKENS: Final = ("read_token", "write_token")
@@ -51,7 +53,7 @@ class Contexts:
     """
 
     def __init__(self, path: Path | None = None) -> None:
-        self._path = path or data_folder() / "contexts.json"
+        self._path = path or _default_path()
         is_there = os.path.exists(self._path)  # noqa: PTH110 - `Path` raises in another user's home
         content = read_json("contexts", self._path) if is_there else {}
         try:
@@ -98,3 +100,35 @@ class Contexts:
                 {"current": self.current, "contexts": saved, "tokens": tokens}, file, indent=2
             )
         new.replace(self._path)
+
+
+class SavedAccess(Mapping[str, NodeAccess]):
+    """`Contexts.access` as the file has it now, so a running command gets a replaced token."""
+
+    def __init__(self) -> None:
+        self._path = _default_path()
+        self._was_there = False
+        self._by_url = Reloaded("contexts", [self._path], self._load, is_logged=False)
+
+    def __getitem__(self, url: str) -> NodeAccess:
+        """Return what to show at a node."""
+        return self._by_url.get()[url]
+
+    def __iter__(self) -> Iterator[str]:
+        """Yield the URLs."""
+        return iter(self._by_url.get())
+
+    def __len__(self) -> int:
+        """Return how many URLs there are."""
+        return len(self._by_url.get())
+
+    def _load(self) -> dict[str, NodeAccess]:
+        is_there = os.path.exists(self._path)  # noqa: PTH110 - as in `Contexts`
+        if self._was_there and not is_there:
+            raise ConfigError("contexts", str(self._path), "restore this file")
+        self._was_there = is_there
+        return Contexts(self._path).access()
+
+
+def _default_path() -> Path:
+    return data_folder() / "contexts.json"

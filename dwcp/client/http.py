@@ -22,8 +22,9 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
-from dwcp.client.shared import ClientError, Credentials, Nodes, Request, is_unsent
+from dwcp.client.shared import ClientError, Credentials, Nodes, Request, bearer_header, is_unsent
 from schemas.errors import ConfigError, NodeError
+from transport.aio.reloaded import Reloaded
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +49,17 @@ class NodeAccess:
     read_token: str | None = field(default=None, repr=False, kw_only=True)
     write_token: str | None = field(default=None, repr=False, kw_only=True)
 
+    def __post_init__(self) -> None:
+        """Strip the tokens, so that an empty one counts as none."""
+        for name in ("token", "read_token", "write_token"):
+            if token := getattr(self, name):
+                object.__setattr__(self, name, token.strip())
+
+    @property
+    def files(self) -> list[Path]:
+        """What `context` is made of."""
+        return [Path(path) for path in (self.ca, self.cert, self.key) if path]
+
     def at(self, url: str) -> "NodeAccess":
         """Return what to show at a node."""
         found = self.saved.get(url.rstrip("/"), self)
@@ -64,7 +76,7 @@ class NodeAccess:
         own = self.read_token if method == "GET" else self.write_token
         # A lone token is tried for both: the node may let it do both, or says what it lacks.
         token = own or self.token or self.write_token or self.read_token
-        return {"Authorization": f"Bearer {token}"} if token else {}
+        return bearer_header(token)
 
     def context(self) -> ssl.SSLContext:
         """Return how to encrypt.
@@ -77,7 +89,7 @@ class NodeAccess:
             if self.cert is not None:
                 context.load_cert_chain(self.cert, self.key, password=lambda: "")
         except (OSError, ValueError) as error:
-            shown = ", ".join(str(path) for path in (self.ca, self.cert, self.key) if path)
+            shown = ", ".join(map(str, self.files))
             raise ConfigError("--ca, --cert, --key", shown, f"give PEM files ({error})") from error
         return context
 
@@ -95,12 +107,22 @@ class NodeClient(Nodes):
         super().__init__(urls, None, None, None, timeout_s, retry_s)
         self._access = access
         self._user = user_name()
-        self._contexts = {url: access.at(url).context() for url in urls if url.startswith("https:")}
+        self._contexts = {
+            url: _reloaded_context(access, url) for url in urls if url.lower().startswith("https:")
+        }
 
     def credentials(self, url: str, *, is_write: bool) -> Credentials:
         """See `Nodes`."""
         token = self._access.at(url).headers("POST" if is_write else "GET")
-        return Credentials({"From": self._user, **token}, self._contexts.get(url))
+        context = self._contexts[url].get() if url in self._contexts else None
+        return Credentials({"From": self._user, **token}, context)
+
+
+def _reloaded_context(access: NodeAccess, url: str) -> Reloaded[ssl.SSLContext]:
+    """A command such as `lock` may outlast a certificate or a CA."""
+    return Reloaded(
+        url, lambda: access.at(url).files, lambda: access.at(url).context(), is_logged=False
+    )
 
 
 _NOTHING: Final = NodeAccess()
@@ -224,7 +246,7 @@ async def connected(
 def node_error(url: str, path: str, error: ClientError) -> NodeError:
     """Return what the commands raise for an error of the client."""
     status = error.status or None
-    if error.reason == "ModuleOff" and not status:  # the client's own verdict on an old node
+    if error.reason in ("InvalidToken", "ModuleOff") and not status:  # the client's own verdict
         return NodeError(str(error))
     if error.reason != "Unreachable":
         return NodeError(

@@ -2,6 +2,7 @@
 
 import ipaddress
 import os
+import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from typing import Literal
@@ -12,6 +13,7 @@ from dwcp.inputs.files import read_text
 from schemas.errors import ConfigError
 
 TOKEN_CHARACTERS_MIN = 16
+_NOT_IN_HEADER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 
 
 class Section(BaseModel):
@@ -61,7 +63,7 @@ class SecretConfig(Section):
         return self.env is not None or self.file is not None
 
     def read(self, name: str, environ: Mapping[str, str] = os.environ) -> str:
-        """Return the secret.
+        """Return the secret without white space at its ends.
 
         Args:
             name: The setting, for the error.
@@ -70,12 +72,24 @@ class SecretConfig(Section):
         Raises:
             ConfigError: It is not there, or empty.
         """
+        return self.spellings(name, environ)[-1]
+
+    def spellings(self, name: str, environ: Mapping[str, str] = os.environ) -> tuple[str, ...]:
+        """As `read`, but a variable's exact text goes first: its white space may be meant."""
         if self.env is not None and self.file is not None:
             raise ConfigError(name, str(self.file), "give either env or file")
         if self.env is not None:
-            return _filled(f"{name}.env", self.env, environ.get(self.env, ""))
+            exact = _filled(f"{name}.env", self.env, environ.get(self.env, ""))
+            return tuple(dict.fromkeys((exact, exact.strip() or exact)))
         text = read_text(f"{name}.file", self.file or Path())
-        return _filled(f"{name}.file", str(self.file), text.strip())
+        return (_filled(f"{name}.file", str(self.file), text.strip()),)
+
+
+def check_token(name: str, token: str) -> None:
+    """Raise ConfigError if no HTTP header can carry the bearer token of the setting `name`."""
+    if found := _NOT_IN_HEADER.search(token):
+        remedy = "no HTTP header can carry it: write the token on one line, as plain text"
+        raise ConfigError(name, f"a token with U+{ord(found[0]):04X}", remedy)
 
 
 def _filled(name: str, where: str, secret: str) -> str:
@@ -202,7 +216,7 @@ class WebConfig(Section):
         secret = self.read_token if right == "read" else self.write_token
         if not secret.is_given:
             return self.token("write") if right == "read" and self.write_token_reads else None
-        token = secret.read(name)
+        token = secret.read(name).strip()  # `read` keeps a text that is all white space
         if len(token) < TOKEN_CHARACTERS_MIN:
             remedy = f"make it {TOKEN_CHARACTERS_MIN} characters at least: openssl rand -hex 32"
             raise ConfigError(name, f"{len(token)} characters", remedy)

@@ -1,12 +1,21 @@
-"""Compliance mode: what a node has to have, or it does not start."""
+"""Compliance mode: what a node has to have, or it does not start or is degraded."""
 
-from collections.abc import Sequence
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
+
+from pydantic import BaseModel
 
 from schemas.errors import ConfigError
 
 COPIES_MIN: Final = 3
 _ENCRYPTED: Final = ("SSL", "SASL_SSL")
+# Settings whose text may look like a URL, although nothing is sent there.
+_NAMES: Final = frozenset(
+    {"audience", "scope", "client_id", "username", "extensions", "external_id", "cluster"}
+)
+_STS_VARIABLES: Final = ("AWS_ENDPOINT_URL_STS", "AWS_ENDPOINT_URL")  # the first that is set counts
 
 
 def check_settings(config: Any) -> None:
@@ -49,6 +58,40 @@ def check_settings(config: Any) -> None:
         ),
     }
     _require([text for text, is_met in demands.items() if not is_met])
+
+
+def plain_addresses(config: Any, environ: Mapping[str, str] = os.environ) -> Iterator[ConfigError]:
+    """Yield each address of a `RegionConfig` that compliance mode wants encrypted, but is not.
+
+    Every setting is searched, so a new one is covered unless it is listed as a name.
+    """
+    if not config.compliance:
+        return
+    texts = dict(_texts("", config))
+    uses_aws = any(
+        name.endswith(".sasl_mechanism") and text == "AWS_MSK_IAM" for name, text in texts.items()
+    )
+    if uses_aws and (variable := next(filter(environ.get, _STS_VARIABLES), None)):
+        texts[variable] = environ[variable]
+    for name, text in texts.items():
+        if text.strip().lower().startswith("http:"):
+            address = re.sub(r"(?<=//)[^/]*@|\?.*", "", text)  # these parts may hold secrets
+            yield ConfigError(name, address, "`compliance: true` needs TLS: use https://")
+
+
+def _texts(name: str, value: object) -> Iterator[tuple[str, str]]:
+    """Yield each text in a setting and below it, with its dotted name."""
+    children: Iterable[tuple[object, object]] = ()
+    if isinstance(value, str):
+        yield name, value
+    elif isinstance(value, BaseModel):
+        children = ((field, child) for field, child in value if field not in _NAMES)
+    elif isinstance(value, dict):
+        children = value.items()
+    elif isinstance(value, list | tuple):
+        children = enumerate(value)
+    for key, child in children:
+        yield from _texts(f"{name}.{key}".removeprefix("."), child)
 
 
 def check_kafka(copies: int, quotas: Sequence[dict[str, Any]]) -> None:

@@ -66,4 +66,7 @@ class ConsensusConfig(Section):
     def raft_password(self) -> str | None:
         """Return what encrypts the local group; None: it keeps to this machine."""
         password = self.local.password
-        return password.read("consensus.local.password") if password.is_given else None
+        if not password.is_given:
+            return None
+        # Nodes of earlier releases derive their key from a variable's exact text.
+        return password.spellings("consensus.local.password")[0]

@@ -3,14 +3,16 @@
 import contextlib
 import ctypes
 import glob
+import itertools
 import os
 import re
 import secrets
 import ssl
 import tempfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeVar
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -25,6 +27,8 @@ from dwcp.inputs import jks
 from dwcp.inputs.files import read_bytes
 from schemas.errors import ConfigError
 
+T = TypeVar("T")
+
 _DESCRIPTORS: Final = Path("/proc/self/fd")
 _MFD_CLOEXEC: Final = 1
 _JCEKS: Final = b"\xce\xce\xce\xce"
@@ -36,17 +40,22 @@ def broker_context(name: str, client: KafkaClientConfig) -> ssl.SSLContext:
     """Return the context for brokers; `name` is the section's. Raises ConfigError."""
     context = trusting_context(name, client)
     context.check_hostname = client.check_hostname
-    password = _optional(f"{name}.key_password", client.key_password)
-    if client.cert is not None:
+    key_passwords = _spellings(f"{name}.key_password", client.key_password)
+    if (cert := client.cert) is not None:
+
+        def load(password: str | None) -> None:
+            context.load_cert_chain(cert, client.key, password=lambda: password or "")
+
         try:
-            context.load_cert_chain(client.cert, client.key, password=lambda: password or "")
+            _unlocked(load, key_passwords)
         except (OSError, ValueError) as error:
-            remedy = f"give readable PEM files: the key of {client.cert}, and key_password if it "
+            remedy = f"give readable PEM files: the key of {cert}, and key_password if it "
             remedy += f"is encrypted ({error})"
             raise ConfigError(f"{name}.key", str(client.key), remedy) from error
     elif client.keystore.is_given:
-        with _opened(f"{name}.keystore", client.keystore) as (content, store_password):
-            _present(context, *_identity(content, store_password, password))
+        with _opened(f"{name}.keystore", client.keystore) as (content, store_passwords):
+            identity = _unlocked(partial(_identity, content), store_passwords, key_passwords)
+            _present(context, *identity)
     return context
 
 
@@ -54,10 +63,10 @@ def trusting_context(name: str, section: KafkaClientConfig | OAuthConfig) -> ssl
     """Return a context that trusts `ca`, `ca_files` and `truststore`, or else the system's CAs."""
     trusted = b""
     if section.truststore.is_given:
-        with _opened(f"{name}.truststore", section.truststore) as (content, password):
+        with _opened(f"{name}.truststore", section.truststore) as (content, passwords):
             trusted = b"".join(
                 certificate.public_bytes(Encoding.DER)
-                for certificate in _trusted(content, password)
+                for certificate in _unlocked(partial(_trusted, content), passwords)
             )
             if not trusted:  # OpenSSL would fall back to the system's
                 raise ValueError("it holds no certificate")
@@ -122,13 +131,22 @@ def tls_inputs(section: KafkaClientConfig | OAuthConfig) -> list[Path | SecretCo
     return [part for part in inputs if part is not None]
 
 
-def _optional(name: str, secret: SecretConfig) -> str | None:
-    return secret.read(name) if secret.is_given else None
+def _spellings(name: str, password: SecretConfig) -> tuple[str | None, ...]:
+    return password.spellings(name) if password.is_given else (None,)
+
+
+def _unlocked(unlock: Callable[..., T], *passwords: Iterable[str | None]) -> T:
+    """Call `unlock` with the spellings of its passwords until it succeeds."""
+    *earlier, last = itertools.product(*passwords)
+    for spellings in earlier:
+        with contextlib.suppress(OSError, TypeError, ValueError):
+            return unlock(*spellings)
+    return unlock(*last)
 
 
 @contextlib.contextmanager
-def _opened(name: str, store: StoreConfig) -> Iterator[tuple[bytes, str | None]]:
-    """Yield a store's content and password, and report trouble with them as the setting's."""
+def _opened(name: str, store: StoreConfig) -> Iterator[tuple[bytes, Iterable[str | None]]]:
+    """Yield a store's content and password's spellings, and report trouble as the setting's."""
     if store.path is not None:
         field, source = f"{name}.path", str(store.path)
         content = read_bytes(field, store.path)
@@ -139,7 +157,7 @@ def _opened(name: str, store: StoreConfig) -> Iterator[tuple[bytes, str | None]]
         remedy = "JCEKS is not read: convert it with keytool -importkeystore -deststoretype PKCS12"
         raise ConfigError(field, source, remedy)
     try:
-        yield content, _optional(f"{name}.password", store.password)
+        yield content, _spellings(f"{name}.password", store.password)
     except (OSError, TypeError, ValueError, UnsupportedAlgorithm, x509.InvalidVersion) as error:
         remedy = f"give a JKS, PKCS12 or PEM store with its password ({error})"
         raise ConfigError(field, source, remedy) from error

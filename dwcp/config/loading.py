@@ -9,6 +9,7 @@ from typing import Any, Final, Generic, TypeVar, get_origin
 from pydantic import ValidationError
 
 from dwcp.config.access import SecretConfig, Section, sections_of
+from dwcp.config.compliance import plain_addresses
 from dwcp.config.messages import Location, explain, section_type
 from dwcp.config.named_files import file_problems, file_warnings
 from dwcp.config.novacron import translate_novacron
@@ -58,7 +59,10 @@ def check(model: type[Section], path: Path) -> list[ConfigError]:
 def examine(
     model: type[S], path: Path, bootstrap: str | None = None, *, open_files: bool = False
 ) -> Report[S]:
-    """Read a file and report on it; with `open_files`, on its certificates and keys too."""
+    """Read a file and report on it; with `open_files`, as strictly as `dwcp config check`.
+
+    That covers its certificates and keys, and addresses with which a node starts but is degraded.
+    """
     try:
         content, repeated_keys = _read(path)
     except ConfigError as error:
@@ -69,6 +73,7 @@ def examine(
     problems = repeated_keys + report.problems
     if open_files:
         problems += file_problems(report.config, {problem.field for problem in problems})
+        problems += plain_addresses(report.config)
         report.warnings.extend(() if problems else file_warnings(report.config))
     # Beside other problems, a setting may be missing only because it was invalid.
     problems = problems or [*report.config.omissions()]

@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
-from dwcp.config.access import SecretConfig, raised_by, sections_of
+from dwcp.config.access import SecretConfig, check_token, raised_by, sections_of
 from dwcp.config.encryption import read_master_keys
 from dwcp.config.kafka_client import KafkaClientConfig, OAuthConfig
 from dwcp.config.key_stores import broker_context, ca_paths, tls_inputs, trusting_context
@@ -115,9 +115,15 @@ def _check_file(config: Any, section: Any, field: str, path: Path) -> None:
         case ["encryption", "keys"]:
             read_master_keys(path)
         case ["web", "read_token" | "write_token" as token, "file"]:
-            config.web.token(token.removesuffix("_token"))
+            check_token(field, config.web.token(token.removesuffix("_token")))
         case [*_, "file"]:
-            section.read(field.removesuffix(".file"))
+            _check_secret(field, section)
+
+
+def _check_secret(field: str, secret: SecretConfig) -> None:
+    text = secret.read(field.removesuffix(".file"))
+    if field.endswith("oauth.token.file"):
+        check_token(field, text)
 
 
 def _certificates(field: str, path: Path) -> list[x509.Certificate]:

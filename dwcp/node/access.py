@@ -2,6 +2,7 @@
 
 import ssl
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Any, Literal, NamedTuple
 
 import structlog
@@ -11,6 +12,7 @@ from connectors.kafka.producer.producers import DEFAULT_COMPRESSION
 from dwcp.config.access import WebConfig
 from dwcp.config.region import KafkaConfig, RegionConfig
 from dwcp.node.kafka_login import rotating_context, sasl_settings
+from dwcp.node.secrets import load_token
 from schemas.errors import ConfigError
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
@@ -24,10 +26,24 @@ log = structlog.get_logger(__name__)
 
 
 class WebTls(NamedTuple):
-    """What the web server has loaded. `certificate` is None if only OpenSSL can parse it."""
+    """What the files of `web.tls` hold.
+
+    Attributes:
+        context: For the web server.
+        certificate: The server's; None if only OpenSSL can parse it.
+        calling_context: For calls to other nodes.
+    """
 
     context: ssl.SSLContext
     certificate: x509.Certificate | None
+    calling_context: ssl.SSLContext
+
+
+class WebCredentials(NamedTuple):
+    """What a node demands of its HTTP clients, and shows to other nodes. It follows its files."""
+
+    tokens: Mapping[Right, Callable[[], str]]
+    tls: Reloaded[WebTls] | None
 
 
 def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
@@ -58,16 +74,28 @@ def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
     return settings
 
 
-def web_guard(config: RegionConfig, tls: Reloaded[WebTls] | None) -> Guard:
-    """Return what guards the web server.
+def web_credentials(web: WebConfig) -> WebCredentials:
+    """Load the tokens and the files of `web`; raises ConfigError."""
+    tokens: dict[Right, Callable[[], str]] = {}
+    for right, secret in ((Right.READ, web.read_token), (Right.WRITE, web.write_token)):
+        if secret.is_given:
+            read = partial(_token, web, right.value)
+            tokens[right] = load_token(f"web.{right.value}_token", secret, read)
+    if web.write_token_reads and Right.WRITE in tokens:
+        tokens.setdefault(Right.READ, tokens[Right.WRITE])
+    return WebCredentials(tokens, web_tls(web))
 
-    Raises:
-        ConfigError: A token cannot be used.
-    """
+
+def _token(web: WebConfig, right: Literal["read", "write"]) -> str:
+    token = web.token(right)
+    assert token is not None, "the setting is given"
+    return token
+
+
+def web_guard(config: RegionConfig, credentials: WebCredentials) -> Guard:
+    """Return what guards the web server."""
     web = config.web
-    rights: tuple[Literal["read", "write"], ...] = ("read", "write")
-    found = {Right(right): web.token(right) for right in rights}
-    tokens = {right: token for right, token in found.items() if token is not None}
+    tokens, tls = credentials
     if not web.is_local and web.tls.cert is None:
         log.warning("web.PLAIN", bind=web.bind, text="tokens and state travel unencrypted: web.tls")
     small_writes_max = None if "writes_max" in web.model_fields_set else SMALL_WRITES_MAX
@@ -98,53 +126,46 @@ def _load_web_tls(web: WebConfig) -> WebTls:
     assert tls.cert is not None, "the configuration was checked"
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    calling_context = ssl.create_default_context()
     try:
         context.load_cert_chain(tls.cert, tls.key, password=lambda: "")
         if tls.ca is not None:
             context.load_verify_locations(tls.ca)
             context.verify_mode = ssl.CERT_OPTIONAL  # a token does as well
             context.num_tickets = 0  # a resumed session would outlive a change of authority
+        # Our own certificate is trusted, too: nodes may share one that nobody signed.
+        for path in filter(None, (tls.ca, tls.cert)):
+            calling_context.load_verify_locations(path)
     except (OSError, ValueError) as error:
         remedy = f"give readable PEM files that belong together ({error})"
         raise ConfigError("web.tls", str(tls.cert), remedy) from error
     try:
-        return WebTls(context, x509.load_pem_x509_certificate(tls.cert.read_bytes()))
+        certificate = x509.load_pem_x509_certificate(tls.cert.read_bytes())
     except (OSError, ValueError):
-        return WebTls(context, None)
+        certificate = None
+    return WebTls(context, certificate, calling_context)
 
 
 def neighbours_of(
     config: RegionConfig,
+    credentials: WebCredentials,
     owners: Callable[[], Mapping[int, Owner]],
     moves: RebalanceSignal,
     nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict,
 ) -> Neighbours:
     """Return how to reach the region's other nodes; see `Neighbours`."""
     web = config.web
+    tokens, tls = credentials
     return Neighbours(
         config.node_name,
         owners,
         moves,
-        web.token("read"),
-        neighbour_context(web),
-        web.token("write"),
+        tokens.get(Right.READ, lambda: None),
+        lambda: None if tls is None else tls.get().calling_context,
+        tokens.get(Right.WRITE, lambda: None),
         web.regions,
         config.region,
         config.residency.rules(config.encryption.withheld),
         nodes,
         config.web_url,
     )
-
-
-def neighbour_context(web: WebConfig) -> ssl.SSLContext | None:
-    """Return how a node checks its region's other nodes; None: they are plain.
-
-    What our own server shows is trusted, too: nodes may share a certificate that nobody signed.
-    """
-    if web.tls.cert is None:
-        return None
-    context = ssl.create_default_context()
-    for path in (web.tls.ca, web.tls.cert):
-        if path is not None:
-            context.load_verify_locations(path)
-    return context

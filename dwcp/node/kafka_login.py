@@ -2,8 +2,8 @@
 
 import os
 import ssl
-from collections.abc import Callable, Iterable
-from pathlib import Path
+from collections.abc import Callable
+from functools import partial
 from typing import Any, TypeVar
 
 from connectors.kafka.auth.credentials import RotatingContext, RotatingPassword
@@ -11,11 +11,11 @@ from connectors.kafka.auth.kerberos import KerberosLogin
 from connectors.kafka.auth.msk import MskSigner, MskTokens, region_of
 from connectors.kafka.auth.oauth import TokenEndpoint
 from connectors.kafka.auth.tokens import FetchedTokens, GivenTokens, Tokens
-from dwcp.config.access import SecretConfig
 from dwcp.config.kafka_client import AwsConfig, KafkaClientConfig, OAuthConfig
 from dwcp.config.key_stores import broker_context, tls_inputs, trusting_context
 from dwcp.config.named_files import check_login_extra
 from dwcp.inputs.files import read_bytes
+from dwcp.node.secrets import files_of, load_password, load_token
 from schemas.errors import ConfigError
 from transport.aio.reloaded import Reloaded
 
@@ -45,7 +45,7 @@ def sasl_settings(name: str, client: KafkaClientConfig, bootstrap: str) -> dict[
             login = KerberosLogin.of(kerberos.service_name, kerberos.principal, kerberos.keytab)
             return {"sasl_mechanism": "GSSAPI", "sasl_kerberos_service_name": login}
         case mechanism:
-            password = RotatingPassword.of(_secret(f"{name}.password", client.password))
+            password = RotatingPassword.of(load_password(f"{name}.password", client.password))
             return {
                 "sasl_mechanism": mechanism,
                 "sasl_plain_username": client.username,
@@ -57,12 +57,13 @@ def sasl_settings(name: str, client: KafkaClientConfig, bootstrap: str) -> dict[
 def oauth_tokens(name: str, oauth: OAuthConfig) -> Tokens:
     """Return the tokens of a section `oauth`, called `name`. Raises ConfigError."""
     if oauth.token_url is None:
-        return GivenTokens(_secret(f"{name}.token", oauth.token), oauth.extensions)
+        read = partial(oauth.token.read, f"{name}.token")
+        return GivenTokens(load_token(f"{name}.token", oauth.token, read), oauth.extensions)
     parameters = {"scope": oauth.scope, "audience": oauth.audience}
     endpoint = TokenEndpoint(
         oauth.token_url,
         oauth.client_id or "",
-        _secret(f"{name}.client_secret", oauth.client_secret),
+        load_password(f"{name}.client_secret", oauth.client_secret),
         _reloading_tls(name, oauth, lambda: trusting_context(name, oauth)),
         {key: value for key, value in parameters.items() if value},
         oauth.urlencode,
@@ -79,23 +80,8 @@ def _msk_tokens(name: str, aws: AwsConfig, bootstrap: str) -> Tokens:
     return MskTokens(signer.fetch, {})
 
 
-def _secret(name: str, secret: SecretConfig) -> Callable[[], str]:
-    return reloading(name, [secret], lambda: secret.read(name))
-
-
-def reloading(
-    name: str, inputs: Iterable[Path | SecretConfig], load: Callable[[], T]
-) -> Callable[[], T]:
-    """Return a function that gives what `load` made, made anew if one of the files changed."""
-    return Reloaded(name, _files(inputs), load).get
-
-
 def _reloading_tls(
     name: str, section: KafkaClientConfig | OAuthConfig, load: Callable[[], T]
 ) -> Callable[[], T]:
     """Files that match `ca_files` may come and go."""
-    return Reloaded(name, lambda: _files(tls_inputs(section)), load).get
-
-
-def _files(inputs: Iterable[Path | SecretConfig]) -> list[Path]:
-    return [*filter(None, (part if isinstance(part, Path) else part.file for part in inputs))]
+    return Reloaded(name, lambda: files_of(tls_inputs(section)), load).get

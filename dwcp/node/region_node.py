@@ -17,13 +17,15 @@ from connectors.cluster_identity import with_identity
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import Supervisor, in_module, running, supervised
 from dwcp.config.region import RegionConfig
-from dwcp.node.access import kafka_client, neighbours_of, web_guard, web_tls
+from dwcp.node.access import kafka_client, neighbours_of, web_credentials, web_guard
 from dwcp.node.app_settings import app_settings, console_settings
 from dwcp.node.health.certificates import web_certificate_problems
+from dwcp.node.health.credentials import credential_problems, plain_address_problems
 from dwcp.node.health.foreign_clusters import foreign_kafka_problems
 from dwcp.node.health.lost_settings import LostSettings
 from dwcp.node.health.readiness import not_ready
 from dwcp.node.health.reporters import Reporters
+from dwcp.node.health.siblings import SiblingProbe
 from dwcp.node.memory import MemoryUse, memory_json, memory_problems
 from dwcp.node.mirror import announce_mirror
 from dwcp.node.module import Json, Module, Node, Server
@@ -44,6 +46,7 @@ from streams.ownership.namesakes import describe, distinct_name
 from streams.settings_topic import SettingsView
 from streams.web import faust_pages, routes
 from streams.web.api.node import AUDIT
+from streams.web.api.operation import Answerer
 from streams.web.console import Console, Sources
 from streams.web.metrics import StatusCollector
 from streams.web.modules import add_off_routes
@@ -52,6 +55,7 @@ from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder
 from streams.worker.app import build_app, follow_assignment, nodes, owners, watch_for_crash
 from streams.worker.faust_credentials import use_credentials
+from transport.aio.reloaded import Reloaded, collecting
 
 log = structlog.get_logger(__name__)
 
@@ -72,7 +76,10 @@ class RegionNode:
         self._is_assigned = False
         self._namesakes: tuple[Owner, ...] = ()
         self._failed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        client = with_identity(kafka_client(config.kafka))
+        self._credentials: dict[str, Reloaded[Any]] = {}
+        with collecting(self._credentials):
+            client = with_identity(kafka_client(config.kafka))
+            self._web_credentials = web_credentials(config.web)
         self._bootstrap: str = client["bootstrap_servers"]
         timeout_ms = round(config.group.transaction_timeout_s * 1_000)
         self._log = KafkaLog(client, transaction_timeout_ms=timeout_ms)
@@ -84,8 +91,9 @@ class RegionNode:
         )
         self._node = Node(config, client, self._log, SettingsView(self._log), peers, self._fail)
         self._build_modules()
-        self._web_tls = web_tls(config.web)
-        self._guard = web_guard(config, self._web_tls)
+        self._guard = web_guard(config, self._web_credentials)
+        self._siblings = SiblingProbe(takes_certificates=config.web.tls.ca is not None)
+        self._plain_addresses = plain_address_problems(config)
         self._supervisor = Supervisor(self._fail, exit_if_out_of_memory)
         self._reporters = Reporters()
 
@@ -99,6 +107,7 @@ class RegionNode:
         make_data_dir(config)
         async with contextlib.AsyncExitStack() as stack, guard_tasks():
             stack.enter_context(self._supervisor.supervising())
+            stack.enter_context(collecting(self._credentials))
             if config.kafka.bootstrap is None:
                 await stack.enter_async_context(own_broker(config))
             stack.push_async_callback(self._log.close)
@@ -161,11 +170,15 @@ class RegionNode:
         yield from self._lost_settings.problems()
         for cause in describe(self._namesakes):
             yield Problem("kafka", ProblemKind.NAME_SHARED, Severity.DEGRADED, cause)
-        if self._web_tls is not None:
-            yield from web_certificate_problems(self._web_tls)
+        if self._web_credentials.tls is not None:
+            yield from web_certificate_problems(self._web_credentials.tls)
+        yield from credential_problems(self._credentials.values())
+        yield from self._siblings.problems()
+        yield from self._plain_addresses
 
     def _build_modules(self) -> None:
-        self._modules = build_modules(self._node)
+        with collecting(self._credentials):
+            self._modules = build_modules(self._node)
         self._probe = SettingsProbe(self._node.settings)
         self._lost_settings = LostSettings(self._node.settings)
 
@@ -246,7 +259,9 @@ class RegionNode:
         config = self._config
         app = build_app(app_settings(config, self._bootstrap), self._member, self._log)
         rebalances = self._node.rebalances
-        neighbours = neighbours_of(config, partial(owners, app), rebalances, partial(nodes, app))
+        neighbours = neighbours_of(
+            config, self._web_credentials, partial(owners, app), rebalances, partial(nodes, app)
+        )
         cheap = [module for module in self._modules if module.has_cheap_status]
         console = Sources(app, config.region, partial(self._status_of, cheap), self.verdict)
         server = Server(app, neighbours, Forwarder(neighbours), console)
@@ -262,6 +277,9 @@ class RegionNode:
         follow_assignment(app, self._note_namesakes)
         app.task(supervised(self._probe.run))
         app.task(supervised(self._lost_settings.run))
+        if config.web.has_rights or config.web.tls.cert is not None:
+            siblings = partial(server.forwarder.siblings, Answerer.ALL_NODES)
+            app.task(supervised(partial(self._siblings.run, neighbours, siblings)))
         for module in self._modules:
             with in_module(module.health_name):
                 module.routes(server)

@@ -1,14 +1,15 @@
 """Turns a section `schema_registry` into a client, with its encryption and login."""
 
-from aiohttp import BasicAuth
 from aiokafka.errors import KafkaError
 
 from connectors.kafka.auth.tokens import Tokens
 from dwcp.config.key_stores import registry_context
 from dwcp.config.schema_registry import HEADER_OF_EXTENSION, SchemaRegistryConfig
-from dwcp.node.kafka_login import oauth_tokens, reloading
+from dwcp.node.kafka_login import oauth_tokens
+from dwcp.node.secrets import files_of, load_password
 from schemas.errors import SchemaRegistryError
-from streams.mirror.registry.client import Registry
+from streams.mirror.registry.client import BasicLogin, Registry
+from transport.aio.reloaded import Reloaded
 
 
 def registry_of(config: SchemaRegistryConfig) -> Registry | None:
@@ -21,11 +22,11 @@ def registry_of(config: SchemaRegistryConfig) -> Registry | None:
         return None
     name, auth, tokens = config.section, None, None
     if config.username is not None:
-        auth = BasicAuth(config.username, config.password.read(f"{name}.password"))
+        auth = BasicLogin(config.username, load_password(f"{name}.password", config.password))
     if config.oauth.is_given:
         tokens = _RegistryTokens(oauth_tokens(f"{name}.oauth", config.oauth))
-    files = filter(None, (config.ca, config.cert, config.key))
-    context = reloading(name, files, lambda: registry_context(config))
+    files = files_of((config.ca, config.cert, config.key))
+    context = Reloaded(name, files, lambda: registry_context(config)).get
     headers = {HEADER_OF_EXTENSION[key]: value for key, value in config.oauth.extensions.items()}
     return Registry(config.url, auth, context, tokens, headers)
 

@@ -52,7 +52,8 @@ def fingerprint(kafka: KafkaConfig, salt: str) -> Fingerprint:
         if isinstance(section, SecretConfig):
             if section.is_given:
                 is_renewed = prefix.endswith(("token.", "pem."))
-                (files if is_renewed else settings)[prefix] = section.read(prefix.rstrip("."))
+                exact = section.spellings(prefix.rstrip("."))[0]
+                (files if is_renewed else settings)[prefix] = exact
             continue
         for name in section.model_dump(exclude_defaults=True):
             key, value = prefix + name, getattr(section, name)

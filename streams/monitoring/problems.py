@@ -76,6 +76,10 @@ class ProblemKind(StrEnum):
     FOREIGN_CLUSTER = auto()
     SETTINGS_LOST = auto()
     KEYS_AT_RISK = auto()
+    MASTER_KEY_MISSING = auto()
+    CREDENTIAL_UNUSABLE = auto()
+    FORWARDING_REFUSED = auto()
+    PLAIN_ADDRESS = auto()
     NAME_SHARED = auto()
     MEMORY_HIGH = auto()
     MEMORY_UNKNOWN = auto()
@@ -123,6 +127,11 @@ _USUAL_REMEDIES: Final = {
     ProblemKind.PLACEMENT_FAILED: "check that task graph, and see this node's log",
     ProblemKind.KAFKA_UNREADABLE: "check this region's brokers, and this node's login",
     ProblemKind.KEYS_AT_RISK: "check the topic dwcp.keys, and keep this node running meanwhile",
+    ProblemKind.MASTER_KEY_MISSING: (
+        "copy the file of `encryption.keys` from a node that has this key; no restart is needed"
+    ),
+    ProblemKind.CREDENTIAL_UNUSABLE: "correct the files before the node restarts",
+    ProblemKind.PLAIN_ADDRESS: "use https://, and restart this node",
     ProblemKind.NAME_SHARED: "restart them with distinct names",
     ProblemKind.MEMORY_UNKNOWN: "see Memory in docs/reference/limits.md",
     ProblemKind.TASK_FAILING: "the node tries again by itself; if that lasts, see its log",

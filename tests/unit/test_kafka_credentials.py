@@ -99,7 +99,7 @@ def test_faust_s_clients_get_rotated_credentials_too(files):
     Path(files["password"]).write_text("rotated")
     Path(files["ca"]).write_text(Path(files["ca"]).read_text() + "\n")
 
-    assert client["sasl_plain_password"].current() == "rotated"
+    assert client["sasl_plain_password"].password.spellings() == ["rotated"]
     assert client["ssl_context"].current() is not first_context
 
 

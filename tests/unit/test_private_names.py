@@ -33,7 +33,7 @@ from tests.harness.repository import PACKAGES, ROOT, name_of, text_of
 
 THEIRS = {
     AIOKafkaConnection: "connect connected send authenticator_oauth authenticator_gssapi _loop"
-    " _do_sasl_handshake _requests _ssl_context _sasl_plain_password _sasl_oauth_token_provider"
+    " _do_sasl_handshake _requests _ssl_context _sasl_oauth_token_provider"
     " _sasl_kerberos_service_name _reader _writer _protocol _handle_frame _versions _client_id"
     " _next_correlation_id _request_timeout close",
     AIOKafkaClient: "bootstrap force_metadata_update _get_conn _metadata_update _conns _sync_task"

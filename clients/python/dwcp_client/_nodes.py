@@ -6,6 +6,7 @@ import io
 import json
 import math
 import random
+import re
 import ssl
 import time
 from collections.abc import (
@@ -47,6 +48,7 @@ _ANSWER_S: Final = 10.0
 _SILENCE_S: Final = 60.0
 _SLACK_S: Final = 0.01
 _FILTERS: Final = {"/state": ("where", "limit", "after"), "/watch": ("where", "type")}
+_NOT_IN_HEADER: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 _BROKEN: Final = (aiohttp.ClientError, TimeoutError, ValueError)
 _UNSENT: Final = (
     aiohttp.ClientConnectorError,
@@ -209,7 +211,7 @@ class Nodes:
     def credentials(self, url: str, *, is_write: bool) -> Credentials:  # noqa: ARG002 - for subclasses
         """Return what to show at a node."""
         token = self.write_token if is_write else self.read_token
-        return Credentials({"Authorization": f"Bearer {token}"} if token else {}, self.context)
+        return Credentials(bearer_header(token), self.context)
 
     async def ask(self, request: Request) -> Json:
         """Return an answer that is one object."""
@@ -409,7 +411,10 @@ class Nodes:
         return self._first
 
     async def _send_probe(self, session: aiohttp.ClientSession, url: str) -> aiohttp.ClientResponse:
-        credentials = self.credentials(url, is_write=False)
+        try:
+            credentials = self.credentials(url, is_write=False)
+        except DwcpError as error:  # the next read reports it
+            raise ValueError(str(error)) from error
         return await session.get(
             f"{url.rstrip('/')}/ready",
             headers={**credentials.headers, **checking_headers("/ready")},
@@ -468,11 +473,28 @@ class Nodes:
                         yield line
 
 
+def bearer_header(token: str | None) -> dict[str, str]:
+    """Return the header for a token, if there is one. A variable often ends in a newline.
+
+    Raises:
+        DwcpError: No header can carry the token.
+    """
+    token = (token or "").strip()
+    if found := _NOT_IN_HEADER.search(token):
+        raise DwcpError(
+            "InvalidToken",
+            f"the bearer token holds U+{ord(found[0]):04X}, which no HTTP header can carry: "
+            "write it on one line, as plain text",
+        )
+    return {"Authorization": f"Bearer {token}"} if token else {}
+
+
 def is_transient(error: DwcpError, *, is_write: bool) -> bool:
     """Tell whether another node, or a later attempt, may succeed."""
     if error.reason == "NotYet":
         return is_write  # a reader has said how long to wait
-    if error.reason in ("ClockTooFar", "ModuleOff") or isinstance(error.__cause__, _MISCONFIGURED):
+    is_lasting = error.reason in ("ClockTooFar", "InvalidToken", "ModuleOff")
+    if is_lasting or isinstance(error.__cause__, _MISCONFIGURED):
         return False
     status = error.status
     return status in (0, HTTPStatus.TOO_MANY_REQUESTS) or status >= HTTPStatus.BAD_GATEWAY
@@ -480,7 +502,7 @@ def is_transient(error: DwcpError, *, is_write: bool) -> bool:
 
 def is_unsent(error: DwcpError) -> bool:
     """Tell whether an attempt failed before it had a connection."""
-    return isinstance(error.__cause__, _UNSENT)
+    return error.reason == "InvalidToken" or isinstance(error.__cause__, _UNSENT)
 
 
 def segment(name: str) -> str:

@@ -16,6 +16,7 @@ from urllib.parse import quote_plus
 
 import aiohttp
 
+from connectors.kafka.auth.credentials import Password
 from connectors.kafka.auth.tokens import LoginRefusedError, LoginUnavailableError, Token
 
 TIMEOUT_S: Final = 8.0
@@ -35,14 +36,21 @@ class TokenEndpoint:
 
     url: str
     client_id: str
-    client_secret: Callable[[], str]
+    client_secret: Password
     context: Callable[[], ssl.SSLContext]
     parameters: Mapping[str, str]
     urlencode: bool = False
 
     def fetch(self) -> Token:
         """Block until there is a token; raises `LoginRefusedError` or `LoginUnavailableError`."""
-        name, secret = f"the token endpoint {self.url}", self.client_secret()
+        *earlier, last = self.client_secret.spellings()
+        for secret in earlier:
+            with contextlib.suppress(LoginRefusedError):
+                return self._fetch_with(secret)
+        return self._fetch_with(last)
+
+    def _fetch_with(self, secret: str) -> Token:
+        name = f"the token endpoint {self.url}"
         try:
             status, answer = asyncio.run(self._post(secret))
         except aiohttp.ClientConnectorCertificateError as error:
@@ -54,13 +62,14 @@ class TokenEndpoint:
             raise LoginUnavailableError(f"{name} cannot be reached: {cause}") from error
         if status != HTTPStatus.OK:
             said = " ".join(str(answer.get(key, "")) for key in ("error", "error_description"))
-            said = " ".join([str(status), *said.replace(secret, "***").split()])[:200]
+            said = " ".join([str(status), *said.replace(secret.strip(), "***").split()])[:200]
             if status >= HTTPStatus.INTERNAL_SERVER_ERROR or status in _BUSY:
                 raise LoginUnavailableError(f"{name} is unavailable: {said}")
             raise LoginRefusedError(f"{name} refused the client {self.client_id}: {said}")
         token = answer.get("access_token")
         if not isinstance(token, str) or not re.fullmatch("[!-~]+", token):
             raise LoginRefusedError(f"{name} answered without an access_token: check the URL")
+        self.client_secret.note_accepted(secret)
         return Token(token, _lifetime_s(token, answer.get("expires_in")))
 
     async def _post(self, secret: str) -> tuple[int, dict[str, Any]]:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from dwcp_client._key_commands import ANSWER_S, KeyCommands, key_path
     from dwcp_client._locks import LOCKS, STOP_SHARE, Lock, Locks, lock_key
     from dwcp_client._logs import Logs
-    from dwcp_client._nodes import Credentials, Nodes, Request, is_unsent
+    from dwcp_client._nodes import Credentials, Nodes, Request, bearer_header, is_unsent
     from dwcp_client._values import DwcpError as ClientError
     from dwcp_client._values import LogEntry
 else:
@@ -24,7 +24,7 @@ else:
     from dwcp.client.shared._key_commands import ANSWER_S, KeyCommands, key_path
     from dwcp.client.shared._locks import LOCKS, STOP_SHARE, Lock, Locks, lock_key
     from dwcp.client.shared._logs import Logs
-    from dwcp.client.shared._nodes import Credentials, Nodes, Request, is_unsent
+    from dwcp.client.shared._nodes import Credentials, Nodes, Request, bearer_header, is_unsent
     from dwcp.client.shared._values import DwcpError as ClientError
     from dwcp.client.shared._values import LogEntry
 
@@ -42,6 +42,7 @@ __all__ = [
     "Logs",
     "Nodes",
     "Request",
+    "bearer_header",
     "is_unsent",
     "key_path",
     "lock_key",

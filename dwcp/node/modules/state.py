@@ -208,6 +208,13 @@ class StateModule(Module):
         yield from self._clear_text.problems()
         for trouble in self.encryption.troubles() if self.encryption else ():
             yield Problem("kafka", ProblemKind.KEYS_AT_RISK, Severity.DEGRADED, trouble)
+        missing = self.encryption.missing_master_keys().items() if self.encryption else ()
+        for master_id, count in missing:
+            cause = (
+                f"encryption.keys lacks the master key {master_id!r}, so reads give ciphertext "
+                f"(subjects' keys that need it: {count:,})"
+            )
+            yield Problem("state", ProblemKind.MASTER_KEY_MISSING, Severity.DEGRADED, cause)
 
     async def prepare_stop(self) -> None:
         """Let the other nodes load our partitions while we still serve them."""

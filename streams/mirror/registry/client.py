@@ -1,18 +1,20 @@
 """A region's Schema Registry: Confluent's, or one that speaks its REST API."""
 
+import base64
 import json
 import re
 import ssl
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from http import HTTPStatus
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 from urllib.parse import quote, unquote
 from uuid import UUID
 
 import aiohttp
 from yarl import URL
 
+from connectors.kafka.auth.credentials import Password
 from schemas.errors import SchemaRegistryError
 
 TIMEOUT_S: Final = 5.0
@@ -24,6 +26,18 @@ _INCOMPATIBLE: Final = 409
 _WRITTEN: Final = ("schema", "schemaType", "metadata", "ruleSet")  # all but the first are optional
 _DEFAULT_CONTEXT: Final = "."
 _VERSION_PROPERTY: Final = "confluent:version"
+
+
+class BasicLogin(NamedTuple):
+    """Who we are at a registry that asks for basic authentication."""
+
+    username: str
+    password: Password
+
+    def header(self, spelling: str) -> dict[str, str]:
+        """Return the header for one spelling of the password."""
+        login = base64.b64encode(f"{self.username}:{spelling}".encode("latin-1"))
+        return {"Authorization": f"Basic {login.decode()}"}
 
 
 class BearerTokens(Protocol):
@@ -51,7 +65,7 @@ class Registry:
     """
 
     url: str
-    auth: aiohttp.BasicAuth | None = None
+    auth: BasicLogin | None = None
     context: Callable[[], ssl.SSLContext] | None = None
     tokens: BearerTokens | None = None
     headers: Mapping[str, str] = field(default_factory=dict, hash=False)
@@ -210,21 +224,14 @@ class Registry:
     ) -> Any:
         """Ask, and return the answer; None if it is the error with the code `but`."""
         url = URL(self.url.rstrip("/") + path, encoded=True)
-        timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         token = await self.tokens.token() if self.tokens else ""
         headers = {**self.headers, **({"Authorization": f"Bearer {token}"} if token else {})}
-        context = self.context() if self.context else True
         try:
-            async with (
-                aiohttp.ClientSession(auth=self.auth, headers=headers, timeout=timeout) as session,
-                session.request(method, url, json=body, ssl=context) as response,
-            ):
-                status = response.status
-                if self.tokens and status == HTTPStatus.UNAUTHORIZED:
-                    self.tokens.forget(token)
-                answer = await _answer_of(response)
+            status, answer = await self._log_in_and_send(method, url, body, headers)
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
             raise SchemaRegistryError(f"{url}: {type(error).__name__} {error}") from error
+        if self.tokens and status == HTTPStatus.UNAUTHORIZED:
+            self.tokens.forget(token)
         if status == HTTPStatus.OK:
             return answer
         problem = answer if isinstance(answer, dict) else {}
@@ -233,6 +240,28 @@ class Registry:
             return None
         shown = str(text).replace(token, "***") if token else str(text)
         raise SchemaRegistryError(f"{url}: {status} {' '.join(shown.split())[:TEXT_MAX]}")
+
+    async def _log_in_and_send(
+        self, method: str, url: URL, body: Mapping[str, Any] | None, headers: Mapping[str, str]
+    ) -> tuple[int, Any]:
+        timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
+        context = self.context() if self.context else True
+
+        async def send(login: Mapping[str, str]) -> tuple[int, Any]:
+            async with (
+                aiohttp.ClientSession(headers={**headers, **login}, timeout=timeout) as session,
+                session.request(method, url, json=body, ssl=context) as response,
+            ):
+                return response.status, await _answer_of(response)
+
+        if self.auth is None:
+            return await send({})
+        for spelling in self.auth.password.spellings():
+            status, answer = await send(self.auth.header(spelling))
+            if status != HTTPStatus.UNAUTHORIZED:
+                self.auth.password.note_accepted(spelling)
+                break
+        return status, answer
 
 
 async def _answer_of(response: aiohttp.ClientResponse) -> Any:

@@ -68,9 +68,9 @@ class Neighbours:
         node: Our name.
         owners: Who owns each partition now.
         moves: Moves of our own partitions.
-        token: Bearer token that lets us read at our neighbours.
-        context: How to encrypt towards https addresses.
-        write_token: Bearer token that lets us write at our neighbours.
+        token: Returns the bearer token that now lets us read at our neighbours.
+        context: Returns how to encrypt towards https addresses.
+        write_token: As `token`, to write.
         regions: HTTP address of each other region.
         region: Our own.
         residency: What the others must not have.
@@ -81,9 +81,9 @@ class Neighbours:
     node: str = ""
     owners: Callable[[], Mapping[int, Owner]] = dict
     moves: RebalanceSignal = field(default_factory=RebalanceSignal)
-    token: str | None = None
-    context: ssl.SSLContext | None = None
-    write_token: str | None = None
+    token: Callable[[], str | None] = lambda: None
+    context: Callable[[], ssl.SSLContext | None] = lambda: None
+    write_token: Callable[[], str | None] = lambda: None
     regions: Mapping[str, str] = field(default_factory=dict)
     region: str = ""
     residency: Residency = field(default_factory=Residency)
@@ -387,8 +387,8 @@ class Forwarder:
                 timeout=timeout,
                 read_bufsize=LINE_BYTES_MAX,
             )
-        ours, context = self._neighbours, self._neighbours.context
-        token = ours.token if method == "GET" else ours.write_token
+        ours, context = self._neighbours, self._neighbours.context()
+        token = ours.token() if method == "GET" else ours.write_token()
         headers = {FORWARDED: ours.node or "unnamed"} if is_here else {REGION: ours.region}
         headers |= content.pop("headers", None) or {}
         if trace := traceparent.get():

@@ -384,6 +384,20 @@ async def test_a_rotated_password_is_named_and_then_read_again(kafka, tmp_path):
     assert not await is_refused()
 
 
+@pytest.mark.parametrize(("user", "known"), [("bare", "s3cret"), ("spaced", "s3cret \n")])
+async def test_white_space_in_a_password_s_variable_may_belong_to_it_or_not(
+    kafka, monkeypatch, user, known
+):
+    monkeypatch.setenv("KAFKA_PASSWORD", "s3cret \n")
+    await kafka.add_users(user, known)
+    await kafka.allow([Access("topic", "any", ("READ",))], user)  # waits
+    section = kafka.config(Path(), username=user)
+    section["client"]["password"] = {"env": "KAFKA_PASSWORD"}
+
+    async with KafkaLog(client_of(section)) as log:
+        assert await log.cluster_id()
+
+
 async def test_a_group_that_is_not_listed_is_known_to_be_hidden(
     kafka: SecuredKafka, log: KafkaLog
 ) -> None:

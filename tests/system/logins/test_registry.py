@@ -1,5 +1,6 @@
 """Logins to a Schema Registry, and ordinary authorities for every server that DWCP asks."""
 
+import base64
 import contextlib
 import datetime as dt
 import ipaddress
@@ -114,6 +115,36 @@ async def test_a_client_certificate_is_shown_and_read_anew(stores, tmp_path):
     first, second = (str(certificate["subject"]) for certificate in server.certificates)
     assert "client" in first
     assert "broker" in second
+
+
+def basic(password):
+    return "Basic " + base64.b64encode(f"dwcp:{password}".encode()).decode()
+
+
+async def test_a_password_is_read_anew(stores, tmp_path):
+    (path := tmp_path / "password").write_text("first\n")
+    async with served(stores.server) as server:
+        client = registry(url=server.url, ca=stores.ca, username="dwcp", password={"file": path})
+        for content in ("first\n", "the second", ""):
+            path.write_text(content)
+            await client.schema_text(1)
+    sent = [headers["Authorization"] for headers in server.headers]
+    assert sent == [basic("first"), basic("the second"), basic("the second")]
+
+
+@pytest.mark.parametrize(("known", "wrong"), [("s3cret", "s3cret\n"), ("s3cret\n", "s3cret")])
+async def test_a_password_works_with_or_without_its_variable_s_newline(
+    stores, monkeypatch, known, wrong
+):
+    monkeypatch.setenv("PASSWORD", "s3cret\n")
+    async with served(stores.server) as server:
+        server.revoked.add(basic(wrong))
+        login = {"username": "dwcp", "password": {"env": "PASSWORD"}}
+        client = registry(url=server.url, ca=stores.ca, **login)
+        await client.schema_text(1)
+        server.headers.clear()
+        await client.schema_text(1)
+    assert [headers["Authorization"] for headers in server.headers] == [basic(known)]
 
 
 TOKEN = {"token": {"env": "TOKEN"}}

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 import yaml
 from click.testing import CliRunner
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import BestAvailableEncryption, pkcs12
 
 from dwcp.cli import main
 from dwcp.config.kafka_client import KafkaClientConfig
@@ -141,3 +143,32 @@ def test_jceks_gets_the_command_that_converts_it(tmp_path):
     (tmp_path / "store").write_bytes(b"\xce" * 4 + bytes(40))
     with pytest.raises(ConfigError, match="keytool -importkeystore"):
         context_of(truststore={"path": tmp_path / "store"})
+
+
+@pytest.mark.parametrize("name", ["keystore.jks", "keystore.p12", "keystore.pem", "encrypted.key"])
+def test_a_password_s_variable_may_end_in_a_newline(stores, name, monkeypatch):
+    monkeypatch.setenv("STORE", f"{STORE_PASSWORD}\n")
+    monkeypatch.setenv("KEY", f"{KEY_PASSWORD}\n")
+    password, path = {"password": {"env": "STORE"}}, stores.folder / name
+    own = (
+        {"cert": stores.cert, "key": path}
+        if name == "encrypted.key"
+        else {"keystore": {"path": path, **password}}
+    )
+    trusted = stores.store("truststore.p12") | password
+
+    context = context_of(truststore=trusted, key_password={"env": "KEY"}, **own)
+
+    assert handshake(stores, context) == ssl.PEM_cert_to_DER_cert(stores.cert.read_text())
+
+
+def test_a_newline_may_belong_to_a_store_s_password(stores, tmp_path, monkeypatch):
+    monkeypatch.setenv("STORE", "s3cret\n")
+    ca = x509.load_pem_x509_certificate(stores.ca.read_bytes())
+    locked = BestAvailableEncryption(b"s3cret\n")
+    path = tmp_path / "truststore.p12"
+    path.write_bytes(pkcs12.serialize_key_and_certificates(None, None, None, [ca], locked))
+
+    context = context_of(truststore={"path": path, "password": {"env": "STORE"}})
+
+    assert handshake(stores, context) is None

@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
+from connectors.kafka.auth.credentials import Password
 from connectors.kafka.auth.oauth import UNKNOWN_LIFETIME_S, TokenEndpoint
 from connectors.kafka.auth.tokens import (
     FetchedTokens,
@@ -18,8 +19,10 @@ from connectors.kafka.auth.tokens import (
     OAuthExchange,
     Token,
 )
+from dwcp.config.kafka_client import OAuthConfig
 from dwcp.config.region import parse_config
 from dwcp.node.access import kafka_client
+from dwcp.node.kafka_login import oauth_tokens
 from schemas.errors import ConfigError
 from tests.harness.logins.servers import CLIENT_SECRET, form_server
 from tests.harness.waiting import until
@@ -107,7 +110,8 @@ def fetched(status, answer, **options):
 
     with form_server(reply) as url:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        endpoint = TokenEndpoint(url, "dwcp", lambda: CLIENT_SECRET, lambda: context, {}, **options)
+        secret = Password(lambda: [CLIENT_SECRET])
+        endpoint = TokenEndpoint(url, "dwcp", secret, lambda: context, {}, **options)
         return endpoint.fetch(), logins
 
 
@@ -219,3 +223,22 @@ async def test_msk_by_a_role(monkeypatch):
         assert await signer_of(MSK, role_arn=role, external_id="mm2") == ("ROLEKEY", "eu-west-1")
         with pytest.raises(LoginRefusedError, match="AccessDenied"):
             await signer_of(MSK, role_arn=role)
+
+
+@pytest.mark.parametrize("known", ["s3cret", "s3cret\n"])
+def test_a_client_secret_works_with_or_without_its_variable_s_newline(known, monkeypatch):
+    monkeypatch.setenv("CLIENT_SECRET", "s3cret\n")
+    logins = []
+
+    def reply(_form, headers):
+        logins.append(base64.b64decode(headers["Authorization"].split()[1]).decode())
+        is_known = logins[-1] == f"dwcp:{known}"
+        return (200, '{"access_token": "opaque"}') if is_known else (401, "{}")
+
+    with form_server(reply) as url:
+        oauth = OAuthConfig(token_url=url, client_id="dwcp", client_secret={"env": "CLIENT_SECRET"})
+        fetch = oauth_tokens("oauth", oauth)._fetch
+        assert fetch().value == "opaque"
+        logins.clear()
+        assert fetch().value == "opaque"
+    assert logins == [f"dwcp:{known}"]

@@ -40,7 +40,7 @@ class Server(contextlib.AsyncExitStack):
         super().__init__()
         self.release, self.stuck_count, self.port = asyncio.Event(), 0, free_port()
         self._url = f"{'https' if context else 'http'}://127.0.0.1:{self.port}"
-        access = AccessSettings(CLUSTER, dict.fromkeys(Right, TOKEN))
+        access = AccessSettings(CLUSTER, dict.fromkeys(Right, lambda: TOKEN))
         address, context_of = ("127.0.0.1", self.port), context and (lambda: context)
         self._guard = Guard(address, Access(access), WebLimits(**limits), context_of)
 

@@ -14,11 +14,11 @@ from click.testing import CliRunner
 from dwcp_client import Client, DwcpError
 
 from dwcp.cli import main
-from dwcp.client.contexts import Context
-from dwcp.client.http import NodeAccess
+from dwcp.client.contexts import Context, SavedAccess
+from dwcp.client.http import NodeAccess, get_json
 from dwcp.client.keys import Keys
 from dwcp.config.region import parse_config
-from dwcp.node.access import neighbours_of, web_guard
+from dwcp.node.access import neighbours_of, web_credentials, web_guard
 from schemas.consensus_errors import UnavailableError
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.web.api.node import LOG_IN
@@ -48,7 +48,8 @@ def configured(**settings):
 @contextlib.asynccontextmanager
 async def serving(**settings):
     """A node's guard before one answer for all; a lock is held for `held_count` tries."""
-    access = web_guard(configured(**settings), None).access
+    config = configured(**settings)
+    access = web_guard(config, web_credentials(config.web)).access
     node = SimpleNamespace(writes=[], held_count=0, refused=access.refused)
 
     async def answer(request):
@@ -89,6 +90,8 @@ async def dwcp(*words, **variables):
     ("flags", "variables"),
     [
         ((), PAIR),
+        ((), {name: f"{token}\n" for name, token in PAIR.items()} | {"DWCP_TOKEN": "\n"}),
+        (("--read-token", f"{READ}\r\n", "--token", f" {WRITE}\n"), {}),
         (("--read-token", READ, "--write-token", WRITE), OTHERS | {"DWCP_TOKEN": "stale"}),
         (("--read-token", READ, "--token", WRITE), OTHERS),
         (("--write-token", WRITE), {"DWCP_READ_TOKEN": READ}),
@@ -138,6 +141,34 @@ async def test_a_refusal_names_the_lacking_token_and_nothing_has_changed(words, 
     assert f"--{lacking}-token or DWCP_{lacking.upper()}_TOKEN" in output
 
 
+async def test_a_token_that_no_header_can_carry_is_refused_before_anything_is_sent():
+    broken = f"{WRITE}\n{WRITE}"
+    async with serving() as node:
+        exit_code, output = await dwcp(
+            *BOTH, "--url", node.url, DWCP_READ_TOKEN=READ, DWCP_WRITE_TOKEN=broken
+        )
+        async with Client([node.url, node.url], read_token=READ, write_token=broken) as client:
+            with pytest.raises(DwcpError, match=r"U\+000A") as raised:
+                await client.put("vm-1", {})
+    assert (exit_code, node.writes) == (3, [])
+    assert "bearer token holds U+000A" in output
+    assert (raised.value.reason, raised.value.is_outcome_unknown) == ("InvalidToken", False)
+
+
+async def test_a_running_command_gets_the_token_that_is_saved_meanwhile(tmp_path, capsys):
+    async with serving() as node:
+        await dwcp("context", "add", "east", "--url", node.url, "--token", "outdated")
+        access = NodeAccess(saved=SavedAccess())
+        await dwcp("context", "add", "east", "--url", node.url, "--token", f"{READ}\n")
+        assert await get_json(node.url, "/status", access)
+        path = next(tmp_path.rglob("contexts.json"))
+        path.write_text(path.read_text()[:20])
+        assert await get_json(node.url, "/status", access)
+        path.unlink()
+        assert await get_json(node.url, "/status", access)
+    assert not capsys.readouterr().out
+
+
 async def test_a_setting_lets_the_write_token_read_but_not_the_read_token_write():
     async with serving(write_token_reads=True) as node, aiohttp.ClientSession() as browser:
         async with Client(node.url, write_token=WRITE) as client:
@@ -151,7 +182,10 @@ async def test_a_setting_lets_the_write_token_read_but_not_the_read_token_write(
 
 @pytest.mark.parametrize("settings", [{}, {"read_token": None, "write_token_reads": True}])
 async def test_a_node_forwards_with_the_token_that_each_request_needs(settings):
-    forwarder = Forwarder(neighbours_of(configured(**settings), dict, RebalanceSignal()))
+    config = configured(**settings)
+    forwarder = Forwarder(
+        neighbours_of(config, web_credentials(config.web), dict, RebalanceSignal())
+    )
     async with serving(**settings) as node, contextlib.aclosing(_closing(forwarder)):
         for method in ("GET", "POST"):
             assert (await forwarder.ask(node.url, method=method))[0] == 200
@@ -159,7 +193,7 @@ async def test_a_node_forwards_with_the_token_that_each_request_needs(settings):
 
 @pytest.mark.parametrize("is_ours", [True, False])
 async def test_a_forwarded_refusal_does_not_blame_the_client(is_ours):
-    forwarder = Forwarder(Neighbours("east-2", token="x" * 32, region="west"))
+    forwarder = Forwarder(Neighbours("east-2", token=lambda: "x" * 32, region="west"))
     async with serving() as node, contextlib.aclosing(_closing(forwarder)):
         _, body = await forwarder.ask(f"{node.url}/state", is_ours=is_ours)
     assert b"give both nodes the same web.read_token" in body

@@ -28,7 +28,7 @@ from tests.harness.waiting import until
 WAIT_S = 60
 BODY_BYTES_MAX = 100_000
 READ, WRITE = "r" * 32, "w" * 32
-TOKENS = {Right.READ: READ, Right.WRITE: WRITE}
+TOKENS = {Right.READ: lambda: READ, Right.WRITE: lambda: WRITE}
 
 
 class Server:
@@ -140,10 +140,10 @@ async def test_a_token_comes_as_bearer_only(scheme: str) -> None:
 
 
 async def test_one_token_may_have_both_rights_and_one_may_be_missing() -> None:
-    async with serving(AccessSettings(CLUSTER, dict.fromkeys(Right, READ))) as server:
+    async with serving(AccessSettings(CLUSTER, dict.fromkeys(Right, lambda: READ))) as server:
         assert (await server.ask("GET", "/state", READ))[0] == 200
         assert (await server.ask("POST", "/state", READ))[0] == 200
-    async with serving(AccessSettings(CLUSTER, {Right.READ: READ})) as server:
+    async with serving(AccessSettings(CLUSTER, {Right.READ: lambda: READ})) as server:
         assert (await server.ask("POST", "/state", READ))[0] == 403
 
 
@@ -168,7 +168,7 @@ async def test_a_node_that_is_open_is_so_for_its_machine_only() -> None:
 
 @pytest.mark.parametrize("host", ["[", "localhost:port", "localhost:99999"])
 async def test_a_malformed_host_gets_no_rights_and_breaks_nothing(host: str) -> None:
-    async with serving(AccessSettings(CLUSTER, {Right.READ: READ})) as server:
+    async with serving(AccessSettings(CLUSTER, {Right.READ: lambda: READ})) as server:
         assert (await server.ask("GET", "/state", headers={"Host": host}))[0] == 401
 
 
@@ -184,7 +184,7 @@ async def test_a_certificate_gives_the_rights_that_it_names(tmp_path: Path) -> N
         both: (200, 200),
         authority.issue("ams").path: (401, 401),  # a region is no client
     }
-    access = AccessSettings(CLUSTER, {Right.READ: READ}, takes_certificates=True)
+    access = AccessSettings(CLUSTER, {Right.READ: lambda: READ}, takes_certificates=True)
     async with serving(access, context=server_context(authority.ca_path, server_files)) as server:
         for path, statuses in expected.items():
             context = client_context(authority.ca_path, path)
