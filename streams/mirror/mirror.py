@@ -1,7 +1,7 @@
 """The mirror of one node: wires its parts together, and runs them."""
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Final
@@ -33,6 +33,7 @@ from streams.mirror.mirrormaker.checkpoints import CheckpointWriter
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.mirrormaker.heartbeats import write_heartbeats
 from streams.mirror.mirrormaker.takeover import Takeover
+from streams.mirror.model.origin_rules import Federation
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.offset_sync.offset_lookup import OffsetLookup
@@ -47,10 +48,10 @@ from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules
 from streams.mirror.rules.store import RuleStore
 from streams.mirror.rules.stored import RULES, RuleLoader
+from streams.mirror.rules.topic_gate import TopicGate, Use
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.sharing.selection import Label, Selection
 from streams.mirror.sharing.workload import Workload
-from streams.mirror.source.chains import Federation, inspection_refusal
 from streams.mirror.source.known_clusters import KnownClusters
 from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.source.session import Link, MirrorSource, SourceSettings
@@ -65,10 +66,10 @@ from streams.mirror.target.upstream import Upstream
 from streams.mirror.topics.acl_store import AclStore
 from streams.mirror.topics.change_log import ChangeLog
 from streams.mirror.topics.mark_store import MarkStore
+from streams.mirror.topics.origin_upkeep import OriginUpkeep
 from streams.mirror.topics.restorer import Restorer
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import CAPABILITIES, Assignment
-from streams.security.residency import INHERITED
 from streams.settings_topic import SettingsView
 
 TUNNEL_WINDOW_BYTES: Final = 1 << 20  # tunnels share the connection that carries heartbeats
@@ -81,6 +82,7 @@ class Mirror:
 
     Attributes:
         replication_factor: Of topics that we create.
+        gate: Says what of this region's topics may go where.
         federation: Returns all other regions and their rules, also those that are not peers.
         label: Tells the consumer group what the node's file selects.
         assignment: The last one that it has followed.
@@ -108,14 +110,15 @@ class Mirror:
         view = self.settings_view = view or SettingsView(log_)
         view.listeners.append(self._on_rules)
         view.subscribe(RULES, RuleLoader(self.rules, settings.follows_rules_for).load)
-        view.subscribe(INHERITED, partial(settings.residency.inherit, region))
         self.rule_store = RuleStore(
             region, log_, view, self.rules, has_registry=settings.registry is not None
         )
-        self.marks = MarkStore(view, self.rules)
+        self.marks = MarkStore(view, self.rules, self._federation)
+        self.gate = self._open_gate()
         self.known_clusters = KnownClusters(view)
         self._acls = AclStore(log_, view)
         self._workload = Workload(log_, settings.partition_count, selection, self.rules, view)
+        self._origin_upkeep = OriginUpkeep(log_, self.marks, lambda: self._workload.is_leader)
         stores = self._stores = PositionStores(
             log_, region, self._workload, self.rules.wants_transactions
         )
@@ -123,10 +126,10 @@ class Mirror:
         self._tasks: dict[str, MirrorTask] = {}
         self._new_tasks: asyncio.Queue[MirrorTask] = asyncio.Queue()
         copies = self.copies = Copies(self._tasks)
-        queries = Queries(settings.lease)
-        self.inspector = Inspector(region, log_, queries, self._refusal, self._record_refusal)
-        own_ids = OwnIds(region, settings.registry, self.rules, self._origin_of)
-        self.inspector.add_own_ids = own_ids.add_to
+        self.inspector = Inspector(region, log_, Queries(settings.lease), self.gate.refusal)
+        self.inspector.add_own_ids = OwnIds(
+            region, settings.registry, self.rules, self._origin_of
+        ).add_to
         self.tables = Tables(self.inspector, self.rules, self._translate_schemas)
         translator = Translator(
             self._workload,
@@ -180,6 +183,7 @@ class Mirror:
             tasks.create_task(self._workload.run())
             tasks.create_task(self._stores.run())
             tasks.create_task(self._trim_check.run())
+            tasks.create_task(self._origin_upkeep.run())
             for task in self._tasks.values():
                 tasks.create_task(task.run())
             for source, flow in self.settings.mirrormaker.items():
@@ -229,7 +233,7 @@ class Mirror:
             kind = MirrorSource if EVIDENCE in capabilities else LegacySource
             source = kind(settings, self.log, peer, lags, link, capabilities)
             begun(source)
-            await self.settings_view.load()  # they say which of our topics are mirror topics
+            await self._origin_upkeep.load()  # which of our topics are copies, and of what
             await source.run()
 
     def source_settings(self) -> SourceSettings:
@@ -239,12 +243,21 @@ class Mirror:
             settings.has_window,
             settings.window_bytes,
             settings.flush_s,
-            settings.peers,
             self.marks,
-            settings.residency,
+            self.gate,
             self.group_sync,
             settings.registry,
-            federation=self.federation,
+        )
+
+    def gate_of(self, source: str, marks: MarkStore, peers: Collection[str]) -> TopicGate:
+        """Return the gate for another region's cluster that this node reads directly."""
+        return replace(
+            self.gate,
+            region=source,
+            rules=marks.rules,
+            inherited=marks.origins.rules,
+            peers=peers,
+            announced=marks.origins.announced,
         )
 
     def is_linked(self, source: str) -> bool:
@@ -308,18 +321,25 @@ class Mirror:
     def _origin_of(self, topic: str) -> tuple[str, str]:
         return self.rules.origin_of(topic, self.settings.region, self.settings.peers)
 
+    def _open_gate(self) -> TopicGate:
+        settings = self.settings
+        residency = settings.residency
+        inherited = self.marks.origins.rules
+        gate = TopicGate(
+            settings.region, residency, self.rules, inherited, settings.peers, self._federation
+        )
+
+        def copy_refusal(topic: str, target: str) -> str:
+            return gate.refusal(topic, target, Use.SUMMARY) if inherited.of(topic) else ""
+
+        residency.copy_refusal = copy_refusal  # for other regions' requests over HTTP
+        return gate
+
+    def _federation(self) -> Federation:
+        return self.federation()  # the links replace it after the mirror is made
+
     def _targets(self) -> set[str]:
         return {*self.settings.peers, *self.federation()}
-
-    def _refusal(self, topic: str, peer: str) -> str:
-        origin, _ = self._origin_of(topic)
-        return inspection_refusal(topic, origin, peer, self.federation(), self.settings.residency)
-
-    def _record_refusal(self, topic: str, peer: str) -> str:
-        """A peer's mirror topic here also holds stranded records, which are under our rules."""
-        if self._origin_of(topic)[0] not in (self.settings.region, peer):
-            return self.rules.refusal(topic, self.settings.peers)
-        return self.settings.residency.refusal(topic, peer)
 
     async def _translate_schemas(
         self, rule: Rule, topic: str, batches: Sequence[bytes], looked_up: LookedUp | None

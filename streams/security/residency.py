@@ -22,8 +22,6 @@ from streams.security.gate import Entities, Mention, Restrictions, Rules, State,
 # Programs import it from here.
 from streams.security.gate import is_merged as is_merged  # noqa: PLC0414
 
-INHERITED: Final = "inherited-residency/"  # of keys in dwcp.settings: `<topic>/<origin>`
-
 _GAP: Final[Record] = {
     "change_id": "",
     "entity_id": "",
@@ -44,6 +42,8 @@ class Residency:
         restrictions: What binds now. It can change, so do not keep a verdict.
         listeners: Called after each change.
         federation: Returns all other regions, each with its rules if it has announced them.
+        copy_refusal: Given a topic and a region, returns why the rules that the topic has
+            inherited as a copy keep it from there.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Residency:
     ) -> None:
         self.listeners: list[Callable[[], None]] = []
         self.federation: Callable[[], Mapping[str, Residency | None]] = dict
-        self._inherited: dict[str, dict[str, Collection[str] | None]] = {}
+        self.copy_refusal: Callable[[str, str], str] = lambda _topic, _target: ""
         self._set(Restrictions(topics or {}, key_spaces or {}, clear_text, is_replicated))
 
     @property
@@ -81,20 +81,6 @@ class Residency:
             for listener in list(self.listeners):
                 listener()
 
-    def inherit(self, own_region: str, key: str, regions: Collection[str] | None) -> None:
-        """Take the rule of another region whose service log this one may continue."""
-        topic, origin = key.split("/")
-        if origin != own_region:
-            self._inherited.setdefault(topic, {})[origin] = regions
-
-    def inherited_refusal(self, topic: str, target: str) -> str:
-        """Return why another origin's rule keeps a service log from a region; empty if none."""
-        for origin, regions in self._inherited.get(topic, {}).items():
-            inherited = Restrictions({} if regions is None else {topic: regions})
-            if refusal := gate.refusal(inherited, Topic(topic), target):
-                return f"{refusal.setting} of {origin}: {refusal.reason}"
-        return ""
-
     def allowed_regions(self, topic: str) -> frozenset[str] | None:
         """Return where this region's own rules let a topic go; None if anywhere."""
         if not self._refusal(Topic(topic), Target.EVERYWHERE):
@@ -105,7 +91,7 @@ class Residency:
 
     def refusal(self, topic: str, target: str) -> str:
         """Return why a topic must not be copied to a region; empty if it may."""
-        return self._refusal(Topic(topic), target) or self.inherited_refusal(topic, target)
+        return self._refusal(Topic(topic), target)
 
     def state_refusal(self, target: str) -> str:
         """Return why a region must not have all entities; empty if it may."""
@@ -134,6 +120,8 @@ class Residency:
         keep back has never come here.
         """
         if text := self._refusal(content, target):
+            return text
+        if isinstance(content, Topic) and (text := self.copy_refusal(content.name, target)):
             return text
         for origin, rules in sorted(self.federation().items()):
             if rules is None or origin == target:

@@ -1,12 +1,15 @@
 """What regions tell each other about a log with failover, and what a takeover makes of it. Pure."""
 
 from collections.abc import Mapping
+from typing import Final
 
 from pydantic import BaseModel, ConfigDict
 
 from streams.service_logs.epochs import Epoch, Lineage
 from streams.service_logs.errors import FORCE, ForceNeededError
 from streams.service_logs.history import History
+
+WITHHELD: Final = ""  # in place of a checksum that residency keeps from the region that asks
 
 
 class Message(BaseModel):
@@ -69,7 +72,10 @@ class Copy(Message):
 
     def has_content_of(self, other: "Copy") -> bool:
         """Tell whether the records between the two positions have changed nothing."""
-        is_same_log = self.lineage == other.lineage and self.checksum == other.checksum
+        if WITHHELD in (self.checksum, other.checksum):
+            is_same_log = self.lineage == other.lineage and self.position == other.position
+        else:
+            is_same_log = self.lineage == other.lineage and self.checksum == other.checksum
         is_replaced = self.has_empty_snapshot != other.has_empty_snapshot
         return is_same_log and self.snapshot_index == other.snapshot_index and not is_replaced
 

@@ -4,7 +4,7 @@ from collections.abc import Collection
 from typing import Final
 
 from schemas.errors import InvalidChangeError
-from streams.security.residency import Residency
+from streams.mirror.model.origin_rules import OriginRule
 from streams.service_logs.errors import (
     FailoverUnsupportedError,
     ForceNeededError,
@@ -27,11 +27,9 @@ def copy_to_take(name: str, survey: Survey, region: str) -> Copy:
         raise LogNotFoundError(f"no region that answers holds a log {name!r} with failover")
     if region not in survey.membership.members:
         raise no_target(name, region)
-    residency = Residency()
     for origin, allowed in holding.membership.residency.items():
-        residency.inherit(region, f"{topic}/{origin}", allowed)
-    if refusal := residency.inherited_refusal(topic, region):
-        raise NotOriginError(refusal)
+        if refusal := OriginRule.of_service_log(origin, topic, allowed).refusal(region):
+            raise NotOriginError(refusal)
     if survey.has_second_log(region):
         raise SecondLogError(
             f"{topic} holds another log of this name: save it, and delete the topic"

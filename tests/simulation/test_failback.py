@@ -1,14 +1,13 @@
 """One cutover brings the applications back to a region that was lost, in virtual time."""
 
 import stat
-from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from connectors.log import NewRecord
 from schemas.errors import ConfigError, NodeError, OutcomeUnknownError
-from streams.security.residency import Residency
+from streams.security.gate import Restrictions
 from tests.harness.oracles.round_trip import saved_records
 from tests.harness.simulated.lost_region import Loss, around_appends, run_round_trips
 from tests.harness.simulated.synced_group import either_route
@@ -338,8 +337,7 @@ async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
     ):
         with pytest.raises(NodeError, match=f"^{field} = "):
             await loss.post("east" if path == "stranded" else "west", f"/mirror/{path}", body)
-    source = loss.regions.source
-    source.settings = replace(source.settings, residency=Residency({"t": []}))
+    loss.regions.source.settings.residency.bind(Restrictions({"t": []}))
     with pytest.raises(NodeError, match="never leaves"):
         await loss.post("west", "/mirror/reconcile", request)
     assert loss.read("west") == "a"

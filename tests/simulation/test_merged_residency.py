@@ -5,9 +5,11 @@ import pytest
 from dwcp.config.region import RegionConfig
 from dwcp.node.mirror import make_mirror
 from schemas.errors import InvalidChangeError
+from streams.mirror.model.origin_rules import OriginRules
 from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.rule import Rule
-from streams.mirror.source.chains import merged_refusal
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.topic_gate import TopicGate, Use
 from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
 from streams.topics import MERGED
@@ -66,6 +68,10 @@ async def test_it_passes_no_excluded_region():
 
 
 def test_unknown_rules_of_a_third_region_keep_it_back():
+    def merged_refusal(topic, target, federation):
+        gate = TopicGate("a", Residency(), Rules(), OriginRules(), federation=lambda: federation)
+        return gate.refusal(topic, target, Use.MIRROR)
+
     assert "has not announced" in merged_refusal(MERGED, "b", {"b": None, "c": None})
     assert not merged_refusal(MERGED, "b", {"b": None})
     assert not merged_refusal("orders", "b", {"c": None})

@@ -7,7 +7,6 @@ from itertools import pairwise
 from typing import Final, NamedTuple
 
 from connectors.log import Log, TopicPartition
-from schemas.errors import ResidencyError
 from streams.links.io.queries import Json
 from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.model.origin import Origin
@@ -50,9 +49,7 @@ async def ask_failback_ranges(
 
 async def answer_failback_ranges(log_: Log, translator: Translator, peer: str, query: Json) -> Json:
     """Answer `QUERY`."""
-    name = str(query["topic"])
-    if refusal := translator.inspector.refusal(name, peer):
-        raise ResidencyError(refusal)
+    name = translator.inspector.visible(peer, query["topic"])
     topic = described(await log_.inspect_topics([name]), name)
     copy = await translator.copy(Origin(peer, name, int(query["partition"])), topic)
     if copy.reversal is None or not copy.reversal.is_reconciled:

@@ -7,7 +7,6 @@ from typing import Final, NamedTuple
 from connectors.errors import LogDivergedError
 from connectors.log import EpochOffset, Log, TopicDescription, TopicPartition
 from connectors.timing import wall_ms
-from schemas.errors import ResidencyError
 from streams.links.io.queries import Json
 from streams.mirror.cutover import failback_ranges
 from streams.mirror.inspection.table_scans import TableAnswers
@@ -148,9 +147,7 @@ class Handovers:
         }
 
     async def _answer_handover(self, peer: str, query: Json) -> Json:
-        name = str(query["topic"])
-        if refusal := self.inspector.refusal(name, peer):
-            raise ResidencyError(refusal)
+        name = self.inspector.visible(peer, query["topic"])
         return await self._describe_handover(peer, name)
 
     async def _describe_handover(self, peer: str, name: str) -> Json:

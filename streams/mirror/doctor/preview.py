@@ -29,6 +29,7 @@ from streams.mirror.rules.overrides import find_overrides
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, match_rules
 from streams.mirror.rules.stored import RULES, RuleLoader
+from streams.mirror.rules.topic_gate import TopicGate, Use
 from streams.mirror.settings import MirrorSettings
 from streams.mirror.source.catalog import Catalog
 from streams.mirror.topics.acl_store import AclStore
@@ -231,12 +232,21 @@ class Preview:
         returning.change(any_copy.key, any_copy)
         view.subscribe(RULES, RuleLoader(returning, lambda source: source == settings.region).load)
 
+        marks = MarkStore(view, returning)
+        inherited = marks.origins.rules
+        gate = TopicGate(
+            self._flow.source,
+            settings.residency,
+            returning,
+            inherited,
+            announced=marks.origins.announced,
+        )
+
         def refusal(name: str) -> Problem:
-            text = settings.residency.refusal(name, settings.region) or returning.refusal(name, ())
-            return Problem(Cause.REFUSED, text)
+            return Problem(Cause.REFUSED, gate.refusal(name, settings.region, Use.MIRROR))
 
         listings: list[Record] = []
-        catalog = Catalog(log_, MarkStore(view, returning), (), refusal, listings.append)
+        catalog = Catalog(log_, marks, gate, refusal, listings.append)
         # Asked by name, Kafka reports a missing right instead of hiding the topic.
         names = [rule.topic for rule in rules if rule.pattern.is_name]
         catalog.topics = {name: TopicInfo(name, "", 1, {}) for name in names}

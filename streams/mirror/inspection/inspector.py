@@ -30,6 +30,7 @@ from streams.mirror.inspection.checksums import checksum
 from streams.mirror.inspection.hashing import WHOLE, Hashing
 from streams.mirror.inspection.own_ids import without_registry
 from streams.mirror.inspection.reader_acls import readers
+from streams.mirror.rules.topic_gate import Use
 
 RECORDS_MAX: Final = 100_000  # of one window
 BYTES_PER_RECORD: Final = 2_000  # a window of larger records holds fewer
@@ -82,8 +83,7 @@ class Inspector:
     """Asks and answers. All methods raise `LogError`.
 
     Args:
-        refusal: Given one of our topics and a region, says why that region may not see it.
-        record_refusal: Likewise, says why it may not have the records, although it may see it.
+        gate: See `TopicGate.refusal`.
 
     Attributes:
         add_own_ids: See `OwnIds.add_to`.
@@ -94,13 +94,11 @@ class Inspector:
         region: str,
         log_: Log,
         queries: Queries,
-        refusal: Callable[[str, str], str],
-        record_refusal: Callable[[str, str], str] = lambda *_: "",
+        gate: Callable[[str, str, Use], str],
     ) -> None:
         self.region = region
         self.queries = queries
-        self.refusal = refusal
-        self.record_refusal = record_refusal
+        self._gate = gate
         self.add_own_ids: Callable[[str, str, Hashing], Awaitable[Hashing]] = without_registry
         self._log = log_
         queries.handlers |= {
@@ -115,6 +113,16 @@ class Inspector:
             "readers": self._answer_readers,
             "retained": self._answer_retained,
         }
+
+    def refusal(self, topic: str, peer: str) -> str:
+        """Return why a region may learn nothing about one of our topics; empty if it may."""
+        return self._gate(topic, peer, Use.SUMMARY)
+
+    def visible(self, peer: str, topic: object) -> str:
+        """Return the topic that a region's query names; raises ResidencyError."""
+        if refusal := self.refusal(str(topic), peer):
+            raise ResidencyError(refusal)
+        return str(topic)
 
     async def window(self, region: str, range_: LogRange, limit: int = RECORDS_MAX) -> Window:
         """Return digests of about the first `limit` records that still exist in a range.
@@ -298,10 +306,10 @@ class Inspector:
         return readers(await self._log.topic_acls(), topic)
 
     async def _answer_describe(self, peer: str, query: Json) -> Json:
-        return {"topic": await self.describe(self.region, self._visible(peer, query["topic"]))}
+        return {"topic": await self.describe(self.region, self.visible(peer, query["topic"]))}
 
     async def _answer_readers(self, peer: str, query: Json) -> Json:
-        return {"acls": await self.readers(self.region, self._visible(peer, query["topic"]))}
+        return {"acls": await self.readers(self.region, self.visible(peer, query["topic"]))}
 
     async def _answer_bounds(self, peer: str, query: Json) -> Json:
         return (await self.bounds(self.region, *self._permitted(peer, query)[:2]))._asdict()
@@ -312,7 +320,7 @@ class Inspector:
 
     async def _answer_retained(self, peer: str, query: Json) -> Json:
         """Give each partition's first offset that has not expired; see `TrimCheck`."""
-        topic, numbers = self._visible(peer, query["topic"]), query["partitions"]
+        topic, numbers = self.visible(peer, query["topic"]), query["partitions"]
         if query["since_ms"] is None:
             offsets = await self._log.start_offsets(topic, numbers)
         else:
@@ -330,7 +338,7 @@ class Inspector:
 
     async def _answer_page(self, peer: str, query: Json) -> Json:
         range_ = self._permitted(peer, query)
-        if refusal := self.record_refusal(range_.topic, peer):
+        if refusal := self._gate(range_.topic, peer, Use.RECORDS):
             raise ResidencyError(refusal)
         page = await self.page(self.region, range_)
         return page._asdict() | {"batches": [base64.b64encode(b).decode() for b in page.batches]}
@@ -349,10 +357,5 @@ class Inspector:
 
     def _permitted(self, peer: str, query: Json) -> LogRange:
         topic, partition, start, end = query["range"]
-        name = self._visible(peer, topic)
+        name = self.visible(peer, topic)
         return LogRange(name, int(partition), int(start), None if end is None else int(end))
-
-    def _visible(self, peer: str, topic: object) -> str:
-        if refusal := self.refusal(str(topic), peer):
-            raise ResidencyError(refusal)
-        return str(topic)

@@ -14,7 +14,7 @@ from typing import Final, Generic, TypeVar
 from connectors.batches.record_batch import read_records
 from connectors.log import LogRecord
 from connectors.timing import now_s
-from schemas.errors import LogUnavailableError, ResidencyError
+from schemas.errors import LogUnavailableError
 from streams.links.io.queries import Json
 from streams.mirror.inspection.hashing import LEGACY, Hashing
 from streams.mirror.inspection.inspector import Inspector, LogRange
@@ -153,7 +153,9 @@ class TableAnswers:
 
     async def _answer(self, peer: str, query: Json) -> Json:
         topic, partition, start, end = query["range"]
-        range_ = LogRange(self._visible(peer, topic), int(partition), int(start), int(end))
+        range_ = LogRange(
+            self._inspector.visible(peer, topic), int(partition), int(start), int(end)
+        )
         hashing = Hashing.from_json(query["hashing"])
         terms = Terms(hashing, query["since_ms"], frozenset(query["left_out"]))
         key = (peer, range_, terms)
@@ -164,11 +166,7 @@ class TableAnswers:
         return {"sum": total}
 
     async def _answer_legacy(self, peer: str, query: Json) -> Json:
-        whole = LogRange(self._visible(peer, query["topic"]), int(query["partition"]), 0)
+        topic = self._inspector.visible(peer, query["topic"])
+        whole = LogRange(topic, int(query["partition"]), 0)
         scan = TableScan(self._read, whole, Terms(LEGACY, query["since_ms"]))
         return {"sum": await scan.advance(math.inf)}  # the query's own timeout ends it
-
-    def _visible(self, peer: str, topic: object) -> str:
-        if refusal := self._inspector.refusal(str(topic), peer):
-            raise ResidencyError(refusal)
-        return str(topic)

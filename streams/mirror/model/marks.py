@@ -99,6 +99,11 @@ class Marks:
         refs = (ref for mark in marks if mark.covers(topic_id) for ref in mark.lineage)
         return (*dict.fromkeys(refs),)[:HOPS_MAX]
 
+    def items(self) -> Iterator[tuple[str, SourceRef, Mark]]:
+        """Yield each mark with its mirror topic and source."""
+        for target, marks in self._marks.items():
+            yield from ((target, source_ref, mark) for source_ref, mark in marks.items())
+
     def of_source(self, region: str) -> Iterator[tuple[str, str]]:
         """Yield each marked mirror topic of a source region, with its source topic."""
         for target, marks in self._marks.items():

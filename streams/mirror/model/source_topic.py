@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from connectors.log import BrokerDefaults, TopicInfo
 from schemas.registry import Record
 from streams.mirror.model.marks import TopicRef
+from streams.mirror.model.origin_rules import OriginRule
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import Settings
 
@@ -22,6 +23,7 @@ class SourceTopic(NamedTuple):
         own_settings: Those that were set on the topic itself, if the source says so.
         defaults: Of the source's brokers.
         lineage: This topic, then the one that it mirrors, and so on.
+        origins: The residency rules that a copy inherits, if the source tells them.
     """
 
     info: TopicInfo
@@ -32,6 +34,7 @@ class SourceTopic(NamedTuple):
     own_settings: Settings | None = None
     defaults: BrokerDefaults = MappingProxyType({})
     lineage: tuple[TopicRef, ...] = ()
+    origins: tuple[OriginRule, ...] = ()
 
     @classmethod
     def from_record(cls, record: Record, defaults: BrokerDefaults) -> "SourceTopic":

@@ -153,6 +153,16 @@ def map_update(
     return NewRecord(_encode(key), _encode(offset_map.increment))
 
 
+def sources_of(records: Iterable[LogRecord]) -> set[str]:
+    """Return the regions of which these records store a position."""
+    sources = set()
+    for record in records:
+        match _decode_key(record.key or b""):
+            case [str(region), str(), int()] if "/" not in region:  # as in a failback's progress
+                sources.add(region)
+    return sources
+
+
 def read_positions(
     source: str, records: Iterable[LogRecord]
 ) -> tuple[dict[TopicPartition, Position], dict[TopicPartition, OffsetMap]]:

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 from connectors.log import SettingSource, TopicPartition
 from schemas.registry import Record
 from streams.mirror.model import copy_status as status
+from streams.mirror.model.origin_rules import OriginRule
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.source_topic import SourceTopic
 from streams.mirror.protocol.units import NO_EPOCH
@@ -64,11 +65,13 @@ class Listing(NamedTuple):
     Attributes:
         patterns: What it had been asked for; None if it does not say.
         left_out: Topics that patterns skip only because their names look like mirror topics.
+        origins: The rules that a copy inherits, also of the topics that the target only holds.
     """
 
     topics: Mapping[str, SourceTopic]
     patterns: frozenset[str] | None = None
     left_out: Sequence[str] = ()
+    origins: Mapping[str, Sequence[OriginRule]] = {}
 
     def covers(self, rule: Rule) -> bool:
         """Tell whether the source had been asked for a rule's topics, as far as it says."""
@@ -121,9 +124,16 @@ def read_listing(record: Record) -> Listing:
         entry["name"]: (entry["value"], SettingSource(entry["source"]))
         for entry in record["broker_defaults"]
     }
-    topics = {topic["name"]: SourceTopic.from_record(topic, defaults) for topic in record["topics"]}
+    origins = {
+        name: tuple(map(OriginRule.from_record, rules))
+        for name, rules in record.get("origins", {}).items()
+    }
+    topics = {}
+    for fields in record["topics"]:
+        topic = SourceTopic.from_record(fields, defaults)
+        topics[topic.info.name] = topic._replace(origins=origins.get(topic.info.name, ()))
     patterns = None if record["patterns"] is None else frozenset(record["patterns"])
-    return Listing(topics, patterns, record["left_out"])
+    return Listing(topics, patterns, record["left_out"], origins)
 
 
 def read_report(record: Record) -> SourceReport:

@@ -35,10 +35,10 @@ from streams.mirror.positions.slot_contents import SlotContents
 from streams.mirror.rights.ledger import ADDED_ACLS
 from streams.mirror.routes.fallback import take_from_kafka
 from streams.mirror.routes.restore import LostTopics
-from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import Rules, match_rules
 from streams.mirror.rules.stored import RULES, TAKEN_BACK, RuleLoader
+from streams.mirror.rules.topic_gate import Use
 from streams.mirror.sharing.workload import Workload
 from streams.mirror.source.catalog import DENIED_RETRY_S
 from streams.mirror.topics.mark_store import MarkStore
@@ -96,6 +96,7 @@ class DirectSource:
         self._log = source_log
         self._reverse_prefix = reverse_prefix
         self._source_rules = ReturningRules(self._target)
+        self._marks = MarkStore(SettingsView(source_log), self._source_rules)
         self._hidden_regions: set[str] = set()
         self._source_peers: set[str] = set()
         self._slot_count = 1
@@ -138,7 +139,7 @@ class DirectSource:
             return
         ours = self._mirror.inspector.queries
         view = SettingsView(self._log)
-        marks = MarkStore(view, self._source_rules)
+        marks = self._marks = MarkStore(view, self._source_rules)
         retries = partial(Retries, on=ROUND_ERRORS, source=self._source)
         jobs = (
             take_from_kafka(self._mirror, self._source, self._log, (marks, self._hidden_regions)),
@@ -258,10 +259,9 @@ class DirectSource:
             return self._target, topic.removeprefix(self._reverse_prefix)
         return self._source_rules.source_of(topic) or self._source, topic
 
-    def _refusal(self, topic: str, peer: str) -> str:
-        if is_internal(topic):
-            return f"{topic} is Kafka's or DWCP's own topic"
-        return self._mirror.settings.residency.refusal(topic, peer)
+    def _refusal(self, topic: str, peer: str, use: Use) -> str:
+        gate = self._mirror.gate_of(self._source, self._marks, self._hidden_regions)
+        return gate.refusal(topic, peer, use)
 
 
 async def _connect(asker: Queries, asker_region: str, answerer: Queries, region: str) -> None:

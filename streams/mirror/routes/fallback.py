@@ -102,8 +102,8 @@ async def take_from_kafka(
     marks, regions = direct or (MarkStore(SettingsView(log_), Rules()), peers)
     settings = replace(
         mirror.source_settings(),
-        regions=regions,
         marks=marks,
+        gate=mirror.gate_of(source, marks, regions),
         groups=None,
         registry=None,
     )

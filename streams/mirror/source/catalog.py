@@ -1,7 +1,7 @@
 """The source's list of the topics that a target has asked for."""
 
 import asyncio
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 import structlog
@@ -17,6 +17,7 @@ from streams.mirror.model.marks import TopicRef
 from streams.mirror.model.problems import Problem
 from streams.mirror.model.retention import COMPACTION_DEFAULTS
 from streams.mirror.rules.patterns import PatternIndex, parse
+from streams.mirror.rules.topic_gate import TopicGate
 from streams.mirror.source.listing import left_out_topics, wanted_topics
 from streams.mirror.topics.mark_store import MarkStore
 
@@ -32,7 +33,7 @@ class Catalog:
 
     Args:
         marks: The source's, with the rules by which the source itself mirrors.
-        regions: The source's peers.
+        gate: Of the source's topics.
         refusal: Returns why a topic must not go to the target; its text is empty if it may.
         on_change: Called with the fields of a `MirrorAnswer` when the list has changed.
 
@@ -46,7 +47,7 @@ class Catalog:
         self,
         log_: Log,
         marks: MarkStore,
-        regions: Collection[str],
+        gate: TopicGate,
         refusal: Callable[[str], Problem],
         on_change: Callable[[Record], None],
     ) -> None:
@@ -54,21 +55,36 @@ class Catalog:
         self.topics: dict[str, TopicInfo] = {}
         self.error = ""
         self._log = log_
-        self._regions = regions
+        self._gate = gate
+        self._regions = gate.peers
         self._refusal = refusal
         self._on_change = on_change
         self._marks = marks
         self._marks_denied_until_s = 0.0
         self._acl_patterns: list[str] = []
+        self._held: Sequence[str] = ()
         self._failing: set[str] = set()
         self._sent: Record | None = None
+        self._is_asked = False
         self._wakeup = Wakeup()
         self._listing = asyncio.Lock()
 
-    def want(self, patterns: list[str], acl_patterns: list[str]) -> None:
-        """Take the target's patterns; it gets an answer even if the list stays the same."""
-        self.patterns, self._acl_patterns, self._sent = patterns, acl_patterns, None
+    def want(self, patterns: list[str], acl_patterns: list[str], held: Sequence[str] = ()) -> None:
+        """Take the target's patterns; it gets an answer even if the list stays the same.
+
+        Of the topics that it has only `held`, it is told nothing but the residency rules.
+        """
+        self.patterns, self._acl_patterns, self._is_asked = patterns, acl_patterns, True
+        self._held = held
         self._wakeup.set()
+
+    def retell_origins(self, names: Collection[str]) -> None:
+        """Send the last list again if the residency rules of these topics have changed since."""
+        if self._sent is not None:
+            told = self._sent["origins"]
+            origins = told | self._origins([name for name in names if name in told])
+            if origins != told:
+                self._send(self._sent | {"origins": origins})
 
     async def run(self) -> None:
         """List again and again, until cancelled."""
@@ -89,9 +105,20 @@ class Catalog:
                 self.error = str(Problem.of(error))
                 return
             self.error = ""
-            if listing != self._sent:
-                self._sent = listing
-                self._on_change(listing)
+            if self._is_asked or listing != self._sent:
+                self._is_asked = False
+                self._send(listing)
+
+    def _send(self, listing: Record) -> None:
+        self._sent = listing
+        self._on_change(listing)
+
+    def _origins(self, names: Collection[str]) -> dict[str, list[Record]]:
+        ids = {name: self.topics[name].topic_id if name in self.topics else "" for name in names}
+        return {
+            name: [rule.to_record() for rule in self._gate.origins(name, topic_id)]
+            for name, topic_id in ids.items()
+        }
 
     async def _list(self, patterns: list[str], acl_patterns: list[str]) -> Record:
         existing = await self._log.list_topics() if patterns else []
@@ -143,6 +170,7 @@ class Catalog:
         return {
             "topics": records,
             "patterns": patterns,
+            "origins": self._origins([*topics, *self._held]),
             "left_out": [
                 name
                 for name in left_out_topics(patterns, existing, rules, self._regions)

@@ -27,16 +27,16 @@ from streams.mirror.protocol.messages import Start, answer
 from streams.mirror.protocol.units import EARLIEST, LATEST, NO_EPOCH, NOTHING
 from streams.mirror.registry.client import Registry
 from streams.mirror.registry.schema_translator import describe_schema
-from streams.mirror.rules.naming import CONTROL_COPIES, is_control, is_internal
+from streams.mirror.rules.naming import is_control
 from streams.mirror.rules.rule import PRIORITIES
+from streams.mirror.rules.topic_gate import TopicGate, Use
 from streams.mirror.source.catalog import Catalog
-from streams.mirror.source.chains import Federation, chain_refusal, merged_refusal
 from streams.mirror.source.lag import Lag
 from streams.mirror.source.lag_reporter import LagReporter
 from streams.mirror.source.outbox import Flight
 from streams.mirror.source.shipper import Outlet, Shipper, Shipping
 from streams.mirror.topics.mark_store import MarkStore
-from streams.security.residency import Residency
+from streams.security.gate import Restrictions
 from transport.amst.traffic import Traffic
 
 REPORT_S: Final = 1.0
@@ -50,21 +50,17 @@ class SourceSettings(Shipping):
     """What all sessions of a node share.
 
     Attributes:
-        regions: All peers of this region.
         marks: Of this region's mirror topics, with the rules for what it takes from others.
-        residency: What must not leave the region.
+        gate: Says what must not leave the region.
         groups: Knows what consumer groups have read; None: nobody does.
         registry: Its Schema Registry, if it has one.
-        federation: Returns the other regions and their rules.
         transit: Regions that the session passes through.
     """
 
-    regions: Collection[str]
     marks: MarkStore
-    residency: Residency
+    gate: TopicGate
     groups: GroupSync | None = None
     registry: Registry | None = None
-    federation: Callable[[], Federation] = dict
     transit: Sequence[str] = ()
 
 
@@ -102,12 +98,14 @@ class MirrorSource:
         self._send, self._outlet = link
         self._capabilities = capabilities
         self._catalog = Catalog(
-            log_, settings.marks, settings.regions, self._problem, self._on_listing
+            log_, settings.marks, settings.gate, self._problem, self._on_listing
         )
         self._reporter = self.lag_reporter(log_, lags)
         groups = settings.groups
         self._groups = None if groups is None else self.group_sender(groups, target, self._send)
         self._shipper: Shipper | None = None  # opened with the first partition
+        self._passed: set[str] = set()  # topics that the gate has let pass
+        self._passed_version: tuple[Restrictions, int] | None = None
         self._tasks = asyncio.TaskGroup()
         self._requests: asyncio.Queue[Record] = asyncio.Queue()
         self._failures: asyncio.Queue[tuple[FetchedBatches, int]] = asyncio.Queue()
@@ -123,7 +121,7 @@ class MirrorSource:
             self._shipper.acknowledge((_tp_of(d), d["offset"]) for d in request["durable"])
             self._shipper.resume()
         if request["topics"] is not None:
-            self._catalog.want(request["topics"], request.get("acls", []))
+            self._catalog.want(request["topics"], request.get("acls", []), request.get("held", ()))
         if self._groups is not None:
             self._groups.on_request(request)
         if request["positions"] or request.get("states") or request.get("schemas"):
@@ -152,23 +150,39 @@ class MirrorSource:
 
     def _refusal(self, topic: str) -> str:
         """Return why a topic must not go there, whatever the target's configuration says."""
-        if is_internal(topic):
-            return "it is Kafka's or DWCP's own topic"
-        settings = self._settings
-        for region in (self._target, *settings.transit):
-            text = settings.residency.refusal(topic, region)
-            if text := text or merged_refusal(topic, region, settings.federation()):
-                return text if region == self._target else f"{text} (the route passes {region})"
-        if text := settings.marks.rules.refusal(topic, ()):  # its name hides where it has been
+        gate = self._settings.gate
+        if text := gate.refusal(topic, self._target, Use.MIRROR):
             return text
-        if not settings.marks.rules.refusal(topic, settings.regions) and not topic.endswith(
-            CONTROL_COPIES
-        ):
-            return ""
-        federation = {**dict.fromkeys(settings.regions), **settings.federation()}
-        return chain_refusal(topic, self._target, federation, settings.residency)
+        for region in self._settings.transit:
+            if text := gate.refusal(topic, region, Use.RECORDS):
+                return f"{text} (the route passes {region})"
+        return ""
+
+    def _stop_refused(self, topics: Collection[str]) -> set[str]:
+        """Ask the gate again after any change, and return the topics that must stop.
+
+        A message overtakes units, so the target has new rules before the records that follow them.
+        """
+        assert self._shipper is not None, "it is the caller"
+        settings = self._settings
+        version = (settings.gate.residency.restrictions, settings.marks.view.next_offset)
+        if version != self._passed_version:
+            self._passed_version = version
+            self._passed.clear()
+        if self._passed.issuperset(topics):
+            return set()
+        refusals = {topic: self._refusal(topic) for topic in topics if topic not in self._passed}
+        self._catalog.retell_origins(refusals)
+        refused = {topic for topic in refusals if refusals[topic]}
+        self._passed.update(refusals.keys() - refused)
+        for tp, flight in [*self._shipper.flights.items()] if refused else ():
+            if tp[0] in refused:
+                self._shipper.forget(tp)
+                self._fail(tp, flight.request_id, ResidencyError(refusals[tp[0]]))
+        return refused
 
     def _on_listing(self, listing: Record) -> None:
+        self._passed.clear()
         is_reversed = self._settings.marks.rules.source_of  # the target lacks nothing of those
         topics = self._catalog.topics
         self._reporter.keep_only({name: topics[name] for name in topics if not is_reversed(name)})
@@ -211,7 +225,9 @@ class MirrorSource:
     async def _open_readers(self, positions: Iterable[Record]) -> None:
         if self._shipper is None:
             on_failure = self._failures.put_nowait
-            self._shipper = Shipper(self._settings, self._capabilities, self._outlet, on_failure)
+            self._shipper = Shipper(
+                self._settings, self._capabilities, self._outlet, on_failure, self._stop_refused
+            )
             self._tasks.create_task(self._shipper.keep_sending())
         needed = {is_prompt(position["topic"], position["priority"]) for position in positions}
         for kind in needed - self._shipper.readers.keys():
@@ -324,7 +340,9 @@ class MirrorSource:
         settings, topic = self._settings, asked["topic"]
         text = self._problem(topic).text
         if settings.marks.rules.source_of(topic) == self._target and not settings.transit:
-            text = settings.residency.refusal(topic, self._target)  # for its stranded records
+            text = settings.gate.refusal(
+                topic, self._target, Use.RECORDS
+            )  # for its stranded records
         if text:
             schema = {**asked, "versions": [], "error": text}
         else:

@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -68,6 +68,7 @@ class Shipper:
 
     Args:
         on_failure: Called with the last fetch and the request id of a partition that cannot go on.
+        check: Given the topics of ranges that are about to leave, returns those that must not.
 
     Attributes:
         readers: By `Flight.is_prompt`. The session opens them, and runs `keep_reading` for each.
@@ -80,6 +81,7 @@ class Shipper:
         capabilities: frozenset[str],
         outlet: Outlet,
         on_failure: Callable[[tuple[FetchedBatches, int]], None],
+        check: Callable[[Collection[str]], Collection[str]],
     ) -> None:
         self.readers: dict[bool, BatchReader] = {}
         self.flights: dict[TopicPartition, Flight] = {}
@@ -88,6 +90,7 @@ class Shipper:
         self._capabilities = capabilities
         self._outlet = outlet
         self._on_failure = on_failure
+        self._check = check
         self._paused: dict[TopicPartition, None] = {}
         self._outboxes = {
             traffic: Outbox(settings.window_bytes, self._end_of) for traffic in PRIORITIES.values()
@@ -247,6 +250,10 @@ class Shipper:
         return ranges
 
     async def _ship(self, traffic: Traffic, ranges: Sequence[Range]) -> None:
+        if refused := self._check({part.topic for part in ranges}):
+            ranges = [part for part in ranges if part.topic not in refused]
+            if not ranges:
+                return
         writer, size = self._writers[traffic], sum(part.size_bytes for part in ranges)
         self.shipped_bytes += size
         if isinstance(self._outlet, LocalTarget):

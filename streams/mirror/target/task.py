@@ -71,6 +71,7 @@ class MirrorTask:
         self._targets: dict[MirroredTopic, tuple[str, bool]] = {}  # last `target_id`, `is_ours`
         self._returned: dict[str, MirroredTopic] = {}  # their records came from this cluster
         self._old_rules: list[Rule] = []
+        self._held: list[str] = []  # source topics that have a copy here, but no rule
         self._ownership = TopicOwnership(
             context.log, context.marks, source, self._source_ids, self._old_positions
         )
@@ -98,6 +99,8 @@ class MirrorTask:
             retries = Retries("mirror.topics_unknown", on=ROUND_ERRORS, source=self.source)
             tasks.create_task(retries.repeat(self._find_missing, PROVISION_S, waits_first=True))
             tasks.create_task(self.stored.run())
+            retries = Retries("mirror.topics_unknown", on=ROUND_ERRORS, source=self.source)
+            tasks.create_task(retries.repeat(self._follow_origins, PROVISION_S, waits_first=True))
 
     @contextlib.contextmanager
     def attached(self, upstream: Upstream) -> Iterator[None]:
@@ -150,6 +153,7 @@ class MirrorTask:
         upstream.ask(
             topics=sorted({line for r in (*self.rules, *self._old_rules) for line in lines(r)}),
             acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
+            held=self._held,
         )
 
     def _may_rebuild(self, topic: MirroredTopic, deleted_s: float) -> bool:
@@ -330,6 +334,18 @@ class MirrorTask:
                 partition.warn(damage)
             if partition.is_due(now_s()):
                 self.copier.start_soon(partition)
+
+    async def _follow_origins(self) -> None:
+        """Hear of new residency rules also for copies that nothing fills now; raises LogError."""
+        origins = self.context.marks.origins
+        names = origins.held_from(self.source)
+        held = sorted(names.difference(match_rules(self.rules, names)))
+        if held != self._held:
+            self._held = held
+            for upstream in self.router.upstreams:
+                self._ask_for_topics(upstream)
+        if self.listing and self.router.outage is None and self.context.workload.is_leader:
+            await origins.hear(self.source, self.listing.origins)
 
     async def _find_missing(self) -> None:
         await self._conflicts.look_for_rivals()

@@ -4,11 +4,13 @@ A topic whose name does not show its source region also gets a mark by name, whi
 read too. A topic with such a mark is not served to other regions.
 """
 
-from collections.abc import Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import Any, Final
 
 from streams.mirror.model.marks import MARKS, Marks, mark_key
+from streams.mirror.model.origin_rules import Federation
 from streams.mirror.rules.rules import Rules
+from streams.mirror.topics.origin_store import OriginStore
 from streams.mirror.topics.saved_settings import SavedSettings
 from streams.mirror.topics.topic import MirroredTopic
 from streams.settings_topic import SettingsView
@@ -25,8 +27,11 @@ class MarkStore:
         save: Writes marks, and reads them back with all that other nodes wrote before; likewise.
     """
 
-    def __init__(self, view: SettingsView, rules: Rules) -> None:
+    def __init__(
+        self, view: SettingsView, rules: Rules, federation: Callable[[], Federation] = dict
+    ) -> None:
         self.marks = Marks()
+        self.origins = OriginStore(view, federation)
         self.rules = rules
         self.saved_settings = SavedSettings(view)
         self.view = view

@@ -116,7 +116,7 @@ class TopicOwnership:
     async def claim(
         self, topics: Sequence[MirroredTopic], unwritten: Collection[MirroredTopic]
     ) -> dict[MirroredTopic, str]:
-        """Mark the topics that may be ours, and set `is_ours` where they are.
+        """Mark the topics that may be ours. Where they are, store their origins and set `is_ours`.
 
         Args:
             topics: Just inspected; those without a `target` are about to be created.
@@ -151,9 +151,11 @@ class TopicOwnership:
                 settings[mark_key(topic.target_name, topic.source_ref)] = None
             elif not topic.rule.paused:
                 settings |= self._store.name_mark(topic)
-        await self._store.save(settings)
+        origins = {t: t.source.origins for t in claims if t.target and t not in refusals}
+        await self._store.save(self._store.origins.settings_for(origins) | settings)
         for topic in claims:
-            topic.is_ours = topic.target is not None and topic not in refusals
+            topic.is_ours = topic in origins
+            topic.stored_origins = origins.get(topic, ())
         return refusals
 
     def is_known(self, topic: MirroredTopic) -> bool:

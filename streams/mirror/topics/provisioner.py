@@ -185,8 +185,9 @@ class Provisioner:
                 await self.before_adopting(adopted)
             refusals = await self._ownership.claim([*targets], unwritten)
         except LogError as error:
-            self._fail(strangers, error)
-            return {topic: targets[topic] for topic in targets if topic not in strangers}
+            failed = strangers | {topic for topic in targets if topic.awaits_origins}
+            self._fail(failed, error)
+            return {topic: targets[topic] for topic in targets if topic not in failed}
         _log_fragile(targets[topic].description for topic in strangers if topic.is_ours)
         ours = {}
         for topic, target in targets.items():

@@ -5,6 +5,7 @@ from dataclasses import dataclass, field
 
 from connectors.log import TopicAcl, TopicInfo
 from streams.mirror.model.marks import SourceRef
+from streams.mirror.model.origin_rules import OriginRule
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.retention import (
     Settings,
@@ -31,6 +32,7 @@ class MirroredTopic:
         deleted_s: When that topic was found deleted, until there is one again.
         is_ours: That topic may be changed and written to. Otherwise its partitions are only
             examined, until one of them gets a position.
+        stored_origins: What the source said of residency when the mirror topic last inherited it.
         has_records: That topic is known to have held one.
         marked_for: Another rule's source topic, if that topic is marked as its mirror topic.
         loop: Why its records would come back to the mirror topic.
@@ -53,6 +55,7 @@ class MirroredTopic:
     target_settings: Settings = field(default_factory=dict)
     deleted_s: float | None = None
     is_ours: bool = False
+    stored_origins: tuple[OriginRule, ...] = ()
     has_records: bool = False
     marked_for: SourceRef | None = None
     loop: Problem | None = None
@@ -150,9 +153,14 @@ class MirroredTopic:
         """Whether it is paused or refused, so that its mirror topic is watched but not changed."""
         return self.rule.paused or self.refusal is not None
 
+    @property
+    def awaits_origins(self) -> bool:
+        """Whether the source has told residency rules that must be stored before more records."""
+        return self.is_ours and self.stored_origins != self.source.origins
+
     def accepts(self, partition: int) -> bool:
         """Tell whether a partition may be copied now."""
-        if self.is_suspended or self.blocker or not self.is_provisioned:
+        if self.is_suspended or self.blocker or not self.is_provisioned or self.awaits_origins:
             return False
         return self.target is not None and partition < self.target.partition_count
 

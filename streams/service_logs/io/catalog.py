@@ -12,7 +12,7 @@ import structlog
 
 from connectors.timing import now_s
 from schemas.errors import InvalidChangeError, LogError
-from streams.security.residency import Residency
+from streams.mirror.rules.topic_gate import TopicGate
 from streams.service_logs.epochs import Epoch, Succession
 from streams.service_logs.errors import LogNotFoundError
 from streams.service_logs.history import History
@@ -55,13 +55,15 @@ class LogCatalog:
         self,
         region: str,
         view: SettingsView,
-        residency: Residency,
+        gate: TopicGate,
         replication_factor: Callable[[], int],
     ) -> None:
         self.region = region
         self.log = view.log
-        self.residency = residency
-        self.settings = LogSettings(region, view, residency, lambda n: self.changes(n).notify())
+        self.gate = gate
+        self.settings = LogSettings(
+            region, view, gate.residency, lambda n: self.changes(n).notify()
+        )
         view.table(REMNANTS)  # now, so that the first log needs no read of its own
         self._replication_factor = replication_factor
         self._logs: dict[str, dict[str, StoredLog]] = {}  # by name and origin

@@ -14,12 +14,13 @@ from pydantic import ValidationError
 
 from schemas.errors import LogError, MalformedMessageError
 from streams.links.io.queries import Queries
+from streams.mirror.rules.topic_gate import Use
 from streams.service_logs.history import History
 from streams.service_logs.io import appends
 from streams.service_logs.io.catalog import FRESH_S, LogCatalog, topic_of
 from streams.service_logs.io.regions import QUERY, Directory
 from streams.service_logs.io.stored_log import StoredLog
-from streams.service_logs.membership import Copy, Holding, Membership, Survey
+from streams.service_logs.membership import WITHHELD, Copy, Holding, Membership, Survey
 from streams.service_logs.progress import Notice, Progress
 from streams.service_logs.records import Fence
 
@@ -65,9 +66,9 @@ class Member:
         await catalog.list_topics()
         await catalog.refresh(name)
         await self.fence(name)
-        return self._describe(name)
+        return self._describe(name, sender)
 
-    async def known_holdings(self, names: Iterable[str]) -> dict[str, Holding]:
+    async def known_holdings(self, names: Iterable[str], asker: str = "") -> dict[str, Holding]:
         """Describe logs as far as they are read, at no cost for each; raises LogError.
 
         That can be a second old, which is good enough for a report but not for a takeover. A log
@@ -82,10 +83,10 @@ class Member:
             for stored in unread:
                 stored.wake()
             if not unread:
-                holdings[name] = self._describe(name)
+                holdings[name] = self._describe(name, asker or self.catalog.region)
         return holdings
 
-    def _describe(self, name: str) -> Holding:
+    def _describe(self, name: str, asker: str) -> Holding:
         catalog = self.catalog
         own = catalog.own(name)
         is_written_here = own is not None and not own.history.index.is_empty
@@ -93,9 +94,17 @@ class Member:
             is_supported=self.is_supported,
             has_plain_log=own is not None and is_written_here and not catalog.epoch_of(own),
             membership=self._settings.membership(name),
-            copies=tuple(map(self.copy_of, catalog.copies(name))),
+            copies=tuple(self._copy_for(asker, stored) for stored in catalog.copies(name)),
             has_room=catalog.has_room(name),
         )
+
+    def _copy_for(self, asker: str, stored: StoredLog) -> Copy:
+        """The checksum is derived from the entries. A takeover must still learn that they exist."""
+        copy = self.copy_of(stored)
+        gate = self.catalog.gate
+        if asker != gate.region and gate.refusal(stored.topic, asker, Use.SUMMARY):
+            return copy.model_copy(update={"checksum": WITHHELD})
+        return copy
 
     async def fence(self, name: str) -> None:
         """End a superseded epoch in this region's topic, where stock producers write too."""

@@ -4,6 +4,7 @@ import contextlib
 from collections.abc import Collection
 
 from schemas.errors import DwcpError, InvalidChangeError
+from streams.mirror.rules.topic_gate import Use
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import (
     FailoverUnsupportedError,
@@ -40,7 +41,8 @@ class Origin:
         directory = self._member.directory
         members = self._settings.membership(name).members - {self._region, *directory.evicted()}
         others = [*dict.fromkeys([*directory.others(), *sorted(members)])]
-        refusals = {region: self._catalog.residency.refusal(topic, region) for region in others}
+        gate = self._catalog.gate
+        refusals = {region: gate.refusal(topic, region, Use.MIRROR) for region in others}
         if regions is None and members:
             regions = [region for region in members if not refusals[region]]
         elif regions is None:

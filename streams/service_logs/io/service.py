@@ -34,7 +34,7 @@ class ServiceLogs:
         self.catalog = LogCatalog(
             settings.region,
             mirror.settings_view,
-            settings.residency,
+            mirror.gate,
             lambda: mirror.replication_factor,
         )
         self.member = Member(self.catalog, queries, directory)
@@ -48,7 +48,7 @@ class ServiceLogs:
         queries.handlers[QUERY] = self.target.answer
         if tunnels is not None:
             tunnels.services[WATCH] = self.target.serve_watch
-            tunnels.services[TRANSFER] = partial(transfer.serve, self.catalog)
+            tunnels.services[TRANSFER] = partial(transfer.serve, self.catalog, settings.lease)
 
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""

@@ -8,7 +8,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from streams.security.residency import INHERITED, Residency
+from streams.mirror.model.origin_rules import INHERITED
+from streams.security.residency import Residency
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.membership import Membership
 from streams.settings_topic import SettingsView
@@ -130,7 +131,6 @@ class LogSettings:
         self._learn(name, Membership(members=frozenset([region])))
 
     def _on_residency(self, key: str, regions: Any) -> None:
-        self._residency.inherit(self._region, key, regions)
         name, origin = key.removeprefix(SERVICE_LOGS).split("/")
         limit = self._own_limit(name) if origin == self._region else regions
         self._learn(name, Membership(residency={origin: limit}))

@@ -60,7 +60,7 @@ class Target:
         name = query["log"]
         topic = topic_of(name)
         if "logs" in query:
-            holdings = await self._member.known_holdings(query["logs"][:LOGS_MAX])
+            holdings = await self._member.known_holdings(query["logs"][:LOGS_MAX], origin)
             return {
                 "holdings": {log: held.model_dump(mode="json") for log, held in holdings.items()}
             }

@@ -8,6 +8,8 @@ from typing import Final
 
 from schemas.errors import LinkClosedError, ResidencyError
 from streams.links.tunnel import Tunnel
+from streams.mirror.rules.topic_gate import Use
+from streams.security.io.lease import Lease
 from streams.service_logs.epochs import Overwrite, with_overwrite
 from streams.service_logs.errors import LogNotFoundError, RegionUnreachableError
 from streams.service_logs.io.catalog import LogCatalog, topic_of
@@ -67,18 +69,19 @@ async def export(catalog: LogCatalog, name: str, *, discards_slip: bool = False)
     yield end, stamp
 
 
-async def serve(catalog: LogCatalog, tunnel: Tunnel) -> None:
+async def serve(catalog: LogCatalog, lease: Lease, tunnel: Tunnel) -> None:
     """Send `export` to a member of the log, one record for each message that it sends."""
     name = (await tunnel.receive()).decode(errors="replace")
     await catalog.settings.catch_up()
     if tunnel.path[0] not in catalog.settings.membership(name).members:
         raise ResidencyError(f"{tunnel.path[0]} is no target of {name!r}")
-    for region in tunnel.path[:-1]:
-        if refusal := catalog.residency.refusal(topic_of(name), region):
-            raise ResidencyError(refusal)
     async with contextlib.aclosing(export(catalog, name)) as records:
         async for body, stamp in records:
             await tunnel.receive()
+            await lease.renew()
+            for region in tunnel.path[:-1]:  # for each record, because the rules can change
+                if refusal := catalog.gate.refusal(topic_of(name), region, Use.RECORDS):
+                    raise ResidencyError(refusal)
             tunnel.send(encode(body, stamp))
 
 

@@ -9,6 +9,7 @@ from connectors.log import PartitionOffsets, TopicDescription
 from connectors.retries import Retries
 from connectors.timing import ROUND_ERRORS, Wakeup
 from schemas.errors import DwcpError, LogError
+from streams.mirror.rules.topic_gate import Use
 from streams.service_logs.io import appends
 from streams.service_logs.io.member import Member
 from streams.service_logs.io.stored_log import StoredLog
@@ -171,7 +172,8 @@ class Upkeep:
         await self._settings.catch_up()
         if self._lacks_targets(stored):
             others = self._member.directory.others()
-            allowed = [r for r in others if not self._catalog.residency.refusal(stored.topic, r)]
+            gate = self._catalog.gate
+            allowed = [name for name in others if not gate.refusal(stored.topic, name, Use.MIRROR)]
             await self._settings.add_targets(stored.name, allowed)
 
     def _lacks_targets(self, stored: StoredLog) -> bool:

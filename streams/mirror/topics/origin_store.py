@@ -1,0 +1,108 @@
+"""Reads and writes the rules that mirror topics inherit; see `model.origin_rules`."""
+
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from typing import Any
+
+from connectors.timing import wall_ms
+from streams.mirror.model.origin_rules import (
+    INHERITED,
+    ORIGINS,
+    Federation,
+    OriginKey,
+    OriginRule,
+    OriginRules,
+    lineage,
+)
+from streams.mirror.topics.topic import MirroredTopic
+from streams.security import announcements
+from streams.security.gate import Restrictions
+from streams.settings_topic import SettingsView
+
+
+class OriginStore:
+    """The inherited rules of one cluster.
+
+    Attributes:
+        federation: Returns the other regions, with what the directory says of their rules.
+    """
+
+    def __init__(self, view: SettingsView, federation: Callable[[], Federation]) -> None:
+        self.rules = OriginRules()
+        self.federation = federation
+        self._view = view
+        self._announcements: dict[str, announcements.Announcement] = {}
+        view.subscribe(ORIGINS, self.rules.load, self.rules.doubt)
+        view.subscribe(INHERITED, self.rules.load_service_log)
+        view.subscribe(announcements.PREFIX, self._on_announcement, self._announcements.clear)
+
+    def announced(self) -> Restrictions | None:
+        """Return what the cluster's own nodes restrict; None if its settings cannot be read."""
+        if not self._view.is_loaded:
+            return None
+        return announcements.strictest_of(self._announcements.values())
+
+    def settings_for(self, topics: Iterable[MirroredTopic]) -> dict[str, Any]:
+        """Return what must be stored before more records are written to these mirror topics."""
+        federation = self.federation()
+        changes = {}
+        for topic in topics:
+            source = topic.rule.source
+            for told in topic.source.origins or guessed(source, topic.name, federation):
+                key = OriginKey(topic.target_name, topic.target_id, told.region, told.topic)
+                rule = changes.get(key) or self.rules.get(key) or OriginRule(*told[:2])
+                if told[:2] == topic.source_ref:
+                    rule = rule.told_by_origin(told, federation, wall_ms())
+                else:
+                    rule = rule.told_by_other(told, wins_tie=True)
+                changes[key] = rule.following(federation, wall_ms())
+        return self._settings(changes)
+
+    def held_from(self, source: str) -> set[str]:
+        """Return the topics of a region whose records this cluster holds."""
+        return {key.topic for key in self.rules if key.region == source and key.topic}
+
+    async def hear(self, source: str, origins: Mapping[str, Sequence[OriginRule]]) -> None:
+        """Update the copies of topics that a source has told of; raises LogError.
+
+        It adds no origin, because the source's topic may have been filled anew since.
+        """
+        federation = self.federation()
+        changes = {}
+        for key in self.rules:
+            for told in origins.get(key.topic, ()) if key.region == source else ():
+                told_key = key._replace(region=told.region, topic=told.topic)
+                if (rule := self.rules.get(told_key)) is None:
+                    continue
+                if told_key == key:
+                    changes[told_key] = rule.told_by_origin(told, federation, wall_ms())
+                else:
+                    changes[told_key] = rule.told_by_other(told, wins_tie=False)
+        await self._view.save(self._settings(changes))
+
+    async def save_news(self) -> None:
+        """Store what the directory has changed, and what is not stored yet; raises LogError."""
+        federation = self.federation()
+        changes = {key: rule.following(federation, wall_ms()) for key, rule in self.rules.items()}
+        await self._view.save(self._settings(changes))
+
+    async def forget(self, keys: Collection[OriginKey]) -> None:
+        """Delete the rules of topics that are gone; raises LogError."""
+        await self._view.delete([*map(str, keys)])
+
+    def _on_announcement(self, key: str, value: Any) -> None:
+        if value is None:
+            self._announcements.pop(key, None)
+        else:
+            self._announcements[key] = announcements.Announcement.model_validate(value)
+
+    def _settings(self, rules: Mapping[OriginKey, OriginRule]) -> dict[str, Any]:
+        return {
+            str(key): rule.to_setting()
+            for key, rule in rules.items()
+            if rule != self.rules.get(key) or key in self.rules.unsaved
+        }
+
+
+def guessed(source: str, topic: str, federation: Federation) -> list[OriginRule]:
+    """Return the origins of a copy whose source has not told them, as far as its name shows."""
+    return [OriginRule(source, topic), *lineage(topic, federation.keys() - {source})]
