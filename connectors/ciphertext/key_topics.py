@@ -1,6 +1,7 @@
 """Which keys and erasures a region's key topics hold, and which they have lost. Pure."""
 
 from collections import defaultdict
+from collections.abc import Set as AbstractSet
 
 
 class KeyTopics:
@@ -48,6 +49,10 @@ class KeyTopics:
         """Count as lost what has not come again; idempotent."""
         for kid in self._before_reading.pop(topic, ()):
             self._check(kid)
+
+    def keys_in(self, topic: str) -> AbstractSet[str]:
+        """Return the keys that a topic holds; do not change them."""
+        return self._keys.get(topic, frozenset())
 
     def erased_keys_in(self, topic: str) -> set[str]:
         """Return the keys that a topic still holds although they are erased."""

@@ -82,6 +82,11 @@ class GroupAgent:
         return self._member is not None and self._member.is_leader
 
     @property
+    def log_name(self) -> str:
+        """Its name, with what tells its log from others: several groups may be called `local`."""
+        return f"{self.name}@{numbering_of(self._group.machine, '').epoch_us}"
+
+    @property
     def leader_url(self) -> str:
         """Web address of the leader; empty if no other node is known to lead."""
         member = self._member

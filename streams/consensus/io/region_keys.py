@@ -128,6 +128,10 @@ class RegionKeys:
         places = (place for place in self._places() if led_group in (None, place.group_name))
         return await asyncio.gather(*(self._describe(place, led_group) for place in places))
 
+    def agents(self) -> list[GroupAgent]:
+        """Return this node's members of all groups."""
+        return [self._agent(place) for place in self._places()]
+
     def agent_of(self, key: str) -> GroupAgent:
         """Return this node's member of a key's group; raises UnavailableError."""
         return self._agent(self.spaces.place(key))

@@ -31,6 +31,7 @@ class RegionEntry(BaseModel):
         merge_rules: The lowest `state.merge_rules` of its state nodes; 0 with an earlier release.
         notes_reviews: All its nodes say in their log how far that is reviewed.
         rules_awaited: The regions that keep it under merge rules 1 although it asks for 2.
+        erases: All its nodes carry out requests to erase.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -45,6 +46,7 @@ class RegionEntry(BaseModel):
     merge_rules: int = 0
     notes_reviews: bool = False
     rules_awaited: tuple[str, ...] = ()
+    erases: bool = False
 
     @property
     def restrictions(self) -> Restrictions:

@@ -49,6 +49,9 @@ class ReplicaAppender:
             gap_from = gap.start if gap and gap.stop == cursor else cursor
             records = replica_records(origin, part, {part.partition: cursor}, gap_from)
             if records:
+                for guard in self._context.guards:
+                    unseen = (r for r in part.records if not 0 <= r.offset < cursor)
+                    await guard.before_records(self._state.partition, origin, unseen)
                 try:
                     await self._append(records)
                 except RecordTooLargeError:

@@ -1,18 +1,34 @@
 """What the partitions of a node share."""
 
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
+from typing import Protocol
 
 from connectors.encryption import Encryption
-from connectors.log import Log
+from connectors.log import Log, LogRecord
 from connectors.shared_transactions import SharedTransactions
+from schemas.registry import Record
 from streams.monitoring.histogram import Histogram
 from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.schema_ids import SchemaIds
 from streams.state.rules.surprises import Surprises
+
+
+class ArrivalGuard(Protocol):
+    """May append to our log before other regions' writes are stored here; raises `DwcpError`."""
+
+    async def before_records(
+        self, partition: int, origin: str, records: Iterable[LogRecord]
+    ) -> None:
+        """Look at new records of an origin's log, and at previews."""
+        ...
+
+    async def before_entities(self, partition: int, entities: Iterable[Record]) -> None:
+        """Look at the `SnapshotEntity` records of a state transfer."""
+        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +54,7 @@ class PartitionContext:
     schema_ids: SchemaIds | None
     encryption: Encryption | None
     on_transferred: list[Callable[[int], None]] = field(default_factory=list)
+    guards: list[ArrivalGuard] = field(default_factory=list)
     changes: Counter[str] = field(default_factory=Counter)
     duplicates: Counter[str] = field(default_factory=Counter)
     visible_ms: Histogram = field(default_factory=Histogram)

@@ -5,6 +5,7 @@ import contextlib
 import gc
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 import structlog
@@ -24,6 +25,7 @@ from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.partitions.marker import Marker
 from streams.state.records.pauses import Pause
 from streams.state.records.previews import Reviewed, reviewed_header
+from streams.state.rules.steps import Draft
 from streams.state.snapshots.applied_records import Observation
 from streams.state.snapshots.format import MergedNote
 from streams.state.snapshots.loading import SnapshotLoad
@@ -192,6 +194,13 @@ class OwnedPartition:
             await self._amender.flush()
         return self._amender.written_end
 
+    async def append_amendments(self, drafts: Iterable[tuple[str, Draft]]) -> None:
+        """Store amendments of entities under merge rules 2. Readers see them at once."""
+        self._lifecycle.require_active()
+        for entity_id, draft in drafts:
+            self._amender.amending.queue(entity_id, draft)
+        await self._amender.flush()
+
     async def settle(self, *, with_amendments: bool) -> None:
         """Apply all that Kafka has acknowledged, also behind a transaction that is open now."""
         await self.catch_up(await self._context.log_ends.decided(self.number))
@@ -314,6 +323,8 @@ class OwnedPartition:
             LogTroubleError: That region has applied more of our log than the log has.
             PartitionNotHeldError: The partition is no longer active.
         """
+        for guard in self._context.guards:
+            await guard.before_entities(self.number, chain(*buckets.entities.values()))
         log_ends, vector, excerpt = self._context.log_ends, buckets.vector, buckets.excerpt
         if self._amender.is_on:  # a change that the bucket has is not applied, nor reviewed
             high_watermark = await log_ends.high_watermark_after(self.number, arrived_s)
