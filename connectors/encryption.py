@@ -41,6 +41,7 @@ from schemas.access_errors import KafkaAccessError
 from schemas.changes import dump_text
 from schemas.errors import DecryptionError, InvalidChangeError, LogError, LogUnavailableError
 from schemas.patching import plain_value
+from schemas.safe_text import HIDDEN, safe_text
 
 log = structlog.get_logger(__name__)
 
@@ -153,7 +154,8 @@ class Encryption:
         if found is None:
             return None
         if found.subject != _hashed(subject):
-            raise DecryptionError(f"this was not encrypted for {subject}")
+            error = DecryptionError(f"this was not encrypted for {subject}")
+            raise error.logged_as(f"{kid} is another subject's key")
         return found.key.decrypt(text)
 
     def covers(self, entity_id: str) -> bool:
@@ -187,7 +189,8 @@ class Encryption:
         try:
             data = self.decrypt(subject_of(entity_id), token)
         except DecryptionError as error:
-            log.warning("value.unreadable", entity=entity_id, error=str(error))
+            entity = f"{entity_id.partition('/')[0]}/{HIDDEN}" if self.covers(entity_id) else HIDDEN
+            log.warning("value.unreadable", entity=entity, error=safe_text(error))
             return value
         return value if data is None else json.loads(data)
 

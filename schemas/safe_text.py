@@ -43,9 +43,10 @@ def safe_text(error: BaseException) -> str:
 def without_values(text: str, subject: BaseException | None = None) -> str:
     """Replace the errors that a text quotes: `subject`, the one being handled, and recent ones."""
     current = _chain(subject or sys.exception(), has_causes=False)
-    for error in (*current, *recently_formatted()):
-        if _is_quoted(text, error):
-            text = _unquoted(text, error, safe_text(error))
+    quoted = [error for error in (*current, *recently_formatted()) if _is_quoted(text, error)]
+    # One message may be a part of another, which would then no longer be found.
+    for error in sorted(quoted, key=lambda error: -len(str(error))):
+        text = _unquoted(text, error, safe_text(error))
     return without_credentials(text)
 
 
@@ -54,6 +55,11 @@ def without_credentials(text: str) -> str:
     if "@" in text:
         text = _ADDRESS_LOGIN.sub(HIDDEN, _URL_LOGIN.sub(HIDDEN, text))
     return _URL_QUERY.sub(rf"\1{HIDDEN}", text) if "?" in text else text
+
+
+def without_paths(text: str) -> str:
+    """Hide the paths of the URLs in a text, because a forwarded request names its entity."""
+    return _URL_PATH.sub(rf"\1{HIDDEN}", text)
 
 
 def safe_traceback(error: BaseException) -> str:
@@ -71,7 +77,7 @@ def _own_text(error: BaseException) -> str:
     if isinstance(error, DwcpError):
         return error.text_without_values or str(error)
     if isinstance(error, _PLAIN_TYPES) or type(error).__module__.startswith(_PLAIN_PACKAGES):
-        return _URL_PATH.sub(rf"\1{HIDDEN}", str(error))  # a forwarded request names its entity
+        return without_paths(str(error))
     return str(error) if _is_worded_by_dwcp(error) else type(error).__name__
 
 

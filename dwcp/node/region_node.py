@@ -289,7 +289,9 @@ class RegionNode:
         announce_mirror(app, self._log, is_enabled=config.mirror.enabled)
         Console(console, server.forwarder, console_settings(config)).add_to(server.web)
         right_of = self._guard.access.right_of
-        dispatcher.auditor = Auditor(self._log, config.region, config.node_name, right_of)
+        dispatcher.auditor = Auditor(
+            self._log, config.region, config.node_name, right_of, is_open=not config.web.has_rights
+        )
         bind(server.web, AUDIT, dispatcher.auditor.show)
         self._guard.add_to(app.web)
         return server

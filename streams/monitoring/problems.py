@@ -11,6 +11,8 @@ from typing import Final
 
 from typing_extensions import TypedDict
 
+from schemas.safe_text import without_values
+
 NODE: Final = "node"  # in place of a module
 
 
@@ -168,6 +170,10 @@ class Problem:
     severity: Severity
     cause: str
     remedy: str = ""
+
+    def __post_init__(self) -> None:
+        """Take users' values out of the errors that it quotes."""
+        object.__setattr__(self, "cause", without_values(self.cause))
 
     def __str__(self) -> str:
         """Return its part of a module's `cause`."""

@@ -4,6 +4,7 @@ import asyncio
 import itertools
 
 import pytest
+from structlog.testing import capture_logs
 
 from schemas.errors import BadUnitError, LinkClosedError, LogUnavailableError, PeerRefusedError
 from streams import topics
@@ -366,8 +367,11 @@ async def test_a_far_region_reports_its_offsets_and_verifies_with_its_neighbour(
     state.buckets[lost.bucket].remove(lost)
 
     assert (await remote.offsets("d", 0)).keys() == set("abcd")
-    verdict = await remote.verify("d", 0)
+    with capture_logs() as logged:
+        verdict = await remote.verify("d", 0)
     assert [finding["entity"] for finding in verdict["findings"]] == [lost.entity_id]
+    (repair,) = [entry for entry in logged if entry["event"] == "state.repaired"]
+    assert [finding["entity"] for finding in repair["findings"]] == ["***"]
     line.kill("d")
     await line.sleep(1)
     with pytest.raises(LinkClosedError, match="c has no link from d"):

@@ -31,7 +31,8 @@ def test_health_shows_no_value_but_the_caller_gets_it(error):
 
 
 def test_a_problem_shows_no_value():
-    error = errors.ConflictError(f"path = /{MARK}")
+    error, shorter = errors.ConflictError(f"path = /{MARK}"), errors.ConflictError("path = ")
+    assert str(shorter) in str(error)
 
     problem = Problem("state", ProblemKind.OTHER, Severity.DEGRADED, f"partition 3: {error}")
 

@@ -23,6 +23,7 @@ from connectors.json_lines import WITH_END_MARKER, read_lines
 from connectors.tracing import HEADER, traceparent
 from connectors.urls import exact_url, path_headers
 from schemas.errors import NodeError, NotYetError, OutcomeUnknownError, PartitionNotHeldError
+from schemas.safe_text import without_paths
 from streams.ownership.assignment import MIRROR, STATE, Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.security.residency import Residency
@@ -208,7 +209,8 @@ class Forwarder:
             async with asking as answer:
                 return answer.status, await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise NodeError(f"{url}: {error}") from error
+            failure = NodeError(f"{url}: {error}")
+            raise failure.logged_as(f"{without_paths(url)}: {error}") from error
 
     async def fetch_from(self, region: str, call: Call) -> web.Response:
         """Answer a read as another region does; it waits there for what it lacks itself.

@@ -8,9 +8,8 @@ import pytest
 from connectors.log import NewRecord
 from schemas.field_writes import set_field
 from streams import topics
-from streams.state.records.replication import Origin, origin_headers
 from tests.harness import events
-from tests.harness.web_node import ON, encrypted, one_node, web_world
+from tests.harness.web_node import ON, encrypted, one_node, silent_peers, web_world
 
 MARK = "Ann-4711"
 ENTITY = f"patients/{MARK}"
@@ -139,12 +138,10 @@ async def test_a_value_that_cannot_be_decrypted_is_logged_without_its_id(tmp_pat
         assert logged(node.world, "value.unreadable")
 
 
-async def test_a_replicated_record_that_does_not_decode_is_not_quoted():
-    async with one_node() as node:
-        value = produced(f'"{MARK}"', "us-east")
-        partition = node.region.partition_of(ENTITY)
-        record = NewRecord(None, value, origin_headers(Origin("us-east", partition, 0)))
-        await node.log.append(topics.REPLICA, partition, [record])
+async def test_a_region_that_does_not_answer_is_logged_without_the_question():
+    web = {"regions": {"us-east": "http://127.0.0.1:1"}}
+    async with one_node(web=web, **silent_peers("us-east")) as node:
+        assert await node.read(f"/answers/state/{ENTITY}") == {"answers": {"us-east": None}}
 
         await assert_unmarked(node.world)
-        assert logged(node.world, "deadletter")
+        assert logged(node.world, "console.unheard")
