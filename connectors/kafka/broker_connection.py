@@ -36,6 +36,7 @@ from connectors.kafka.transfers import (
     out_of_order_packets,
     tcp_round_trip_s,
 )
+from schemas.addresses import join_address
 
 SESSION_SHARE: Final = 0.85  # of a SASL session's lifetime; then its connection is replaced
 JOIN_MARGIN_S: Final = 5.0  # beyond the rebalance timeout, for which a broker may hold JoinGroup
@@ -222,7 +223,7 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
             # an OSError, and its fetcher or sender would end.
             self.close(reason=CloseReason.CONNECTION_BROKEN)
             raise errors.KafkaConnectionError(
-                f"Connection at {self.host}:{self.port} broken: {error}"
+                f"Connection at {join_address(self.host, self.port)} broken: {error}"
             ) from error
 
     def _send_own(self, request: VersionedRequest) -> Awaitable[Any]:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 import click
 from click.core import ParameterSource
 
+from connectors.embedded.host import local_address
 from dwcp.cli.output import json_option
 from dwcp.mirrormaker.processes import running
 from schemas.errors import ConfigError
@@ -19,7 +20,7 @@ P = ParamSpec("P")
 R = TypeVar("R")
 Decorator = Callable[[Callable[..., Any]], Callable[..., Any]]
 
-URL: Final = "http://127.0.0.1:6066"
+URL: Final = f"http://{local_address(6066)}"
 CREDENTIALS: Final = ("token", "read_token", "write_token", "ca", "cert", "key")
 _PAIR: Final = frozenset({"read_token", "write_token"})
 _REGION_HELP: Final = "Instead of --url: a saved context, or a region that runs on this machine"

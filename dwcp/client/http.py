@@ -22,7 +22,9 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
 
+from connectors.embedded.host import LOOPBACK
 from dwcp.client.shared import ClientError, Credentials, Nodes, Request, bearer_header, is_unsent
+from schemas.addresses import url_host
 from schemas.errors import ConfigError, NodeError
 from transport.aio.reloaded import Reloaded
 
@@ -257,7 +259,7 @@ def node_error(url: str, path: str, error: ClientError) -> NodeError:
         )
     if status in REDIRECTS_AS_GET:
         return NodeError(str(error), status=status, may_be_done=status == HTTPStatus.SEE_OTHER)
-    is_absent = "//127.0.0.1:" in url and is_unsent(error)
+    is_absent = f"//{url_host(LOOPBACK)}:" in url and is_unsent(error)
     hint = " Or start regions on this machine: `dwcp up`" if is_absent else ""
     text = f"{error}: is the node running?{hint}"
     return NodeError(text, status=status, may_be_done=not is_unsent(error))

@@ -5,13 +5,16 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Literal
+from typing import Final, Literal
 
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
+from connectors.embedded.host import LOOPBACK
 from dwcp.inputs.files import read_text
+from schemas.addresses import bare_host
 from schemas.errors import ConfigError
 
+_BARE_IPV6_URL: Final = re.compile(r"\w+://[0-9a-fA-F]*:[0-9a-fA-F]*:")
 TOKEN_CHARACTERS_MIN = 16
 _NOT_IN_HEADER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 
@@ -136,7 +139,9 @@ class WebTlsConfig(Section):
 class WebConfig(Section):
     """Faust's web server: state, status and metrics."""
 
-    bind: str = Field("127.0.0.1", description="address; anything but loopback demands rights")
+    bind: str = Field(
+        LOOPBACK, description="address, or * for all; anything but loopback demands rights"
+    )
     port: int = Field(6066, ge=1, le=65_535, description="port")
     diff_mib: int = Field(
         16,
@@ -168,6 +173,11 @@ class WebConfig(Section):
     writes_max: int = Field(
         32, ge=1, description="requests that write, at once; if unset, also 256 of up to 4 KiB"
     )
+
+    @field_validator("bind")
+    @classmethod
+    def _drop_brackets(cls, host: str) -> str:
+        return bare_host(host)
 
     @field_validator("advertise", "regions", "demo")
     @classmethod
@@ -202,9 +212,16 @@ class WebConfig(Section):
         if not self.is_local and not self.has_rights:
             remedy = (
                 "anybody could read and write: give web.read_token and web.write_token, or "
-                "web.tls with ca, or bind 127.0.0.1"
+                f"web.tls with ca, or bind {LOOPBACK}"
             )
             yield ConfigError("web.bind", self.bind, remedy)
+
+    def warnings(self) -> Iterator[str]:
+        """See `Section`."""
+        urls = {f"regions.{region}": url for region, url in self.regions.items()}
+        for name, url in ({"advertise": self.advertise} | urls).items():
+            if _BARE_IPV6_URL.match(url):
+                yield f"web.{name}: {url!r} reaches nothing: write an IPv6 address in brackets"
 
     def token(self, right: Literal["read", "write"]) -> str | None:
         """Return the token of a right, None when there is none.

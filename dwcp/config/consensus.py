@@ -9,6 +9,7 @@ from dwcp.config.access import SecretConfig, Section
 from dwcp.config.rule_names import (
     key_space_problems,
 )
+from schemas.addresses import split_address
 from schemas.errors import ConfigError
 from streams.consensus.scopes import Scope
 
@@ -28,10 +29,9 @@ class LocalConfig(Section):
         """See `Section`."""
         for address in [self.listen, *self.peers] if self.listen else self.peers:
             name = "consensus.local.listen" if address == self.listen else "consensus.local.peers"
-            host, _, port = (address or "").rpartition(":")
             try:
-                is_loopback = ipaddress.ip_address(host.strip("[]")).is_loopback
-                int(port)
+                host, _ = split_address(address or "")
+                is_loopback = ipaddress.ip_address(host).is_loopback
             except ValueError:
                 yield ConfigError(name, address, "write IP:port")
                 continue

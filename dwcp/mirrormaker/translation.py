@@ -1,5 +1,6 @@
 """Turns a MirrorMaker configuration into one node configuration for each target cluster."""
 
+import ipaddress
 import json
 import re
 from collections.abc import Collection, Mapping, Sequence
@@ -23,6 +24,7 @@ from dwcp.mirrormaker.model import (
 )
 from dwcp.mirrormaker.name_lists import within_limit
 from dwcp.mirrormaker.reading import read_flows
+from schemas.addresses import join_address, split_address
 from schemas.errors import ConfigError
 from schemas.ids import check_region
 from streams.federation.peers import check_address
@@ -286,10 +288,21 @@ def _check_no_loop(
             raise ConfigError(label, rule["topic"], remedy)
 
 
+def _broker_address(server: str) -> str:
+    """Java's clients ignore a scheme, and take an IPv6 address also without brackets."""
+    address = re.sub(r"^\w+://", "", server)
+    try:
+        host, port = split_address(address)
+        ipaddress.IPv6Address(host)
+    except ValueError:
+        return address
+    return join_address(host, port)
+
+
 def _connection(cluster: Cluster, result: Translation) -> dict[str, Any]:
     settings, name = cluster.settings, "bootstrap.servers"
     refuse_custom_code(settings)
-    servers = [re.sub(r"^\w+://", "", server) for server in settings.items(name)]
+    servers = [_broker_address(server) for server in settings.items(name)]
     if not servers:
         raise missing_key(cluster.spelling.brokers, "name its brokers: host:port,host:port")
     for server in servers:

@@ -8,6 +8,7 @@ from typing import Any, Literal, NamedTuple
 import structlog
 from cryptography import x509
 
+from connectors.embedded.host import local_address
 from connectors.kafka.producer.producers import DEFAULT_COMPRESSION
 from dwcp.config.access import WebConfig
 from dwcp.config.region import KafkaConfig, RegionConfig
@@ -52,7 +53,7 @@ def kafka_client(kafka: KafkaConfig, name: str = "kafka") -> dict[str, Any]:
     Raises:
         ConfigError: A file or a secret cannot be used, or an extra is not installed.
     """
-    client, bootstrap = kafka.client, kafka.bootstrap or f"127.0.0.1:{kafka.port}"
+    client, bootstrap = kafka.client, kafka.bootstrap or local_address(kafka.port)
     settings: dict[str, Any] = {
         "bootstrap_servers": bootstrap,
         "security_protocol": client.security_protocol,

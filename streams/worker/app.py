@@ -17,6 +17,7 @@ from typing import Any, Final
 import faust
 
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
+from schemas.addresses import url_host
 from schemas.errors import DwcpError
 from schemas.safe_text import safe_text
 from streams.ownership.assignment import Assignment, Member, Owner
@@ -116,7 +117,7 @@ def build_app(settings: AppSettings, member: Callable[[], Member], kafka: KafkaL
         # SyncGroup may last a session, if the group's leader dies. JoinGroup has its own timeout.
         broker_request_timeout=max(REQUEST_TIMEOUT_MS / 1_000, 1.5 * settings.session_timeout_s),
         web_bind=settings.web_bind,
-        web_host=settings.web_bind,
+        web_host=url_host(settings.web_bind),
         web_port=settings.web_port,
         web_application_options={"client_max_size": BODY_BYTES_MAX},
         worker_redirect_stdouts=False,

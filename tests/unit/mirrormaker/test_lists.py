@@ -81,3 +81,10 @@ def test_only_the_file_s_own_exclusions_count_against_the_limit(flow):
 
     assert [*rules_of(flow(line), excluded + kept)] == kept
     assert flow(f"{line}, pay").error.startswith("line 5: topics.exclude: it has 201 patterns")
+
+
+def test_ipv6_brokers_need_no_brackets_as_in_java(flow):
+    result = flow("B.bootstrap.servers = [fd00::1]:9092, PLAINTEXT://fd00::2:9092")
+
+    assert result.config["kafka"]["bootstrap"] == "[fd00::1]:9092,[fd00::2]:9092"
+    assert "host:port" in flow("B.bootstrap.servers = fd00::2").error
