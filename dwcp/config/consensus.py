@@ -62,11 +62,3 @@ class ConsensusConfig(Section):
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
         return key_space_problems("consensus.scopes", self.scopes)
-
-    def raft_password(self) -> str | None:
-        """Return what encrypts the local group; None: it keeps to this machine."""
-        password = self.local.password
-        if not password.is_given:
-            return None
-        # Nodes of earlier releases derive their key from a variable's exact text.
-        return password.spellings("consensus.local.password")[0]

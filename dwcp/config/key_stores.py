@@ -94,6 +94,14 @@ def _pem_certificates(field: str, paths: Iterable[Path]) -> bytes:
     return b"".join(certificate.public_bytes(Encoding.DER) for certificate in certificates)
 
 
+def check_whole_pem(name: str, paths: Iterable[Path]) -> None:
+    """Raise ConfigError for a file that ends within a PEM block, which its parser would skip."""
+    for path in paths:
+        content = read_bytes(name, path)
+        if content.count(b"-----BEGIN ") > content.count(b"-----END "):
+            raise ConfigError(name, str(path), "it ends within a PEM block: copy it again")
+
+
 def registry_context(registry: SchemaRegistryConfig) -> ssl.SSLContext:
     """Return the context for a Schema Registry. Raises ConfigError."""
     context = _trusting(registry.section, registry.ca, None)

@@ -4,6 +4,7 @@ import os
 import ssl
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import Any, TypeVar
 
 from connectors.kafka.auth.credentials import RotatingContext, RotatingPassword
@@ -12,7 +13,7 @@ from connectors.kafka.auth.msk import MskSigner, MskTokens, region_of
 from connectors.kafka.auth.oauth import TokenEndpoint
 from connectors.kafka.auth.tokens import FetchedTokens, GivenTokens, Tokens
 from dwcp.config.kafka_client import AwsConfig, KafkaClientConfig, OAuthConfig
-from dwcp.config.key_stores import broker_context, tls_inputs, trusting_context
+from dwcp.config.key_stores import broker_context, check_whole_pem, tls_inputs, trusting_context
 from dwcp.config.named_files import check_login_extra
 from dwcp.inputs.files import read_bytes
 from dwcp.node.secrets import files_of, load_password, load_token
@@ -84,4 +85,8 @@ def _reloading_tls(
     name: str, section: KafkaClientConfig | OAuthConfig, load: Callable[[], T]
 ) -> Callable[[], T]:
     """Files that match `ca_files` may come and go."""
-    return Reloaded(name, lambda: files_of(tls_inputs(section)), load).get
+
+    def paths() -> list[Path]:
+        return files_of(tls_inputs(section))
+
+    return Reloaded(name, paths, load, check=lambda _: check_whole_pem(name, paths())).get

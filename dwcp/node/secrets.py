@@ -6,6 +6,7 @@ from pathlib import Path
 
 from connectors.kafka.auth.credentials import Password
 from dwcp.config.access import SecretConfig, check_token
+from schemas.errors import ConfigError
 from transport.aio.reloaded import Reloaded
 
 
@@ -17,6 +18,21 @@ def load_password(name: str, secret: SecretConfig) -> Password:
 def load_token(name: str, secret: SecretConfig, load: Callable[[], str]) -> Callable[[], str]:
     """Return a function that gives the bearer token that `load` reads. Raises ConfigError."""
     return Reloaded(name, files_of([secret]), load, check=partial(check_token, name)).get
+
+
+def load_once(name: str, secret: SecretConfig) -> str:
+    """Return a secret that only a restart replaces; health shows a change. Raises ConfigError."""
+
+    def read() -> str:
+        # The other holders of a shared key may run a release that does not strip variables.
+        return secret.spellings(name)[0]
+
+    def check_unchanged(current: str) -> None:
+        if current != first:
+            raise ConfigError(name, str(secret.file), "it has changed: restart all who share it")
+
+    first = read()
+    return Reloaded(name, files_of([secret]), read, check=check_unchanged).get()
 
 
 def files_of(inputs: Iterable[Path | SecretConfig | None]) -> list[Path]:

@@ -10,11 +10,16 @@ from aiokafka import errors
 from faust.transport.drivers.aiokafka import credentials_to_aiokafka_auth
 
 from connectors.kafka.errors import our_error
+from dwcp.certs.authority import Authority
+from dwcp.config.access import SecretConfig
 from dwcp.config.region import parse_config
 from dwcp.node.access import kafka_client
+from dwcp.node.health.credentials import credential_problems
+from dwcp.node.secrets import load_once
 from schemas.errors import ConfigError
 from streams.worker.faust_credentials import use_credentials
 from tests.harness.certs import Certificates
+from transport.aio.reloaded import collecting
 
 SECRET = "never a real one"  # noqa: S105 - of this test only
 
@@ -112,3 +117,33 @@ def test_the_client_id_reaches_our_connections_and_faust_s() -> None:
 
 def test_sasl_against_a_listener_without_it_names_the_remedy() -> None:
     assert "security_protocol" in str(our_error("connect", errors.IllegalSaslStateError()))
+
+
+@pytest.mark.parametrize("setting", ["ca", "ca_files", "truststore"])
+def test_half_a_bundle_of_authorities_does_not_replace_a_whole_one(tmp_path, setting):
+    authority = Authority(tmp_path / "bundle")
+    path = authority.init("kafka").path
+    authority.rotate_authority()
+    value = {"ca": path, "ca_files": [str(path)], "truststore": {"path": path}}[setting]
+    with collecting(credentials := {}):
+        context = settings({"security_protocol": "SSL", setting: value})["ssl_context"]
+
+    path.write_bytes(path.read_bytes()[:-200])
+
+    assert context.current().cert_store_stats()["x509"] == 2
+    (problem,) = credential_problems(credentials.values())
+    assert str(path) in problem.cause
+
+
+def test_a_shared_key_keeps_its_variable_s_exact_text_and_a_changed_file_shows(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setenv("SHARED", "s3cret\n")
+    assert load_once("password", SecretConfig(env="SHARED")) == "s3cret\n"
+
+    (path := tmp_path / "shared").write_text("first")
+    with collecting(credentials := {}):
+        load_once("password", SecretConfig(file=path))
+    path.write_text("the second")
+    (problem,) = credential_problems(credentials.values())
+    assert "restart" in problem.cause

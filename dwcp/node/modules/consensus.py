@@ -8,6 +8,7 @@ from connectors.kafka.log import KafkaLog
 from connectors.supervisor import running
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
+from dwcp.node.secrets import load_once
 from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.region_keys import RegionKeys
@@ -59,8 +60,9 @@ class ConsensusModule(Module):
         if local.listen is not None:
             from streams.consensus.io.raft import RaftLog  # noqa: PLC0415 - it imports pysyncobj
 
-            folder, password = config.data_dir / "raft", config.consensus.raft_password()
-            raft = RaftLog(local.listen, local.peers, folder, password)
+            secret = local.password
+            password = load_once("consensus.local.password", secret) if secret.is_given else None
+            raft = RaftLog(local.listen, local.peers, config.data_dir / "raft", password)
             stack.push_async_callback(raft.close)
             self._groups[Scope.LOCAL] = [GroupAgent("local", raft, *own)]
         for agents in self._groups.values():
