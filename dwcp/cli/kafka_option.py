@@ -24,13 +24,14 @@ from dwcp.cli.client import (
     urls_in_use,
 )
 from dwcp.cli.output import progress_console
-from schemas.errors import ConfigError
+from schemas.errors import ConfigError, UnknownPartitionError
 from streams.federation.peers import check_address
 
 R = TypeVar("R")
 
 BOOTSTRAP = local_address(9092)
 _DATA = ("produce",)
+_BEFORE_NODES = "quota set"  # in compliance mode, the first node starts only after it
 _LOOPBACK = ("127.", "localhost", "::1", "[::1]")
 
 
@@ -149,6 +150,7 @@ def _recorded(context: click.Context) -> Iterator[None]:
     from connectors.regions import region_of  # noqa: PLC0415
     from dwcp.client.http import user_name  # noqa: PLC0415
     from streams.security.audit import write_act  # noqa: PLC0415
+    from streams.topics import AUDIT  # noqa: PLC0415
 
     given = {
         name: value
@@ -163,7 +165,14 @@ def _recorded(context: click.Context) -> Iterator[None]:
 
     async def record(log: KafkaLog) -> None:
         content = json.loads(json.dumps(given, default=str))
-        await write_act(log, await region_of(log), time.time(), act, content)
+        try:
+            region = await region_of(log)
+        except UnknownPartitionError:
+            if not context.command_path.endswith(_BEFORE_NODES) or AUDIT in await log.list_topics():
+                raise
+            progress_console.print("not audited: no node has used this cluster yet")
+        else:
+            await write_act(log, region, time.time(), act, content)
 
     KafkaLog.before_write = None if context.info_name in _DATA else record
     try:

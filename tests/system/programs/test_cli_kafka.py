@@ -13,9 +13,11 @@ from click.testing import CliRunner, Result
 from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.host import LOOPBACK
 from connectors.embedded.locks import try_lock
+from dwcp.cli import main
 from dwcp.cli.kafka import kafka
 from tests.harness.kafka import free_port
 from tests.harness.kafka_versions import DEFAULT_KAFKA
+from tests.harness.regions import running
 from tests.harness.waiting import is_gone
 
 ERROR = 3
@@ -131,3 +133,16 @@ def test_up_status_and_down_of_a_real_broker(tmp_path: Path) -> None:
     assert stopped["stopped"] is True
     assert is_gone(started["pid"])
     assert run("status", *place)[1]["running"] is False
+
+
+def test_a_quota_can_be_set_before_the_first_node_starts(broker_pool):
+    with running(broker_pool.lend()) as broker:
+        words = ["quota", "set", "--client=early", "--json", "--bootstrap", broker.bootstrap]
+        try:
+            result = CliRunner().invoke(main, [*words, "--produce-mib=1"])
+        finally:
+            CliRunner().invoke(main, [*words, "--produce-mib=0"])
+
+    assert result.exit_code == 0, result.output
+    assert "early" in [row["name"] for row in json.loads(result.stdout)["quotas"]]
+    assert "not audited" in result.stderr
