@@ -36,6 +36,7 @@ from dwcp.node.partition_count import count_in_use
 from dwcp.node.preparation import NODE_TOPICS, make_data_dir, prepare_topics, record_start
 from dwcp.node.settings_probe import SettingsProbe
 from dwcp.node.status import idle_status
+from schemas.addresses import join_address
 from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
 from streams.federation.peers import Peers
@@ -55,6 +56,7 @@ from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder
 from streams.worker.app import build_app, follow_assignment, nodes, owners, watch_for_crash
 from streams.worker.faust_credentials import use_credentials
+from transport.aio.listening import is_absent_address, listening_remedy
 from transport.aio.reloaded import Reloaded, collecting
 
 log = structlog.get_logger(__name__)
@@ -305,8 +307,9 @@ class RegionNode:
         try:
             await app.start()
         except OSError as error:
-            address = f"{web.bind}:{web.port}"
-            raise ConfigError("web.port", address, f"choose a free port ({error})") from error
+            field = "web.bind" if is_absent_address(error) else "web.port"
+            address = join_address(web.bind, web.port)
+            raise ConfigError(field, address, listening_remedy(error)) from error
         crashed = watch_for_crash(app, self._fail)
         try:
             yield

@@ -203,7 +203,9 @@ class Forwarder:
         asking = (
             self._ask_node(Addressee(node_url), method, url.removeprefix(node_url))
             if is_ours and node_url
-            else self.request(method, url, is_here=is_ours)
+            else self.request(
+                method, url, is_here=is_ours, headers=path_headers(self._region_path(url))
+            )
         )
         try:
             async with asking as answer:
@@ -360,7 +362,15 @@ class Forwarder:
     def _ask_node(
         self, addressee: Addressee, method: str, path: str, **content: Any
     ) -> AbstractAsyncContextManager[aiohttp.ClientResponse]:
-        return self._wanted.answer(addressee, self.request(method, addressee.url + path, **content))
+        headers = path_headers(path) | dict(content.pop("headers", None) or {})
+        asking = self.request(method, addressee.url + path, headers=headers, **content)
+        return self._wanted.answer(addressee, asking)
+
+    def _region_path(self, url: str) -> str:
+        """Return what a URL asks of another region, without the prefix that a proxy removes."""
+        bases = [base.rstrip("/") for base in self._neighbours.regions.values()]
+        paths = [url.removeprefix(base) for base in bases if url.startswith(f"{base}/")]
+        return min(paths, key=len, default="")
 
     def _is_current(self, addressee: Addressee) -> bool:
         if addressee.partition is None:

@@ -14,7 +14,7 @@ from streams.web.server.lines import begin_lines
 from streams.web.server.statuses import json_error
 from tests.harness.client_drivers import CallFailedError, CommandDriver, GoDriver, PythonDriver
 from tests.harness.memory_region import cancel
-from tests.harness.nginx import nginx
+from tests.harness.nginx import nginx, nginx_with, prefix_location
 from tests.harness.repository import ROOT
 from tests.harness.waiting import until
 from tests.harness.web_node import ON, added_middleware, one_region, put
@@ -84,9 +84,12 @@ async def node():
 async def url(request, node, tmp_path):
     if request.param == "direct":
         yield node.url
-        return
-    async with nginx(tmp_path, node.url) as url:
-        yield url
+    elif request.param == "prefix":
+        async with nginx_with(tmp_path, prefix_location("/dwcp", node.url)) as url:
+            yield f"{url}/dwcp/"
+    else:
+        async with nginx(tmp_path, node.url) as url:
+            yield url
 
 
 @pytest.fixture(params=["commands", "python", "go"])
@@ -175,6 +178,14 @@ async def test_a_live_query_delivers_each_change_as_it_happens(node, client):
         assert await next_match(changes) == "vm-1"
         await node.write(put("vm-2", {"host": "h3"}))
         assert await next_match(changes) == "vm-2"
+
+
+@pytest.mark.parametrize("url", ["prefix"], indirect=True)
+async def test_a_path_prefix_is_kept(node, client):
+    assert await client.get("a//b", await client.put("a//b", {"n": 1})) == {"n": 1}
+    version = await client.swap("jobs/a", 0, {})
+    assert await client.scan("jobs/") == [("jobs/a", {}, version)]
+    await test_a_live_query_delivers_each_change_as_it_happens(node, client)
 
 
 async def next_match(changes):
