@@ -105,6 +105,8 @@ class Encryption:
         self._needed: dict[str, str] = {}  # the id of that master key, for each of `_unread`
         self._tried_masters: Sequence[Key] = ()
         self._destroyed: dict[str, str] = {}  # subjects by key, where we knew them
+        self._own_offsets: dict[str, int] = {}  # of the keys in our own topic: the first of each
+        self._made: set[str] = set()  # by this process, until they are read back
         self._stored = KeyTopics()
         self._erased_if_lost: dict[str, float] = {}  # until when, by key
         self._unstored: list[_SubjectKey] = []
@@ -153,7 +155,7 @@ class Encryption:
         found = self._keys.get(kid)
         if found is None:
             return None
-        if found.subject != _hashed(subject):
+        if found.subject != hashed_subject(subject):
             error = DecryptionError(f"this was not encrypted for {subject}")
             raise error.logged_as(f"{kid} is another subject's key")
         return found.key.decrypt(text)
@@ -229,8 +231,44 @@ class Encryption:
         try:
             await self._catch_up()
         finally:  # a topic that cannot be read must not save the keys that are known
-            count = await self._destroy_known(_hashed(subject))
+            count = await self._destroy_known(hashed_subject(subject))
         return count, (await self._log.end_offsets(KEYS_TOPIC))[0]
+
+    async def catch_up(self) -> None:
+        """Learn all keys that are stored by now; raises `LogError`."""
+        await self._catch_up()
+        self.read_again()
+
+    def subject_hashes(self) -> list[str]:
+        """Return each `hashed_subject` that has keys."""
+        return [name for name, keys in self._by_subject.items() if keys]
+
+    def own_keys(self, subject_hash: str, end: int) -> set[str]:
+        """Return the ids of a subject's keys that our own topic had before an offset."""
+        kids = (one.key.kid for one in self._by_subject.get(subject_hash, ()))
+        return {kid for kid in kids if self._is_own_before(kid, end)}
+
+    def copied_keys(self, subject_hash: str, region: str) -> set[str]:
+        """Return the ids of a subject's keys in the copy of a region's topic."""
+        copied = self._stored.keys_in(f"{region}.{KEYS_TOPIC}")
+        return {one.key.kid for one in self._by_subject.get(subject_hash, ())} & copied
+
+    def destroyed_keys(self, subject: str) -> set[str]:
+        """Return the ids of the destroyed keys that are known to have been a subject's."""
+        name = hashed_subject(subject)
+        return {kid for kid, of in self._destroyed.items() if of == name}
+
+    def has_unread_own_keys(self, end: int) -> bool:
+        """Tell whether `own_keys` may lack some, because their master key is not here."""
+        return any(self._is_own_before(kid, end) for kid in self._unread)
+
+    def has_unread_copies(self, region: str) -> bool:
+        """Likewise for `copied_keys`."""
+        return not self._stored.keys_in(f"{region}.{KEYS_TOPIC}").isdisjoint(self._unread)
+
+    async def destroy_keys(self, kids: Collection[str]) -> None:
+        """Destroy keys by their ids, also those that have yet to arrive; raises `LogError`."""
+        await self._bury(KEYS_TOPIC, [kid for kid in kids if kid not in self._destroyed])
 
     async def rewrap(self) -> int:
         """Store all keys under the newest master key, also lost ones and other regions'.
@@ -310,14 +348,25 @@ class Encryption:
         return len(kids)
 
     def _encrypt(self, subject: str, data: bytes) -> str:
-        name, now_s = _hashed(subject), time.time()
+        name, now_s = hashed_subject(subject), time.time()
         known = self._by_subject.get(name, [])
-        newest = next((k for k in reversed(known) if k.key.kid not in self._stored.lost_keys), None)
+        newest = next((one for one in reversed(known) if self._is_usable(one.key.kid)), None)
         if newest is None or now_s - newest.created_s > self._rotate_s:
             newest = _SubjectKey(Key(os.urandom(8).hex(), os.urandom(32)), name, now_s)
             self._add(newest)
+            self._made.add(newest.key.kid)
             self._unstored.append(newest)
         return newest.key.encrypt(data)
+
+    def _is_usable(self, kid: str) -> bool:
+        """Another region's key is not: that region may have yet to carry out an erasure."""
+        is_own = kid in self._own_offsets or kid in self._made
+        return is_own and kid not in self._stored.lost_keys
+
+    def _is_own_before(self, kid: str, end: int) -> bool:
+        if kid in self._stored.lost_keys:  # offsets may have begun anew
+            return kid in self._own_offsets or kid in self._made
+        return self._own_offsets.get(kid, end) < end
 
     def _encrypt_delta(self, subject: str, delta: dict[str, Any]) -> dict[str, Any]:
         if delta["operation"] == "remove" or token_of(delta["value"]):
@@ -337,6 +386,8 @@ class Encryption:
     def _forget(self, kid: str) -> None:
         self._unread.pop(kid, None)
         self._needed.pop(kid, None)
+        self._own_offsets.pop(kid, None)
+        self._made.discard(kid)
         gone = self._keys.pop(kid, None)
         self._destroyed.setdefault(kid, "" if gone is None else gone.subject)
         if gone is not None:
@@ -353,6 +404,9 @@ class Encryption:
             self._stored.note_erasure(topic, kid)
             return
         self._stored.note_key(topic, kid)
+        if topic == KEYS_TOPIC and kid not in self._destroyed:
+            self._own_offsets[kid] = min(record.offset, self._own_offsets.get(kid, record.offset))
+            self._made.discard(kid)
         if kid not in self._keys and kid not in self._destroyed:
             self._learn(kid, record.value.decode(errors="replace"))
 
@@ -456,7 +510,8 @@ def subject_of(entity_id: str) -> str:
     return "/".join(entity_id.split("/", 2)[:2])
 
 
-def _hashed(subject: str) -> str:
+def hashed_subject(subject: str) -> str:
+    """Return a subject as its keys name it."""
     return hashlib.sha256(subject.encode()).hexdigest()[:32]
 
 

@@ -15,6 +15,7 @@ from schemas.errors import NodeError
 
 _POLL_S: Final = 0.5
 _CHANGES: Final = 1_000
+_WAIT_S_MAX: Final = 1e9  # a node takes no `inf`
 
 
 @click.command(
@@ -45,27 +46,28 @@ def erase(
 ) -> None:
     """Delete SUBJECT's entities and destroy its keys in all regions.
 
-    SUBJECT is an id such as patients/17. Its encrypted data becomes unreadable. Each region then
-    searches its state and mirror topics for unencrypted data.
+    SUBJECT is an id such as patients/17. The request is stored, and each region carries it out,
+    also one that is away now. Each then searches its topics for unencrypted data.
 
     Exit code 1: readable data remains, a search did not finish, or a region has not confirmed.
     """
-    found = asyncio.run(_erase(subject, wait_s, url, access))
-    with console.status("searching all regions for readable data"):
-        found |= asyncio.run(_search(subject, search_s, url, access))
+    found = asyncio.run(_request(subject, url, access))
+    with console.status("waiting for all regions, and searching them for readable data"):
+        found = asyncio.run(_follow(found, wait_s, search_s, url, access))
+    # Confirmations include the keys that only other nodes can read.
+    is_confirmed = bool(found["regions"]) and not found["waiting"]
+    unread = 0 if is_confirmed else found["unread"]
     if as_json:
         emit_json(found)
     else:
         console.print(f"{subject}: {found['entities']} entities deleted")
         if found["keys"] is None:
-            console.print("no keys destroyed: this node has no encryption.keys")
+            console.print("no keys destroyed here: this node has no encryption.keys")
         else:
             console.print(f"{found['keys']} keys destroyed: what they encrypted cannot be read")
         _print_remains(found)
-        if found["unread"]:
-            console.print(
-                f"{found['unread']:,} keys need a master key that this node lacks:", style="red"
-            )
+        if unread and not found["regions"]:
+            console.print(f"{unread:,} keys need a master key that this node lacks:", style="red")
             console.print(
                 "some may belong to this subject; repeat on a node that has all master keys"
             )
@@ -74,13 +76,22 @@ def erase(
             console.print(text, style="red")
             console.print("a deletion only hides counters, sets and concurrent values: empty them")
             console.print("under merge rules 2, delete it again; counters expire after two weeks")
-        for region in found["waiting"]:
-            console.print(
-                f"{region} has not confirmed yet: it receives the erasure when its link is up",
-                style="red",
-            )
-    if any(found[key] for key in ("left", "waiting", "unread", "readable", "unsearched")):
+        _print_confirmations(found)
+    if unread or any(found[key] for key in ("left", "waiting", "readable", "unsearched")):
         raise SystemExit(FAILED)
+
+
+def _print_confirmations(report: dict[str, Any]) -> None:
+    reasons = {row["region"]: row["reason"] for row in report["regions"]}
+    if confirmed := [region for region in reasons if region not in report["waiting"]]:
+        console.print(f"confirmed by {', '.join(confirmed)}")
+    for region in report["waiting"]:
+        reason = reasons.get(region, "it receives the erasure when its link is up")
+        console.print(f"{region} has not confirmed yet: {reason}", style="red")
+    if report["request"] is None:
+        console.print("this node stores no erasures: repeat it if a region was away meanwhile")
+    elif report["waiting"] or not reasons:
+        console.print("the request is stored: `dwcp status` warns until all regions have confirmed")
 
 
 def _print_remains(report: dict[str, Any]) -> None:
@@ -104,35 +115,76 @@ def _print_remains(report: dict[str, Any]) -> None:
         console.print("nothing readable in state topics, or under its key in mirrored topics")
 
 
-async def _search(subject: str, search_s: int, url: str, access: NodeAccess) -> dict[str, Any]:
-    params = {"subject": subject, "search_s": str(search_s)}
-    try:
-        (result,) = [line async for line in get_lines(url, "/keys/remains", params, access)]
-    except NodeError as error:  # the erasure itself is done, and must still be reported
-        row = {"region": None, "topic": None, "reason": str(error)}
-        return {"readable": [], "unsearched": [row]}
-    return result
-
-
-async def _erase(subject: str, wait_s: float, url: str, access: NodeAccess) -> dict[str, Any]:
+async def _request(subject: str, url: str, access: NodeAccess) -> dict[str, Any]:
+    """Store the request. Where some node cannot carry it out, also send ordinary deletes."""
     entities = await _entities(subject, {"expired": "true"}, url, access)
-    names = [one["entity"] for one in entities]
-    found = await post_json(url, "/keys/destroy", {"subject": subject}, access)
-    if found["keys"] is None and (found["unread"] or START in json.dumps(entities)):
+    answer = await post_json(url, "/keys/destroy", {"subject": subject, "erase": True}, access)
+    found = {"request": None, "too_old": [], **answer, "entities": len(entities), "token": ""}
+    is_stored = found["request"] is not None
+    if is_stored and not found["too_old"]:
+        return found
+    if (
+        not is_stored
+        and found["keys"] is None
+        and (found["unread"] or START in json.dumps(entities))
+    ):
         raise NodeError(
             f"{url} has no encryption.keys, so it cannot destroy keys, and nothing was erased: "
             f"erase {subject} at a node that has them"
         )
-    token = ""
+    names = [one["entity"] for one in entities]
     for start in range(0, len(names), _CHANGES):
         changes = [{"entity": name, "document": None} for name in names[start : start + _CHANGES]]
-        token = (await post_json(url, "/state", {"changes": changes}, access))["token"]
-    found["left"] = await _entities(subject, {"merged": "true"}, url, access)
+        found["token"] = (await post_json(url, "/state", {"changes": changes}, access))["token"]
+    return found
+
+
+async def _follow(
+    found: dict[str, Any], wait_s: float, search_s: int, url: str, access: NodeAccess
+) -> dict[str, Any]:
+    """Add the regions that have not confirmed, and all that remains."""
+    subject, params = found["subject"], {"search_s": str(search_s)}
+    waiting = found["too_old"]
+    if found["request"] is not None:
+        params |= {"request": found["request"], "wait_s": str(min(wait_s, _WAIT_S_MAX))}
+    else:
+        waiting = await _wait_for_links(found["offset"], wait_s, url, access)
+    report = {"regions": [], **found, **await _search(subject, params, url, access)}
+    if regions := report["regions"]:
+        waiting = [row["region"] for row in regions if row["stage"] != "confirmed"]
+        report["too_old"] = [row["region"] for row in regions if row["stage"] == "too_old"]
+    elif found["request"] is not None and not report["unsearched"]:
+        report["unsearched"] = [_unsearched("the node that answered knows no requests to erase")]
+    try:
+        left = await _entities(subject, {"merged": "true"}, url, access)
+    except NodeError as error:
+        left = []
+        report["unsearched"].append(_unsearched(str(error)))
+    return {**report, "waiting": waiting, "left": left}
+
+
+async def _search(
+    subject: str, params: dict[str, str], url: str, access: NodeAccess
+) -> dict[str, Any]:
+    lines = get_lines(url, "/keys/remains", {"subject": subject, **params}, access)
+    try:
+        (result,) = [line async for line in lines]
+    except NodeError as error:  # the erasure goes on, and must still be reported
+        return {"readable": [], "unsearched": [_unsearched(str(error))]}
+    return result
+
+
+def _unsearched(reason: str) -> dict[str, str | None]:
+    return {"region": None, "topic": None, "reason": reason}
+
+
+async def _wait_for_links(offset: int, wait_s: float, url: str, access: NodeAccess) -> list[str]:
+    """At a node that stores no requests, only links and the mirror tell who has heard."""
     deadline_s = time.monotonic() + wait_s
     while True:
-        waiting = await _waiting(found["offset"], url, access)
+        waiting = await _waiting(offset, url, access)
         if not waiting or time.monotonic() > deadline_s:
-            return {**found, "entities": len(names), "token": token, "waiting": waiting}
+            return waiting
         await asyncio.sleep(_POLL_S)
 
 

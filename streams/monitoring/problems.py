@@ -78,6 +78,7 @@ class ProblemKind(StrEnum):
     FOREIGN_CLUSTER = auto()
     SETTINGS_LOST = auto()
     KEYS_AT_RISK = auto()
+    ERASURE_UNCONFIRMED = auto()
     MASTER_KEY_MISSING = auto()
     CREDENTIAL_UNUSABLE = auto()
     FORWARDING_REFUSED = auto()
@@ -128,6 +129,7 @@ _USUAL_REMEDIES: Final = {
     ProblemKind.GROUP_STOPPED: "if that lasts, check this region's Kafka and its other nodes",
     ProblemKind.PLACEMENT_FAILED: "check that task graph, and see this node's log",
     ProblemKind.KAFKA_UNREADABLE: "check this region's brokers, and this node's login",
+    ProblemKind.ERASURE_UNCONFIRMED: "mend that region, or evict it if it is gone for good",
     ProblemKind.KEYS_AT_RISK: "check the topic dwcp.keys, and keep this node running meanwhile",
     ProblemKind.MASTER_KEY_MISSING: (
         "copy the file of `encryption.keys` from a node that has this key; no restart is needed"

@@ -1,6 +1,7 @@
 """The handlers for the keys by which entities are encrypted."""
 
 import time
+from typing import TYPE_CHECKING
 
 from aiohttp import web
 
@@ -13,17 +14,29 @@ from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
 from streams.web.server.statuses import json_error
 
+if TYPE_CHECKING:  # a node that only mirrors does not load state
+    from streams.erasure.io.eraser import Eraser
+
 
 def add_routes(
-    app: web.Application, encryption: Encryption | None, log_: Log, retention_hours: int
+    app: web.Application,
+    encryption: Encryption | None,
+    log_: Log,
+    retention_hours: int,
+    eraser: "Eraser | None" = None,
 ) -> None:
     """Add the routes; `retention_hours` are those of the state topics."""
 
     async def destroy(call: Call[Query, DestroyBody]) -> dict[str, object]:
         """Also say when what was not encrypted is gone: that needs no keys."""
-        destroyed = await destroy_keys(log_, encryption, call.body.subject)
+        subject = call.body.subject
+        destroyed = await destroy_keys(log_, encryption, subject)
         gone_s = time.time() + (retention_hours + SEGMENT_HOURS) * 3_600
-        return {"subject": call.body.subject, **destroyed._asdict(), "gone_by_s": round(gone_s)}
+        answer = {"subject": subject, **destroyed._asdict(), "gone_by_s": round(gone_s)}
+        if call.body.erase and eraser is not None:
+            answer["request"] = await eraser.request(subject)
+            answer["too_old"] = sorted(eraser.too_old())
+        return answer
 
     async def rewrap(_: Call) -> dict[str, int] | web.Response:
         if encryption is None:

@@ -59,6 +59,7 @@ def _mirror_only(node: Node) -> list[Module]:
 
 def _with_state_and_links(node: Node) -> list[Module]:
     from dwcp.node.modules.consensus import ConsensusModule
+    from dwcp.node.modules.erasure import ErasureModule
     from dwcp.node.modules.links import LinksModule
     from dwcp.node.modules.move import MoveModule
     from dwcp.node.modules.services import ServicesModule
@@ -83,6 +84,7 @@ def _with_state_and_links(node: Node) -> list[Module]:
 
         forecast = ForecastModule(node, links)
     services = ServicesModule(node, state, links.exchange, consensus.keys, mirror)
+    erasure = ErasureModule(node, state, links.exchange, services, consensus.keys, mirror)
     # What links carry stops after they do, and the mirror hands over before state does.
-    modules = (state, move, links, placement, forecast, services, mirroring, consensus)
+    modules = (state, move, links, placement, forecast, services, erasure, mirroring, consensus)
     return [module for module in modules if module is not None]

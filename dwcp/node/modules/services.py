@@ -1,14 +1,12 @@
-"""The module of the calls that span regions: resources, the erasure search and service logs."""
+"""The module of the calls that span regions: resources and service logs."""
 
 from collections.abc import Iterator
 
 from connectors.supervisor import in_module, supervised
 from dwcp.node.health.service_logs import LogHealth
-from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from dwcp.node.service_survey import ServiceSurvey
-from streams.clear_text.io.search import RemainsSearch
 from streams.consensus.io.own_keys import OwnKeys
 from streams.consensus.io.region_keys import RegionKeys
 from streams.links.io.region_queries import RegionQueries
@@ -18,13 +16,17 @@ from streams.resources.io.lending import Lending
 from streams.service_logs.io.regions import Directory
 from streams.service_logs.io.service import ServiceLogs
 from streams.state.gossip.exchange import Exchange
-from streams.web import remains, resources
+from streams.web import resources
 from streams.web.service_logs import ServiceLogRoutes
 from streams.worker.app import follow_assignment
 
 
 class ServicesModule(Module):
-    """Service logs need the mirror; the other calls do not."""
+    """Service logs need the mirror; the other calls do not.
+
+    Attributes:
+        queries: To and from other regions, from `routes` on.
+    """
 
     health_name = "service_logs"
 
@@ -36,6 +38,7 @@ class ServicesModule(Module):
         keys: RegionKeys,
         mirror: Mirror | None,
     ) -> None:
+        self.queries: RegionQueries
         self._node = node
         self._state = state
         self._exchange = exchange
@@ -48,16 +51,13 @@ class ServicesModule(Module):
         """See `Module`."""
         node, state, exchange = self._node, self._state, self._exchange
         region, queries = node.config.region, RegionQueries(exchange.tunnels)
+        self.queries = queries
         document = state.global_keys.document
         lending = Lending(region, OwnKeys(self._keys), document, state.producer, queries)
         resources.add_routes(server.web, lending, lambda: [region, *self._others()])
         with in_module("consensus"):
             server.app.task(supervised(lending.run))
-        # Topics that were mirrored while the mirror was on are searched, too; its rules name them.
-        mirror = self._mirror or make_mirror(node.config, node.settings, node.peers.known)
-        search = RemainsSearch(region, node.log, mirror, queries, exchange.path_to)
-        remains.add_routes(server.web, search.search, self._others)
-        if self._mirror is not None:
+        if (mirror := self._mirror) is not None:
             accepts = node.config.consensus.accept_logs
             directory = Directory(
                 self._others, exchange.evicted, self._behind, mirror.status.departures

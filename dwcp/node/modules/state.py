@@ -30,7 +30,6 @@ from streams.state.partitions.transaction_monitor import TransactionMonitor
 from streams.state.records.schema_ids import SchemaIds
 from streams.state.repair.digests import digest_json
 from streams.state.snapshots.pacing import max_snapshot_delay_s
-from streams.web import keys
 from streams.web.api.node import STATUS
 from streams.web.console.deadletters import add_dead_letters
 from streams.web.console.entities import add_entities
@@ -141,7 +140,6 @@ class StateModule(Module):
             routes.resumable = ResumableWatches(source)
         routes.add_to(server.web)
         self.global_keys = GlobalKeys(self.partitions, routes.writer, forwarder)
-        keys.add_routes(server.web, self.encryption, node.log, state.retention_hours)
         add_entities(server.web, view, routes.search, server.forwarder)
         add_dead_letters(server.web, node.config.region, node.log)
         server.console.watchers = view.watchers

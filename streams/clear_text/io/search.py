@@ -1,24 +1,41 @@
 """Searches the state topics and mirrored topics of all regions for a subject's readable data."""
 
 import asyncio
-from collections.abc import Callable, Sequence
+import os
+from collections.abc import Callable, Collection, Sequence
 from typing import Final
 
 from connectors.log import Log
 from connectors.records import records_until
 from schemas.errors import LogError
 from schemas.partitioning import key_space_of
-from streams.clear_text.remains import OWN_TOPICS, is_readable
+from streams.clear_text.remains import OWN_TOPICS, is_readable, subjects_in
+from streams.erasure.subjects import SALT_BYTES, Fingerprint
 from streams.links.io.queries import Json, Queries
 from streams.mirror.mirror import Mirror
-from streams.security.residency import is_merged
+from streams.security.gate import is_merged
 
-QUERY: Final = "remains"
+QUERY: Final = "remains"  # names the subject, as releases up to 0.6.0 need it
+HASH_QUERY: Final = "remains-by-hash"
 REPLY_S: Final = 10.0  # for another region's answer, after its time to search
+_NEEDS_ID: Final = "its release searches only by id, which residency.key_spaces withholds"
+
+
+class _Wanted:
+    """A subject. From a fingerprint, its id is learned only if a record here holds it."""
+
+    def __init__(self, subject: str | Fingerprint) -> None:
+        self._subject = subject
+
+    def is_readable(self, topic: str, key: bytes, value: bytes) -> bool:
+        if isinstance(self._subject, Fingerprint):
+            named = filter(self._subject.is_of, subjects_in(topic, key, value))
+            self._subject = next(named, self._subject)
+        return isinstance(self._subject, str) and is_readable(self._subject, topic, key, value)
 
 
 class RemainsSearch:
-    """Each region reads its own Kafka; only topic names, offsets and counts cross a link."""
+    """Each region reads its own Kafka; a hash, topic names, offsets and counts cross a link."""
 
     def __init__(
         self,
@@ -27,21 +44,22 @@ class RemainsSearch:
         mirror: Mirror,
         queries: Queries,
         path_to: Callable[[str], Sequence[str]] = lambda _: (),
+        too_old: Callable[[], Collection[str]] = tuple,
     ) -> None:
         self._region = region
         self._log = log_
         self._mirror = mirror
         self._queries = queries
         self._path_to = path_to
+        self._too_old = too_old
         queries.handlers[QUERY] = self._answer
+        queries.handlers[HASH_QUERY] = self._answer_by_hash
 
     async def search(self, subject: str, regions: list[str], search_s: float) -> Json:
         """Return what is `readable` here and in other regions, and what is `unsearched`."""
-        query = {"subject": subject, "search_s": search_s}
-        # A region that residency keeps the key-space from must not learn the subject's id either.
-        others = [name for name in regions if self._may_learn(name, subject)]
         replies = await asyncio.gather(
-            self._answer(self._region, query), *(self._ask(region, query) for region in others)
+            self._search_here(_Wanted(subject), search_s),
+            *(self._ask(region, subject, search_s) for region in regions),
         )
         return {
             kind: [row for reply in replies for row in reply[kind]]
@@ -49,27 +67,41 @@ class RemainsSearch:
         }
 
     def _may_learn(self, region: str, subject: str) -> bool:
-        return key_space_of(subject) not in self._mirror.settings.residency.kept_from(region)
+        """Tell whether an id may go to a region, and to all on the way."""
+        residency, key_space = self._mirror.settings.residency, key_space_of(subject)
+        hops = {region, *self._path_to(region)}
+        return not any(key_space in residency.kept_from(hop) for hop in hops)
 
-    async def _ask(self, region: str, query: Json) -> Json:
-        reason = "the route to it passes a region that residency.key_spaces excludes"
-        if all(self._may_learn(hop, query["subject"]) for hop in self._path_to(region)):
-            try:
-                return await self._queries.ask(region, QUERY, query, query["search_s"] + REPLY_S)
-            except LogError as error:
-                reason = str(error)
+    async def _ask(self, region: str, subject: str, search_s: float) -> Json:
+        fingerprint = Fingerprint.of(subject, os.urandom(SALT_BYTES).hex())
+        kind, query = HASH_QUERY, fingerprint._asdict()
+        is_too_old = region in self._too_old()
+        if is_too_old and self._may_learn(region, subject):
+            kind, query = QUERY, {"subject": subject}
+        try:
+            timed = {**query, "search_s": search_s}
+            return await self._queries.ask(region, kind, timed, search_s + REPLY_S)
+        except LogError as error:
+            reason = _NEEDS_ID if is_too_old and kind == HASH_QUERY else str(error)
         return {"readable": [], "unsearched": [{"region": region, "topic": None, "reason": reason}]}
 
     async def _answer(self, _peer: str, query: Json) -> Json:
-        deadline_s = asyncio.get_running_loop().time() + query["search_s"]
+        return await self._search_here(_Wanted(str(query["subject"])), query["search_s"])
+
+    async def _answer_by_hash(self, _peer: str, query: Json) -> Json:
+        fingerprint = Fingerprint(str(query["salt"]), str(query["digest"]))
+        return await self._search_here(_Wanted(fingerprint), query["search_s"])
+
+    async def _search_here(self, wanted: _Wanted, search_s: float) -> Json:
+        deadline_s = asyncio.get_running_loop().time() + search_s
         readable: dict[tuple[str, int], Json] = {}
         unsearched = []
         for topic in await self._topics():
             try:
                 async with asyncio.timeout_at(deadline_s):
-                    await self._search_topic(query["subject"], topic, readable)
+                    await self._search_topic(wanted, topic, readable)
             except (LogError, TimeoutError) as error:
-                reason = str(error) or f"not finished in {query['search_s']:g} s: raise --search-s"
+                reason = str(error) or f"not finished in {search_s:g} s: raise --search-s"
                 unsearched.append({"region": self._region, "topic": topic, "reason": reason})
         return {"readable": list(readable.values()), "unsearched": unsearched}
 
@@ -80,14 +112,14 @@ class RemainsSearch:
         existing = sorted(await self._log.list_topics())
         others = (t for t in existing if t in mirrored or t.startswith(prefixes) or is_merged(t))
         own = await self._log.inspect_topics([*OWN_TOPICS])  # a region may never have had state
-        return [*own, *others]
+        return list(dict.fromkeys([*own, *others]))
 
     async def _search_topic(
-        self, subject: str, topic: str, readable: dict[tuple[str, int], Json]
+        self, wanted: _Wanted, topic: str, readable: dict[tuple[str, int], Json]
     ) -> None:
         starts, ends = await self._log.start_offsets(topic), await self._log.end_offsets(topic)
         async for partition, record in records_until(self._log, topic, starts, ends):
-            if is_readable(subject, topic, record.key or b"", record.value or b""):
+            if wanted.is_readable(topic, record.key or b"", record.value or b""):
                 place = {"region": self._region, "topic": topic, "partition": partition}
                 row = readable.setdefault((topic, partition), place | {"records": 0})
                 row["records"] += 1

@@ -5,7 +5,7 @@ from typing import Annotated, Final
 from pydantic import AfterValidator, Field
 
 from connectors.encryption import subject_of
-from streams.web.api.fields import Body, Query, Remedy, Unaudited
+from streams.web.api.fields import INTEGER_MAX, Body, Query, Remedy, Unaudited
 from streams.web.api.operation import Operation, refusal
 
 _REMEDY: Final = "write KEY-SPACE/NAME, as patients/17"
@@ -24,6 +24,8 @@ class DestroyBody(Body):
     """Whose keys to destroy."""
 
     subject: _Subject
+    erase: bool = False
+    """Also store a request that every region deletes the subject's entities and keys"""
 
 
 class RemainsQuery(Query):
@@ -31,6 +33,10 @@ class RemainsQuery(Query):
 
     subject: _Subject
     search_s: int = Field(300, ge=0, le=86_400)
+    request: str | None = None
+    """An erasure of this subject, whose confirmations the search waits for and reports"""
+    wait_s: float = Field(30, ge=0, le=INTEGER_MAX)
+    """How long to wait for other regions to confirm `request`"""
 
 
 DESTROY_KEYS: Final = Operation(
@@ -38,7 +44,8 @@ DESTROY_KEYS: Final = Operation(
     "/keys/destroy",
     'Destroy the keys of a subject in all regions, {"subject": "patients/17"}',
     description="`keys` counts them, or is null without `encryption.keys`. `unread` counts the "
-    "keys that the node cannot read.",
+    "keys that the node cannot read. With `erase`, `request` is the id of the stored request, and "
+    "`too_old` lists the regions that cannot carry it out.",
     body=DestroyBody,
     example={"subject": "patients/17"},
 )

@@ -1,33 +1,23 @@
 """`dwcp erase` says what it could not erase, and fails then."""
 
 import asyncio
-import contextlib
-import json
+from unittest.mock import patch
 
 import pytest
-from click.testing import CliRunner
 
-from dwcp.cli.erase import erase
 from streams import topics
+from tests.harness.erasures import erase, finished
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.web_node import ON, encrypted, one_region, web_world
 
 SUBJECT = "patients/17"
 
 
-@pytest.fixture(autouse=True)
-def _without_spinner(monkeypatch):
-    """It needs a real thread."""
-    monkeypatch.setattr("rich.console.Console.status", lambda *_: contextlib.nullcontext())
-
-
 async def erased(region, *changes):
     """Post changes at a node, let the command run there; return exit code and report."""
     for change in changes:
         await region.node.write({"entity": SUBJECT, **change})
-    line = [SUBJECT, "--wait-s", "0", "--json", "--url", region.node.url]
-    done = await asyncio.to_thread(CliRunner().invoke, erase, line)
-    return done.exit_code, json.loads(done.stdout.splitlines()[-1])
+    return await erase(region.node, SUBJECT)
 
 
 @pytest.fixture
@@ -36,31 +26,44 @@ async def region():
         yield region
 
 
-async def test_a_node_without_keys_erases_nothing_that_is_encrypted(tmp_path):
+async def test_a_region_confirms_only_once_a_node_has_the_master_key(tmp_path):
     with_keys = encrypted(tmp_path, "patients")
     async with one_region("eu", **with_keys) as region:
         await region.node.write({"entity": SUBJECT, "document": {"name": "Ann"}})
+        ciphertext = region.shown(SUBJECT)
         await region.restart(encryption={"keys": None, "key_spaces": ()})
         code, report = await erased(region)
-        assert (code, "has no encryption.keys" in report["error"]["message"]) == (3, True)
+        assert (code, report["waiting"], region.shown(SUBJECT)) == (1, ["eu"], None)
+        assert "master key" in report["regions"][0]["reason"]
 
         await region.restart(**with_keys)
-        code, report = await erased(region)
-    assert (code, report["entities"], report["keys"]) == (0, 1, 1)
+        await finished([region])
+        encryption = region.node.module("state").encryption
+        assert encryption.open_value(SUBJECT, ciphertext) == ciphertext
+        assert (await erased(region))[0] == 0
 
 
-async def test_counters_sets_and_concurrent_values_are_named_until_they_are_empty(region):
+async def test_counters_sets_and_concurrent_values_are_emptied(region):
     fields = {"add": {"/n": 2}, "insert": {"/tags": ["ill"]}, "concurrent": {"/by": "ann"}}
     code, report = await erased(region, fields, {"document": {"name": "Ann"}})
-    assert (code, report["keys"]) == (1, None)
-    assert report["left"] == [
-        {"entity": SUBJECT, "merged": {"/n": 2, "/tags": ["ill"], "/by": ["ann"]}}
-    ]
-
-    nothing = {"add": {"/n": -2}, "discard": {"/tags": ["ill"]}, "concurrent": {"/by": None}}
-    code, report = await erased(region, nothing)
-    assert (code, report["left"]) == (1, [])  # the old records were never encrypted
+    assert (code, report["keys"], report["left"]) == (1, None, [])  # nothing was encrypted
     assert [row["topic"] for row in report["readable"]] == [topics.STATE]
+
+    await region.node.write({"entity": SUBJECT, "document": {}})
+    assert region.shown(SUBJECT) == {"n": 0, "tags": [], "by": [None]}
+
+
+async def test_a_node_that_stores_no_requests_gets_the_deletes(region):
+    with patch("streams.web.api.erasure.DestroyBody.__getattribute__", without_erase):
+        _, report = await erased(region, {"document": {"name": "Ann"}})
+
+    assert (report["request"], report["entities"], report["waiting"]) == (None, 1, [])
+    assert await region.document(SUBJECT) is None
+
+
+def without_erase(body, name):
+    """An older release ignores that field."""
+    return name != "erase" and object.__getattribute__(body, name)
 
 
 async def test_a_region_that_left_is_waited_for_and_one_that_was_evicted_is_not():
@@ -71,7 +74,7 @@ async def test_a_region_that_left_is_waited_for_and_one_that_was_evicted_is_not(
         await world["eu"].node.post("/federation/evict", {"region": "evicted"})
         await asyncio.sleep(3)
 
-        assert (await erased(world["eu"]))[1]["waiting"] == ["left"]
+        assert (await erase(world["eu"].node, SUBJECT, 2))[1]["waiting"] == ["left"]
 
 
 async def test_an_expired_entity_is_erased_too():

@@ -1,0 +1,88 @@
+"""The module that carries out erasures, and searches for what remains of their subjects."""
+
+from collections.abc import Iterator
+from functools import partial
+
+from connectors.supervisor import supervised
+from dwcp.node.mirror import make_mirror
+from dwcp.node.module import Module, Node, Server
+from dwcp.node.modules.services import ServicesModule
+from dwcp.node.modules.state import StateModule
+from streams.clear_text.io.search import RemainsSearch
+from streams.consensus.io.region_keys import RegionKeys
+from streams.erasure.io.eraser import Eraser, Stores
+from streams.erasure.io.ledger import Ledger
+from streams.erasure.io.regions import Regions
+from streams.mirror.mirror import Mirror
+from streams.monitoring.problems import Problem
+from streams.ownership.assignment import ERASES, Assignment
+from streams.security.encryption_keys import SEGMENT_HOURS
+from streams.state.gossip.exchange import Exchange
+from streams.web import keys, remains
+from streams.worker.app import follow_assignment, members
+
+
+class ErasureModule(Module):
+    """It has no switch: a region has to confirm an erasure whichever modules are on."""
+
+    def __init__(
+        self,
+        node: Node,
+        state: StateModule,
+        exchange: Exchange,
+        services: ServicesModule,
+        region_keys: RegionKeys,
+        mirror: Mirror | None,
+    ) -> None:
+        self.ledger = Ledger(node.config.region, node.settings)
+        self._node = node
+        self._state = state
+        self._exchange = exchange
+        self._services = services
+        self._region_keys = region_keys
+        self._mirror = mirror
+        self._eraser: Eraser | None = None
+
+    async def load(self) -> None:
+        """Learn the requests before another region's record can arrive."""
+        await self._node.settings.load()
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        node, state, exchange = self._node, self._state, self._exchange
+        config, queries, regions = node.config, self._services.queries, Regions(exchange)
+        stores = Stores(
+            config.node_name,
+            state.partitions,
+            state.encryption,
+            self._region_keys.agents,
+            partial(members, server.app),
+        )
+        retention_hours = config.state.retention_hours
+        keep_s = (retention_hours + SEGMENT_HOURS) * 3_600
+        self._eraser = eraser = Eraser(self.ledger, regions, stores, queries, keep_s)
+        exchange.announcers.append(eraser.wake)
+        follow_assignment(server.app, self._assign)
+        server.app.task(supervised(eraser.run))
+        keys.add_routes(server.web, state.encryption, node.log, retention_hours, eraser)
+        # Topics that were mirrored while the mirror was on are searched, too; its rules name them.
+        mirror = self._mirror or make_mirror(
+            config, node.settings, node.peers.known, node.restrictions
+        )
+        search = RemainsSearch(
+            config.region, node.log, mirror, queries, exchange.path_to, regions.too_old
+        )
+        others = partial(self._others, regions)
+        remains.add_routes(server.web, search.search, others, eraser)
+
+    def problems(self) -> Iterator[Problem]:
+        """See `Module`."""
+        return self._eraser.problems() if self._eraser else iter(())
+
+    def _assign(self, assignment: Assignment) -> None:
+        if assignment != Assignment(frozenset()):  # the group has formed
+            self._exchange.erases = ERASES in assignment.capabilities
+            self._exchange.wake()
+
+    def _others(self, regions: Regions) -> list[str]:
+        return sorted(regions.counted() - {regions.own})

@@ -1,0 +1,30 @@
+"""Erasure: a durable request that every region carries out on all of its stores, and confirms.
+
+A region *cuts* each partition of its own log when it carries a request out there. Its writes before
+the cut are *stale*, and those from the cut on are *fresh*. A region *covers* another once it holds
+nothing stale of that one, and can receive no more of it. A request is finished when every region
+covers all. These invariants make that true:
+
+1. A request is in `dwcp.settings` before it is acknowledged or passed on, and every region that has
+   it passes it on. Otherwise it is lost with one node or region. `Ledger.save`, `Spreading`
+2. What is known of a request only grows, and copies are joined. Otherwise a region that hears of it
+   twice carries it out twice, and erases what was written anew. `Entry.join`
+3. A cut is stored only after the deletes that go with it are durable, and once all earlier records
+   are decided, converted and amended. Otherwise a crash or an open transaction leaves stale data
+   behind a confirmation. `PartitionSweeper`
+4. Only offsets tell stale from fresh. Each region removes what is stale by itself, whoever wrote
+   it, because residency may withhold the writer's deletes. `Judge`
+5. Stale data is removed by ordinary records, which mean the same in every release. Only where no
+   record may name the entity, and regions do not compare it, is it dropped in place. `scrubbing`
+6. A stale write, or the delete that removes it, may be later by the clock than a fresh one. So the
+   fresh values are written again before such a record is stored here. Otherwise the merge rules
+   drop them for good. `FreshGuard`
+7. A region encrypts only under its own keys, and only it tells which of them are stale. Otherwise
+   a fresh write loses its key. `Encryption._encrypt`, `KeySweeper`
+8. A request is forgotten only after every region has seen it finished. Otherwise a copy without our
+   confirmation could come back, and look new. `Entry.settled_ms`
+9. A request names its subject only by a salted hash. `Fingerprint`
+
+A region's first sweep takes the writes of regions whose cuts it does not know for stale: it must
+not wait for a region that is away. If one was fresh, invariant 6 restores it.
+"""

@@ -1,0 +1,49 @@
+"""Tells the writes that an erasure removes from those that it spares. Pure."""
+
+import enum
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass
+
+from streams.erasure.entries import Entry
+
+
+class Age(enum.Enum):
+    """Whether a write's region had carried out all requests for its subject."""
+
+    STALE = enum.auto()
+    FRESH = enum.auto()
+    UNKNOWN = enum.auto()
+
+
+AgeOf = Callable[[str, int], Age]
+"""Given a write's region and offset."""
+
+
+@dataclass(frozen=True, slots=True)
+class Judge:
+    """Judges the writes of one subject in one partition.
+
+    Attributes:
+        entries: All requests for the subject.
+        evicted: Regions that will never report a cut.
+        presuming: The requests for which every write without a known cut is stale.
+    """
+
+    entries: Sequence[Entry]
+    partition: int
+    evicted: Collection[str] = ()
+    presuming: Collection[str] = ()
+
+    def age(self, region: str, offset: int) -> Age:
+        """See `AgeOf`."""
+        age = Age.FRESH
+        for entry in self.entries:
+            cut = entry.report(region).cuts.get(self.partition)
+            if cut is not None:
+                if offset < cut:
+                    return Age.STALE
+            elif region in self.evicted or entry.id in self.presuming:
+                return Age.STALE
+            else:
+                age = Age.UNKNOWN
+        return age

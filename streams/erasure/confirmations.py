@@ -1,0 +1,57 @@
+"""Tells an operator which regions have confirmed a request, and why the others have not. Pure."""
+
+import enum
+from collections.abc import Collection
+from typing import NamedTuple
+
+from streams.erasure.entries import Entry
+
+
+class Stage(enum.StrEnum):
+    """How far a region is."""
+
+    CONFIRMED = enum.auto()
+    WORKING = enum.auto()
+    SILENT = enum.auto()
+    TOO_OLD = enum.auto()
+
+
+class Confirmation(NamedTuple):
+    """One region's stage; `reason` is empty once it has confirmed."""
+
+    region: str
+    stage: Stage
+    reason: str = ""
+
+
+def confirmations(
+    entry: Entry, regions: Collection[str], too_old: Collection[str], partition_count: int
+) -> list[Confirmation]:
+    """Return the stage of each region. None is blamed for another that has yet to carry it out."""
+    carried_out = {region for region in regions if entry.report(region).is_carried_out}
+
+    def confirmation(region: str) -> Confirmation:
+        report = entry.report(region)
+        if report.is_carried_out:
+            if uncovered := ", ".join(sorted(carried_out - report.covers)):
+                reason = f"it has yet to receive and erase the earlier writes of {uncovered}"
+                return Confirmation(region, Stage.WORKING, reason)
+            return Confirmation(region, Stage.CONFIRMED)
+        if region in too_old:
+            reason = "a node there runs a release before 0.7.0: upgrade it"
+            return Confirmation(region, Stage.TOO_OLD, reason)
+        if region not in entry.reports:
+            reason = "it is silent, and receives the erasure when its link is up"
+            return Confirmation(region, Stage.SILENT, reason)
+        if not report.has_all_keys:
+            reason = "its nodes lack the master key for some keys in dwcp.keys"
+        elif (left_count := partition_count - len(report.cuts)) > 0:
+            reason = (
+                f"{left_count} of its partitions have no owner, are stopped, "
+                "or wait for an open transaction"
+            )
+        else:
+            reason = "one of its nodes or consensus groups has not answered"
+        return Confirmation(region, Stage.WORKING, reason)
+
+    return [confirmation(region) for region in sorted(regions)]

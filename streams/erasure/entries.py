@@ -1,0 +1,163 @@
+"""A request to erase, and what the regions have done about it. Pure.
+
+Any two copies of an entry can be joined, in any order and any number of times.
+"""
+
+import operator
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, Final, Self, TypeVar
+
+from pydantic import BaseModel, ConfigDict
+
+from streams.erasure.subjects import Fingerprint, Hex
+
+KEY_STORE: Final = -1
+"""Stands for the encryption keys, where the other stores are partitions."""
+
+_K = TypeVar("_K")
+_V = TypeVar("_V")
+
+
+class _Value(BaseModel):
+    model_config = ConfigDict(frozen=True, defer_build=True)
+
+
+class Request(_Value):
+    """What an operator has asked for.
+
+    Attributes:
+        region: Where it was made.
+        made_ms: When, by that node's clock. It never decides what is erased.
+    """
+
+    id: Hex
+    subject: Fingerprint
+    region: str
+    made_ms: int
+
+
+class Report(_Value):
+    """What one region has done.
+
+    Attributes:
+        cuts: By partition, the offset from which its writes are fresh.
+        key_cut: Likewise for its `dwcp.keys`.
+        key_ids: The encryption keys that it has found to be stale.
+        has_all_keys: They include all of its own.
+        groups: The consensus groups from which it has deleted the subject's keys.
+        is_carried_out: It has been through all of its stores, on all of its nodes.
+        covers: The regions of which it holds nothing stale.
+        finished_ms: When it saw that every region covers all; 0 until then.
+    """
+
+    cuts: Mapping[int, int] = {}
+    key_cut: int | None = None
+    key_ids: frozenset[str] = frozenset()
+    has_all_keys: bool = False
+    groups: frozenset[str] = frozenset()
+    is_carried_out: bool = False
+    covers: frozenset[str] = frozenset()
+    finished_ms: int = 0
+
+    def join(self, other: "Report") -> "Report":
+        """Return what both know. Of two cuts the earlier counts: writers may rely on it."""
+        if self == other:
+            return self
+        key_cuts = [cut for cut in (self.key_cut, other.key_cut) if cut is not None]
+        return Report(
+            cuts=_joined(self.cuts, other.cuts, min),
+            key_cut=min(key_cuts, default=None),
+            key_ids=self.key_ids | other.key_ids,
+            has_all_keys=self.has_all_keys or other.has_all_keys,
+            groups=self.groups | other.groups,
+            is_carried_out=self.is_carried_out or other.is_carried_out,
+            covers=self.covers | other.covers,
+            finished_ms=max(self.finished_ms, other.finished_ms),
+        )
+
+
+class Work(_Value):
+    """How far our own nodes are, until our report sums that up. It stays in the region.
+
+    Attributes:
+        swept: By region, the stores that hold nothing stale of it.
+        nodes: Those whose consensus groups are all done.
+    """
+
+    swept: Mapping[str, frozenset[int]] = {}
+    nodes: frozenset[str] = frozenset()
+
+    def join(self, other: "Work", report: Report) -> "Work":
+        """Return what both know, and our report does not say yet."""
+        swept = _joined(self.swept, other.swept, operator.or_)
+        return Work(
+            swept={region: swept[region] for region in swept.keys() - report.covers},
+            nodes=frozenset() if report.is_carried_out else self.nodes | other.nodes,
+        )
+
+
+_NO_REPORT: Final = Report.model_construct()
+_NO_WORK: Final = Work.model_construct()
+
+
+class Entry(_Value):
+    """A request, with the reports of the regions that have begun on it."""
+
+    request: Request
+    reports: Mapping[str, Report] = {}
+    work: Work = _NO_WORK
+
+    @property
+    def id(self) -> str:
+        """That of its request."""
+        return self.request.id
+
+    def report(self, region: str) -> Report:
+        """Return a region's report, which is empty until one is known."""
+        return self.reports.get(region, _NO_REPORT)
+
+    def join(self, other: "Entry", own_region: str) -> "Entry":
+        """Return what both copies know."""
+        reports = _joined(self.reports, other.reports, Report.join)
+        work = self.work.join(other.work, reports.get(own_region, _NO_REPORT))
+        return Entry(request=self.request, reports=reports, work=work)
+
+    def reporting(self, region: str, report: Report, work: Work = _NO_WORK) -> "Entry":
+        """Return news about this request, to be joined with what is known."""
+        return Entry(request=self.request, reports={region: report}, work=work)
+
+    def has_swept(self, own_region: str, store: int, region: str) -> bool:
+        """Tell whether one of our stores holds nothing stale of a region."""
+        return region in self.report(own_region).covers or store in self.work.swept.get(region, ())
+
+    def is_finished(self, regions: Collection[str]) -> bool:
+        """Tell whether all these regions have carried it out, and cover each other."""
+        reports = map(self.report, regions)
+        return all(
+            report.is_carried_out and report.covers.issuperset(regions) for report in reports
+        )
+
+    def settled_ms(self, regions: Collection[str]) -> int | None:
+        """Return when the last of these regions saw it finished; None if one has not."""
+        times_ms = [self.report(region).finished_ms for region in regions]
+        return max(times_ms) if all(times_ms) and self.is_finished(regions) else None
+
+    def to_json(self) -> dict[str, Any]:
+        """Return it as it is stored."""
+        return self.model_dump(mode="json", exclude_defaults=True)
+
+    def to_shared_json(self) -> dict[str, Any]:
+        """Return it as other regions get it."""
+        return self.model_dump(mode="json", exclude_defaults=True, exclude={"work"})
+
+    @classmethod
+    def from_shared_json(cls, shared: Mapping[str, Any]) -> Self:
+        """Read another region's copy; raises `ValueError` or `LookupError`."""
+        return cls(request=shared["request"], reports=shared.get("reports", {}))
+
+
+def _joined(
+    ours: Mapping[_K, _V], theirs: Mapping[_K, _V], join: Callable[[_V, _V], _V]
+) -> dict[_K, _V]:
+    shared = {key: join(value, theirs[key]) for key, value in ours.items() if key in theirs}
+    return {**ours, **theirs, **shared}

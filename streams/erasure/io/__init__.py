@@ -1,0 +1,1 @@
+"""Stores requests to erase, passes them on, and carries them out."""

@@ -1,0 +1,63 @@
+"""Deletes a subject's keys and locks from the consensus groups that a node leads.
+
+Global keys are entities, and go with those. No other key leaves its region, so there is nothing to
+cover.
+"""
+
+import asyncio
+from collections.abc import Sequence
+from collections.abc import Set as AbstractSet
+from typing import Final
+
+from streams.consensus.agent import GroupAgent
+from streams.consensus.machine import Command
+from streams.erasure.entries import Entry, Report
+from streams.erasure.io.ledger import Ledger
+from transport.aio.time_slices import in_time_slices
+
+ANSWER_S: Final = 5.0
+_AT_ONCE: Final = 500
+
+
+def has_swept(agent: GroupAgent, report: Report) -> bool:
+    """Tell whether a region's report includes a group."""
+    return agent.log_name in report.groups
+
+
+async def sweep_group(agent: GroupAgent, ledger: Ledger, entries: Sequence[Entry]) -> None:
+    """Carry out the requests that a group lacks, if this node leads it; raises `DwcpError`."""
+    if not agent.is_leader or all(has_swept(agent, e.report(ledger.region)) for e in entries):
+        return
+    if await agent.ask(Command("get"), ANSWER_S) is None:
+        return
+    await ledger.catch_up()  # the last leader may have done it, and keys were written since
+    current = ledger.current(entry.id for entry in entries)
+    due = {
+        entry.id: entry for entry in current if not has_swept(agent, entry.report(ledger.region))
+    }
+    keys = await in_time_slices(_find(agent, ledger, due.keys()))
+    for start in range(0, len(keys), _AT_ONCE):
+        if not await _delete(agent, keys[start : start + _AT_ONCE]):
+            return
+    report = Report(groups=frozenset({agent.log_name}))
+    await ledger.save(entry.reporting(ledger.region, report) for entry in due.values())
+
+
+async def _find(agent: GroupAgent, ledger: Ledger, request_ids: AbstractSet[str]) -> list[str]:
+    keys = []
+    for count, key in enumerate(agent.values("")):
+        if not request_ids.isdisjoint(ledger.index.of_entity(key)):
+            keys.append(key)
+        if count % _AT_ONCE == 0:
+            await asyncio.sleep(0)
+    return keys
+
+
+async def _delete(agent: GroupAgent, keys: Sequence[str]) -> bool:
+    """Return False if another node leads now."""
+    deletes = (agent.ask(Command("put", key), ANSWER_S) for key in keys)
+    answers = await asyncio.gather(*deletes, return_exceptions=True)
+    for answer in answers:
+        if isinstance(answer, BaseException):
+            raise answer
+    return None not in answers

@@ -1,0 +1,215 @@
+"""Removes the stale writes from the partitions that a node owns."""
+
+import asyncio
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final
+
+from schemas.errors import NotYetError
+from streams.erasure.ages import Age, AgeOf, Judge
+from streams.erasure.entries import Entry, Report, Work
+from streams.erasure.io.ledger import Ledger
+from streams.erasure.io.regions import Regions
+from streams.erasure.io.writing import ScrubWriter
+from streams.erasure.scrubbing import Scrub, scrub, stale_origins, without
+from streams.state.crdt.entity import Entity
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.view import StateView
+from transport.aio.time_slices import in_time_slices
+
+SETTLE_S: Final = 5.0  # for an open transaction; then the next round tries again
+_SCANNED_AT_ONCE: Final = 500
+_WRITTEN_AT_ONCE: Final = 200
+
+
+def repeatable_age(judge: Judge, regions: Regions, entity_id: str) -> AgeOf:
+    """Return ages by which a write is fresh only if our log may repeat it."""
+
+    def age(region: str, offset: int) -> Age:
+        found = judge.age(region, offset)
+        is_private = found is Age.FRESH and regions.would_spread(region, entity_id)
+        return Age.UNKNOWN if is_private else found
+
+    return age
+
+
+class PartitionSweeper:
+    """One sweep of one partition, which serves all requests that are due there."""
+
+    def __init__(
+        self, owned: OwnedPartition, view: StateView, ledger: Ledger, regions: Regions
+    ) -> None:
+        self._owned = owned
+        self._state = owned.state
+        self._number = owned.number
+        self._view = view
+        self._ledger = ledger
+        self._regions = regions
+        self._own = regions.own
+        self._evicted = regions.evicted()
+        self._writer = ScrubWriter(owned, view)
+
+    async def sweep(self, entries: Sequence[Entry]) -> None:
+        """Cut the partition for new requests, and cover the regions that can be covered now.
+
+        Raises:
+            DwcpError: Not all of that was done.
+        """
+        new = {entry.id for entry in entries if not self._is_cut(entry)}
+        # Before the scan, which would miss an entity that arrives behind it.
+        due = {entry.id: self._due_regions(entry) for entry in entries}
+        wanted = new | {request_id for request_id, regions in due.items() if regions}
+        if not wanted:
+            return
+        await self._settle()
+        await self._writer.prepare()
+        entity_ids = await self._find(wanted)
+        cut = self._state.vector.get(self._own, 0)
+        await self._scrub_all(entity_ids, new)
+        report = Report(cuts={self._number: cut})
+        await self._ledger.save(e.reporting(self._own, report) for e in entries if e.id in new)
+        unclean = await in_time_slices(self._unclean(entity_ids))
+        await self._ledger.save(
+            entry.reporting(self._own, Report(), self._work(due[entry.id], unclean.get(entry.id)))
+            for entry in entries
+            if entry.id in wanted
+        )
+
+    def _is_cut(self, entry: Entry) -> bool:
+        return self._number in entry.report(self._own).cuts
+
+    def _due_regions(self, entry: Entry) -> set[str]:
+        """Return the uncovered regions of which no more stale writes can arrive."""
+        return {
+            region
+            for region in {self._own, *entry.reports, *self._evicted}
+            if not entry.has_swept(self._own, self._number, region)
+            and self._has_all_stale(entry, region)
+        }
+
+    def _has_all_stale(self, entry: Entry, region: str) -> bool:
+        if region == self._own or region in self._evicted:
+            return True
+        cut = entry.report(region).cuts.get(self._number)
+        if cut is None:
+            return False
+        has_reached = self._state.vector.get(region, 0) >= cut
+        return has_reached or not self._regions.is_received(region, self._number)
+
+    def _work(self, due: set[str], unclean: Collection[str] | None) -> Work:
+        return Work(
+            swept={region: frozenset({self._number}) for region in due - {*(unclean or ())}}
+        )
+
+    async def _settle(self) -> None:
+        try:
+            async with asyncio.timeout(SETTLE_S):
+                await self._owned.settle(with_amendments=True)
+        except TimeoutError:
+            raise NotYetError(f"partition {self._number} has an open transaction") from None
+
+    async def _find(self, request_ids: set[str]) -> list[str]:
+        """Return the entities of these requests, as of the moment at which this returns."""
+        found: set[str] = set()
+        index = self._ledger.index
+
+        def look_at(entity_id: str) -> None:
+            if not request_ids.isdisjoint(index.of_entity(entity_id)):
+                found.add(entity_id)
+
+        async def scan() -> None:
+            for count, entity_id in enumerate(list(self._state.entities)):
+                look_at(entity_id)
+                if count % _SCANNED_AT_ONCE == 0:
+                    await asyncio.sleep(0)
+
+        self._state.listeners.append(look_at)
+        try:
+            await in_time_slices(scan())
+            await self._settle()
+        finally:
+            self._state.listeners.remove(look_at)
+        return sorted(found)
+
+    async def _scrub_all(self, entity_ids: Sequence[str], new: Collection[str]) -> None:
+        """Return once the scrubs are durable and applied."""
+        has_written = False
+        for start in range(0, len(entity_ids), _WRITTEN_AT_ONCE):
+            for is_cancelling, some in self._grouped(
+                entity_ids[start : start + _WRITTEN_AT_ONCE], new
+            ):
+                plans = [plan for entity_id in some if (plan := self._plan(entity_id, new))]
+                orphans = self._regions.orphans() if is_cancelling else ()
+                has_written |= await self._writer.write(plans, orphans)
+            await asyncio.sleep(0)
+        if has_written:
+            await self._settle()
+        if entity_ids and self._owned.has_unsaved_merges:  # no log holds what was dropped in place
+            await self._owned.snapshot()
+            if self._owned.has_unsaved_merges:
+                raise NotYetError(f"partition {self._number} has yet to write its snapshot")
+
+    def _grouped(
+        self, entity_ids: Sequence[str], new: Collection[str]
+    ) -> Iterator[tuple[bool, list[str]]]:
+        """Only a request's own region takes back the adds of orphans, and only once."""
+        groups: dict[bool, list[str]] = {}
+        for entity_id in entity_ids:
+            requests = (entry.request for entry in self._ledger.of_entity(entity_id))
+            is_ours = any(one.id in new and one.region == self._own for one in requests)
+            groups.setdefault(is_ours, []).append(entity_id)
+        yield from groups.items()
+
+    def _judge(self, entity_id: str, new: Collection[str] = ()) -> Judge:
+        return Judge(self._ledger.of_entity(entity_id), self._number, self._evicted, new)
+
+    def _shown(self, entity_id: str) -> Entity | None:
+        entity = self._state.read(entity_id)
+        return None if entity is None else entity.unpacked()
+
+    def _plan(self, entity_id: str, new: Collection[str]) -> Scrub | None:
+        judge = self._judge(entity_id, new)
+        if not judge.entries or entity_id not in self._state.entities:
+            return None
+        self._drop_private(self._state.entities[entity_id], judge)
+        entity = self._shown(entity_id)
+        assert entity is not None, "an emptied entity stays until it is collected"
+        # As late as the request, so that it also beats what an older release has yet to send.
+        lowest = self._writer.lowest_stamp(max(entry.request.made_ms for entry in judge.entries))
+        return scrub(entity, repeatable_age(judge, self._regions, entity_id), lowest)
+
+    def _drop_private(self, stored: Entity, judge: Judge) -> None:
+        """Drop stale writes in place if our delete would spread their id, or could not do it."""
+        if not self._state.is_resident(stored):
+            return
+        regions, entity, entity_id = self._regions, stored.unpacked(), stored.entity_id
+        origins = stale_origins(entity, judge.age) - {self._own}
+        cut_off = {
+            o for o in origins if o in regions.orphans() or regions.is_withheld(o, entity_id)
+        }
+        private = {origin for origin in origins if regions.would_spread(origin, entity_id)}
+        has_delete = entity.version is not None and entity.document is None
+        # The others get a delete first, which regions of older releases may need.
+        dropped = private | (cut_off if has_delete or entity.fields else set())
+
+        def is_dropped(region: str, offset: int) -> bool:
+            return region in dropped and judge.age(region, offset) is Age.STALE
+
+        if dropped:
+            rest = without(entity, is_dropped, origins - cut_off)
+            self._view.notify([self._state.replace(rest)])
+
+    async def _unclean(self, entity_ids: Sequence[str]) -> dict[str, set[str]]:
+        """Return, by request, the regions whose stale writes are left and can still be removed."""
+        unclean: dict[str, set[str]] = {}
+        orphans = self._regions.orphans()
+        for entity_id in entity_ids:
+            if (entity := self._shown(entity_id)) is None:
+                continue
+            judge = self._judge(entity_id)
+            origins = stale_origins(entity, judge.age)
+            if (plan := scrub(entity, judge.age, 0)) is not None and plan.rewrite is None:
+                origins -= orphans  # nobody can empty their fields further
+            for entry in judge.entries:
+                unclean.setdefault(entry.id, set()).update(origins)
+            await asyncio.sleep(0)
+        return unclean

@@ -1,0 +1,72 @@
+"""Recognises a subject without knowing its id. Pure."""
+
+import hashlib
+from collections.abc import Collection
+from typing import Annotated, Final, NamedTuple, Self
+
+from pydantic import StringConstraints
+
+from connectors.encryption import hashed_subject, subject_of
+
+SALT_BYTES: Final = 16
+
+Hex = Annotated[str, StringConstraints(pattern=r"^[0-9a-f]{32}$")]
+
+
+class Fingerprint(NamedTuple):
+    """A subject's hash, keyed with a salt. Whoever has both can test a guess of the id."""
+
+    salt: Hex
+    digest: Hex
+
+    @classmethod
+    def of(cls, subject: str, salt: str) -> Self:
+        """Return the fingerprint of a subject."""
+        return cls(salt, _digest(salt, hashed_subject(subject)))
+
+    def is_of(self, subject: str) -> bool:
+        """Tell whether it is this subject's."""
+        return self.digest == _digest(self.salt, hashed_subject(subject))
+
+
+class SubjectIndex:
+    """Finds requests by entity. The cost grows with their salts, which requests therefore share."""
+
+    def __init__(self) -> None:
+        self._by_salt: dict[str, dict[str, set[str]]] = {}  # request ids by digest
+
+    @property
+    def salts(self) -> Collection[str]:
+        """Those in use."""
+        return self._by_salt.keys()
+
+    def add(self, fingerprint: Fingerprint, request_id: str) -> None:
+        """Take a request."""
+        by_digest = self._by_salt.setdefault(fingerprint.salt, {})
+        by_digest.setdefault(fingerprint.digest, set()).add(request_id)
+
+    def remove(self, fingerprint: Fingerprint, request_id: str) -> None:
+        """Drop a request that was added."""
+        by_digest = self._by_salt[fingerprint.salt]
+        by_digest[fingerprint.digest].remove(request_id)
+        if not by_digest[fingerprint.digest]:
+            del by_digest[fingerprint.digest]
+        if not by_digest:
+            del self._by_salt[fingerprint.salt]
+
+    def of_entity(self, entity_id: str) -> list[str]:
+        """Return the requests for the subject of an entity or key."""
+        if "/" not in entity_id:
+            return []
+        return self.of_hash(hashed_subject(subject_of(entity_id)))
+
+    def of_hash(self, subject_hash: str) -> list[str]:
+        """Return the requests for a subject, as its encryption keys name it."""
+        request_ids: list[str] = []
+        for salt, by_digest in self._by_salt.items():
+            request_ids += by_digest.get(_digest(salt, subject_hash), ())
+        return request_ids
+
+
+def _digest(salt: str, subject_hash: str) -> str:
+    return hashlib.blake2b(subject_hash.encode(), key=salt.encode(), digest_size=16).hexdigest()

@@ -1,0 +1,332 @@
+"""An erasure is a request that every region carries out once, whatever has happened meanwhile."""
+
+import asyncio
+import contextlib
+import json
+from unittest.mock import patch
+
+import pytest
+
+from connectors.log import NewRecord
+from streams import topics
+from streams.erasure.io import eraser
+from streams.erasure.io.ledger import PREFIX
+from streams.ownership.assignment import ERASES
+from tests.harness.erasures import carried_out, erase, finished, request_erasure
+from tests.harness.simulated.nodes.seams import Timers
+from tests.harness.web_node import ON, encrypted, web_world
+
+ANN = "patients/17"
+OLD = {"name": "Ann Old"}
+NEW = {"name": "Ann New"}
+both_rules = pytest.mark.parametrize("rules", [1, 2])
+
+
+@contextlib.asynccontextmanager
+async def regions(names, rules=1, *, edges=None, node_count=1, own=(), **sections):
+    options = {"edges": edges, "node_count": node_count, "rare": Timers.BESIDE_STATE}
+    async with web_world(list(names), **options) as world:
+        for region in world:
+            region.configure(state={"merge_rules": rules, "partition_count": 2})
+            region.configure(**sections)
+            region.configure(**dict(own).get(region.name, {}))
+        await world.start()
+        await asyncio.sleep(3)
+        yield world
+
+
+async def write(region, entity=ANN, **change):
+    await region.node.write({"entity": entity, **change})
+
+
+async def documents(world, entity=ANN):
+    await asyncio.sleep(3)
+    return [await region.document(entity) for region in world if region.nodes]
+
+
+def isolate(world, name):
+    for other in world.regions.keys() - {name}:
+        world.cut(name, other)
+
+
+def stages(report):
+    return {row["region"]: row["stage"] for row in report["regions"]}
+
+
+def topics_with(region, text):
+    return {
+        topic
+        for topic in region.cluster.topics()
+        for partition in range(len(region.cluster.offsets(topic)))
+        for record in region.stored(topic, partition)
+        if text.encode() in (record.key or b"") + (record.value or b"")
+    }
+
+
+async def warnings(region):
+    problems = (await region.node.read("/status"))["problems"]
+    return [one["cause"] for one in problems if one["kind"] == "erasure_unconfirmed"]
+
+
+@pytest.mark.parametrize(
+    "restriction",
+    [{"residency": {"key_spaces": {"patients": []}}}, {"state": {"replicated": False}}],
+)
+async def test_a_region_that_gets_no_deletes_erases_and_is_searched(restriction):
+    async with regions("abc", edges=["ab", "bc"], gossip=ON, **restriction) as world:
+        await write(world["c"], document=OLD)
+
+        code, report = await erase(world["a"].node, ANN, 30)
+
+        assert await documents(world) == [None] * 3
+        assert (code, report["waiting"], report["unsearched"]) == (1, [], [])
+        assert [(row["region"], row["topic"]) for row in report["readable"]] == [
+            ("c", topics.STATE)
+        ]
+        assert not topics_with(world["a"], ANN) | topics_with(world["b"], ANN)
+        assert ANN not in str(world.events)
+
+
+@both_rules
+async def test_a_region_that_returns_during_the_wait_loses_its_writes_and_keys(tmp_path, rules):
+    async with regions("ab", rules, **encrypted(tmp_path, "patients")) as world:
+        world.cut("a", "b")
+        await write(world["b"], document=OLD)
+        ciphertext = world["b"].shown(ANN)
+        command = world.spawn(erase(world["a"].node, ANN, 60))
+        await asyncio.sleep(5)
+        world.heal()
+
+        code, report = await command
+
+        assert (code, stages(report)) == (0, {"a": "confirmed", "b": "confirmed"})
+        for region in world:
+            assert region.shown(ANN) is None
+            assert region.node.module("state").encryption.open_value(ANN, ciphertext) == ciphertext
+        assert (await erase(world["b"].node, ANN, 60))[0] == 0
+
+
+async def test_a_silent_region_is_named_until_it_is_evicted(tmp_path):
+    async with regions("abc", **encrypted(tmp_path, "patients")) as world:
+        await write(world["c"], document=OLD)
+        await asyncio.sleep(8)
+        world["c"].kill()
+
+        code, report = await erase(world["a"].node, ANN, 2)
+        assert (code, report["waiting"], stages(report)["c"]) == (1, ["c"], "silent")
+        assert await documents(world) == [None, None]
+        await asyncio.sleep(eraser.OVERDUE_S)
+        assert [cause.split()[0] for cause in await warnings(world["b"])] == ["c"]
+
+        for name in "ab":
+            await world[name].node.post("/federation/evict", {"region": "c"})
+        await finished([world["a"], world["b"]])
+        await asyncio.sleep(1)
+        assert await warnings(world["b"]) == []
+        assert (await erase(world["a"].node, ANN, 9))[0] == 0
+
+
+async def test_a_request_outlives_its_node_and_its_region():
+    async with regions("abc", edges=["ab", "bc"]) as world:
+        await write(world["c"], document=OLD)
+        isolate(world, "b")
+        request = await request_erasure(world["a"].node, ANN)
+        world["a"].kill()
+        await world["a"].start()
+        world.heal("a", "b")
+        await carried_out(world["b"], request)
+        world["a"].kill()
+        world.heal()
+
+        await carried_out(world["c"], request)
+        assert await documents(world) == [None, None]
+
+
+@both_rules
+@pytest.mark.parametrize("is_encrypted", [False, True])
+async def test_what_is_written_anew_outlasts_a_later_stale_write(tmp_path, rules, is_encrypted):
+    sections = encrypted(tmp_path, "patients") if is_encrypted else {}
+    async with regions("abc", rules, **sections) as world:
+        a, b, c = world
+        for entity in (ANN, f"{ANN}/visit"):
+            await write(a, entity, document=OLD)
+        await asyncio.sleep(8)
+        isolate(world, "b")
+        await write(b, f"{ANN}/early", document=OLD)
+        request = await request_erasure(a.node, ANN)
+        for region, entity in ((a, ANN), (c, f"{ANN}/visit")):
+            await carried_out(region, request)
+            await write(region, entity, document=NEW)
+        await asyncio.sleep(1)
+        await write(b, ANN, document=OLD)
+        await write(b, f"{ANN}/visit", patch={"/name": "Ann Old", "/ward": "Old"})
+
+        world.heal()
+        await finished(world)
+
+        await asyncio.sleep(8)  # for the keys
+        for entity, expected in ((ANN, NEW), (f"{ANN}/visit", NEW), (f"{ANN}/early", None)):
+            assert await documents(world, entity) == [expected] * 3
+        await write(b, document={"name": "Bo"})
+        await asyncio.sleep(8)
+        assert await documents(world) == [{"name": "Bo"}] * 3
+        assert len({node.manager.view.store.digest().fingerprint for node in world.lives}) == 1
+
+
+@both_rules
+async def test_an_absence_beyond_the_retention_spares_the_same_writes(rules):
+    async with regions("ab", rules) as world:
+        a, b = world
+        world.cut("a", "b")
+        await carried_out(a, await request_erasure(a.node, ANN))
+        await write(a, document=NEW)
+        await asyncio.sleep(1)
+        for entity in (ANN, f"{ANN}/visit"):
+            await write(b, entity, document=OLD)
+        await asyncio.sleep(40)
+        for region in world:
+            for number, owned in region.node.manager.active.items():
+                await owned.snapshot()
+                region.cluster.truncate(topics.STATE, number, owned.positions[topics.STATE])
+
+        world.heal()
+        await finished(world)
+
+        assert await documents(world) == [NEW, NEW]
+        assert await documents(world, f"{ANN}/visit") == [None, None]
+        assert all(region.node.manager.get(n).state.merges for region in world for n in (0, 1))
+
+
+@both_rules
+async def test_a_copy_goes_although_deletes_are_withheld_now_and_its_id_stays_put(rules):
+    only_b = {"a": {"residency": {"key_spaces": {"patients": ["b"]}}}}
+    async with regions("abc", rules, own=only_b) as world:
+        a, b, c = world
+        await write(a, document=OLD)
+        await write(a, add={"/n": 2}, insert={"/tags": ["Old"]})
+        assert (await documents(world))[1] == OLD | {"n": 2, "tags": ["Old"]}
+        await a.restart(residency={"key_spaces": {"patients": []}})
+
+        _, report = await erase(c.node, ANN, 30)
+
+        assert report["waiting"] == []
+        b.kill()
+        await b.start()
+        assert await documents(world) == [None] * 3
+        assert await b.node.lines("/state?merged=true") == []
+        assert not topics_with(c, ANN)
+
+
+async def test_all_nodes_erase_entities_keys_and_locks_across_a_change_of_owner():
+    consensus = ON | {"scopes": {"shared": "global"}}
+    async with regions("ab", 2, node_count=2, consensus=consensus) as world:
+        a, b = world
+        await b.elected()
+        entities = [f"{ANN}/{number}" for number in range(8)]
+        await b.node.write(*({"entity": entity, "document": OLD} for entity in entities))
+        kept = {f"{ANN}0": {"value": 1}}
+        erased = {ANN: {"value": 1}, f"{ANN}/lock": {"value": 1, "expected": 0, "ttl_ms": 999_000}}
+        for key, body in (kept | erased | {"shared/17": {"value": 1}}).items():
+            assert (await b.node.request("POST", f"/kv/{key}", json=body))[0] == 200
+        b.nodes[1].kill()
+
+        await request_erasure(a.node, "shared/17")
+        _, report = await erase(a.node, ANN, 120)
+
+        assert report["waiting"] == []
+        assert ("b", topics.LOG) in {(row["region"], row["topic"]) for row in report["readable"]}
+        assert not any(map(b.shown, [*entities, "shared/17"]))
+        assert [one["key"] for one in (await b.node.read("/kv?prefix=patients/"))["keys"]] == [
+            *kept
+        ]
+        await b.node.request("POST", f"/kv/{ANN}", json={"value": 2})
+        await write(b, document=NEW)
+        await b.restart()
+        await b.elected()
+        assert await documents(world) == [NEW, NEW]
+        assert (await b.node.read(f"/kv/{ANN}"))["value"] == 2
+
+
+async def test_a_region_with_an_older_node_is_named_and_gets_the_deletes():
+    async with regions("ab") as world:
+        a, b = world
+        await write(b, document=OLD)
+        member = b.node.product._member
+
+        def announce_as_older(node):
+            found = member.__func__(node)
+            is_older = node._config.region == "b"
+            return found._replace(capabilities=found.capabilities - {ERASES}) if is_older else found
+
+        with patch.object(type(b.node.product), "_member", announce_as_older):
+            await b.restart()
+            await asyncio.sleep(3)
+            code, report = await erase(a.node, ANN, 600)
+        assert (code, report["waiting"], report["too_old"]) == (1, ["b"], ["b"])
+        assert await documents(world) == [None, None]
+
+        await b.restart()
+        await finished(world)
+
+
+async def test_a_region_that_joins_later_or_loses_its_settings_erases_nothing_new():
+    async with regions("ab") as world:
+        a, b = world
+        await write(a, document=OLD)
+        await erase(a.node, ANN, 30)
+        await write(b, document=NEW)
+        await b.stop()
+        await b.open_log().append(
+            topics.SETTINGS,
+            0,
+            [NewRecord(r.key, None) for r in b.stored(topics.SETTINGS) if PREFIX.encode() in r.key],
+        )
+        late = world.add_region("n")
+        late.settings = a.settings
+        late.peers += "ab"
+        for region in (a, b):
+            region.peers.append("n")
+        await a.stop()
+
+        await world.start()
+        await asyncio.sleep(5)
+        await finished(world)
+
+        assert len(b.node.module("erasure").ledger.entries) == 1
+        assert await documents(world) == [NEW] * 3
+
+
+async def test_many_requests_wait_for_a_region_and_are_forgotten_once_all_know(monkeypatch):
+    async with regions("ab") as world:
+        a, b = world
+        world.cut("a", "b")
+        subjects = [f"patients/{number}" for number in range(250)]
+        await b.node.write(*({"entity": name, "document": OLD} for name in [*subjects, "vms/1"]))
+        for subject in subjects:
+            await a.node.module("erasure")._eraser.request(subject)
+        monkeypatch.setattr(eraser, "REVIEW_S", 15)
+        monkeypatch.setattr(eraser, "LOOK_S", 2)
+        for region in world:
+            region.node.module("erasure")._eraser._keep_ms = 5_000
+        await asyncio.sleep(10)
+        assert len(a.node.module("erasure").ledger.entries) == len(subjects)
+        assert len(a.node.module("erasure").ledger.index.salts) == 1
+
+        world.heal()
+        await world.until(
+            lambda: not any(r.node.module("erasure").ledger.entries for r in world),
+            99,
+            "forgetting",
+        )
+
+        for region in world:
+            assert [one["entity"] for one in await region.node.lines("/state")] == ["vms/1"]
+            last = {r.key: r.value for r in region.stored(topics.SETTINGS)}
+            assert not any(value for key, value in last.items() if key.startswith(PREFIX.encode()))
+
+
+async def test_a_request_is_followed_only_with_its_subject():
+    async with regions("a") as world:
+        request = await request_erasure(world["a"].node, ANN)
+        status, body = await world["a"].node.get(f"/keys/remains?subject={ANN}0&request={request}")
+        assert (status, "request" in json.dumps(body)) == (400, True)
