@@ -17,6 +17,7 @@ from dwcp.node.secrets import load_token
 from schemas.errors import ConfigError
 from streams.ownership.assignment import Owner
 from streams.ownership.io.rebalance_signal import RebalanceSignal
+from streams.security.residency import Residency
 from streams.web.server.access import Access, AccessSettings, Right
 from streams.web.server.bounds import SMALL_WRITES_MAX, WebLimits
 from streams.web.server.forwarding import Neighbours
@@ -153,6 +154,7 @@ def neighbours_of(
     owners: Callable[[], Mapping[int, Owner]],
     moves: RebalanceSignal,
     nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict,
+    residency: Residency | None = None,
 ) -> Neighbours:
     """Return how to reach the region's other nodes; see `Neighbours`."""
     web = config.web
@@ -166,7 +168,7 @@ def neighbours_of(
         tokens.get(Right.WRITE, lambda: None),
         web.regions,
         config.region,
-        config.residency.rules(config.encryption.withheld),
+        residency or Residency(),
         nodes,
         config.web_url,
     )

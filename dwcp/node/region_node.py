@@ -260,9 +260,13 @@ class RegionNode:
     def _build_server(self) -> Server:
         config = self._config
         app = build_app(app_settings(config, self._bootstrap), self._member, self._log)
-        rebalances = self._node.rebalances
         neighbours = neighbours_of(
-            config, self._web_credentials, partial(owners, app), rebalances, partial(nodes, app)
+            config,
+            self._web_credentials,
+            partial(owners, app),
+            self._node.rebalances,
+            partial(nodes, app),
+            self._node.restrictions.residency,
         )
         cheap = [module for module in self._modules if module.has_cheap_status]
         console = Sources(app, config.region, partial(self._status_of, cheap), self.verdict)

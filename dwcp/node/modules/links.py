@@ -101,9 +101,7 @@ class LinksModule(Module):
         self._node_id = named_node(config.region, member).node_id
         self._gossip = Gossip(view.store)
         self._limits = session_settings(config.link, config.hde)
-        self._verifier = Verifier(
-            view, config.state.verify_interval_s, is_shared=config.state.replicated
-        )
+        self._verifier = Verifier(view, config.state.verify_interval_s)
         self._tls = link_tls(config)
         self.senders = PeerSenders(
             node.peers, node.settings, link_shape(config.link), self._make_sender, self._on_peers
@@ -125,6 +123,8 @@ class LinksModule(Module):
         self._baselines = make_baselines(node, self.senders.senders)
         view.progress.explain_with(partial(obstacle, exchange, state.transactions))
         self._verifier.has_other_history = exchange.has_other_history
+        self._verifier.is_shared = lambda: exchange.settings.is_replicated
+        self._verifier.lease = exchange.tunnels.lease = exchange.settings.lease
         state.on_moved = partial(exchange.restart, "partitions moved")
         if state.encryption is not None:
             state.encryption.evicted = exchange.evicted

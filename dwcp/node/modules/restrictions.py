@@ -57,7 +57,6 @@ class RestrictionsModule(Module):
 
         server.app.on_partitions_assigned.connect(on_assigned)
         server.app.task(supervised(self._restrictions.run))
-        server.forwarder.residency = self._restrictions.residency
         dispatcher_of(server.web).lease = self._restrictions.lease
         restrictions.add_routes(server.web, self._region, self._restrictions)
         if self._is_reporting:

@@ -15,6 +15,7 @@ from schemas.errors import DwcpError, LinkClosedError, LinkError, MalformedMessa
 from schemas.registry import Record
 from schemas.safe_text import safe_text
 from streams.links.channel import Port
+from streams.security.io.lease import Lease
 from transport.frame import FrameType
 
 TUNNELS_MAX: Final = 4_096  # of one session
@@ -134,6 +135,7 @@ class Tunnels:
         services: What answers here, by name.
         tables: Of the inbound sessions.
         legacy: Neighbours whose newest session has no tunnels.
+        lease: For services whose answers depend on the region's restrictions.
     """
 
     def __init__(
@@ -145,6 +147,7 @@ class Tunnels:
         self.services: dict[str, Service] = {}
         self.tables: list[TunnelTable] = []
         self.legacy: set[str] = set()
+        self.lease = Lease()
         self._region = region
         self._trusts = trusts
         self._path_to = path_to

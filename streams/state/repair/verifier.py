@@ -18,6 +18,7 @@ import structlog
 from schemas.errors import LinkClosedError
 from schemas.registry import Record
 from schemas.safe_text import HIDDEN
+from streams.security.io.lease import Confirm, Lease
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.view import StateView
@@ -40,10 +41,15 @@ class Asking:
         comparing: Our end.
         session: The session.
         flush: Sends what it has to say.
+        confirm: Awaited before each request, which may hold entities.
     """
 
     def __init__(
-        self, comparing: Comparing, session: InboundSession, flush: Callable[[], None]
+        self,
+        comparing: Comparing,
+        session: InboundSession,
+        flush: Callable[[], None],
+        confirm: Confirm,
     ) -> None:
         self.peer = session.peer_region
         self.partitions = session.partitions
@@ -52,6 +58,7 @@ class Asking:
         self._comparing = comparing
         self._session = session
         self._flush = flush
+        self._confirm = confirm
         self._answers: asyncio.Queue[Record] = asyncio.Queue()
         self._next: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
 
@@ -106,6 +113,7 @@ class Asking:
         return found
 
     async def _ask(self, request: Record) -> Record:
+        await self._confirm()
         self._session.send_long(FrameType.VERIFY, request)
         self._flush()
         return await self._answers.get()
@@ -117,18 +125,20 @@ class Verifier:
     Args:
         view: What it holds.
         interval_s: Time between comparisons with a peer.
-        is_shared: Other regions get this region's state: without, nothing can be compared.
 
     Attributes:
         repaired: Entities that were repaired here since the start.
         has_other_history: Given a peer and a partition, tells whether they must not be compared.
+        is_shared: Tells whether other regions get our state: without, nothing can be compared.
+        lease: Keeps the region's restrictions recent enough to send by.
     """
 
-    def __init__(self, view: StateView, interval_s: float, *, is_shared: bool = True) -> None:
+    def __init__(self, view: StateView, interval_s: float) -> None:
         self.repaired = 0
         self.has_other_history: Callable[[str, int], bool] = lambda _peer, _partition: False
+        self.is_shared: Callable[[], bool] = lambda: True
+        self.lease = Lease()
         self._view = view
-        self._store = view.store if is_shared else StateStore(view.region, 0, {})
         self._interval_s = interval_s
         self._asking: set[Asking] = set()
 
@@ -139,7 +149,7 @@ class Verifier:
         begun: Callable[[Asking], None],
     ) -> None:
         """Compare within a session that takes a log in; `begun` is told who takes the answers."""
-        asking = Asking(self._comparing(session.peer_region), session, flush)
+        asking = Asking(self._comparing(session.peer_region), session, flush, self.lease.guard())
         begun(asking)
         self._asking.add(asking)
         try:
@@ -151,9 +161,11 @@ class Verifier:
         self, peer: str, requests: "asyncio.Queue[Record]", answer: Callable[[Record], None]
     ) -> None:
         """Answer what a peer asks within a session that ships our log."""
-        comparing = self._comparing(peer)
+        comparing, confirm = self._comparing(peer), self.lease.guard()
         while True:
-            answer(await _run(comparing.answer(await requests.get()), None))
+            reply = await _run(comparing.answer(await requests.get()), None)
+            await confirm()
+            answer(reply)
 
     def hurry(self, peer: str) -> None:
         """Compare with a peer at once: it holds other state."""
@@ -178,7 +190,8 @@ class Verifier:
         return self._view.region < peer
 
     def _comparing(self, peer: str) -> Comparing:
-        return Comparing(self._store, self._on_repaired, partial(self.has_other_history, peer))
+        store = self._view.store if self.is_shared() else StateStore(self._view.region, 0, {})
+        return Comparing(store, self._on_repaired, partial(self.has_other_history, peer))
 
     def _on_repaired(self, entity: Entity) -> None:
         self.repaired += 1

@@ -5,6 +5,7 @@ be ignored, residency, the audit log, and the request's types. A route without a
 as one of Faust's, gets the defaults of `Operation`.
 """
 
+import asyncio
 import contextlib
 import time
 from collections import defaultdict
@@ -19,7 +20,8 @@ from prometheus_client.core import Metric
 from prometheus_client.registry import Collector
 from pydantic import BaseModel
 
-from schemas.errors import DwcpError, InvalidChangeError
+from schemas.errors import DwcpError, InvalidChangeError, LogUnavailableError
+from streams.security.io.lease import LEASE_S, Lease
 from streams.web.api.operation import (
     READING,
     STREAMED,
@@ -29,6 +31,7 @@ from streams.web.api.operation import (
     H_co,
     Operation,
     Q_co,
+    Shown,
     Urgency,
 )
 from streams.web.server import dry_runs
@@ -65,6 +68,7 @@ class Dispatcher(Collector):
     Attributes:
         preludes: What an operation's requests await before their handler runs.
         counts: By the name of the operation.
+        lease: Keeps the restrictions recent enough to answer other regions by.
     """
 
     def __init__(self, app: web.Application) -> None:
@@ -75,6 +79,7 @@ class Dispatcher(Collector):
         self.forwarder = Forwarder(Neighbours())
         self.preludes: dict[AnyOperation, Callable[[], Awaitable[None]]] = {}
         self.counts: defaultdict[str, OperationCounts] = defaultdict(OperationCounts)
+        self.lease = Lease()
         self._router = app.router
         self._refusals: dict[str, DwcpError] = {}  # by the start of a path
         self._bodies = BodyReader()
@@ -144,6 +149,23 @@ class Dispatcher(Collector):
             route.counts.add(status, None if call.urgency is Urgency.WAITING else duration_s)
         return response
 
+    async def _answer_checked(self, call: Call, handler: Handler) -> web.StreamResponse:
+        """A read may have waited for a write that falls under a newer rule."""
+        response = await handler(call.request)
+        if call.operation.is_read and not response.prepared:
+            await self._check_residency(call)
+        return response
+
+    async def _check_residency(self, call: Call) -> None:
+        if REGION not in call.request.headers or call.operation.shows is Shown.NOTHING:
+            return
+        try:
+            async with asyncio.timeout(LEASE_S):
+                await self.lease.renew()
+        except TimeoutError:
+            raise LogUnavailableError("this node cannot read its region's restrictions") from None
+        check_residency(call, self.forwarder.residency)
+
     async def _answer(self, route: _Route, call: Call, handler: Handler) -> web.StreamResponse:
         operation, request = call.operation, call.request
         is_administrative = operation.is_audited and not operation.is_read
@@ -153,13 +175,12 @@ class Dispatcher(Collector):
             if route.demands is None:
                 return await self._answer_unserved(call, handler)
             route.demands.check(call)
-            if REGION in request.headers:
-                check_residency(call, self.forwarder.residency)
+            await self._check_residency(call)
             if operation in self.preludes:
                 await self.preludes[operation]()
             if auditor is not None and not call.is_dry_run:
                 return await auditor.record(call, handler)
-            return await handler(request)
+            return await self._answer_checked(call, handler)
         except DwcpError as error:
             dry_runs.add_remedy(operation, error)
             response = error_response(error, operation)
