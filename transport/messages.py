@@ -19,6 +19,7 @@ COMPACT_FRAMES: Final = "compact-frames"  # short headers, differences, reports 
 DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
 RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
 PREVIEWS: Final = "previews"  # takes copies of amendments ahead of their changes
+REFILLS: Final = "refills"  # publishes its gaps, fills others', and knows private origins
 WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
 MOVE_LOOKUPS: Final = "move-lookups"  # says whether it is the target of a guest's move
 MOVE_TUNNELS: Final = "move-tunnels"  # takes guests in a tunnel, units in parts, and holes
@@ -32,6 +33,7 @@ BEHAVIOURS: Final[tuple[str, ...]] = (
     MOVE_TUNNELS,
     PREVIEWS,
     PROBES,
+    REFILLS,
     RULES_SWITCH,
     WIDE_WINDOWS,
 )

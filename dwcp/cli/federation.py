@@ -110,9 +110,19 @@ def _retire(nodes: tuple[str, ...], url: str, access: NodeAccess, *, as_json: bo
 @click.argument("region")
 @click.option("--yes", is_flag=True, help="Do not wait for Ctrl-C at a terminal.")
 @click.option("--if-silent", is_flag=True, help="Refuse if the node still hears from REGION.")
+@click.option(
+    "--accept-missing", is_flag=True, help="End the warning about missing changes of REGION."
+)
 @asks_node
-def evict(
-    region: str, url: str, access: NodeAccess, *, yes: bool, if_silent: bool, as_json: bool
+def evict(  # noqa: PLR0913 - one for each option
+    region: str,
+    url: str,
+    access: NodeAccess,
+    *,
+    yes: bool,
+    if_silent: bool,
+    accept_missing: bool,
+    as_json: bool,
 ) -> None:
     """Remove REGION permanently.
 
@@ -126,6 +136,8 @@ def evict(
     body: dict[str, object] = {"region": region}
     if if_silent:  # earlier releases refuse the field
         body["if_silent"] = True
+    if accept_missing:
+        body["accept_missing"] = True
     found = asyncio.run(post_json(url, "/federation/evict", body, access))
     _report(found, as_json=as_json)
 

@@ -33,6 +33,7 @@ from dwcp.config.modules import ForecastConfig, MemoryConfig, PlacementConfig
 from dwcp.config.move import MoveConfig
 from dwcp.config.presets import Preset, with_preset
 from dwcp.config.residency import ResidencyConfig
+from dwcp.config.rule_names import key_space_problems
 from dwcp.config.state_registry import StateRegistryConfig
 from schemas.addresses import ALL_HOSTS, join_address
 from schemas.errors import ConfigError, InvalidChangeError
@@ -167,6 +168,11 @@ class StateConfig(Section):
     replicated: bool = Field(
         default=True, description="false: other regions do not get this region's state"
     )
+    drop_excluded: tuple[str, ...] = Field(
+        (),
+        description="key-spaces in which this region drops the values that their writers' "
+        "residency rules keep from it",
+    )
     verify_interval_s: float = Field(
         300.0, ge=1, allow_inf_nan=False, description="seconds between comparisons with a peer"
     )
@@ -188,6 +194,7 @@ class StateConfig(Section):
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
+        yield from key_space_problems("state.drop_excluded", self.drop_excluded)
         for path in self.indexes:
             if not path.startswith("/") or "=" in path:
                 yield ConfigError(

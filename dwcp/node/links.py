@@ -82,6 +82,7 @@ def exchange_settings(config: RegionConfig, restrictions: RegionRestrictions) ->
         lease=restrictions.lease,
         relays=config.fallback.relays,
         is_gossip_enabled=config.gossip.enabled,
+        drop_excluded=config.state.drop_excluded,
     )
 
 

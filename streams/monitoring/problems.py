@@ -53,6 +53,7 @@ class ProblemKind(StrEnum):
     PARTITION_STOPPED = auto()
     STATE_DIFFERED = auto()
     STATE_INCOMPLETE = auto()
+    RESTRICTED_DATA_HELD = auto()
     OPEN_TRANSACTION = auto()
     CLOCK_SKEW = auto()
     MERGE_RULES = auto()

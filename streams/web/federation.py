@@ -11,6 +11,7 @@ from streams.federation.io.senders import PeerSenders
 from streams.federation.peers import EVICTED, LEFT, Peer, Peers
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.status import directory_json
+from streams.state.repair.rulebook import Gaps
 from streams.web.api import peers as api
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
@@ -58,7 +59,9 @@ def add_routes(
         if call.body.if_silent and _answers(name, senders, exchange):
             remedy = "it still answers: stop its nodes, or use `dwcp federation leave`"
             raise InvalidChangeError("region", name, remedy)
-        return await change(name, Peer(state=EVICTED))
+        answer = await change(name, Peer(state=EVICTED))
+        await exchange.store.save_with({name: Gaps(is_given_up=call.body.accept_missing)})
+        return answer
 
     async def change(name: str, stored: Peer) -> object:
         await senders.change(name, stored)

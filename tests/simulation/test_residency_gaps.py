@@ -2,9 +2,18 @@
 
 import pytest
 
+from connectors.memory import MemoryLog
+from streams.settings_topic import save_setting
 from streams.state.gossip.directory import Directory
-from tests.harness.simulated.topology import federate, simulated
+from streams.state.repair import inventory, refiller
+from streams.topics import MERGED, REPLICA, SETTINGS
+from tests.harness.simulated.aged import Aged
+from tests.harness.simulated.changing_rules import random_schedule
+from tests.harness.simulated.topology import enter, federate, simulated
+from tests.harness.web_node import encrypted
+from transport.messages import REFILLS
 
+ANN = "patients/ann"
 MESH = ["ab", "ac", "bc"]
 
 
@@ -23,9 +32,17 @@ async def restart(region, **sections):
     await region.start()
 
 
+def causes(region, kind):
+    problems = (row for node in region.nodes for row in node.status()["problems"])
+    return " ".join(row["cause"] for row in problems if row["kind"] == kind)
+
+
 def incomplete(region):
-    problems = region.node.status()["problems"]
-    return " ".join(row["cause"] for row in problems if row["kind"] == "state_incomplete")
+    return causes(region, "state_incomplete")
+
+
+def held(region):
+    return causes(region, "restricted_data_held")
 
 
 @pytest.mark.parametrize("origin_rules", [{"cards": []}, {"patients": ["c"]}])
@@ -72,7 +89,8 @@ async def test_what_an_older_forwarder_drops_is_reported(monkeypatch):
 
 
 @simulated
-async def test_a_region_that_a_rule_names_too_late_says_so_and_so_does_one_behind_it():
+async def test_a_region_that_a_rule_names_too_late_says_so_and_so_does_one_behind_it(monkeypatch):
+    monkeypatch.setattr(refiller, "LEAD_S", 1_000)
     world = await ruled(["ab", "bc"], "ab", a={"patients": []})
     a, b, c = world
     await world.write("a", 1, "patients")
@@ -87,3 +105,320 @@ async def test_a_region_that_a_rule_names_too_late_says_so_and_so_does_one_behin
 
     assert "changes of a to patients" in incomplete(b)
     assert "changes of a to patients" in incomplete(c)
+
+
+async def put(world, name, by=None):
+    await world.produce(name, {"entity": ANN, "document": {"by": by or name}})
+    await world.sleep(2)
+
+
+async def rule(world, names, settle_s=4, **key_spaces):
+    for name in names:
+        await restart(world[name], residency={"key_spaces": key_spaces})
+    await world.sleep(settle_s)
+
+
+async def ends_with(world, name, document):
+    def is_whole():
+        return world.documents(name).get(ANN) == document and not incomplete(world[name])
+
+    await world.until(is_whole, 90, "the value, without a warning")
+
+
+@simulated
+async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
+    world = await enter(Aged(["ab", "bn"], {name: {"patients": [], "cards": []} for name in "ab"}))
+    await world.start(*"ab")
+    await world.sleep(3)
+    await put(world, "a")
+    await rule(world, "a", patients=["a", "b", "n"], cards=[], settle_s=1)
+    world.cut("a", "b")
+    await rule(world, "bn", patients=["a", "b", "n"], cards=[], settle_s=10)
+    assert "changes of a to patients" in incomplete(world["n"])
+
+    world.heal()
+    await ends_with(world, "n", {"by": "a"})
+    await world.write("a", 1, "cards")
+    await world.sleep(3)
+    await restart(world["n"])
+    await world.sleep(3)
+    assert not incomplete(world["n"])
+
+
+async def replaced(*, has_expired):
+    world = await enter(Aged(["ab", "bn"], {name: {"patients": ["a", "b"]} for name in "ab"}))
+    await world.start(*"ab")
+    await world.sleep(3)
+    await put(world, "a")
+    world.kill("a")
+    await world["b"].change_peer("evict", "a")
+    if has_expired:
+        await world.expire_logs()
+    await rule(world, "bn", patients=["b", "n"])
+    await world.sleep(20)
+    return world
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+@simulated
+async def test_a_replacement_warns_of_an_evicted_region_s_writes_until_they_are_written_again(
+    has_expired,
+):
+    world = await replaced(has_expired=has_expired)
+    assert ANN not in world.documents("n")
+    assert "changes of a to patients" in incomplete(world["n"])
+    assert not incomplete(world["b"])
+
+    await put(world, "b", by="a")
+    await ends_with(world, "n", {"by": "a"})
+
+
+@simulated
+async def test_an_operator_can_accept_that_an_evicted_region_s_changes_are_missing():
+    world = await replaced(has_expired=True)
+    await world["n"].change_peer("evict", "a")
+    assert incomplete(world["n"])
+
+    await world["n"].change_peer("evict", "a", accept_missing=True)
+    await restart(world["n"])
+    await world.sleep(3)
+
+    assert not incomplete(world["n"])
+
+
+@pytest.mark.parametrize("remedy", ["write again", "equal rules"])
+@simulated
+async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(remedy):
+    world = await enter(Aged(["ab", "bn"], {"a": {"patients": ["b"]}}))
+    await world.start(*"ab")
+    await world.sleep(3)
+    await put(world, "b")
+    await put(world, "a")
+    await world.expire_logs()
+    await world["n"].start()
+    await world.sleep(30)
+    assert ANN not in world.documents("n")
+    assert "changes of b to patients" in incomplete(world["n"])
+
+    if remedy == "write again":
+        await put(world, "b", by="a")
+    else:
+        await rule(world, "abn", patients=["a", "b", "n"])
+    await ends_with(world, "n", {"by": "a"})
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+@simulated
+async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rules):
+    world = await enter(Aged(["ab"], {}, merge_rules, partition_count=2))
+    world["b"].share([0], [1])
+    await world.start()
+    await world.sleep(3)
+    await world.produce("a", {"entity": ANN, "add": {"/n": 1}, "insert": {"/tags": ["x", "y"]}})
+    await world.produce("a", {"entity": "patients/gone", "document": {}})
+    await world.sleep(1)
+    await rule(world, "a", patients=[])
+    await world.produce("a", {"entity": ANN, "add": {"/n": 10}, "discard": {"/tags": ["x"]}})
+    await world.produce("a", {"entity": "patients/gone", "document": None})
+    await world.sleep(1)
+    await rule(world, "a", settle_s=0, patients=["b"])
+    for _ in range(20):
+        for name in "ab":
+            await world.produce(name, {"entity": ANN, "add": {"/n": 100}})
+        await world.sleep(0.5)
+
+    await ends_with(world, "b", {"n": 4_011, "tags": ["y"]})
+    world.kill("b")
+    await world["b"].start()
+    await world.sleep(3)
+    assert world.documents("b") == world.documents("a") == {ANN: {"n": 4_011, "tags": ["y"]}}
+    assert not incomplete(world["b"])
+
+
+@simulated
+async def test_a_refill_restores_no_member_that_was_discarded_unheard():
+    world = await enter(Aged(["ab"], {}, 2))
+    await world.start()
+    await world.sleep(3)
+    await world.produce("b", {"entity": ANN, "insert": {"/tags": ["x", "y"]}})
+    await world.sleep(1)
+    await rule(world, "ab", patients=[])
+    async with world["a"].client() as dwcp:
+        await dwcp.discard(ANN, {"/tags": ["x"]})
+    await rule(world, "ab", settle_s=20, patients=["a", "b"])
+    assert world.documents("a") == {ANN: {"tags": ["y"]}}
+    assert incomplete(world["b"])
+
+    async with world["b"].client() as dwcp:
+        await dwcp.discard(ANN, {"/tags": ["x"]})
+    await ends_with(world, "b", {"tags": ["y"]})
+
+
+@simulated
+async def test_clear_text_arrives_once_it_is_no_longer_withheld(tmp_path):
+    world = await enter(Aged(["ab"], {name: {"patients": ["a", "b"]} for name in "ab"}))
+    world["a"].configure(**encrypted(tmp_path, "patients"))
+    world["a"].configure(encryption={"clear_text": "withhold"})
+    await world.start()
+    await world.sleep(3)
+    await put(world, "a")
+    assert not world.documents("b")
+    assert not incomplete(world["b"])
+
+    await world["a"].stop()
+    del world["a"].settings["encryption"]["clear_text"]
+    await world["a"].start()
+    await ends_with(world, "b", {"by": "a"})
+
+
+@simulated
+async def test_a_region_s_own_rule_withholds_nothing_that_it_reads_from_a_peer_s_kafka():
+    world = await enter(Aged(["ab"], {"a": {"patients": ["b"]}, "b": {"patients": ["a"]}}))
+    world["b"].reads_kafka_of = ("a",)
+    await world.start()
+    await world.sleep(3)
+    world.cut("a", "b")
+    await put(world, "a")
+
+    await ends_with(world, "b", {"by": "a"})
+
+
+@simulated
+async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
+    world = await enter(Aged(["ab"], {"a": {"patients": []}}))
+    await world.start()
+    await world.sleep(3)
+    await put(world, "a")
+    await world["b"].stop()
+    await rule(world, "a", patients=["b"])
+    _, stamp, entry = world["a"].node.exchange.directory.updates["a"]
+    gaps = {"key_spaces": ["patients"], "missed": ["patients"]}
+    stored = {"stamp": stamp, "entry": entry, "gaps": gaps}
+    log = MemoryLog(world["b"].cluster)
+    world["b"].cluster.truncate(SETTINGS, 0, world["b"].cluster.offsets(SETTINGS)[0][1])
+    await save_setting(log, "directory/a", stored)
+    older = world["b"].launch()
+    older.lacking = {REFILLS}
+    await world.sleep(10)
+    assert "changes of a to patients" in incomplete(world["b"])
+
+    await restart(world["b"])
+    await ends_with(world, "b", {"by": "a"})
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+async def test_no_region_lacks_a_change_silently(seed):
+    await random_schedule(seed)
+
+
+@simulated
+async def test_a_region_names_what_it_may_no_longer_hold_until_it_drops_that():
+    world = await enter(Aged(["ab"], {}, 2, partition_count=2))
+    b = world["b"]
+    b.configure(state={"merged_topic": True})
+    await world.start()
+    await world.sleep(3)
+    theirs, own = await world.write("a", 3, "patients"), await world.write("b", 2, "patients")
+    for name in "ab":
+        await world.produce(name, {"entity": ANN, "add": {f"/{name}": 1}})
+    await world.sleep(1)
+    await rule(world, "ab", patients=["a"])
+    assert held(b) == (
+        "this node holds values that a wrote to patients, which residency.key_spaces of a keeps "
+        "from b (entities: 4)"
+    )
+    assert not held(world["a"])
+
+    await restart(b, state={"drop_excluded": ["patients"]})
+    await world.sleep(40)
+    published = {record.key.decode(): record.value for record in b.records(MERGED) if record.key}
+    assert all(published[entity_id] is None for entity_id in theirs)
+    world.kill("b")
+    await restart(b, state={"drop_excluded": []})
+    await world.sleep(8)
+    assert b.entities() == {*own, ANN}
+    assert world.documents("b")[ANN] == {"b": 1}
+    assert not held(b)
+    assert not incomplete(b)
+    assert world["a"].entities() == {*own, *theirs, ANN}
+
+    await rule(world, "ab", patients=["a", "b"])
+    await ends_with(world, "b", {"a": 1, "b": 1})
+    assert b.entities() == world["a"].entities()
+
+
+@simulated
+async def test_clear_text_that_came_before_it_was_withheld_is_named(tmp_path):
+    world = await enter(Aged(["ab"], {}))
+    world["a"].configure(**encrypted(tmp_path, "patients"))
+    await world.start()
+    await world.sleep(3)
+    async with world["a"].client() as dwcp:
+        await dwcp.put("patients/encrypted", {"name": "Bob"})
+    await put(world, "a")
+    await restart(world["a"], encryption={"clear_text": "withhold"})
+    await world.sleep(4)
+    assert "clear text that a wrote to patients" in held(world["b"])
+    assert "(entities: 1)" in held(world["b"])
+
+    async with world["a"].client() as dwcp:
+        await dwcp.put(ANN, {"by": "a"})
+    await world.until(lambda: not held(world["b"]), 10, "the end of the warning")
+
+
+async def withdrawn(*, has_written=True):
+    """Return a world in which a has stopped replicating, and n has not started yet."""
+    world = await enter(Aged(["ab", "bn"], {}))
+    await world.start(*"ab")
+    await world.sleep(3)
+    await put(world, "b")
+    await world.produce("b", {"entity": "vm/b", "document": {}})
+    if has_written:
+        await put(world, "a")
+        await world.produce("a", {"entity": "secret/1", "document": {}})
+        await world.sleep(1)
+    await restart(world["a"], state={"replicated": False})
+    await world.sleep(3)
+    return world
+
+
+@pytest.mark.parametrize("has_expired", [False, True])
+@simulated
+async def test_a_neighbour_passes_nothing_on_of_a_region_that_has_stopped_replicating(
+    has_expired, monkeypatch
+):
+    described = []
+    monkeypatch.setattr(inventory.Inventory, "describe", described.append)
+    world = await withdrawn()
+    n = world["n"]
+    if has_expired:
+        await world.expire_logs()
+    await n.start()
+    await world.sleep(15)
+
+    assert world.documents("n") == {"vm/b": {}} | ({} if has_expired else {ANN: {"by": "b"}})
+    assert b"secret" not in repr(n.records(REPLICA)).encode()
+    assert not described
+    assert ("state.replicated: false" in incomplete(n)) == has_expired
+    assert not causes(n, "no_route")
+    assert "state.replicated" in world["b"].node.exchange.residencies()["a"].state_refusal("n")
+    assert world["b"].node.digests.peers["a"].fingerprint == 0
+    monkeypatch.undo()
+
+    await restart(world["a"], state={"replicated": True})
+    await ends_with(world, "n", {"by": "a"})
+    await world.until(lambda: "secret/1" in n.entities(), 10, "the rest")
+    assert not any(region.node.digests.contradictions for region in world)
+
+
+@simulated
+async def test_a_private_region_that_never_wrote_holds_nothing_back():
+    world = await withdrawn(has_written=False)
+    await world.expire_logs()
+    await world["n"].start()
+    await world.sleep(15)
+
+    assert world.documents("n") == world.documents("b")
+    assert not world["b"].node.exchange.residencies()["a"].state_refusal("n")
+    assert not world["b"].node.exchange.must_not_compare("n", 0)
+    assert not incomplete(world["n"])

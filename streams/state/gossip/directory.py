@@ -31,6 +31,8 @@ class RegionEntry(BaseModel):
         merge_rules: The lowest `state.merge_rules` of its state nodes; 0 with an earlier release.
         notes_reviews: All its nodes say in their log how far that is reviewed.
         rules_awaited: The regions that keep it under merge rules 1 although it asks for 2.
+        gaps_until_ms: By key-space, the append time up to which records that it forwards may have
+            gaps that their origins' present rules do not explain.
         erases: All its nodes carry out requests to erase.
     """
 
@@ -46,6 +48,7 @@ class RegionEntry(BaseModel):
     merge_rules: int = 0
     notes_reviews: bool = False
     rules_awaited: tuple[str, ...] = ()
+    gaps_until_ms: Mapping[str, int] = {}
     erases: bool = False
 
     @property
@@ -56,7 +59,9 @@ class RegionEntry(BaseModel):
     @property
     def residency(self) -> Residency:
         """Where its data may go."""
-        return Residency(self.topics, self.key_spaces, self.clear_text)
+        return Residency(
+            self.topics, self.key_spaces, self.clear_text, is_replicated=self.is_replicated
+        )
 
 
 class Update(NamedTuple):

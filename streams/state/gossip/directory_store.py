@@ -11,10 +11,12 @@ import structlog
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.retries import Retries
+from schemas.clocks import stamp_wall_ms
 from streams import topics
 from streams.security.announcements import covers
 from streams.settings_topic import SettingsView, save_setting
 from streams.state.gossip.directory import Directory, RegionEntry, Update
+from streams.state.gossip.gaps import gaps_by_rules, published_gaps, tells_of, with_times
 from streams.state.repair.rulebook import Gaps
 
 log = structlog.get_logger(__name__)
@@ -41,6 +43,7 @@ class DirectoryStore:
         self._on_change = on_change
         self._stored: dict[str, tuple[Update, Gaps | None]] = {}
         self._announced: RegionEntry | None = None
+        self._published_gaps: dict[str, int] = {}
         self._saving = asyncio.Lock()
         self._changed = asyncio.Event()
         view.subscribe(PREFIX, self._on_setting)
@@ -61,10 +64,13 @@ class DirectoryStore:
         """Write our entry when this node's view changes. Nodes whose files differ do not fight.
 
         They do agree about `merge_rules`, which an earlier release drops when it writes the entry,
-        and about restrictions, of which it writes only those in its own file.
+        and about restrictions, of which it writes only those in its own file, and about gaps.
         """
+        entry = entry.model_copy(update={"gaps_until_ms": self._published_gaps})
         current = self.directory.entries.get(self._region, entry)
-        is_loosened = entry != current and not covers(current.restrictions, entry.restrictions)
+        is_loosened = entry != current and not (
+            covers(current.restrictions, entry.restrictions) and tells_of(current, entry)
+        )
         if entry != self._announced or entry.merge_rules != current.merge_rules or is_loosened:
             self._announced = entry
             self.directory.announce(self._region, entry, time.time_ns() // 1_000_000)
@@ -72,12 +78,14 @@ class DirectoryStore:
 
     def merge(self, update: Update) -> None:
         """Take an entry; one that cannot be read is logged and ignored."""
+        earlier = self.directory.entries.get(update.region)
         try:
             if self.directory.merge(update):
-                rules = self.directory.entries[update.region].residency
-                kept = tuple(rules.kept_from(self._region))
-                gaps = Gaps(key_spaces=kept, missed=kept, clear_text=tuple(rules.clear_text))
+                entry, time_ms = self.directory.entries[update.region], stamp_wall_ms(update.stamp)
+                noted = self.gaps.get(update.region, Gaps())
+                gaps = gaps_by_rules(self._region, earlier, entry, noted, time_ms)
                 self.note_gaps(update.region, gaps)
+                self._publish_gaps()
                 self._changed.set()
                 self._on_change()
         except ValueError as error:
@@ -89,6 +97,7 @@ class DirectoryStore:
         if origin != self._region and joined != self.gaps.get(origin):
             self.gaps[origin] = joined
             self._changed.set()
+            self._publish_gaps()
 
     async def save_with(self, gaps: Mapping[str, Gaps]) -> None:
         """As `save`, with further gaps by origin."""
@@ -105,6 +114,14 @@ class DirectoryStore:
         async with self._saving:
             while unsaved := [*filter(self._is_unsaved, self.directory.updates.values())]:
                 await self._save(min(unsaved))
+
+    def _publish_gaps(self) -> None:
+        """At once, so that a neighbour knows of a gap before it gets the record."""
+        published = published_gaps(self._region, self.directory, self.gaps)
+        if published != self._published_gaps:
+            self._published_gaps = published
+            if self._announced is not None:
+                self.announce(self._announced)
 
     def _is_unsaved(self, update: Update) -> bool:
         return self._stored.get(update.region) != (update, self.gaps.get(update.region))
@@ -123,7 +140,7 @@ class DirectoryStore:
         update, gaps = _read_update(region, value), None
         if region != self._region:
             gaps = Gaps.model_validate(value.get("gaps", {"is_exhaustive": False}))
-            self.note_gaps(region, gaps)
+            self.note_gaps(region, with_times(gaps, stamp_wall_ms(update.stamp)))
         self._stored[region] = update, gaps
         self.merge(update)
         self._changed.set()  # compaction keeps the last record, so that must be the newest entry

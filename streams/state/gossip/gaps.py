@@ -1,39 +1,133 @@
-"""What a region lacks of an origin's log although that origin's rules allow it. Pure.
+"""What a region may lack of an origin's log, and what it tells its neighbours of that. Pure.
 
-A withheld change leaves a gap that names no key-space, and its offset is never read again.
+A withheld change leaves a gap that names no key-space, and its offset is never read again. So a
+region suspects every key-space that a rule may have withheld, until a refill proves it whole.
 """
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from streams.monitoring.problems import Problem, ProblemKind, Severity
-from streams.state.gossip.directory import Directory
-from streams.state.repair.rulebook import Gaps
+from streams.security.gate import Setting
+from streams.state.gossip.directory import Directory, RegionEntry
+from streams.state.repair.excluded import Holding
+from streams.state.repair.rulebook import Gaps, Rulebook
 
 
-def missed_on(directory: Directory, path: Sequence[str]) -> set[str]:
-    """Return the key-spaces that a gap probably hides, of those that a path's end may hold."""
-    origin, region = path[0], path[-1]
+def gaps_by_rules(
+    region: str, earlier: RegionEntry | None, entry: RegionEntry, noted: Gaps, time_ms: int
+) -> Gaps:
+    """Return what an origin's entry adds to the `noted` gaps. It replaced `earlier` at a time."""
+    kept = tuple(entry.residency.kept_from(region))
+    allowed_in_clear = set(noted.clear_text).difference(entry.clear_text)
+    changed = {*_withheld(entry, region), *(_withheld(earlier, region) if earlier else ())}
+    return Gaps(
+        key_spaces=kept,
+        missed=(*kept, *sorted(allowed_in_clear)),
+        clear_text=entry.clear_text,
+        until_ms=dict.fromkeys(sorted(changed), time_ms),
+    )
+
+
+def with_times(stored: Gaps, time_ms: int) -> Gaps:
+    """Complete the gaps that an earlier release has stored with an entry of some time."""
+    if stored.until_ms:
+        return stored
+    replaced = tuple(name for name in stored.thinned if name not in stored.clear_text)
+    names = (*stored.key_spaces, *stored.clear_text, *stored.missed, *replaced)
+    return stored.join(Gaps(missed=replaced, until_ms=dict.fromkeys(names, time_ms)))
+
+
+def published_gaps(region: str, directory: Directory, gaps: Mapping[str, Gaps]) -> dict[str, int]:
+    """Return `RegionEntry.gaps_until_ms`. A refill does not mend the records we forward."""
+    latest: dict[str, int] = {}
+    for origin in gaps.keys() & directory.entries.keys():
+        noted = gaps[origin]
+        if not (noted.key_spaces or noted.clear_text):
+            continue
+        explained = _withheld(directory.entries[origin], region)
+        for name in {*noted.key_spaces, *noted.clear_text} - explained:
+            latest[name] = max(latest.get(name, 0), noted.until_ms.get(name, 0))
+    return dict(sorted(latest.items()))
+
+
+def tells_of(entry: RegionEntry, other: RegionEntry) -> bool:
+    """Tell whether an entry publishes all gaps that another does."""
+    ours = entry.gaps_until_ms
+    return all(ours.get(name, -1) >= end_ms for name, end_ms in other.gaps_until_ms.items())
+
+
+def missed_on(
+    directory: Directory, path: Sequence[str], time_ms: int, forwarder_gaps: Gaps | None
+) -> set[str]:
+    """Return the key-spaces that a forwarded gap may hide, beside those that its origin keeps.
+
+    Args:
+        directory: Ours.
+        path: From the origin to us.
+        time_ms: The record's append time.
+        forwarder_gaps: What we have noted of the last forwarder as an origin; None if its release
+            does not publish its own gaps.
+    """
+    origin, forwarder, region = path[0], path[-2], path[-1]
     if (entry := directory.entries.get(origin)) is None:
         return set()
     withheld = directory.withheld_on(path)
-    if entry.residency.kept_from(region) or entry.clear_text:  # the origin leaves gaps too
-        return {name for name in withheld if not directory.has_path(name, origin, region)}
-    return withheld or set(entry.key_spaces)  # an earlier rule kept them from a forwarder
+    if _withheld(entry, region):  # the origin leaves gaps too
+        withheld = {name for name in withheld if not directory.has_path(name, origin, region)}
+    elif not withheld and forwarder_gaps is None:  # an earlier rule kept them from a forwarder
+        withheld = set(entry.key_spaces)
+    if forwarder_gaps is None or (through := directory.entries.get(forwarder)) is None:
+        return withheld
+    # Its rules may have been stricter when it sent the record.
+    loosened = forwarder_gaps.until_ms.keys() - _withheld(through, region)
+    withheld.update(name for name in loosened if time_ms <= forwarder_gaps.until_ms[name])
+    return withheld | {name for name, end_ms in through.gaps_until_ms.items() if time_ms <= end_ms}
 
 
-def gap_problems(
-    region: str, directory: Directory, gaps: Mapping[str, Gaps], restricted: Collection[str]
-) -> Iterator[Problem]:
-    """Warn of what will not arrive. Anti-entropy fills the key-spaces that no rule names."""
-    for origin in sorted(gaps.keys() & directory.entries.keys()):
-        kept = directory.entries[origin].residency.kept_from(region)
-        if names := [n for n in gaps[origin].missed if n in restricted and n not in kept]:
-            yield Problem(
-                "state",
-                ProblemKind.STATE_INCOMPLETE,
-                Severity.WARNING,
+def gap_problems(book: Rulebook, partition_count: int) -> Iterator[Problem]:
+    """Warn of the changes that a region may hold, and that it is not known to have."""
+    for origin, gaps in sorted(book.gaps.items()):
+        is_evicted = origin in book.evicted
+        if names := book.missing(origin, range(partition_count)):
+            cause = (
                 f"changes of {origin} to {', '.join(names)} may be missing here: an earlier "
-                "residency rule, or another region's, has withheld them",
-                f"link with {origin} and write those entities again there, or replace this "
-                "region; see docs/rare-cases/operations.md",
+                "residency rule, or another region's, has withheld them"
             )
+            remedy = (
+                "a neighbour that has them sends them within minutes; else give all regions the "
+                f"same rules and link with {origin}, or write those entities again there"
+            )
+        elif gaps.is_left_out and book.is_private(origin) and not book.is_given_up(origin):
+            cause = (
+                f"changes of {origin} are missing here, and so are the values that they replaced: "
+                "a state transfer left them out, because it has `state.replicated: false`"
+            )
+            remedy = f"set `state.replicated: true` in {origin}"
+        else:
+            continue
+        if is_evicted:
+            remedy = (
+                "write those entities again in a region that holds them, or run `dwcp federation "
+                f"evict {origin} --accept-missing` in {book.region}"
+            )
+        yield Problem("state", ProblemKind.STATE_INCOMPLETE, Severity.WARNING, cause, remedy)
+
+
+def holding_problems(region: str, counts: Mapping[Holding, int]) -> Iterator[Problem]:
+    """Warn of the entities that a node holds against their origins' present rules."""
+    for (key_space, origin, setting), count in sorted(counts.items()):
+        values = "clear text" if setting is Setting.CLEAR_TEXT else "values"
+        yield Problem(
+            "state",
+            ProblemKind.RESTRICTED_DATA_HELD,
+            Severity.WARNING,
+            f"this node holds {values} that {origin} wrote to {key_space}, which {setting} of "
+            f"{origin} keeps from {region} (entities: {count:,})",
+            f"add {key_space} to `state.drop_excluded` in {region} and restart its nodes, or allow "
+            f"{region} in {origin}; do not delete the entities here, because deletes replicate",
+        )
+
+
+def _withheld(entry: RegionEntry, region: str) -> set[str]:
+    """Return the key-spaces in which an origin leaves gaps for a region."""
+    return {*entry.residency.kept_from(region), *entry.clear_text}

@@ -11,7 +11,6 @@ from typing import Any, Final, NamedTuple
 
 from streams.monitoring.problems import Problem, ProblemKind, Severity, name_partitions
 from streams.state.gossip.exchange import Exchange
-from streams.state.gossip.gaps import gap_problems
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.routes import DOWN_S, Kind, OriginPartition, Route
 from streams.state.partitions.open_transactions import HELD_BACK_S
@@ -137,9 +136,8 @@ def _describe(partitions: Sequence[Progress]) -> str:
 
 
 def transfer_warnings(exchange: Exchange, routes: Iterable[OriginRoute]) -> Iterator[Problem]:
-    """Show what no transfer will bring, and those that are not the reason of one of `routes`."""
-    restricted = exchange.view.store.resident
-    yield from gap_problems(exchange.region, exchange.directory, exchange.store.gaps, restricted)
+    """Show what rules have left behind, and transfers that are no reason of one of `routes`."""
+    yield from exchange.leftovers.problems()
     transfers, shown = exchange.transfers, {route.reason for route in routes}
     for peer in sorted({progress.peer for progress in (*transfers.taking(), *transfers.giving())}):
         if (reason := _transfer(exchange, peer)) and reason not in shown:

@@ -9,7 +9,7 @@ from connectors.log import LogRecord, RecordRange
 from schemas.amendments import SWITCH
 from schemas.changes import WITHHELD, is_withheld
 from schemas.errors import EventError, MissingOriginError
-from schemas.state_records import changes_of
+from schemas.state_records import MARK, changes_of
 from streams.security.residency import Residency
 from streams.state.gossip.directory import RegionEntry
 from streams.state.records.previews import PREVIEW_OFFSET, is_wanted
@@ -24,6 +24,7 @@ class Obstacle(enum.Enum):
     FORKED = "has another history of this log"
     WITHHELD = "may not hold some of these changes (residency.key_spaces)"
     RESTRICTED = "may not pass on some of these changes (its residency.key_spaces)"
+    PRIVATE = "may not pass on these changes (state.replicated of their region)"
     OUTDATED = "holds back changes under merge rules 2 until this region is upgraded"
 
 
@@ -35,11 +36,13 @@ class Policy(NamedTuple):
         passes_withheld: What was withheld from us is also kept from the neighbour. Otherwise such
             a record must come another way, or the neighbour would lose changes unnoticed.
         stops_at: Those of our own rules that another path avoids. The neighbour waits for that.
+        is_private: The origin has stopped replicating, so only records without changes pass.
     """
 
     residency: Residency
     passes_withheld: bool
     stops_at: Residency | None = None
+    is_private: bool = False
 
     @classmethod
     def of(
@@ -56,14 +59,18 @@ class Policy(NamedTuple):
         """
         if origin is None:
             return cls(own, passes_withheld=False)
-        kept = {*origin.residency.kept_from(peer), *own.kept_from(peer)}
+        kept = set(origin.residency.kept_from(peer))
+        if peer != region:  # else we read the origin's Kafka, and nothing leaves
+            kept.update(own.kept_from(peer))
         passes_withheld = kept.difference(bypassed).issuperset(origin.residency.kept_from(region))
         rules = Residency(key_spaces=dict.fromkeys(kept, ()), clear_text=origin.clear_text)
         stops_at = Residency(key_spaces=dict.fromkeys(bypassed, ())) if bypassed else None
-        return cls(rules, passes_withheld, stops_at)
+        return cls(rules, passes_withheld, stops_at, bool(origin.residency.log_refusal(peer)))
 
     def obstacle(self, record: LogRecord) -> Obstacle | None:
         """Return why a record must reach the neighbour another way, if that is so."""
+        if self.is_private and record.value not in (MARK, SWITCH):
+            return Obstacle.PRIVATE
         if not self.passes_withheld and has_withheld(record):
             return Obstacle.WITHHELD
         if self.stops_at is not None and not self.stops_at.is_free(record):
@@ -110,7 +117,7 @@ class Subscription:
         """Return what follows without a hole, of the origin's copies before our offset `end`."""
         first, records = self.offset, []
         for copy in copies:
-            if self._is_next_preview(copy):
+            if self._is_next_preview(copy) and not policy.is_private:
                 records.append(copy.record)
             if self.last and copy.covers_from <= self.last.offset <= copy.record.offset:
                 # After `dwcp topics accept` an offset can have two copies, and the later counts.

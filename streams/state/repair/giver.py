@@ -17,7 +17,7 @@ from streams.state.repair.progress import Blocked, Cause, Progress
 from streams.state.repair.rulebook import Terms
 from streams.state.repair.share import Share
 from streams.state.repair.transfer import StateTransfers
-from transport.messages import PREVIEWS, RULES_SWITCH
+from transport.messages import PREVIEWS, REFILLS, RULES_SWITCH
 from transport.session.events import BucketWanted
 
 PATIENCE: Final = 5  # heartbeats: what is on its way arrives meanwhile
@@ -61,13 +61,17 @@ class StateGiver:
         owned = self._partitions.active.get(partition)
         if not self._has_parcels and owned is not None and owned.state.uneven:
             return Blocked(Cause.OLDER_PEER, self._peer)
-        terms = self._terms(partition) if self._has_parcels else None
-        return refusal(self._all.rulebook(), self._peer, terms)
+        terms = self._terms(partition)
+        if REFILLS not in self._capabilities and set(terms.private) - {self._peer}:
+            return Blocked(Cause.OLDER_PEER, self._peer)
+        return refusal(self._all.rulebook(), self._peer, terms if self._has_parcels else None)
 
     def offer(self, partition: int, origin: str, start: int) -> None:
         """Say that what stands before an offset of a region's log can be had as state only."""
         self._starts[partition, origin] = start
-        if self._withholds(partition) or (not self._has_parcels and self.refusal(partition)):
+        if self._withholds(partition) or origin in self._terms(partition).private:
+            return
+        if (blocked := self.refusal(partition)) and blocked.cause is Cause.OLDER_PEER:
             return
         terms = self._sent_terms[partition, origin] = self._terms(partition)
         content = encode_message(terms) if self._has_parcels else b""
@@ -122,6 +126,8 @@ class StateGiver:
                 order = await self._orders.get()
                 if not order.buckets:
                     self._progress.pop(order.partition, None)
+                elif order.is_refill:
+                    await self._refill(order)
                 elif not self._withholds(order.partition):
                     await self._give(order)
 
@@ -150,9 +156,26 @@ class StateGiver:
         # An older release asks in order, and ends the session once it has all.
         progress.buckets_left = len(order.buckets) if self._has_parcels else BUCKET_COUNT - first
 
+    async def _refill(self, order: Order) -> None:
+        """Stay silent if we cannot give: the peer asks again, and the session must go on."""
+        partition = order.partition
+        owned = self._partitions.active.get(partition)
+        if owned is None or owned.state.buckets_ahead or self.refusal(partition):
+            return
+        book, terms = self._all.rulebook(), self._terms(partition)
+        share = Share(book, terms, book.region, self._peer, order.selection)
+        label, chunks = pack(owned.state, order.buckets, terms, share, is_refill=True)
+        units = await asyncio.to_thread(_chunk_units, partition, order.buckets[0], chunks)
+        for unit in (encode_unit(partition, LABEL, encode_message(label)), *units):
+            self._submit(unit)
+
     def _terms(self, partition: int) -> Terms:
         owned = self._partitions.active.get(partition)
-        return self._all.rulebook().terms(() if owned is None else owned.state.origins())
+        book = self._all.rulebook()
+        if owned is None:
+            return book.terms(())
+        private = self._all.private_writes.origins(book, owned.state)
+        return book.terms(owned.state.origins(), partition, private)
 
     def _withholds(self, partition: int) -> bool:
         owned = self._partitions.active.get(partition)

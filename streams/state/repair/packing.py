@@ -5,6 +5,7 @@ from typing import Final, NamedTuple
 
 from schemas.partitioning import key_space_of
 from schemas.registry import Record, encode_event
+from streams.state.crdt.coverage import only
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record, positions
 from streams.state.crdt.partition import PartitionState
@@ -23,7 +24,14 @@ class Parcel(NamedTuple):
     chunks: list[bytes]
 
 
-def pack(state: PartitionState, wanted: Sequence[int], terms: Terms, share: Share) -> Parcel:
+def pack(
+    state: PartitionState,
+    wanted: Sequence[int],
+    terms: Terms,
+    share: Share,
+    *,
+    is_refill: bool = False,
+) -> Parcel:
     """Return the first of some buckets, and those after it that fit and have the same coverage."""
     held = state.coverage(wanted[0])
     entities: list[Entity] = []
@@ -44,7 +52,7 @@ def pack(state: PartitionState, wanted: Sequence[int], terms: Terms, share: Shar
     def given(entity: Entity) -> Record | None:
         record = entity_record(entity, floor) | {"places": []}  # those are of our own topics
         left = share.filter(record)
-        if left is not record:
+        if left is not record and (not is_refill or _has_lost_content(entity, record, left)):
             thinned.add(key_space_of(entity.entity_id))
         return left
 
@@ -62,11 +70,18 @@ def pack(state: PartitionState, wanted: Sequence[int], terms: Terms, share: Shar
             name: {} if name in postponed else dict(vector)
             for name, vector in coverage.key_spaces.items()
         },
-        thinned=tuple(sorted(thinned)),
+        thinned=tuple(sorted(thinned & share.key_spaces.keys())),
         postponed=tuple(sorted(postponed)),
+        has_private_writes=bool(thinned and share.private),
+        applied=only(state.vector, state.vector.keys() - share.private) if is_refill else None,
     )
     events = [
         encode_event("SnapshotBucket", {"chunk": number, "entities": records, **common})
         for number, records in enumerate(chunks)
     ]
     return Parcel(label, events)
+
+
+def _has_lost_content(entity: Entity, record: Record, left: Record | None) -> bool:
+    """A refill removes no value for being absent, so only what readers see matters to it."""
+    return entity.exists and (left is None or left | {"bases": []} != record | {"bases": []})

@@ -12,7 +12,8 @@ the parcel's first bucket   its writer  an unapplied amendment, as `PackedPrevie
 the parcel's first bucket   empty       a chunk of entities, as `SnapshotBucket`
 ==========================  ==========  ===========================================================
 
-Without the capability there are no terms or labels, and `BucketWanted` asks for each bucket.
+Without the capability there are no terms or labels, and `BucketWanted` asks for each bucket. A
+`refill` uses the same messages, but needs no offer, and each of its orders stands alone.
 """
 
 from typing import Annotated, Final, TypeVar
@@ -57,6 +58,7 @@ class Order(BaseModel):
     partition: int
     buckets: tuple[Bucket, ...] = Field(default=(), max_length=BUCKET_COUNT)
     selection: Selection = Selection()
+    is_refill: bool = False
 
 
 class Label(BaseModel):
@@ -66,6 +68,8 @@ class Label(BaseModel):
         vectors: Of the key-spaces for which the chunks' vector does not hold.
         thinned: The key-spaces that are given, but without some writes that the giver has.
         postponed: Those that are left out for now; see `Share.must_wait`.
+        has_private_writes: The giver has left out writes of `Terms.private`.
+        applied: Only in a refill: the giver's version vector.
     """
 
     buckets: tuple[Bucket, ...] = Field(min_length=1)
@@ -73,6 +77,8 @@ class Label(BaseModel):
     vectors: dict[str, dict[str, Offset]] = {}
     thinned: tuple[str, ...] = ()
     postponed: tuple[str, ...] = ()
+    has_private_writes: bool = False
+    applied: dict[str, Offset] | None = None
 
 
 def encode_message(message: BaseModel) -> bytes:

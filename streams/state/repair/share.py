@@ -4,7 +4,8 @@ Rules belong to the region that wrote a change. So everything is decided for a k
 origin together, and both ends compute it alike from the giver's `Terms`.
 """
 
-from collections.abc import Collection
+from collections import defaultdict
+from collections.abc import Collection, Iterable
 from functools import partial
 from typing import NamedTuple
 
@@ -19,7 +20,7 @@ from streams.state.crdt.field_types import CausalField
 from streams.state.crdt.merging import Excerpt, Proof
 from streams.state.repair.filtering import clear_writes, filtered
 from streams.state.repair.parcels import Label, Selection
-from streams.state.repair.rulebook import Rulebook, Terms
+from streams.state.repair.rulebook import Gaps, Rulebook, Terms
 
 
 class Origins(NamedTuple):
@@ -49,6 +50,8 @@ class Share:
 
     Attributes:
         key_spaces: Those that rules concern, or did. All others are given whole.
+        private: The origins of which nothing is given, in any key-space. Nothing is waived either,
+            so their logs can follow later.
     """
 
     def __init__(
@@ -59,6 +62,8 @@ class Share:
         self._giver = giver
         self._taker = taker
         self._selection = selection
+        self.private = frozenset(terms.private) - {taker}
+        self._shared = frozenset(terms.rules) - self.private
         self._once_encrypted = {name for gaps in terms.gaps.values() for name in gaps.clear_text}
         once_kept = (name for gaps in terms.gaps.values() for name in gaps.key_spaces)
         self._once_thinned = {name for gaps in terms.gaps.values() for name in gaps.thinned}
@@ -118,7 +123,7 @@ class Share:
         """Return what is given of an included entity: the same object if that is all of it."""
         origins = self.key_spaces.get(key_space_of(record["entity_id"]))
         if origins is None:
-            return record
+            return filtered(record, self._shared, (), is_private=False) if self.private else record
         return filtered(record, origins.given, origins.encrypted, is_private=origins.is_private)
 
     def gives_amendment(self, origin: str, event: bytes) -> bool:
@@ -126,13 +131,13 @@ class Share:
         (change,) = changes_of(event, origin)[1]
         origins = self.key_spaces.get(key_space_of(change["entity_id"]))
         if origins is None:
-            return self.includes(change["entity_id"])
+            return origin not in self.private and self.includes(change["entity_id"])
         is_clear = origin in origins.encrypted and is_clear_change(change)
         return origin in origins.given and not is_clear
 
     def coverage(self, held: Coverage) -> Coverage:
         """Return which writes the taker gets of a bucket, from those that the giver has applied."""
-        selected = self._selection.key_spaces
+        selected, held = self._selection.key_spaces, held.without(self.private)
         vectors: dict[str, Vector] = {name: held.of(name) for name in selected or held.key_spaces}
         for name, origins in self.key_spaces.items():
             vectors[name] = only(held.of(name), origins.given)
@@ -149,27 +154,73 @@ class Share:
         thinned: Collection[str] = label.thinned
         if not all(gaps.is_exhaustive for gaps in self._terms.gaps.values()):
             thinned = self.key_spaces
-        return Excerpt(label.vectors, waived, partial(self._proof, {*thinned, *self._once_thinned}))
+        proof = partial(self._proof, {*thinned, *self._once_thinned}, bool(self._left_out(label)))
+        return Excerpt(label.vectors, waived, proof)
+
+    def gaps(self, label: Label, held: Iterable[Coverage], now_ms: int) -> dict[str, Gaps]:
+        """Return what the taker may lack after a parcel, by origin.
+
+        Args:
+            label: Of the parcel.
+            held: Which writes the taker has of its buckets, before they are joined.
+            now_ms: The time.
+        """
+        lacked = defaultdict[str, Gaps](Gaps)
+
+        def note(origin: str, gaps: Gaps) -> None:
+            lacked[origin] = lacked[origin].join(gaps)
+
+        for origin in self._left_out(label):
+            note(origin, Gaps(is_left_out=True))
+        if not self.key_spaces:
+            return lacked
+        note(self._giver, Gaps(thinned=label.thinned))
+        for gaps in self._terms.gaps.values():  # these hold for a key-space, whoever wrote to it
+            shared = gaps.model_dump(include={"clear_text", "thinned", "is_exhaustive"})
+            note(self._giver, Gaps(**shared))
+        coverages = list(held)
+        for name, origins in self.key_spaces.items():
+            settled = self._selection.settled.get(name, ())
+            for origin in settled:
+                note(origin, Gaps(key_spaces=(name,)))
+            may_be_replaced = name in label.thinned and bool(origins.forbidden)
+            for origin in origins.given - {self._taker}:
+                end = label.vectors.get(name, {}).get(origin, 0)
+                is_new = any(coverage.of(name).get(origin, 0) < end for coverage in coverages)
+                is_missed = name in self._terms.gaps.get(origin, Gaps()).missed
+                if is_new and (may_be_replaced or is_missed or origin in settled):
+                    note(origin, Gaps.missing([name], now_ms))
+        return lacked
+
+    def _left_out(self, label: Label) -> set[str]:
+        """Return the private origins whose writes may have replaced others, here or earlier."""
+        earlier = {origin for origin, gaps in self._terms.gaps.items() if gaps.is_left_out}
+        return earlier.union(self.private if label.has_private_writes else ()) - {self._taker}
 
     def _proof(
-        self, thinned: Collection[str], ours: Entity, theirs: Entity, vector: Vector
+        self,
+        thinned: Collection[str],
+        is_all_thinned: bool,  # noqa: FBT001 - bound by `partial`
+        ours: Entity,
+        theirs: Entity,
+        vector: Vector,
     ) -> Proof:
-        name = key_space_of(ours.entity_id)
-        if (origins := self.key_spaces.get(name)) is None:
-            return Proof(vector, vector)
-        was_withheld = origins.encrypted or name in self._once_encrypted
-        if was_withheld and clear_writes(entity_record(ours, {})):
-            return Proof({}, {})
-        whole = only(vector, origins.given - origins.lacking)
-        if name in thinned:  # a write that we do not get may have replaced ours there
+        name, whole = key_space_of(ours.entity_id), vector
+        if (origins := self.key_spaces.get(name)) is not None:
+            was_withheld = origins.encrypted or name in self._once_encrypted
+            if was_withheld and clear_writes(entity_record(ours, {})):
+                return Proof({}, {})
+            whole = only(vector, origins.given - origins.lacking)
+        if (
+            is_all_thinned or name in thinned
+        ):  # a write that we do not get may have replaced ours there
             return Proof({}, {} if theirs.is_empty else whole)
         return Proof(whole, whole)
 
     def _origins(self, name: str) -> Origins:
-        book, gaps, origins = self._book, self._terms.gaps, frozenset(self._terms.rules)
+        book, gaps, origins = self._book, self._terms.gaps, self._shared
         allowed = frozenset(origin for origin in origins if book.allows(origin, name, self._taker))
-        known = origins.intersection(book.rules)
-        encrypted = frozenset(origin for origin in known if name in book.rules[origin].clear_text)
+        encrypted = frozenset(origin for origin in origins if book.needs_encryption(origin, name))
         if not book.allows(self._giver, name, self._taker):
             return Origins(origins - allowed, allowed, frozenset(), encrypted)
         kept = {origin for origin in origins if not book.allows(origin, name, self._giver)}

@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections import defaultdict
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
@@ -16,7 +15,8 @@ from streams.state.records.previews import PackedPreview
 from streams.state.repair.parcels import LABEL, OFFER, Label, Order, Selection, decode_message
 from streams.state.repair.planning import StateOffer, buckets_before, refusal
 from streams.state.repair.progress import Progress
-from streams.state.repair.rulebook import Gaps, Terms
+from streams.state.repair.refill import Delivery
+from streams.state.repair.rulebook import Terms
 from streams.state.repair.share import Share
 from streams.state.repair.transfer import StateTransfers
 from streams.state.snapshots.previews import PreviewKey
@@ -34,6 +34,10 @@ class _Arrival:
     label: Label
     chunks: list[Record] = field(default_factory=list)
     previews: list[tuple[PreviewKey, bytes]] = field(default_factory=list)
+
+    @property
+    def is_whole(self) -> bool:
+        return bool(len(self.chunks) >= self.chunks[-1]["chunk_count"])
 
 
 @dataclass(slots=True)
@@ -61,6 +65,9 @@ class StateTaker:
         peer: The giver's region.
         ask: Sends an order.
         has_parcels: Without that capability, each order is for one bucket.
+
+    Attributes:
+        on_refill: Given each parcel of a refill.
     """
 
     def __init__(
@@ -71,11 +78,13 @@ class StateTaker:
         *,
         has_parcels: bool,
     ) -> None:
+        self.on_refill: Callable[[Delivery], None] = lambda _delivery: None
         self._all = transfers
         self._peer = peer
         self._ask = ask
         self._has_parcels = has_parcels
         self._transfers: dict[int, _Transfer] = {}
+        self._refill: _Arrival | None = None  # no other unit comes between those of a parcel
         self._units: asyncio.Queue[tuple[bytes, float]] = asyncio.Queue()
 
     def on_unit(self, unit: bytes) -> None:
@@ -107,6 +116,8 @@ class StateTaker:
             content = unit["body"] and decode_blob(unit["body"], BUCKET_UNIT_BYTES_MAX).content
             if unit["bucket"] == OFFER:
                 return self._on_offer(unit["partition"], unit["origin"], unit["start"], content)
+            if self._collect_refill(unit, content):
+                return None
             transfer = self._transfers[unit["partition"]]
             transfer.progress.encoded_bytes += len(encoded)
             arrival = self._collect(transfer, unit, content)
@@ -146,6 +157,28 @@ class StateTaker:
         is_durable = state.vector.get(origin, 0) >= start
         return None if is_durable or buckets_before(state, origin, start) else partition
 
+    def _collect_refill(self, unit: Record, content: bytes) -> bool:
+        """Take a unit if it belongs to a refill, and tell whether it does."""
+        if unit["bucket"] == LABEL and self._has_parcels:
+            label = decode_message(Label, content)
+            self._refill = None if label.applied is None else _Arrival(label)
+            return self._refill is not None
+        if (arrival := self._refill) is None:
+            return False
+        arrival.chunks.append(decode_event(content)[1])
+        if arrival.is_whole:
+            self._refill = None
+            self.on_refill(Delivery(unit["partition"], arrival.label, self._entities(arrival)))
+        return True
+
+    def _entities(self, arrival: _Arrival) -> dict[int, list[Record]]:
+        entities: dict[int, list[Record]] = {bucket: [] for bucket in arrival.label.buckets}
+        for record in (record for chunk in arrival.chunks for record in chunk["entities"]):
+            if (bucket := bucket_of(record["entity_id"])) not in entities:
+                raise MalformedMessageError(f"{self._peer} sends an entity of another bucket")
+            entities[bucket].append(record)
+        return entities
+
     def _collect(self, transfer: _Transfer, unit: Record, content: bytes) -> _Arrival | None:
         """Add a unit to its parcel, and return that once it is whole."""
         if unit["bucket"] == LABEL and self._has_parcels:
@@ -159,9 +192,7 @@ class StateTaker:
             arrival.previews.append((key, content))
             return None
         arrival.chunks.append(decode_event(content)[1])
-        if len(arrival.chunks) < arrival.chunks[-1]["chunk_count"]:
-            return None
-        return transfer.arriving.pop(unit["bucket"])
+        return transfer.arriving.pop(unit["bucket"]) if arrival.is_whole else None
 
     def _expect(self, transfer: _Transfer, label: Label) -> None:
         count = len(label.buckets)
@@ -184,36 +215,15 @@ class StateTaker:
         if blocked := refusal(book, self._peer, label.terms if self._has_parcels else None):
             raise LinkClosedError(blocked.text)
         share = Share(book, label.terms, self._peer, book.region, transfer.selection)
-        entities: dict[int, list[Record]] = {bucket: [] for bucket in label.buckets}
-        for record in (record for chunk in arrival.chunks for record in chunk["entities"]):
-            if (bucket := bucket_of(record["entity_id"])) not in entities:
-                raise MalformedMessageError(f"{self._peer} sends an entity of another bucket")
-            entities[bucket].append(record)
         buckets = Buckets(
-            entities,
+            self._entities(arrival),
             vector_of(first["vector"]),
             vector_of(first.get("switches", ())),
             share.excerpt(label),
         )
-        if share.key_spaces:  # after a crash, we must not hold entities without their rules
-            gaps = _inherited_gaps(self._peer, label, transfer.selection)
-            for name in share.key_spaces.keys() & label.thinned:
-                for origin in share.better_origins(name) - book.peers:  # peers have gone first
-                    gaps[origin] = gaps[origin].join(Gaps(missed=(name,)))
+        state = self._all.partitions.get(transfer.progress.partition).state
+        gaps = share.gaps(label, map(state.coverage, label.buckets), time.time_ns() // 1_000_000)
+        if gaps:  # after a crash, we must not hold entities without their rules
             await self._all.store_rules(gaps)
         owned = self._all.partitions.get(transfer.progress.partition)
         await owned.merge_buckets(buckets, arrival.previews, arrived_s)
-
-
-def _inherited_gaps(giver: str, label: Label, selection: Selection) -> defaultdict[str, Gaps]:
-    """Return the giver's gaps that no other giver will fill, by origin."""
-    inherited = defaultdict[str, Gaps](Gaps)
-    inherited[giver] = Gaps(thinned=label.thinned)
-    for gaps in label.terms.gaps.values():  # these hold for a key-space, whoever wrote to it
-        inherited[giver] = inherited[giver].join(
-            gaps.model_copy(update={"key_spaces": (), "missed": ()})
-        )
-    for name in filter(selection.has, selection.settled):
-        for origin in selection.settled[name]:
-            inherited[origin] = inherited[origin].join(Gaps(key_spaces=(name,)))
-    return inherited

@@ -20,6 +20,7 @@ from schemas.errors import LinkError, MalformedMessageError
 from streams.state.partitions.manager import PartitionManager
 from streams.state.repair.parcels import Order, Selection
 from streams.state.repair.planning import StateOffer, awaited_peers, plan
+from streams.state.repair.private import PrivateWrites
 from streams.state.repair.progress import Blocked, Cause, Progress, ProgressRow
 from streams.state.repair.rulebook import Gaps, Rulebook
 
@@ -76,6 +77,7 @@ class StateTransfers:
         self.partitions = partitions
         self.rulebook = rulebook
         self.store_rules = store_rules
+        self.private_writes = PrivateWrites()
         self._restart = restart
         self._is_current = is_current
         self._must_restart = False

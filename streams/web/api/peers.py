@@ -84,6 +84,8 @@ class EvictionRequest(NamedRegion):
     """A region that is gone for good."""
 
     if_silent: bool = False
+    accept_missing: bool = False
+    """End this region's warning about changes of it that are missing"""
 
 
 class NamedNodes(Body, extra="forbid"):

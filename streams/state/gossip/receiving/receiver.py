@@ -3,6 +3,7 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Mapping
+from functools import partial
 
 from schemas.registry import Record
 from streams.links.channel import Channel, InboundPort
@@ -15,11 +16,12 @@ from streams.state.gossip.receiving.replica_writer import ReplicaWriter
 from streams.state.gossip.receiving.subscriber import Subscriber
 from streams.state.gossip.routes import Kind
 from streams.state.repair.parcels import PARCELS, Order, encode_message
+from streams.state.repair.refiller import Refiller
 from streams.state.repair.taker import StateTaker
 from transport.frame import FrameType
 from transport.hde.kept import PeerNode
 from transport.hde.keyed import KeyedDecoder
-from transport.messages import LAST_RECORDS, RULES_SWITCH
+from transport.messages import LAST_RECORDS, REFILLS, RULES_SWITCH
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
 from transport.session.events import Event, HeartbeatReceived
 
@@ -44,6 +46,11 @@ class StateReceiver(Channel):
         has_parcels = PARCELS in port.session.capabilities
         ask = self._ask_parcel if has_parcels else self._ask_bucket
         self._taker = StateTaker(exchange.transfers, port.peer, ask, has_parcels=has_parcels)
+        is_forked = partial(exchange.has_other_history, port.peer)
+        self._refiller = Refiller(
+            exchange.leftovers.open_gaps, port.peer, port.partitions, self._ask_parcel, is_forked
+        )
+        self._taker.on_refill = self._refiller.on_delivery
         self._relay = RelayTarget(exchange.partitions, self._subscriber, port)
 
     async def admit(self, log_id: str) -> None:
@@ -79,6 +86,8 @@ class StateReceiver(Channel):
         if LAST_RECORDS in self._port.session.capabilities:
             self._forks.tell()
             jobs.append(self._forks.run())
+        if {REFILLS, PARCELS} <= self._port.session.capabilities:
+            jobs.append(self._refiller.run())
         if self._subscriber.kind is Kind.POLLED:
             jobs.append(self._relay.run())
         else:

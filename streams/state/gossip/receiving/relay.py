@@ -138,7 +138,7 @@ class RelayTarget:
             raise MalformedMessageError(f"RelayAnswer: {error}") from error
         count = 0
         for part in decode_batch(raw):
-            self._subscriber.on_forwarded(origin, part)
+            await self._subscriber.on_forwarded(origin, part)
             try:
                 count += await append_shielded(self._partitions, origin, part)
             except BadUnitError:

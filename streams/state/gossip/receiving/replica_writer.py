@@ -7,7 +7,7 @@ group is being appended the next gathers; so the busier the region, the larger t
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -68,7 +68,7 @@ class ReplicaWriter:
         self.cursors: dict[int, int] = {}
         self.status = ReceiverStatus("")
         self.on_range: Callable[[int], tuple[str, int]] = lambda p: (session.peer_region, p)
-        self.on_forwarded: Callable[[str, RecordRange], None] = lambda _origin, _part: None
+        self.on_forwarded: Callable[[str, RecordRange], Awaitable[None]] | None = None
         self.on_rewound: Callable[[], None] = lambda: None
         self._session = session
         self._partitions = partitions
@@ -198,8 +198,8 @@ class ReplicaWriter:
             origin, partition = self.on_range(part.partition)
             owned = self._partitions.get(partition)
             placed = part._replace(partition=partition)
-            if origin != self._session.peer_region:
-                self.on_forwarded(origin, placed)
+            if origin != self._session.peer_region and self.on_forwarded is not None:
+                await self.on_forwarded(origin, placed)
             count = await owned.append_replica(origin, placed)
             self.status.records += count
             if origin == self._session.peer_region:

@@ -17,7 +17,7 @@ from streams.state.gossip.routes import Kind, Offer, OriginPartition
 from streams.state.gossip.subscription import has_withheld
 from streams.state.repair.rulebook import Gaps
 from transport.frame import FrameType
-from transport.messages import GOSSIP
+from transport.messages import GOSSIP, REFILLS
 
 
 class Subscriber:
@@ -78,19 +78,24 @@ class Subscriber:
             )
         return key
 
-    def on_forwarded(self, origin: str, part: RecordRange) -> None:
-        """Note what the gaps of a range hide from us, before it is appended."""
-        exchange = self._exchange
-        if not exchange.view.store.resident:
+    async def on_forwarded(self, origin: str, part: RecordRange) -> None:
+        """Store what the gaps of a range may hide from us, before it is appended."""
+        exchange, peer = self._exchange, self._port.peer
+        store, forwarder = exchange.store, exchange.directory.entries.get(peer)
+        if not (exchange.view.store.resident or (forwarder and forwarder.gaps_until_ms)):
             return
         offset = exchange.partitions.cursors(origin).get(part.partition, 0)
-        if any(record.offset >= offset and has_withheld(record) for record in part.records):
-            advertised = self._advertised.get(
-                OriginPartition(origin, part.partition), Advertisement()
-            )
-            path = advertised.path or (origin, self._port.peer)
-            if names := tuple(missed_on(exchange.directory, (*path, exchange.region))):
-                exchange.store.note_gaps(origin, Gaps(key_spaces=names, missed=names))
+        new = (record for record in part.records if record.offset >= offset)
+        times_ms = [record.record_time_ms for record in new if has_withheld(record)]
+        if not times_ms:
+            return
+        advertised = self._advertised.get(OriginPartition(origin, part.partition), Advertisement())
+        path = (*(advertised.path or (origin, peer)), exchange.region)
+        publishes = REFILLS in self._port.session.capabilities
+        forwarder_gaps = store.gaps.get(peer, Gaps()) if publishes else None
+        if names := missed_on(exchange.directory, path, min(times_ms), forwarder_gaps):
+            gaps = Gaps.missing(names, max(times_ms)).join(Gaps(key_spaces=tuple(names)))
+            await store.save_with({origin: gaps})
 
     def on_rewound(self) -> None:
         """Subscribe again: the neighbour drops all subscriptions when we refuse a unit."""
