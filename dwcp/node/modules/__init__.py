@@ -46,7 +46,11 @@ def build_modules(node: Node) -> list[Module]:
     """Return the modules that are on, in the order in which they start."""
     has_links = not is_mirror_only(node.config)
     modules = _with_state_and_links(node) if has_links else _mirror_only(node)
-    return [RestrictionsModule(node, is_reporting=False), *modules, OwnTopicsModule(node, modules)]
+    return [
+        RestrictionsModule(node, is_reporting=has_links),
+        *modules,
+        OwnTopicsModule(node, modules),
+    ]
 
 
 def _mirror_only(node: Node) -> list[Module]:

@@ -24,7 +24,7 @@ from dwcp.node.link_settings import (
     stream_limits,
     stream_settings,
 )
-from dwcp.node.links import departures, exchange_settings, link_channels, obstacle
+from dwcp.node.links import departures, exchange_settings, link_channels, obstacle, rule_problems
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
 from schemas.errors import ConfigError
@@ -264,6 +264,7 @@ class LinksModule(Module):
             cause = f"entities differed from a peer's (repaired: {repaired:,}): see the log"
             yield Problem("state", ProblemKind.STATE_DIFFERED, Severity.DEGRADED, cause)
         yield from self._switch.problems()
+        yield from rule_problems(self._node.config, exchange)
         yield from transfer_warnings(exchange, routes)
         yield from self._lasting_problems()
 

@@ -65,6 +65,7 @@ class RelaySource:
         if times_ms := {p["partition"]: p["since_ms"] for p in positions if p["place"] < 0}:
             places |= await self._log.offsets_at(topics.REPLICA, times_ms)
         ends = await self._log.end_offsets(topics.REPLICA, list(places))
+        await self._exchange.settings.lease.renew()
         policy = self._exchange.policy(origin, self._port.peer)
         ranges, room = [], ANSWER_BYTES
         for partition, place in places.items():
