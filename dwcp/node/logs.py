@@ -49,7 +49,8 @@ class SafeFormatter(logging.Formatter):
         if record.name == "asyncio":  # it goes on with a callback's arguments or a task's result
             message = message.partition("\n")[0].partition("(")[0]
         safe.msg, safe.args = without_values(message, error), None
-        safe.exc_info, safe.exc_text = None, error and safe_traceback(error)
+        safe.exc_info = None
+        safe.exc_text = safe_traceback(error) if error else None
         return super().format(safe)
 
 

@@ -19,7 +19,7 @@ import structlog
 from connectors.log import Log
 from connectors.retries import Retries
 from connectors.supervisor import running
-from schemas.errors import LogError
+from schemas.errors import LogError, WriterFencedError
 from streams.security.audit import write_act
 
 log = structlog.get_logger(__name__)
@@ -138,7 +138,12 @@ class RefusalLog:
         self._has_unwritten.set()
 
     async def _keep_writing(self) -> None:
-        retries = Retries("audit.refusal_unwritten", pause_max_s=_RETRY_S_MAX, is_optional=True)
+        retries = Retries(
+            "audit.refusal_unwritten",
+            on=(Exception, WriterFencedError),  # no refused caller may end the node
+            pause_max_s=_RETRY_S_MAX,
+            is_optional=True,
+        )
         while True:
             await self._has_unwritten.wait()
             await retries.until_done(self._write_next)

@@ -7,6 +7,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from schemas.errors import WriterFencedError
+from streams.security import audit
 from streams.security.audit import read_acts, verify
 from tests.harness.simulated.nodes.kafka import Outage
 from tests.harness.web_node import ON, encrypted, one_node, silent_peers
@@ -177,3 +179,17 @@ async def test_a_refusal_does_not_wait_for_kafka(guarded, outage):
     guarded.region.kafka.outage = None
     await asyncio.sleep(20)
     assert len(await acts_of(guarded, "refused")) == 2
+
+
+async def test_a_refusal_that_meets_another_nodes_writer_is_written_again(guarded, monkeypatch):
+    real_open = audit._open_writer
+
+    async def fenced_once(*_):
+        monkeypatch.setattr(audit, "_open_writer", real_open)
+        raise WriterFencedError("another node has opened the writer")
+
+    monkeypatch.setattr(audit, "_open_writer", fenced_once)
+    await guarded.post("/keys/rewrap")
+    await asyncio.sleep(1)
+
+    assert len(await acts_of(guarded, "refused")) == 1
