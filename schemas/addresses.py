@@ -1,9 +1,16 @@
 """Network addresses as text. An IPv6 host has brackets beside a port, and none on its own."""
 
+import re
 from typing import Final
 
 ALL_HOSTS: Final = "*"
 """A host to listen on: all addresses of the machine, both IPv4 and IPv6."""
+_BARE_IPV6_URL: Final = re.compile(r"\w+://[0-9a-fA-F]*:[0-9a-fA-F]*:")
+
+
+def lacks_brackets(url: str) -> bool:
+    """Tell whether a URL's host is an IPv6 address that cannot be told from its port."""
+    return _BARE_IPV6_URL.match(url) is not None
 
 
 def bare_host(host: str) -> str:

@@ -24,7 +24,7 @@ from urllib.parse import quote
 
 from connectors.embedded.host import LOOPBACK
 from dwcp.client.shared import ClientError, Credentials, Nodes, Request, bearer_header, is_unsent
-from schemas.addresses import url_host
+from schemas.addresses import lacks_brackets, url_host
 from schemas.errors import ConfigError, NodeError
 from transport.aio.reloaded import Reloaded
 
@@ -259,6 +259,8 @@ def node_error(url: str, path: str, error: ClientError) -> NodeError:
         )
     if status in REDIRECTS_AS_GET:
         return NodeError(str(error), status=status, may_be_done=status == HTTPStatus.SEE_OTHER)
+    if lacks_brackets(url):
+        return NodeError(f"{url}: write an IPv6 address in brackets, as in http://[::1]:6066")
     is_absent = f"//{url_host(LOOPBACK)}:" in url and is_unsent(error)
     hint = " Or start regions on this machine: `dwcp up`" if is_absent else ""
     text = f"{error}: is the node running?{hint}"

@@ -5,16 +5,15 @@ import os
 import re
 from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import Final, Literal
+from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field, field_validator
 
 from connectors.embedded.host import LOOPBACK
 from dwcp.inputs.files import read_text
-from schemas.addresses import bare_host
+from schemas.addresses import bare_host, lacks_brackets
 from schemas.errors import ConfigError
 
-_BARE_IPV6_URL: Final = re.compile(r"\w+://[0-9a-fA-F]*:[0-9a-fA-F]*:")
 TOKEN_CHARACTERS_MIN = 16
 _NOT_IN_HEADER = re.compile(r"[\x00-\x08\x0a-\x1f\x7f\ud800-\udfff]")
 
@@ -220,7 +219,7 @@ class WebConfig(Section):
         """See `Section`."""
         urls = {f"regions.{region}": url for region, url in self.regions.items()}
         for name, url in ({"advertise": self.advertise} | urls).items():
-            if _BARE_IPV6_URL.match(url):
+            if lacks_brackets(url):
                 yield f"web.{name}: {url!r} reaches nothing: write an IPv6 address in brackets"
 
     def token(self, right: Literal["read", "write"]) -> str | None:

@@ -50,6 +50,8 @@ HOSTS: Final = {
     "login.example.com": "an example",
     "10.0.0.1": "an example",
     "10.0.0.2": "an example",
+    "2001": "the start of an example in IPv6",
+    "fd00": "the start of a private address in IPv6",
     "www.w3.org": "the name space of SVG",
 }
 

@@ -6,8 +6,10 @@ import pytest
 from cryptography import x509
 
 from dwcp.certs.certificates import names
+from dwcp.client.http import get_json
 from dwcp.config.region import parse_config
 from dwcp.node.workers import worker_config
+from schemas.errors import NodeError
 from transport.aio.accept_queue import AcceptQueue
 
 
@@ -38,6 +40,11 @@ def test_a_url_without_brackets_gets_a_warning(web, field):
     assert warning.startswith(field)
     assert "brackets" in warning
     assert not list(config_with(web={"advertise": "http://[fd00::1]:6066"}).web.warnings())
+
+
+async def test_a_command_says_that_a_url_lacks_brackets():
+    with pytest.raises(NodeError, match="in brackets"):
+        await get_json("http://::1:6066", "/status")
 
 
 @pytest.mark.parametrize("host", ["fd00::1", "[fd00::1]"])

@@ -64,6 +64,7 @@ from streams.web.api.state_writes import WRITE_ENTITIES
 from streams.web.server.dispatcher import dispatcher_of
 from streams.web.state.regions import add_region_routes
 from streams.worker.app import follow_assignment, members
+from transport.aio.listening import listening_remedy
 from transport.amst.capacity import Capacity
 from transport.session.events import Identity
 from transport.session.nodes import NamedNode
@@ -291,7 +292,7 @@ class LinksModule(Module):
         try:
             await self._listener.start(config.link.listen)
         except OSError as error:
-            remedy = f"choose a free port ({error})"
+            remedy = listening_remedy(error)
             raise ConfigError("link.listen", config.link.listen, remedy) from error
 
     async def _keep_measuring(self) -> None:

@@ -152,6 +152,11 @@ async def test_a_node_that_is_open_is_so_for_its_machine_only() -> None:
     foreign: dict[str, dict[str, str]] = {
         "a name that was made to point here": {"Host": "compute.example.com"},
         "a form of another page": {"Origin": "http://compute.example.com"},
+        "a remote proxy": {
+            "Origin": "https://compute.example.com",
+            "Sec-Fetch-Site": "same-origin",
+        },
+        "a page of another port": {"Origin": "http://localhost:1", "Sec-Fetch-Site": "same-site"},
         "a page of no origin": {"Origin": "null"},
         "a host that is no address": {"Host": "["},
         "an origin that is no address": {"Origin": "//["},
