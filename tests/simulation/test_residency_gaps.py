@@ -236,6 +236,25 @@ async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rul
 
 
 @simulated
+async def test_after_a_removed_rule_no_repair_undoes_the_changes_that_it_withheld():
+    world = await enter(Aged(["ab"], {}))
+    await world.start()
+    await world.sleep(3)
+    await world.produce("a", {"entity": ANN, "insert": {"/tags": ["x", "y"]}})
+    await world.sleep(1)
+    await rule(world, "a", settle_s=0, patients=[])
+    await world.produce("a", {"entity": ANN, "discard": {"/tags": ["x"]}})
+    await world.sleep(2)
+    world["a"].settings["residency"] = {}
+    await restart(world["a"])
+    await world.sleep(10)
+
+    assert world.documents("a") == world.documents("b") == {ANN: {"tags": ["y"]}}
+    assert not incomplete(world["b"])
+    assert not world["b"].node.exchange.must_not_compare("a", 0)
+
+
+@simulated
 async def test_a_refill_restores_no_member_that_was_discarded_unheard():
     world = await enter(Aged(["ab"], {}, 2))
     await world.start()

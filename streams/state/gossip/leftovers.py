@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Collection, Iterator
+from typing import Final
 
 import structlog
 
@@ -17,6 +18,8 @@ from streams.state.repair.transfer import StateTransfers
 
 log = structlog.get_logger(__name__)
 
+PATIENCE_S: Final = 120.0  # for a refill after a rule was removed; then anti-entropy takes over
+
 
 class Leftovers:
     """Those of one node. It drops the excluded values of the key-spaces `dropped`."""
@@ -30,16 +33,18 @@ class Leftovers:
         self._view = transfers.partitions.view
         self._scan = ExcludedScan(dropped)
         self._was_idle = True
+        self._lifted_s: dict[str, float] = {}
 
     def review(self) -> None:
         """Take a short step. Call it regularly; without restrictions it does nothing."""
         entries = self._store.directory.entries.values()
-        is_idle = not self._view.store.resident and all(e.is_replicated for e in entries)
+        is_restricted = self._view.store.resident or not all(e.is_replicated for e in entries)
+        is_idle = not (is_restricted or self._lifted())
         if is_idle and self._was_idle:
             return
         self._was_idle = is_idle
         book, states = self._transfers.rulebook(), self._view.store.partitions
-        self.open_gaps.review(book)
+        self.open_gaps.review(self._with_lifted(book))
         for state in states.values():
             for origin in self._transfers.private_writes.origins(book, state):
                 if not state.buckets_ahead:  # else it is not known yet
@@ -50,9 +55,41 @@ class Leftovers:
     def problems(self) -> Iterator[Problem]:
         """Yield the warnings."""
         store = self._view.store
-        if self._store.gaps:
-            yield from gap_problems(self._transfers.rulebook(), store.partition_count)
+        if any(gaps.missed or gaps.is_left_out for gaps in self._store.gaps.values()):
+            book = self._with_lifted(self._transfers.rulebook())
+            yield from gap_problems(book, store.partition_count)
         yield from holding_problems(store.region, self._scan.counts(store.partitions.keys()))
+
+    def is_refilling(self, partition: int) -> bool:
+        """Tell whether anti-entropy has to wait.
+
+        It takes a gap for damage, and could undo a withheld discard or add at its origin.
+        """
+        if not (lifted := self._lifted()):
+            return False
+        book = self._transfers.rulebook()._replace(restricted=lifted)
+        return any(book.missing(origin, [partition]) for origin in book.gaps)
+
+    def _lifted(self) -> set[str]:
+        """Return the key-spaces with gaps that no rule names any more, while a refill may come."""
+        store, now_s = self._view.store, time.monotonic()
+        names = {
+            name
+            for gaps in self._store.gaps.values()
+            for name in gaps.missed
+            if name not in store.resident
+            if not all(gaps.is_refilled(name, number) for number in range(store.partition_count))
+        }
+        self._lifted_s = {name: self._lifted_s.get(name, now_s) for name in names}
+        progressed_s = self.open_gaps.progressed_s
+        return {
+            name
+            for name, since_s in self._lifted_s.items()
+            if now_s - max(since_s, progressed_s.get(name, since_s)) < PATIENCE_S
+        }
+
+    def _with_lifted(self, book: Rulebook) -> Rulebook:
+        return book._replace(restricted={*book.restricted, *self._lifted()})
 
     def _note_dropped(self, book: Rulebook, thinned: list[Entity]) -> None:
         """A dropped value may have replaced one that we may hold."""

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import time
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -38,6 +39,7 @@ class OpenGaps:
     Attributes:
         mendings: What is left of each.
         changed: Set, and replaced, when there is a new one.
+        progressed_s: By key-space, when a parcel last brought something.
         busy: The key-spaces and partitions that some session is refilling.
     """
 
@@ -45,6 +47,7 @@ class OpenGaps:
         self.transfers = transfers
         self.mendings: dict[Gap, Mending] = {}
         self.changed = asyncio.Event()
+        self.progressed_s: dict[str, float] = {}
         self.busy: set[tuple[str, int]] = set()
         self._states: dict[int, PartitionState] = {}
 
@@ -172,6 +175,7 @@ class Refiller:
             delivery = await self._fetch(owned, name, asked)
             if delivery is None or not self._join(owned, name, wanted, delivery, checkpoints):
                 break
+            self._gaps.progressed_s[name] = time.monotonic()
             is_useful, left = True, left[len(delivery.label.buckets) :]
         return is_useful
 
