@@ -101,9 +101,9 @@ def _retire(nodes: tuple[str, ...], url: str, access: NodeAccess, *, as_json: bo
         return
     for node in nodes:
         if node in answer["retired"]:
-            click.echo(f"{node} is retired: its restrictions no longer bind {answer['in']}")
+            click.echo(f"{node} is retired: its restrictions no longer bind {answer['region']}")
         else:
-            click.echo(f"nothing changed: no node named {node} binds {answer['in']}")
+            click.echo(f"nothing changed: no node named {node} binds {answer['region']}")
 
 
 @federation.command()

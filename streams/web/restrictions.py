@@ -19,7 +19,7 @@ def add_routes(app: web.Application, region: str, restrictions: RegionRestrictio
         await restrictions.lease.renew()
         retired = [one for name in names for one in _absent(name, restrictions)]
         await restrictions.retire(retired)
-        return {"in": region, "retired": sorted({one.node for one in retired})}
+        return {"region": region, "retired": sorted({one.node for one in retired})}
 
     bind(app, api.RETIRE, retire)
 

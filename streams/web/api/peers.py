@@ -94,9 +94,10 @@ class NamedNodes(Body, extra="forbid"):
     nodes: Items[str]
 
 
-class NodesRetired(_In):
-    """The named nodes that had bound the region `in` until now."""
+class NodesRetired(TypedDict):
+    """The named nodes that had bound their region until now."""
 
+    region: str
     retired: list[str]
 
 
