@@ -410,3 +410,11 @@ async def test_the_stranded_records_of_a_failback_are_not_missing(mirrors, choic
     assert await loss.verdict() == "ready"
 
     assert (await examine(mirrors, SYNCED + IDENTITY)).problems == []
+
+
+async def test_a_topic_that_residency_keeps_back_is_reported(sites):
+    node = sites.start("east", residency={"topics": {"t": []}})
+    await sites.joined()
+    await sites.stop(node)
+
+    assert "t never leaves" in str((await examine(sites)).problems)

@@ -16,6 +16,7 @@ from streams.mirror.model.copy_status import (
 )
 from streams.mirror.model.departure import Departure
 from streams.mirror.model.group_rows import SyncCount
+from streams.mirror.model.origin_rules import OriginRule
 from streams.mirror.model.topic_rows import TopicRow
 from streams.monitoring.ages import AgeLimit, FirstCopies, Positions
 from streams.monitoring.problems import Problem, ProblemKind, Severity
@@ -99,3 +100,18 @@ def _positions(row: TopicRow) -> Positions | None:
 
 def _key(row: TopicRow) -> tuple[str, str, str]:
     return row["from"], row["to"], row["topic"]
+
+
+def misplaced_copies(region: str, rules: Mapping[str, OriginRule]) -> Iterator[Problem]:
+    """Warn of the copies that a region holds against their origins' present rules, by origin."""
+    for origin in sorted({rule.region for rule in rules.values()}):
+        first, *others = sorted(copy for copy in rules if rules[copy].region == origin)
+        more = f"; likewise {len(others):,} more, such as {others[0]}" if others else ""
+        yield Problem(
+            "mirror",
+            ProblemKind.RESTRICTED_DATA_HELD,
+            Severity.WARNING,
+            f"{region} still holds the topic {first}, against {rules[first].refusal(region)}{more}",
+            f"allow {region} in {origin}, or delete the topic with Kafka's tools after you have "
+            "saved any records that were written to it here",
+        )

@@ -12,7 +12,12 @@ from connectors.supervisor import running, supervised
 from connectors.timing import now_s
 from dwcp.config.region import KafkaConfig
 from dwcp.node.health.foreign_clusters import foreign_source_problems
-from dwcp.node.health.mirror import TopicHealth, absent_home_remedy, unsynced_groups
+from dwcp.node.health.mirror import (
+    TopicHealth,
+    absent_home_remedy,
+    misplaced_copies,
+    unsynced_groups,
+)
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.source_check import RETRY_S, SourceCheck
@@ -144,6 +149,7 @@ class MirrorModule(Module):
             cause = f"{topic} is not written: {error}"
             yield Problem("mirror", ProblemKind.TOPIC_UNWRITTEN, Severity.DEGRADED, cause)
         yield from self._health.problems(rows, now_s())
+        yield from misplaced_copies(self._node.config.region, self.mirror.gate.misplaced())
         for name, log in self._source_logs.items():
             yield from foreign_source_problems(log.identity, name)
         for name in self.unverified_sources():

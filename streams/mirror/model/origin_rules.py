@@ -201,7 +201,11 @@ class OriginRules:
             for key, rule in self._copies.get(topic, {}).items()
             if not topic_id or may_be_same(key.copy_id, topic_id)
         ]
-        return [*rules, *self._service_logs.get(topic, {}).values()]
+        return [*rules, *self.of_log(topic)]
+
+    def of_log(self, topic: str) -> list[OriginRule]:
+        """Return the rules of all regions that have written a service log with failover."""
+        return [*self._service_logs.get(topic, {}).values()]
 
 
 def lineage(topic: str, regions: Collection[str]) -> list[OriginRule]:

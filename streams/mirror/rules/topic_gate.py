@@ -121,11 +121,13 @@ class TopicGate:
         return rule.following(self.federation())
 
     def _upstream(self, topic: str, topic_id: str = "") -> list[OriginRule]:
-        """Return a topic's stored rules, and those of the further origins that its name shows."""
+        """Return a topic's stored rules, and those of origins that its name or its log shows."""
         stored = self.inherited.of(topic, topic_id)
+        named = self._named(topic)
+        former = [rule for one in (*stored, *named) for rule in self.inherited.of_log(one.topic)]
         known = {rule[:2] for rule in stored}
-        named = [rule for rule in self._named(topic) if rule[:2] not in known]
-        rules = [rule for rule in (*stored, *named) if rule.region != self.region]
+        further = {rule[:2]: rule for rule in (*named, *former) if rule[:2] not in known}
+        rules = [rule for rule in (*stored, *further.values()) if rule.region != self.region]
         federation = self.federation() if rules else {}
         return [rule.following(federation) for rule in rules]
 

@@ -340,9 +340,7 @@ class MirrorSource:
         settings, topic = self._settings, asked["topic"]
         text = self._problem(topic).text
         if settings.marks.rules.source_of(topic) == self._target and not settings.transit:
-            text = settings.gate.refusal(
-                topic, self._target, Use.RECORDS
-            )  # for its stranded records
+            text = settings.gate.refusal(topic, self._target, Use.RECORDS)  # stranded ones
         if text:
             schema = {**asked, "versions": [], "error": text}
         else:

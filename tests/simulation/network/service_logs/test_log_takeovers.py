@@ -1,12 +1,19 @@
 """A service log changes its origin."""
 
 import asyncio
+import contextlib
 
 import pytest
 
 from streams.mirror.rules.rule import Rule
+from streams.security.gate import Restrictions
+from streams.service_logs.errors import RegionUnreachableError
+from streams.service_logs.io import transfer
+from streams.service_logs.membership import Membership
 from tests.harness.simulated.service_logs.calls import TOPIC, entries
 from tests.harness.waiting import until
+
+LOG = TOPIC.rpartition(".")[2]
 
 
 async def test_a_service_goes_on_elsewhere_and_its_old_leader_is_refused(opted_in):
@@ -173,6 +180,30 @@ async def test_the_first_origins_residency_holds_for_regions_on_the_way(world, m
     assert ((await b.append(entries(11, 11), wait="all")).status == 200) == may_pass
     (await b.append(entries(12, 12))).ok()
     assert ((await a.promote()).get("last_index") == 12) == may_pass
+
+
+async def test_a_transfer_stops_when_residency_becomes_stricter(opted_in):
+    a, b, _ = opted_in
+    (await a.append(entries(11, 11))).ok()
+    records = transfer.fetch(b.nodes[0].tunnels, "a", LOG)
+    async with contextlib.aclosing(records):
+        await anext(records)
+        a.nodes[0].mirror.settings.residency.restrictions = Restrictions({TOPIC: ["c"]})
+        with pytest.raises(RegionUnreachableError, match="may only go to c"):
+            _ = [record async for record in records]
+
+
+async def test_no_checksum_goes_to_a_region_that_residency_excludes(world):
+    a, b, c = world
+    await a.restart(residency={"topics": {TOPIC: ["b"]}})
+    (await a.append(entries(1, 10), failover=True, regions=["b"], wait="all")).ok()
+
+    async def checksums(asker, holder):
+        holding = await asker.nodes[0].logs.member.ask(LOG, holder.name, Membership())
+        return [bool(copy.checksum) for copy in holding.copies]
+
+    assert await checksums(a, b) == await checksums(b, a) == [True]
+    assert await checksums(c, a) == await checksums(c, b) == [False]
 
 
 async def test_a_snapshot_of_entries_that_the_new_origin_lacks_is_stranded(opted_in):

@@ -119,6 +119,7 @@ async def test_a_log_that_is_written_only_to_kafka_reaches_the_permitted_regions
 
     await b.comes_to_hold(entries(1, 10))
     assert (await c.read()).status == 404
+    assert not c.nodes[0].mirror.rules.of("a")
 
 
 async def test_a_second_log_is_shown_and_cannot_opt_in(world):
