@@ -193,6 +193,10 @@ _PLACES: Final = {
         "transport.hde.delta:ROWS_MAX",
         "records and changes per `delta` unit; a larger one uses `keyed` or `window`",
     ),
+    "erasure.requests": (
+        "streams.erasure.io.eraser:REQUESTS_MAX",
+        "kept erasures; confirmed ones make room, and if there are none, more are refused",
+    ),
     "keys.value_chars": (
         "streams.consensus.commands:VALUE_CHARS_MAX",
         "linearizable key's value; a larger one is refused",
