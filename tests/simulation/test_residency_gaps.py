@@ -1,11 +1,15 @@
 """Where regions' rules differ, a change that a region may hold arrives, or health says why not."""
 
+from itertools import pairwise
+
 import pytest
 
 from connectors.memory import MemoryLog
 from streams.settings_topic import save_setting
-from streams.state.gossip.directory import Directory
+from streams.state.gossip.directory import Directory, RegionEntry
+from streams.state.gossip.gaps import gaps_by_rules, published_gaps
 from streams.state.repair import inventory, refiller
+from streams.state.repair.rulebook import Gaps
 from streams.topics import MERGED, REPLICA, SETTINGS
 from tests.harness.simulated.aged import Aged
 from tests.harness.simulated.changing_rules import random_schedule
@@ -441,3 +445,14 @@ async def test_a_private_region_that_never_wrote_holds_nothing_back():
     assert not world["b"].node.exchange.residencies()["a"].state_refusal("n")
     assert not world["b"].node.exchange.must_not_compare("n", 0)
     assert not incomplete(world["n"])
+
+
+def test_withheld_clear_text_neither_hides_an_earlier_gap_nor_opens_it_again():
+    directory, noted = Directory(), Gaps()
+    strict = RegionEntry(key_spaces={"patients": ()}, clear_text=("patients",))
+    loose = strict.model_copy(update={"key_spaces": {"patients": ("b",)}})
+    for time_ms, (earlier, entry) in enumerate(pairwise([None, strict, loose, loose])):
+        noted = noted.join(gaps_by_rules("b", earlier, entry, noted, time_ms))
+    directory.announce("a", loose, 2)
+
+    assert published_gaps("b", directory, {"a": noted}) == {"patients": 1}

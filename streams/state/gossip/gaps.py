@@ -19,7 +19,11 @@ def gaps_by_rules(
     """Return what an origin's entry adds to the `noted` gaps. It replaced `earlier` at a time."""
     kept = tuple(entry.residency.kept_from(region))
     allowed_in_clear = set(noted.clear_text).difference(entry.clear_text)
-    changed = {*_withheld(entry, region), *(_withheld(earlier, region) if earlier else ())}
+    changed = set(kept)
+    if earlier is not None:
+        changed.update(
+            earlier.residency.kept_from(region), {*earlier.clear_text} & allowed_in_clear
+        )
     return Gaps(
         key_spaces=kept,
         missed=(*kept, *sorted(allowed_in_clear)),
@@ -44,8 +48,9 @@ def published_gaps(region: str, directory: Directory, gaps: Mapping[str, Gaps]) 
         noted = gaps[origin]
         if not (noted.key_spaces or noted.clear_text):
             continue
-        explained = _withheld(directory.entries[origin], region)
-        for name in {*noted.key_spaces, *noted.clear_text} - explained:
+        entry = directory.entries[origin]
+        allowed = set(noted.key_spaces).difference(entry.residency.kept_from(region))
+        for name in allowed | set(noted.clear_text).difference(entry.clear_text):
             latest[name] = max(latest.get(name, 0), noted.until_ms.get(name, 0))
     return dict(sorted(latest.items()))
 
@@ -72,14 +77,14 @@ def missed_on(
     if (entry := directory.entries.get(origin)) is None:
         return set()
     withheld = directory.withheld_on(path)
-    if _withheld(entry, region):  # the origin leaves gaps too
+    if entry.residency.kept_from(region) or entry.clear_text:  # the origin leaves gaps too
         withheld = {name for name in withheld if not directory.has_path(name, origin, region)}
     elif not withheld and forwarder_gaps is None:  # an earlier rule kept them from a forwarder
         withheld = set(entry.key_spaces)
     if forwarder_gaps is None or (through := directory.entries.get(forwarder)) is None:
         return withheld
     # Its rules may have been stricter when it sent the record.
-    loosened = forwarder_gaps.until_ms.keys() - _withheld(through, region)
+    loosened = forwarder_gaps.until_ms.keys() - through.residency.kept_from(region)
     withheld.update(name for name in loosened if time_ms <= forwarder_gaps.until_ms[name])
     return withheld | {name for name, end_ms in through.gaps_until_ms.items() if time_ms <= end_ms}
 
@@ -126,8 +131,3 @@ def holding_problems(region: str, counts: Mapping[Holding, int]) -> Iterator[Pro
             f"add {key_space} to `state.drop_excluded` in {region} and restart its nodes, or allow "
             f"{region} in {origin}; do not delete the entities here, because deletes replicate",
         )
-
-
-def _withheld(entry: RegionEntry, region: str) -> set[str]:
-    """Return the key-spaces in which an origin leaves gaps for a region."""
-    return {*entry.residency.kept_from(region), *entry.clear_text}

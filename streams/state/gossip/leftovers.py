@@ -18,6 +18,7 @@ from streams.state.repair.transfer import StateTransfers
 
 log = structlog.get_logger(__name__)
 
+STEP_S: Final = 0.4
 PATIENCE_S: Final = 120.0  # for a refill after a rule was removed; then anti-entropy takes over
 
 
@@ -33,10 +34,14 @@ class Leftovers:
         self._view = transfers.partitions.view
         self._scan = ExcludedScan(dropped)
         self._was_idle = True
+        self._due_s = 0.0
         self._lifted_s: dict[str, float] = {}
 
     def review(self) -> None:
         """Take a short step. Call it regularly; without restrictions it does nothing."""
+        if (now_s := time.monotonic()) < self._due_s:
+            return
+        self._due_s = now_s + STEP_S
         entries = self._store.directory.entries.values()
         is_restricted = self._view.store.resident or not all(e.is_replicated for e in entries)
         is_idle = not (is_restricted or self._lifted())
@@ -49,7 +54,7 @@ class Leftovers:
             for origin in self._transfers.private_writes.origins(book, state):
                 if not state.buckets_ahead:  # else it is not known yet
                     self._store.note_gaps(origin, Gaps(has_left_writes=True))
-        if thinned := self._scan.step(exclusions(book), states, time.monotonic()):
+        if thinned := self._scan.step(exclusions(book), states, now_s):
             self._note_dropped(book, thinned)
 
     def problems(self) -> Iterator[Problem]:

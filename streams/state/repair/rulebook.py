@@ -12,7 +12,7 @@ from streams.security import gate
 from streams.security.gate import Entities, Restrictions, Target
 from streams.security.residency import Residency
 
-KeyT = TypeVar("KeyT", str, int)
+KeyT = TypeVar("KeyT")
 
 TIME_STEP_MS: Final = 5_000  # so that a stream of gaps is not stored one by one
 
@@ -95,7 +95,7 @@ class Gaps(BaseModel):
 
 
 def _latest(ours: Mapping[KeyT, int], theirs: Mapping[KeyT, int]) -> dict[KeyT, int]:
-    return {key: max(ours.get(key, 0), theirs.get(key, 0)) for key in sorted({*ours, *theirs})}
+    return {**ours, **{key: max(time_ms, ours.get(key, 0)) for key, time_ms in theirs.items()}}
 
 
 class Terms(BaseModel):
@@ -171,7 +171,7 @@ class Rulebook(NamedTuple):
 
     def needs_encryption(self, origin: str, key_space: str) -> bool:
         """Tell whether a known rule lets an origin's writes to a key-space leave only encrypted."""
-        if origin not in self.rules:
+        if origin not in self.rules or not self.rules[origin].clear_text:
             return False
         alone = Restrictions(clear_text=self.rules[origin].clear_text)
         return gate.refusal(alone, Entities(key_space), Target.EVERYWHERE) is not None
@@ -210,7 +210,12 @@ class Rulebook(NamedTuple):
         return not all(self._keeps(judge, key_space, self.region) for judge in judges)
 
     def _keeps(self, source: str, key_space: str, target: str) -> bool:
-        return source in self.rules and key_space in self.rules[source].kept_from(target)
+        if (rules := self.rules.get(source)) is None:
+            return False
+        if self.is_private(source):  # the gate would refuse everything, but that leaves no gap
+            return key_space in rules.kept_from(target)
+        content = Entities(key_space, is_encrypted=True)
+        return gate.refusal(rules.restrictions, content, target) is not None
 
     def _hash(self, region: str) -> str | None:
         if (rules := self.rules.get(region)) is None:
