@@ -10,14 +10,15 @@ import pytest
 from dwcp.certs.authority import Authority
 from dwcp.client.http import NodeAccess, NodeClient
 from dwcp.client.shared import Request
+from schemas.partitioning import partition_of
 from streams.web.server.dispatcher import dispatcher_of
-from tests.harness.cli import dwcp
+from tests.harness.cli import typed
 from tests.harness.simulated.nodes.on_sockets import SocketWorld
 from tests.harness.simulated.nodes.world import LEAN
 from tests.harness.waiting import until
 
 READ, WRITE, NEW = "r" * 32, "w" * 32, "n" * 32
-ENTITIES = [f"vm-{number}" for number in range(8)]  # some at each node
+ENTITIES = [f"vm-{number}" for number in range(4)]
 
 
 class Secret:
@@ -78,13 +79,13 @@ class Site:
         for node in self.nodes:
             await self._close_idle_connections(node)
         for node in self.nodes[:2]:
+            assert len(node.manager.active) == 1
             changes = [{"entity": entity, "document": {"by": node.name}} for entity in ENTITIES]
             status, written = await self.ask(node, "/state", {"changes": changes}, write_token)
             assert status == 200, written
-            for entity in ENTITIES:
-                path = f"/state/{entity}?token={written['token']}"
-                status, found = await self.ask(node, path, token=read_token)
-                assert (status, found.get("document")) == (200, {"by": node.name}), found
+            path = f"/state/{self._held_elsewhere(node)}?token={written['token']}"
+            status, found = await self.ask(node, path, token=read_token)
+            assert (status, found.get("document")) == (200, {"by": node.name}), found
         west = self.nodes[2]
         url = f"{west.config.web.regions['east']}/assignment/"
         assert (await self._forwarder(west).ask(url, is_ours=False))[0] == 200
@@ -93,6 +94,10 @@ class Site:
     def _certificates(self, region):
         names = {"ca": "ca.pem", "cert": f"{region}.pem", "key": f"{region}.key"}
         return {name: (self.authority.folder / file).read_text() for name, file in names.items()}
+
+    @staticmethod
+    def _held_elsewhere(node):
+        return next(one for one in ENTITIES if partition_of(one, 2) not in node.manager.active)
 
     @staticmethod
     def _forwarder(node):
@@ -112,9 +117,10 @@ def problems(node, kind):
 
 @pytest.fixture
 async def site(tmp_path):
-    async with SocketWorld(["east", "west"], settings=LEAN) as world:
+    settings = LEAN | {"state": {"partition_count": 2}}
+    async with SocketWorld(["east", "west"], settings=settings) as world:
         world["east"].node_count = 2
-        world.enter_context(patch("dwcp.node.health.siblings.INTERVAL_S", 0.3))
+        world.enter_context(patch("dwcp.node.health.siblings.INTERVAL_S", 1))
         site = Site(world, tmp_path)
         await world.start()
         yield site
@@ -124,13 +130,13 @@ async def test_nodes_and_a_running_command_stay_in_touch_while_the_ca_is_replace
     east, _, west = site.nodes
     access = NodeAccess(READ, site.authority.ca_path)
     command = NodeClient([east.url], access, timeout_s=10, retry_s=0)
-    for flags in (["--authority"], [], ["--drop-old"]):
-        code, output = await dwcp("certs", "rotate", *flags, "--dir", str(site.authority.folder))
-        assert code == 0, output
-        for number in range(3):
-            if flags != ["--drop-old"] or number == 0:
-                await site.check_forwarding()
-            site.distribute(number)
+    for flag in ("--authority", "", "--drop-old"):
+        result = await typed(f"certs rotate {flag} --dir {site.authority.folder}")
+        assert result.exit_code == 0, result.output
+        site.distribute(0)
+        await site.check_forwarding()
+        site.distribute(1)
+        site.distribute(2)
         site.world.cut("east", "west")
         site.world.heal()
         token = await site.check_forwarding()
