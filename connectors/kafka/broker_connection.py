@@ -259,7 +259,7 @@ class Connection(AIOKafkaConnection):  # type: ignore[misc] # aiokafka is untype
 _create: Callable[..., Awaitable[Connection]] = using(create_conn, AIOKafkaConnection=Connection)
 
 
-async def open_connection(host: str, port: int, **settings: Any) -> Connection:
+async def open_connection(host: str, port: int, /, **settings: Any) -> Connection:
     """Connect and log in, as aiokafka's `create_conn` does."""
     given = settings.get("sasl_plain_password")
     if not isinstance(given, RotatingPassword):
