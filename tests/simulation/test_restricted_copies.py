@@ -16,8 +16,10 @@ from streams.mirror.rules.topic_gate import Use
 from streams.security.gate import Restrictions, Topic
 from streams.security.residency import Residency
 from streams.settings_topic import key_of
+from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_routes import values
 from tests.harness.simulated.mirror_sessions import CAPABILITIES
+from tests.harness.simulated.mirrormaker import left_by_mirrormaker
 from tests.harness.simulated.topology import federate, simulated
 from tests.harness.waiting import pause_s
 
@@ -348,3 +350,27 @@ async def test_health_names_a_copy_that_its_origin_no_longer_allows(regions):
     regions.west.delete("east.t")
     await pause_s(15)
     assert not await held()
+
+
+async def test_a_restricted_topic_fails_over_and_back(mirrors):
+    mirrors.world["east"].configure(residency={"topics": {"t": ["west"]}})
+    loss = Loss(mirrors, is_direct=False)
+    await loss.begin("a")
+    await loss.lose("S", "b")
+    assert "may only go to west" in mirrors.target.gate.refusal("t", "north", Use.MIRROR)
+
+    assert (await loss.come_back(stranded="replay")).ok
+    assert loss.read("east") == "a S b S"
+    assert "may only go to west" in mirrors.target.gate.refusal("t", "north", Use.SUMMARY)
+
+
+async def test_a_copy_that_mirrormaker_made_inherits_the_rule(pair):
+    pair.source.settings.residency.bind(Restrictions({"t": ["west"]}))
+    left_by_mirrormaker(pair, "a b", "a", 1)
+    await pair.mirror("")
+    assert pair.copied() == "a b"
+
+    await pair.stop()
+    west = pair.start("west", peers=())
+    await pause_s(1)
+    assert "may only go to west" in west.gate.refusal("east.t", "north", Use.MIRROR)

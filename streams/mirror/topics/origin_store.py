@@ -44,7 +44,7 @@ class OriginStore:
     def settings_for(self, topics: Iterable[MirroredTopic]) -> dict[str, Any]:
         """Return what must be stored before more records are written to these mirror topics."""
         federation = self.federation()
-        changes = {}
+        changes: dict[OriginKey, OriginRule] = {}
         for topic in topics:
             source = topic.rule.source
             for told in topic.source.origins or guessed(source, topic.name, federation):
