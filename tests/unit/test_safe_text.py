@@ -21,7 +21,9 @@ MARK = "Ann-4711"
         errors.UnknownBaseError("clinic", MARK, 7),
         errors.TaskGraphError("task", MARK, "rename one"),
         errors.PlannerError(MARK).logged_as("it cannot be placed"),
-        aiohttp.ConnectionTimeoutError(f"Connection timeout to host http://eu:6066/state/{MARK}"),
+        aiohttp.ConnectionTimeoutError(
+            f"Connection timeout to host http://127.0.0.1:6066/state/{MARK}"
+        ),
     ],
 )
 def test_health_shows_no_value_but_the_caller_gets_it(error):
@@ -79,11 +81,11 @@ def test_messages_about_the_machine_and_settings_stay():
 @pytest.mark.parametrize(
     ("text", "safe"),
     [
-        ("https://ann:p@ss/w@registry:8081: 503", "https://***@registry:8081: 503"),
+        ("ssl://ann:p@ss/w@registry:8081: 503", "ssl://***@registry:8081: 503"),
         ("'ann:secret@kafka:9092'", "'***@kafka:9092'"),
         (
-            "http://eu/keys/remains?subject=patients/17: silent",
-            "http://eu/keys/remains?***: silent",
+            "http://127.0.0.1/keys/remains?subject=patients/17: silent",
+            "http://127.0.0.1/keys/remains?***: silent",
         ),
         ("User:ann@EXAMPLE.COM may not read", "User:ann@EXAMPLE.COM may not read"),
     ],

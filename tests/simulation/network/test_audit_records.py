@@ -117,7 +117,7 @@ async def test_a_refusal_is_recorded(guarded, options, status, right):
     ("headers", "reason", "right"),
     [
         ({"Host": "elsewhere.example"}, "Forbidden", "none"),
-        ({"Origin": "https://elsewhere.example"}, "Forbidden", "none"),
+        ({"Origin": "http://127.0.0.1:1"}, "Forbidden", "none"),
         ({"Dwcp-Region": "us-east"}, "Residency", "this machine"),
     ],
 )
