@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from functools import partial
 from http import HTTPStatus
 from typing import Final
@@ -47,6 +48,10 @@ class RestrictionsModule(Module):
     async def load(self) -> None:
         """See `Module`."""
         await self._restrictions.announce()
+
+    async def start(self, _stack: AsyncExitStack) -> None:
+        """Hold back the node's start, so that it takes no write before its rules hold."""
+        await self._restrictions.until_heard()
 
     def routes(self, server: Server) -> None:
         """See `Module`."""

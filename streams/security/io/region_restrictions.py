@@ -10,6 +10,7 @@ from typing import Any, NoReturn
 import structlog
 
 from connectors.retries import Retries
+from connectors.timing import now_s
 from schemas.errors import LogError, UnknownPartitionError
 from streams.ownership.assignment import Member
 from streams.security.announcements import PREFIX, Announcement, covers, strictest_of, surplus
@@ -42,6 +43,7 @@ class RegionRestrictions:
         self._stored: dict[str, Announcement] = {}
         self._lost: dict[str, Announcement] = {}  # gone from the topic without a tombstone
         self._earlier: list[Announcement] = []  # found at the start; some may be replaced
+        self._heard_s = 0.0
         self._is_outdated = False
         self._is_topic_deleted = False
         self._settled = asyncio.Event()
@@ -64,7 +66,7 @@ class RegionRestrictions:
         return self._settled.is_set()
 
     async def announce(self) -> None:
-        """Read the other nodes' restrictions, store ours, and give notice of any that are new."""
+        """Read the other nodes' restrictions, and store ours."""
         await self._view.load()
         former = [*self._stored.values()]
         namesakes = [one for one in former if one.has_namesake and one.node == self.own.node]
@@ -74,13 +76,17 @@ class RegionRestrictions:
         staying = [one for one in self.announcements if not self._would_replace(one)]
         if strictest_of(staying) != self.residency.restrictions:
             self._settled.clear()  # what it withheld until it has joined would be missed for good
-        retries = Retries("residency.not_announced")
-        await retries.until_done(self._store_missing)
+        await Retries("residency.not_announced").until_done(self._store_missing)
         heard = strictest_of(one for one in self._stored.values() if one.is_heard)
         if not covers(heard, self.own.restrictions):
-            await asyncio.sleep(NOTICE_S)
+            self._heard_s = now_s() + NOTICE_S
+
+    async def until_heard(self) -> None:
+        """Wait until every node obeys what `announce` has stored, or sends nothing."""
+        if (left_s := self._heard_s - now_s()) > 0:
+            await asyncio.sleep(left_s)
         self.own = self.own.model_copy(update={"is_heard": True})
-        await retries.until_done(self._store_missing)
+        self._changed.set()
 
     def assign(self, members: Collection[Member]) -> None:
         """Follow a rebalance of the node's consumer group."""
