@@ -25,6 +25,7 @@ covers all. These invariants make that true:
    confirmation could come back, and look new. `Entry.settled_ms`
 9. A request names its subject only by a salted hash. `Fingerprint`
 
-A region's first sweep takes the writes of regions whose cuts it does not know for stale: it must
-not wait for a region that is away. If one was fresh, invariant 6 restores it.
+A region's first sweep must not wait for a region that is away. So it takes the writes of a region
+for stale if nobody has told that region's cut, and the region does not answer. Should one have been
+fresh, invariant 6 restores its values, but not its adds and inserts.
 """

@@ -5,7 +5,7 @@ Any two copies of an entry can be joined, in any order and any number of times.
 
 import operator
 from collections.abc import Callable, Collection, Mapping
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, NamedTuple, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict
 
@@ -96,6 +96,19 @@ class Work(_Value):
         )
 
 
+class Swept(NamedTuple):
+    """What one sweep of a partition has done for a request.
+
+    Attributes:
+        cut: None unless it was the first.
+        regions: Those of which the partition now holds nothing stale.
+    """
+
+    partition: int
+    cut: int | None
+    regions: Collection[str]
+
+
 _NO_REPORT: Final = Report.model_construct()
 _NO_WORK: Final = Work.model_construct()
 
@@ -125,6 +138,15 @@ class Entry(_Value):
     def reporting(self, region: str, report: Report, work: Work = _NO_WORK) -> "Entry":
         """Return news about this request, to be joined with what is known."""
         return Entry(request=self.request, reports={region: report}, work=work)
+
+    def after(self, own_region: str, sweeps: Collection[Swept]) -> "Entry":
+        """Return the news of some sweeps."""
+        cuts = {sweep.partition: sweep.cut for sweep in sweeps if sweep.cut is not None}
+        swept = {
+            region: frozenset(sweep.partition for sweep in sweeps if region in sweep.regions)
+            for region in {region for sweep in sweeps for region in sweep.regions}
+        }
+        return self.reporting(own_region, Report(cuts=cuts), Work(swept=swept))
 
     def has_swept(self, own_region: str, store: int, region: str) -> bool:
         """Tell whether one of our stores holds nothing stale of a region."""

@@ -2,9 +2,10 @@
 
 A put or delete removes all older values, so one that is stamped just above the stale writes leaves
 every later write alone, also one that has not arrived. The count in its stamp tells it from a
-user's write, in a log and in a state transfer alike, and ranks it below a rescue of fresh values.
+user's write, in a log and in a state transfer alike: see `Rank`.
 """
 
+import enum
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -29,9 +30,17 @@ from streams.state.crdt.rules2_types import Contributions, Value
 from streams.state.rules.steps import Draft, resets
 
 PRODUCER: Final = "dwcp.erasure"
-_ERASING_COUNT: Final = COUNT_MAX - 1
 _EMPTY: Final = "{}"
 _NULL: Final = "null"  # all that merge rules 1 can leave in a concurrent field
+
+
+class Rank(enum.IntEnum):
+    """The count in the stamp of an erasure's write, which lets the region win that knows most."""
+
+    SCRUB = COUNT_MAX - 2
+    RESCUE = COUNT_MAX - 1
+    AUTHOR_S_RESCUE = COUNT_MAX
+    """By the region that has made the last fresh write."""
 
 
 class Rewrite(NamedTuple):
@@ -46,22 +55,26 @@ class Scrub(NamedTuple):
 
     Attributes:
         stale: The contributions to counters, sets and the like that have to go.
+        lowest_stamp: For the changes that empty those, which have no value to outrank.
     """
 
     entity: Entity
+    age: AgeOf
     stamp: int
     rewrite: Rewrite | None
     stale: Mapping[FieldKey, Collection[SlotKey]] = {}
+    lowest_stamp: int = 0
 
 
 def is_erasing(stamp: int) -> bool:
-    """Tell whether a stamp is that of a `scrub`."""
-    return stamp & COUNT_MAX == _ERASING_COUNT
+    """Tell whether a stamp is that of an erasure's write which a rescue can outrank."""
+    return stamp & COUNT_MAX in (Rank.SCRUB, Rank.RESCUE)
 
 
 def stale_origins(entity: Entity, age: AgeOf) -> set[str]:
     """Return the regions whose stale writes an entity still holds."""
-    slot_keys = (key for keys in _stale_slots(entity, age).values() for key in keys)
+    stale = _stale_slots(entity, age)
+    slot_keys = (slot for key in stale if not entity.fields.is_retired(key) for slot in stale[key])
     return {region for region, _ in _stale_values(entity, age)} | {key[1] for key in slot_keys}
 
 
@@ -74,23 +87,30 @@ def scrub(entity: Entity, age: AgeOf, lowest_stamp: int) -> Scrub | None:
     # Without a tombstone, emptied fields would still make an entity.
     is_hollow = entity.version is None and not _has_fresh_content(entity, age)
     needs_rewrite = bool(stamps) or is_hollow
-    stamp = _erasing_stamp(max([lowest_stamp, *stamps]))
-    return Scrub(entity, stamp, _rewrite(entity, age, stamp) if needs_rewrite else None, stale)
+    stamp = _scrub_stamp(max([lowest_stamp, *stamps]))
+    rewrite = _rewrite(entity, age, stamp) if needs_rewrite else None
+    return Scrub(entity, age, stamp, rewrite, stale, lowest_stamp)
 
 
-def rescue(entity: Entity, age: AgeOf, threat_stamp: int, lowest_stamp: int) -> Scrub | None:
-    """Return what keeps the fresh values from a stale write or a scrub; None if they are safe."""
-    if not _has_fresh_content(entity, age):
+def rescue(
+    entity: Entity, age: AgeOf, region: str, threat_stamp: int, lowest_stamp: int
+) -> Scrub | None:
+    """Return how a region keeps the fresh values from another's write; None if they are safe."""
+    version, is_author = entity.version, _is_author(entity, age, region)
+    is_fresh = version is not None and age(version.region, version.offset) is Age.FRESH
+    is_deleted_anew = is_fresh and is_author and entity.document is None
+    if not is_deleted_anew and not _has_fresh_content(entity, age):
         return None
-    version = entity.version
-    # A rescue outranks the scrub of its threat too, so that it is needed only once.
-    scrub_stamp = threat_stamp if is_erasing(threat_stamp) else _erasing_stamp(threat_stamp)
-    if version is not None and _has_fresh_document(entity, age) and version.stamp > scrub_stamp:
+    rank = Rank.AUTHOR_S_RESCUE if is_author else Rank.RESCUE
+    # It outranks the scrub of its threat too, so that it is needed only once.
+    above = threat_stamp if is_erasing(threat_stamp) else _scrub_stamp(threat_stamp)
+    needed = above - (above & COUNT_MAX) + rank
+    if needed <= threat_stamp or (version is not None and is_fresh and version.stamp >= needed):
         return None
     stamps = [stamp for _, stamp in _stale_values(entity, age)]
     highest = max([lowest_stamp, version.stamp if version else 0, *stamps])
-    stamp = max(scrub_stamp, _erasing_stamp(highest)) + 1
-    return Scrub(entity, stamp, _rewrite(entity, age, stamp))
+    stamp = needed if needed > highest else _scrub_stamp(highest) - Rank.SCRUB + rank
+    return Scrub(entity, age, stamp, _rewrite(entity, age, stamp))
 
 
 def as_amendments(plan: Scrub, region: str) -> list[Draft]:
@@ -108,7 +128,8 @@ def as_amendments(plan: Scrub, region: str) -> list[Draft]:
         is_wholly_stale = len(slot_keys) == len(_filled(field))
         # Nothing else takes our own adds out of a counter of merge rules 1.
         has_own_adds = isinstance(field, Counter) and ("", region) in slot_keys
-        if field.merge_rules == 1 and (is_wholly_stale or has_own_adds):
+        is_shown = field.merge_rules == 1 and not plan.entity.fields.is_retired(key)
+        if is_shown and (is_wholly_stale or has_own_adds):
             stamp = max(plan.stamp, field.version.stamp)
             retirements.append(Draft(stamp, [step("retire", key[0])]))
     return [Draft(plan.stamp, steps), *retirements] if steps else retirements
@@ -140,9 +161,10 @@ def as_changes(plan: Scrub, region: str, orphans: Collection[str] = ()) -> list[
         seen = {region: 0}
         for slot_key in slot_keys:
             seen[slot_key[1]] = max(seen.get(slot_key[1], 0), field.slots[slot_key].offset + 1)
-        for delta in _emptying(key[0], field, slot_keys, {region, *orphans}):
+        for delta in _emptying(key[0], field, plan.age, {region, *orphans}):
             changes.append(change("patch", None, delta))
             changes[-1]["seen"] = seen_positions(seen)
+            changes[-1]["hybrid_timestamp"] = plan.lowest_stamp
     if rewrite := plan.rewrite:
         changes.append(change("delete" if rewrite.document is None else "put", rewrite.document))
         for path, value in rewrite.values:
@@ -182,9 +204,9 @@ def without(
     return twin
 
 
-def _erasing_stamp(stamp: int) -> int:
+def _scrub_stamp(stamp: int) -> int:
     """Return the lowest stamp of a scrub that is above another."""
-    same_ms = stamp - (stamp & COUNT_MAX) + _ERASING_COUNT
+    same_ms = stamp - (stamp & COUNT_MAX) + Rank.SCRUB
     return same_ms if same_ms > stamp else same_ms + COUNT_MAX + 1
 
 
@@ -220,9 +242,9 @@ def _slots_aged(field: Field, age: AgeOf, wanted: Age) -> set[SlotKey]:
 
 
 def _stale_slots(entity: Entity, age: AgeOf) -> dict[FieldKey, set[SlotKey]]:
-    fields = entity.fields
-    by_field = {key: _slots_aged(field, age, Age.STALE) for key, field in fields.items()}
-    return {key: slots for key, slots in by_field.items() if slots and not fields.is_retired(key)}
+    """Return those of retired fields too, which a later write of merge rules 1 shows again."""
+    by_field = {key: _slots_aged(field, age, Age.STALE) for key, field in entity.fields.items()}
+    return {key: slots for key, slots in by_field.items() if slots}
 
 
 def _has_fresh_document(entity: Entity, age: AgeOf) -> bool:
@@ -243,6 +265,14 @@ def _has_fresh_content(entity: Entity, age: AgeOf) -> bool:
     return _has_fresh_document(entity, age) or any(is_fresh(*item) for item in entity.shown())
 
 
+def _is_author(entity: Entity, age: AgeOf, region: str) -> bool:
+    """Tell whether the last fresh document, delete or value is a region's own."""
+    versions = [entity.version, *(value.version for _, value in _values(entity))]
+    fresh = [v for v in versions if v is not None and age(v.region, v.offset) is Age.FRESH]
+    last = max(fresh, default=None)
+    return last is not None and last.region == region and not is_erasing(last.stamp)
+
+
 def _rewrite(entity: Entity, age: AgeOf, stamp: int) -> Rewrite:
     """Return the fresh document, and the fresh values that a put with this stamp would remove."""
     if not _has_fresh_content(entity, age):
@@ -259,16 +289,17 @@ def _rewrite(entity: Entity, age: AgeOf, stamp: int) -> Rewrite:
 
 
 def _emptying(
-    path: str, field: CausalField, stale: Collection[SlotKey], cancelled: Collection[str]
+    path: str, field: CausalField, age: AgeOf, cancelled: Collection[str]
 ) -> Iterator[FieldDelta]:
     """Yield the deltas of merge rules 1 that empty a field, if it follows those rules."""
+    stale = _slots_aged(field, age, Age.STALE)
     if isinstance(field, Counter):
         total = sum(field.slots[key].value for key in sorted(stale) if key[1] in cancelled)
         while amount := max(-AMOUNT_MAX, min(total, AMOUNT_MAX)):
             yield field_delta(path, "add", -amount)
             total -= amount
     elif isinstance(field, Concurrent):
-        fresh = [key[0] for key in _filled(field) if key not in stale]
+        fresh = [member for member, _ in _slots_aged(field, age, Age.FRESH)]
         yield field_delta(path, "concurrent", json.loads(min(fresh, default=_NULL)))
     elif isinstance(field, AddWinsSet):
         for member in sorted({member for member, _ in stale}):

@@ -15,7 +15,7 @@ from schemas.tokens import write_token
 from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.erasure.confirmations import Confirmation, Stage, confirmations
-from streams.erasure.entries import KEY_STORE, Entry, Report, Request, Work
+from streams.erasure.entries import KEY_STORE, Entry, Report, Request, Swept, Work
 from streams.erasure.io.consensus_keys import has_swept, sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.guard import FreshGuard
@@ -28,6 +28,7 @@ from streams.links.io.queries import Queries
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.ownership.assignment import STATE, Member
 from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.partition import OwnedPartition
 
 REQUESTS_MAX: Final = 100_000  # that are kept; settled ones make room
 OVERDUE_S: Final = 60.0
@@ -244,14 +245,21 @@ class Eraser:
         partitions = self._stores.partitions.active
         await ledger.catch_up()
         entries = ledger.current(request_ids)
+        sweeps: dict[str, list[Swept]] = {}  # stored together, since each record is a whole entry
+
+        async def sweep_partition(owned: OwnedPartition) -> None:
+            sweeper = PartitionSweeper(owned, self._view, ledger, self._regions, self._spreading)
+            for request_id, swept in (await sweeper.sweep(entries)).items():
+                sweeps.setdefault(request_id, []).append(swept)
+
         async with asyncio.TaskGroup() as tasks:
             for number, owned in partitions.items():
-                sweeper = PartitionSweeper(owned, self._view, ledger, self._regions)
-                sweep = partial(sweeper.sweep, entries)
+                sweep = partial(sweep_partition, owned)
                 tasks.create_task(self._attempt(f"partition {number}", sweep))
             for agent in self._stores.groups():
-                sweep = partial(sweep_group, agent, ledger, entries)
-                tasks.create_task(self._attempt(agent.name, sweep))
+                delete = partial(sweep_group, agent, ledger, entries)
+                tasks.create_task(self._attempt(agent.name, delete))
+        await ledger.save(e.after(self._own, sweeps[e.id]) for e in ledger.current(sweeps))
         if await self._is_stateless():
             await ledger.save(map(self._without_state, ledger.current(request_ids)))
         await ledger.save(map(self._conclusion, ledger.current(request_ids)))

@@ -119,7 +119,8 @@ class FreshGuard:
         plans = []
         for entity_id, stamp in stamps.items():
             age = repeatable_age(self._judge(owned.number, entity_id), self._regions, entity_id)
-            plans.append(rescue(owned.entity(entity_id).unpacked(), age, stamp, lowest_stamp))
+            entity = owned.entity(entity_id).unpacked()
+            plans.append(rescue(entity, age, self._regions.own, stamp, lowest_stamp))
         return [plan for plan in plans if plan is not None]
 
 

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
+from itertools import islice
 from typing import Any, Final
 
 from streams.erasure.entries import Entry
@@ -44,11 +45,11 @@ class Ledger:
 
     async def save(self, news: Iterable[Entry]) -> None:
         """Join entries with what is known, and store those that change by it."""
-        unsaved = list(news)
-        for start in range(0, len(unsaved), _RECORDS_AT_ONCE):
+        unsaved = iter(news)
+        while batch := list(islice(unsaved, _RECORDS_AT_ONCE)):
             async with self._saving:
                 joined: dict[str, Entry] = {}
-                for entry in unsaved[start : start + _RECORDS_AT_ONCE]:
+                for entry in batch:
                     known = joined.get(entry.id) or self.entries.get(entry.id, entry)
                     joined[entry.id] = known.join(entry, self.region)
                 changed = [entry for entry in joined.values() if self._is_unsaved(entry)]

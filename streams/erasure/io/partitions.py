@@ -1,14 +1,15 @@
 """Removes the stale writes from the partitions that a node owns."""
 
 import asyncio
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from schemas.errors import NotYetError
 from streams.erasure.ages import Age, AgeOf, Judge
-from streams.erasure.entries import Entry, Report, Work
+from streams.erasure.entries import Entry, Swept
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
+from streams.erasure.io.spreading import Spreading
 from streams.erasure.io.writing import ScrubWriter
 from streams.erasure.scrubbing import Scrub, scrub, stale_origins, without
 from streams.state.crdt.entity import Entity
@@ -36,8 +37,14 @@ class PartitionSweeper:
     """One sweep of one partition, which serves all requests that are due there."""
 
     def __init__(
-        self, owned: OwnedPartition, view: StateView, ledger: Ledger, regions: Regions
+        self,
+        owned: OwnedPartition,
+        view: StateView,
+        ledger: Ledger,
+        regions: Regions,
+        spreading: Spreading,
     ) -> None:
+        self._spreading = spreading
         self._owned = owned
         self._state = owned.state
         self._number = owned.number
@@ -48,8 +55,11 @@ class PartitionSweeper:
         self._evicted = regions.evicted()
         self._writer = ScrubWriter(owned, view)
 
-    async def sweep(self, entries: Sequence[Entry]) -> None:
+    async def sweep(self, entries: Sequence[Entry]) -> dict[str, Swept]:
         """Cut the partition for new requests, and cover the regions that can be covered now.
+
+        Returns:
+            By request, what is to be stored.
 
         Raises:
             DwcpError: Not all of that was done.
@@ -59,20 +69,18 @@ class PartitionSweeper:
         due = {entry.id: self._due_regions(entry) for entry in entries}
         wanted = new | {request_id for request_id, regions in due.items() if regions}
         if not wanted:
-            return
+            return {}
         await self._settle()
         await self._writer.prepare()
-        entity_ids = await self._find(wanted)
+        entity_ids = await self._find(wanted, new)
         cut = self._state.vector.get(self._own, 0)
         await self._scrub_all(entity_ids, new)
-        report = Report(cuts={self._number: cut})
-        await self._ledger.save(e.reporting(self._own, report) for e in entries if e.id in new)
-        unclean = await in_time_slices(self._unclean(entity_ids))
-        await self._ledger.save(
-            entry.reporting(self._own, Report(), self._work(due[entry.id], unclean.get(entry.id)))
-            for entry in entries
-            if entry.id in wanted
-        )
+        cuts = dict.fromkeys(new, cut)
+        unclean = await in_time_slices(self._unclean(entity_ids, cuts))
+        return {
+            name: Swept(self._number, cuts.get(name), due[name].difference(unclean.get(name, ())))
+            for name in wanted
+        }
 
     def _is_cut(self, entry: Entry) -> bool:
         return self._number in entry.report(self._own).cuts
@@ -95,11 +103,6 @@ class PartitionSweeper:
         has_reached = self._state.vector.get(region, 0) >= cut
         return has_reached or not self._regions.is_received(region, self._number)
 
-    def _work(self, due: set[str], unclean: Collection[str] | None) -> Work:
-        return Work(
-            swept={region: frozenset({self._number}) for region in due - {*(unclean or ())}}
-        )
-
     async def _settle(self) -> None:
         try:
             async with asyncio.timeout(SETTLE_S):
@@ -107,7 +110,7 @@ class PartitionSweeper:
         except TimeoutError:
             raise NotYetError(f"partition {self._number} has an open transaction") from None
 
-    async def _find(self, request_ids: set[str]) -> list[str]:
+    async def _find(self, request_ids: set[str], new: Collection[str]) -> list[str]:
         """Return the entities of these requests, as of the moment at which this returns."""
         found: set[str] = set()
         index = self._ledger.index
@@ -125,18 +128,32 @@ class PartitionSweeper:
         self._state.listeners.append(look_at)
         try:
             await in_time_slices(scan())
+            await self._ask_for_cuts(sorted(found), new)
             await self._settle()
         finally:
             self._state.listeners.remove(look_at)
         return sorted(found)
 
+    async def _ask_for_cuts(self, entity_ids: Sequence[str], new: Collection[str]) -> None:
+        """Ask the regions whose writes we would take for stale; a report may be on its way."""
+        doubts: dict[str, dict[str, Entry]] = {}
+        for entity_id in entity_ids:
+            if (entity := self._shown(entity_id)) is None:
+                continue
+            judge = self._judge(entity_id, new)
+            for region in stale_origins(entity, judge.age) - {self._own, *self._evicted}:
+                for entry in judge.entries:
+                    if entry.id in new and self._number not in entry.report(region).cuts:
+                        doubts.setdefault(region, {})[entry.id] = entry
+        asks = (self._spreading.ask(region, doubts[region].values()) for region in sorted(doubts))
+        await asyncio.gather(*asks)
+
     async def _scrub_all(self, entity_ids: Sequence[str], new: Collection[str]) -> None:
         """Return once the scrubs are durable and applied."""
         has_written = False
         for start in range(0, len(entity_ids), _WRITTEN_AT_ONCE):
-            for is_cancelling, some in self._grouped(
-                entity_ids[start : start + _WRITTEN_AT_ONCE], new
-            ):
+            batch = entity_ids[start : start + _WRITTEN_AT_ONCE]
+            for is_cancelling, some in self._grouped(batch, new):
                 plans = [plan for entity_id in some if (plan := self._plan(entity_id, new))]
                 orphans = self._regions.orphans() if is_cancelling else ()
                 has_written |= await self._writer.write(plans, orphans)
@@ -198,14 +215,20 @@ class PartitionSweeper:
             rest = without(entity, is_dropped, origins - cut_off)
             self._view.notify([self._state.replace(rest)])
 
-    async def _unclean(self, entity_ids: Sequence[str]) -> dict[str, set[str]]:
+    def _with_cut(self, entry: Entry, cut: int | None) -> Entry:
+        return entry.join(entry.after(self._own, [Swept(self._number, cut, ())]), self._own)
+
+    async def _unclean(
+        self, entity_ids: Sequence[str], cuts: Mapping[str, int]
+    ) -> dict[str, set[str]]:
         """Return, by request, the regions whose stale writes are left and can still be removed."""
         unclean: dict[str, set[str]] = {}
         orphans = self._regions.orphans()
         for entity_id in entity_ids:
             if (entity := self._shown(entity_id)) is None:
                 continue
-            judge = self._judge(entity_id)
+            entries = [self._with_cut(e, cuts.get(e.id)) for e in self._ledger.of_entity(entity_id)]
+            judge = Judge(entries, self._number, self._evicted)
             origins = stale_origins(entity, judge.age)
             if (plan := scrub(entity, judge.age, 0)) is not None and plan.rewrite is None:
                 origins -= orphans  # nobody can empty their fields further

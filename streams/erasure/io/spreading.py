@@ -14,7 +14,8 @@ from streams.erasure.io.regions import Regions
 from streams.links.io.queries import Json, Queries
 
 QUERY: Final = "erasures"
-ANSWER_S: Final = 5.0
+ANSWER_S: Final = 20.0
+URGENT_S: Final = 3.0  # while a sweep or a link waits
 PAUSE_MAX_S: Final = 2.0
 _ENTRIES_AT_ONCE: Final = 200
 _CHARS_AT_ONCE: Final = 128 << 10
@@ -54,7 +55,7 @@ class Spreading:
     async def ask(self, region: str, entries: Iterable[Entry]) -> None:
         """Learn what a region knows of some entries now, if it answers."""
         with contextlib.suppress(LogError, MalformedMessageError):
-            await self._exchange(region, [entry.to_shared_json() for entry in entries])
+            await self._exchange(region, [entry.to_shared_json() for entry in entries], URGENT_S)
 
     async def _keep_telling(self, region: str) -> None:
         untold, failure_count = self._untold[region], 0
@@ -62,7 +63,7 @@ class Spreading:
             # A region that is away gets an empty query, which costs nothing to make.
             batch = {} if failure_count else self._take(untold)
             try:
-                await self._exchange(region, list(batch.values()))
+                await self._exchange(region, list(batch.values()), ANSWER_S if batch else URGENT_S)
                 failure_count = 0
             except (LogError, MalformedMessageError):  # health names a region that stays silent
                 untold.update(batch)
@@ -86,8 +87,8 @@ class Spreading:
         if all(name not in entries or entries[name].settled_ms(counted) for name in untold):
             untold.clear()
 
-    async def _exchange(self, region: str, shared: list[Json]) -> None:
-        reply = await self._queries.ask(region, QUERY, {"entries": shared}, ANSWER_S)
+    async def _exchange(self, region: str, shared: list[Json], timeout_s: float) -> None:
+        reply = await self._queries.ask(region, QUERY, {"entries": shared}, timeout_s)
         try:
             entries = [Entry.from_shared_json(one) for one in reply["entries"]]
         except (LookupError, TypeError, ValueError) as error:

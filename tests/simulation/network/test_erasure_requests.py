@@ -330,3 +330,38 @@ async def test_a_request_is_followed_only_with_its_subject():
         request = await request_erasure(world["a"].node, ANN)
         status, body = await world["a"].node.get(f"/keys/remains?subject={ANN}0&request={request}")
         assert (status, "request" in json.dumps(body)) == (400, True)
+
+
+@both_rules
+async def test_a_write_in_an_open_transaction_is_waited_for_and_erased(rules):
+    async with regions("a", rules) as world:
+        region = world["a"]
+        tp = (topics.STATE, region.partition_of(ANN))
+        region.cluster.open_transactions[tp] = region.cluster.offsets(topics.STATE)[tp[1]][1]
+        await region.produce({"entity": ANN, "document": OLD})
+
+        _, report = await erase(region.node, ANN)
+        assert "open transaction" in report["regions"][0]["reason"]
+
+        del region.cluster.open_transactions[tp]
+        await finished(world)
+        assert await documents(world) == [None]
+
+
+async def test_a_lost_region_s_share_of_a_counter_goes_once_it_is_evicted():
+    async with regions("abc") as world:
+        a, b, c = world
+        for amount, region in enumerate(world, 1):
+            await write(region, add={"/n": amount})
+        assert await documents(world) == [{"n": 6}] * 3
+        c.kill()
+        assert (await erase(a.node, ANN, 5))[1]["left"] == [{"entity": ANN, "merged": {"/n": 3}}]
+
+        for region in (a, b):
+            await region.node.post("/federation/evict", {"region": "c"})
+        await asyncio.sleep(2)
+        for region in (a, b):
+            _, report = await erase(region.node, ANN, 30)
+            await asyncio.sleep(1)
+            assert report["waiting"] == []
+            assert [await one.node.lines("/state?merged=true") for one in (a, b)] == [[], []]
