@@ -8,8 +8,11 @@ export { Chart } from "./chart.js";
 
 // ---- talking to the node ----
 
-/** The node's address as the browser sees it, with any path prefix of a proxy. */
-export const NODE_URL = new URL("../..", import.meta.url).href.slice(0, -1);
+// A proxy's path prefix, or nothing. Two leading slashes would name another host.
+const PREFIX = new URL("../..", import.meta.url).pathname.replace(/^\/+/, "/").slice(0, -1);
+
+/** The node's address as the browser sees it. */
+export const NODE_URL = location.origin + PREFIX;
 
 export const access = { onDenied: () => {} }; // the frame shows the login
 
@@ -35,7 +38,7 @@ async function ask(method, path, body, signal) {
   if (/(\/|%2F)(\/|%2F|\.)/.test(route)) options.headers[PATH_HEADER] = route;
   let response;
   try {
-    response = await fetch(NODE_URL + path, options);
+    response = await fetch(PREFIX + path, options);
   } catch (error) {
     return { status: 0, data: null, error: "The node does not answer." };
   }
