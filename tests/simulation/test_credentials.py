@@ -72,7 +72,7 @@ async def test_a_node_starts_with_a_token_that_nobody_can_send_and_is_degraded(m
 @pytest.mark.parametrize("section", ["state", "mirror"])
 async def test_the_file_of_any_login_shows_in_health(tmp_path, section):
     (path := tmp_path / "password").write_text("first")
-    registry = {"url": "http://127.0.1.9:8081", "username": "dwcp", "password": {"file": path}}
+    registry = {"url": "http://127.0.1.1:8081", "username": "dwcp", "password": {"file": path}}
     settings = LEAN | {"mirror": {"enabled": True}}
     async with World(["a"], settings=settings, rare=Timers.BESIDE_STATE) as world:
         node = world["a"].launch(**{section: {"schema_registry": registry}})

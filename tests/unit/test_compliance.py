@@ -74,7 +74,7 @@ def with_address(content, field, url):
     section[name] = url
     if name == "token_url":
         section |= {"client_id": "dwcp", "client_secret": {"env": "SECRET"}}
-        section["audience"] = "http://only.a.name"
+        section["audience"] = "http://compute.example.com"
     if sections[0] == "kafka":
         content["kafka"]["client"] |= {
             "security_protocol": "SASL_SSL",
@@ -96,24 +96,24 @@ def with_address(content, field, url):
 )
 def test_the_check_fails_for_a_plain_address_with_which_a_node_starts(tmp_path, whole, field):
     for scheme, expected in (("https", []), ("http", [field]), ("HTTP", [field])):
-        content = with_address(whole, field, f"{scheme}://host.invalid")
+        content = with_address(whole, field, f"{scheme}://eu.example.com")
         assert refused_fields(tmp_path, content) == expected
     assert refused_fields(tmp_path, content | {"compliance": False}) == []
 
 
 def test_a_plain_endpoint_of_sts_is_named_without_its_secrets():
     client = {"security_protocol": "SASL_SSL", "sasl_mechanism": "AWS_MSK_IAM"}
-    environ = {"AWS_ENDPOINT_URL_STS": "http://user:s3cret@sts.invalid/?key=s3cret"}
+    environ = {"AWS_ENDPOINT_URL_STS": "http://dwcp:s3cret@localhost/?key=s3cret"}
     assert not [*plain_addresses(parse_config(WHOLE), environ)]
 
     (error,) = plain_addresses(parse_config(WHOLE | {"kafka": {"client": client}}), environ)
-    assert (error.field, error.value) == ("AWS_ENDPOINT_URL_STS", "http://sts.invalid/")
+    assert (error.field, error.value) == ("AWS_ENDPOINT_URL_STS", "http://localhost/")
 
 
 async def test_a_node_with_a_plain_address_is_degraded(whole):
-    content = with_address(whole, "web.regions.us-east", "http://host.invalid")
+    content = with_address(whole, "web.regions.us-east", "http://eu.example.com")
     problems = RegionNode(parse_config(content)).verdict()["problems"]
 
     (problem,) = (row for row in problems if row["kind"] == "plain_address")
     assert problem["severity"] == "degraded"
-    assert "web.regions.us-east is the plain address http://host.invalid" in problem["cause"]
+    assert "web.regions.us-east is the plain address http://eu.example.com" in problem["cause"]
