@@ -229,6 +229,7 @@ async def test_a_deleted_origin_topic_is_shown_while_it_has_a_copy(opted_in):
 async def test_a_repeated_append_is_not_confirmed_by_a_deleted_copy(world, failover):
     a, b, _ = world
     (await a.append(entries(1, 3), failover=failover, wait="all")).ok()
+    await asyncio.sleep(0.1)  # b confirms by a reply and by a push, and one is still on its way
 
     b.cluster.delete(f"a.{TOPIC}")
 
