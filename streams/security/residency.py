@@ -113,11 +113,13 @@ class Residency:
         """Tell whether a caller's request for an entity may be passed to a region."""
         return not self._refusal(Mention(key_space_of(entity_id)), peer)
 
-    def held_refusal(self, content: gate.Content, target: str) -> str:
-        """Return why content of unknown origin must not go to a region; empty if it may.
+    def held_refusal(
+        self, content: gate.Content, target: str, writers: Collection[str] = ()
+    ) -> str:
+        """Return why content that any region may have written must not go to one; empty if it may.
 
-        Any region may have written it, so the rules of all count. What their other restrictions
-        keep back has never come here.
+        The rules of all regions count. `state.replicated` covers every entity, so another region's
+        counts only for `State.ANY`, or if that region is among the content's `writers`.
         """
         if text := self._refusal(content, target):
             return text
@@ -126,9 +128,10 @@ class Residency:
         for origin, rules in sorted(self.federation().items()):
             if rules is None or origin == target:
                 continue
-            if refusal := gate.refusal(
-                Restrictions(rules.topics, rules.key_spaces), content, target
-            ):
+            binding = replace(rules.restrictions, clear_text=())  # that has never come here
+            if content is not State.ANY and origin not in writers:
+                binding = replace(binding, is_replicated=True)
+            if refusal := gate.refusal(binding, content, target):
                 return f"{refusal} (a rule of {origin})"
         return ""
 

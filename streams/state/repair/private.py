@@ -30,7 +30,7 @@ class PrivateWrites:
         found, offset = self._found.setdefault(state, {}), state.vector.get(origin, 0)
         if origin not in found or found[origin][0] != offset:
             entities = state.entities.values()
-            found[origin] = offset, any(origin in _regions(one.unpacked()) for one in entities)
+            found[origin] = offset, any(origin in writers(one) for one in entities)
         return found[origin][1]
 
 
@@ -48,8 +48,9 @@ def without_state(digest: Digest, region: str) -> Digest:
     )
 
 
-def _regions(entity: Entity) -> Iterator[str]:
-    """Yield the writers of all parts. A delete counts, because it has the id."""
+def writers(stored: Entity) -> Iterator[str]:
+    """Yield the regions that wrote an entity's parts. A delete counts, because it has the id."""
+    entity = stored.unpacked()
     yield from (version.region for version in (entity.version, entity.type_version) if version)
     yield from (origin for origin, _ in entity.bases or ())
     for field in entity.fields.values():

@@ -178,7 +178,9 @@ class Forwarder:
         owner = Addressee(url, partition)
         timeout = aiohttp.ClientTimeout(connect=CONNECT_S, sock_read=SILENCE_S + wait_s)
         try:
-            async with self._ask_node(owner, "GET", str(call.url), timeout=timeout) as answer:
+            async with self._ask_node(
+                owner, "GET", str(call.url), timeout=timeout, headers=_asking_region(call)
+            ) as answer:
                 body = await answer.read()
         except (aiohttp.ClientError, TimeoutError) as error:
             raise PartitionNotHeldError(f"partition {partition}: {url}: {error}") from error
@@ -415,6 +417,12 @@ class Forwarder:
             ssl=context if context is not None else True,
             allow_redirects=False,
         )
+
+
+def _asking_region(call: Call) -> dict[str, str]:
+    """Return the header that tells an entity's owner which region would get the answer."""
+    region = call.request.headers.get(REGION)
+    return {} if region is None else {REGION: region}
 
 
 def _moving(partition: int) -> PartitionNotHeldError:

@@ -1,5 +1,7 @@
 """Puts to the gate what a node of another region asks for over HTTP."""
 
+from collections.abc import Collection
+
 from schemas.partitioning import key_space_of
 from streams import topics
 from streams.security.gate import Content, Entities, Mention, State, Topic
@@ -9,11 +11,14 @@ from streams.web.server.call import REGION, Call
 from streams.web.server.statuses import AnsweredError
 
 
-def check_residency(call: Call, residency: Residency) -> None:
-    """Refuse a call whose answer could hold what the calling region must not have."""
+def check_residency(call: Call, residency: Residency, writers: Collection[str] = ()) -> None:
+    """Refuse a call whose answer could hold what the calling region must not have.
+
+    `writers` are those of the entity that it reads, once they are known.
+    """
     region = call.request.headers[REGION]
     for content in _contents(call):
-        if refusal := residency.held_refusal(content, region):
+        if refusal := residency.held_refusal(content, region, writers):
             text = f"{refusal}: the response could contain data that must not be in {region}"
             raise AnsweredError(403, "Residency", text)
 
@@ -30,6 +35,8 @@ def _contents(call: Call) -> list[Content]:
         case Shown.SERVICE_LOG:
             return [Mention(), Topic(topics.SERVICE_LOGS + call.path["log"])]
         case Shown.TOPIC:
-            return [Mention(), *map(Topic, call.request.query.getall("topic", ()))]
+            # The dispatcher checks again after the handler, when the query has been parsed.
+            topic = [Topic(call.query.model_dump()["topic"])] if call.is_parsed else []
+            return [Mention(), *topic]
         case Shown.PLACEMENTS:
             return [Mention(), Topic(topics.TASKS), Topic(topics.PLACEMENTS)]

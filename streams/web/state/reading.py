@@ -13,9 +13,11 @@ from schemas.tokens import read_tokens
 from streams.state.partitions.view import StateView
 from streams.state.reads.entity import NotFoundError, read_entity
 from streams.state.reads.freshness import Demands, Freshness
+from streams.state.repair.private import writers
 from streams.web.api.state import EntityHeaders, EntityQuery, FilterQuery, FreshQuery
-from streams.web.server.call import Call
+from streams.web.server.call import REGION, Call
 from streams.web.server.forwarding import PARTITIONS, Forwarder
+from streams.web.server.residency import check_residency
 from streams.web.server.statuses import AnsweredError
 
 CHECK_PREFIX: Final = "\0"
@@ -92,6 +94,11 @@ class RegionReader:
             entity = await read_entity(self.view, state, entity_id, demands.positions, count)
         except NotFoundError as error:
             raise AnsweredError(404, error.reason, str(error), error.details) from error
+        if REGION in call.request.headers:
+            stored = state.entities.get(entity_id)
+            # Earlier versions may be anybody's.
+            regions = state.origins() if count or stored is None else set(writers(stored))
+            check_residency(call, self.forwarder.residency, regions)
         return web.json_response(entity, headers={"ETag": entity["etag"]})
 
     async def _meet_at(

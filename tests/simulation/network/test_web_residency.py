@@ -1,5 +1,6 @@
 """Nodes that ask each other over HTTP keep to all restrictions."""
 
+import asyncio
 import contextlib
 
 import pytest
@@ -234,3 +235,31 @@ async def test_no_other_request_takes_a_restricted_id_to_a_region(path):
 
         assert (await west.node.read(f"/answers/{path}"))["answers"] == {}
         assert "east" in (await west.node.read("/answers/state/vm/patients/1"))["answers"]
+
+
+async def test_what_a_region_wrote_before_it_kept_its_state_is_not_shown_by_its_peer():
+    async with web_world() as world:
+        east = world.add_region("east")
+        north = world.add_region("north", 2)
+        west = world.add_region("west")
+        east.peers.append("north")
+        north.peers.append("east")
+        for region in world:
+            region.configure(state={"partition_count": 2})
+        west.configure(web={"regions": {"north": north.urls[0]}})
+        await world.start()
+        names = [f"vm/{number}" for number in range(4)]  # at both nodes of north
+        await east.node.write(*(put(name, {"name": "Ann"}) for name in names))
+        await north.node.write(put("host/1", {}))
+        await until(lambda: None not in map(north.shown, names), 60, "the copies")
+
+        east.configure(state={"replicated": False})
+        await east.restart()
+        await asyncio.sleep(30)
+
+        async def shown(path):
+            return (await west.node.read(f"/answers/{path}"))["answers"]["north"]
+
+        assert [await shown(f"state/{name}") for name in names] == [None] * len(names)
+        assert await shown("entities") is None
+        assert await shown("state/host/1") is not None
