@@ -15,6 +15,7 @@ from schemas.changes import (
     AMOUNT_MAX,
     LATE,
     FieldDelta,
+    FieldOperation,
     Operation,
     StateChange,
     field_delta,
@@ -168,7 +169,7 @@ def as_changes(plan: Scrub, region: str, orphans: Collection[str] = ()) -> list[
     if rewrite := plan.rewrite:
         changes.append(change("delete" if rewrite.document is None else "put", rewrite.document))
         for path, value in rewrite.values:
-            operation = "remove" if value.is_removed else "set"
+            operation: FieldOperation = "remove" if value.is_removed else "set"
             delta = FieldDelta(path=path, operation=operation, value=value.value)
             changes.append(change("patch", None, delta))
     return changes

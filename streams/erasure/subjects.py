@@ -30,9 +30,15 @@ class Fingerprint(NamedTuple):
 
 
 class SubjectIndex:
-    """Finds requests by entity. The cost grows with their salts, which requests therefore share."""
+    """Finds requests by entity. The cost grows with their salts, which requests therefore share.
+
+    Attributes:
+        added_count: The requests that it has ever taken.
+    """
 
     def __init__(self) -> None:
+        self.added_count = 0
+        self._numbers: dict[str, int] = {}
         self._by_salt: dict[str, dict[str, set[str]]] = {}  # request ids by digest
 
     @property
@@ -42,17 +48,24 @@ class SubjectIndex:
 
     def add(self, fingerprint: Fingerprint, request_id: str) -> None:
         """Take a request."""
+        self.added_count += 1
+        self._numbers[request_id] = self.added_count
         by_digest = self._by_salt.setdefault(fingerprint.salt, {})
         by_digest.setdefault(fingerprint.digest, set()).add(request_id)
 
     def remove(self, fingerprint: Fingerprint, request_id: str) -> None:
         """Drop a request that was added."""
+        del self._numbers[request_id]
         by_digest = self._by_salt[fingerprint.salt]
         by_digest[fingerprint.digest].remove(request_id)
         if not by_digest[fingerprint.digest]:
             del by_digest[fingerprint.digest]
         if not by_digest:
             del self._by_salt[fingerprint.salt]
+
+    def number_of(self, request_id: str) -> int:
+        """Return `added_count` as it was after a request; 0 for an unknown one."""
+        return self._numbers.get(request_id, 0)
 
     def of_entity(self, entity_id: str) -> list[str]:
         """Return the requests for the subject of an entity or key."""

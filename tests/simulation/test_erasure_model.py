@@ -13,6 +13,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from connectors.ciphertext.jwe import Key
+from connectors.encryption import KEYS_TOPIC, Encryption
+from connectors.log import NewRecord, TopicSpec
+from connectors.memory import MemoryLog
 from streams.erasure.entries import Entry, Request
 from streams.erasure.io.guard import FreshGuard
 from streams.erasure.io.ledger import Ledger
@@ -21,6 +25,7 @@ from streams.erasure.subjects import Fingerprint
 from streams.settings_topic import SettingsView
 from streams.state.reads.documents import merged_json
 from tests.harness.clocks import DAY_MS
+from tests.harness.memory_region import new_cluster
 from tests.harness.stepped_sites import Site
 
 NAMES = ("ams", "iad", "sin")
@@ -208,3 +213,21 @@ async def test_only_the_fresh_writes_are_left(seed, rules):
     finally:
         for site in sites:
             await site.manager.release(0)
+
+
+async def test_a_late_region_s_key_encrypts_nothing_elsewhere():
+    """That region destroys it when it hears of the erasure."""
+    here, late = (MemoryLog(new_cluster(1)) for _ in range(2))
+    masters = [Key("m", bytes(32))]
+    async with Encryption(late, lambda: masters, ["patients"]) as theirs:
+        stale = await theirs.encrypt(ANN, b"stale")
+    await here.create_topics([TopicSpec(f"late.{KEYS_TOPIC}", 1)])
+    (key,) = (await late.read(KEYS_TOPIC, 0, 0, 1)).records
+    await here.append(f"late.{KEYS_TOPIC}", 0, [NewRecord(key.key, key.value)])
+
+    async with Encryption(here, lambda: masters, ["patients"]) as ours:
+        fresh = await ours.encrypt(ANN, b"fresh")
+        assert ours.decrypt(ANN, stale) == b"stale"
+        await ours.destroy_keys([key.key.decode()])
+
+        assert (ours.decrypt(ANN, stale), ours.decrypt(ANN, fresh)) == (None, b"fresh")

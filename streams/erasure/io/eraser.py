@@ -78,6 +78,7 @@ class Eraser:
         self._guard = FreshGuard(stores.partitions, ledger, regions, self._spreading)
         self._pending: set[str] = set()  # may need work here
         self._unfinished: dict[str, float] = {}  # since when we know that, by request
+        self._sweepers: dict[OwnedPartition, PartitionSweeper] = {}
         self._federation: object = None
         self._reviewed_s = 0.0
         self._woken = Wakeup()
@@ -248,8 +249,11 @@ class Eraser:
         sweeps: dict[str, list[Swept]] = {}  # stored together, since each record is a whole entry
 
         async def sweep_partition(owned: OwnedPartition) -> None:
-            sweeper = PartitionSweeper(owned, self._view, ledger, self._regions, self._spreading)
-            for request_id, swept in (await sweeper.sweep(entries)).items():
+            if owned not in self._sweepers:
+                self._sweepers[owned] = PartitionSweeper(
+                    owned, self._view, ledger, self._regions, self._spreading
+                )
+            for request_id, swept in (await self._sweepers[owned].sweep(entries)).items():
                 sweeps.setdefault(request_id, []).append(swept)
 
         async with asyncio.TaskGroup() as tasks:
@@ -317,4 +321,7 @@ class Eraser:
                 self._unfinished.pop(request_id, None)
             else:
                 self._unfinished.setdefault(request_id, now_s())
-        self._guard.follow(has_unfinished=bool(self._unfinished or self._pending))
+        has_unfinished = bool(self._unfinished or self._pending)
+        self._guard.follow(has_unfinished=has_unfinished)
+        kept = self._stores.partitions.active.values() if has_unfinished else ()
+        self._sweepers = {owned: self._sweepers[owned] for owned in kept if owned in self._sweepers}

@@ -7,6 +7,7 @@ from typing import Final
 from schemas.errors import NotYetError
 from streams.erasure.ages import Age, AgeOf, Judge
 from streams.erasure.entries import Entry, Swept
+from streams.erasure.finding import Finder
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.spreading import Spreading
@@ -18,7 +19,6 @@ from streams.state.partitions.view import StateView
 from transport.aio.time_slices import in_time_slices
 
 SETTLE_S: Final = 5.0  # for an open transaction; then the next round tries again
-_SCANNED_AT_ONCE: Final = 500
 _WRITTEN_AT_ONCE: Final = 200
 
 
@@ -34,7 +34,7 @@ def repeatable_age(judge: Judge, regions: Regions, entity_id: str) -> AgeOf:
 
 
 class PartitionSweeper:
-    """One sweep of one partition, which serves all requests that are due there."""
+    """Sweeps one partition while we own it. A sweep serves all requests that are due there."""
 
     def __init__(
         self,
@@ -44,15 +44,16 @@ class PartitionSweeper:
         regions: Regions,
         spreading: Spreading,
     ) -> None:
-        self._spreading = spreading
         self._owned = owned
         self._state = owned.state
         self._number = owned.number
         self._view = view
         self._ledger = ledger
         self._regions = regions
+        self._spreading = spreading
         self._own = regions.own
-        self._evicted = regions.evicted()
+        self._evicted: Collection[str] = ()  # as of the sweep's start
+        self._finder = Finder(ledger.index)
         self._writer = ScrubWriter(owned, view)
 
     async def sweep(self, entries: Sequence[Entry]) -> dict[str, Swept]:
@@ -64,6 +65,7 @@ class PartitionSweeper:
         Raises:
             DwcpError: Not all of that was done.
         """
+        self._evicted = self._regions.evicted()
         new = {entry.id for entry in entries if not self._is_cut(entry)}
         # Before the scan, which would miss an entity that arrives behind it.
         due = {entry.id: self._due_regions(entry) for entry in entries}
@@ -112,27 +114,16 @@ class PartitionSweeper:
 
     async def _find(self, request_ids: set[str], new: Collection[str]) -> list[str]:
         """Return the entities of these requests, as of the moment at which this returns."""
-        found: set[str] = set()
-        index = self._ledger.index
-
-        def look_at(entity_id: str) -> None:
-            if not request_ids.isdisjoint(index.of_entity(entity_id)):
-                found.add(entity_id)
+        entities = self._state.entities
 
         async def scan() -> None:
-            for count, entity_id in enumerate(list(self._state.entities)):
-                look_at(entity_id)
-                if count % _SCANNED_AT_ONCE == 0:
-                    await asyncio.sleep(0)
+            for _ in self._finder.steps(entities, request_ids):
+                await asyncio.sleep(0)
 
-        self._state.listeners.append(look_at)
-        try:
-            await in_time_slices(scan())
-            await self._ask_for_cuts(sorted(found), new)
-            await self._settle()
-        finally:
-            self._state.listeners.remove(look_at)
-        return sorted(found)
+        await in_time_slices(scan())
+        await self._ask_for_cuts(self._finder.find(entities, request_ids), new)
+        await self._settle()
+        return self._finder.find(entities, request_ids)
 
     async def _ask_for_cuts(self, entity_ids: Sequence[str], new: Collection[str]) -> None:
         """Ask the regions whose writes we would take for stale; a report may be on its way."""

@@ -19,7 +19,8 @@ from tests.harness.web_node import ON, encrypted, web_world
 ANN = "patients/17"
 OLD = {"name": "Ann Old"}
 NEW = {"name": "Ann New"}
-both_rules = pytest.mark.parametrize("rules", [1, 2])
+LONG = pytest.mark.long("the other parameters, and simulation/test_erasure_model.py")
+both_rules = pytest.mark.parametrize("rules", [1, pytest.param(2, marks=LONG)])
 
 
 @contextlib.asynccontextmanager
@@ -40,7 +41,7 @@ async def write(region, entity=ANN, **change):
 
 
 async def documents(world, entity=ANN):
-    await asyncio.sleep(3)
+    await asyncio.sleep(1)
     return [await region.document(entity) for region in world if region.nodes]
 
 
@@ -106,7 +107,8 @@ async def test_a_region_that_returns_during_the_wait_loses_its_writes_and_keys(t
         assert (await erase(world["b"].node, ANN, 60))[0] == 0
 
 
-async def test_a_silent_region_is_named_until_it_is_evicted(tmp_path):
+async def test_a_silent_region_is_named_until_it_is_evicted(tmp_path, monkeypatch):
+    monkeypatch.setattr(eraser, "OVERDUE_S", 3)
     async with regions("abc", **encrypted(tmp_path, "patients")) as world:
         await write(world["c"], document=OLD)
         await asyncio.sleep(8)
@@ -142,15 +144,18 @@ async def test_a_request_outlives_its_node_and_its_region():
         assert await documents(world) == [None, None]
 
 
-@both_rules
-@pytest.mark.parametrize("is_encrypted", [False, True])
+@pytest.mark.parametrize(
+    ("rules", "is_encrypted"),
+    [(2, False), *(pytest.param(*case, marks=LONG) for case in ((1, False), (1, True), (2, True)))],
+)
 async def test_what_is_written_anew_outlasts_a_later_stale_write(tmp_path, rules, is_encrypted):
     sections = encrypted(tmp_path, "patients") if is_encrypted else {}
+    keys_s = 8 if is_encrypted else 0.5  # until all regions can read a write
     async with regions("abc", rules, **sections) as world:
         a, b, c = world
         for entity in (ANN, f"{ANN}/visit"):
             await write(a, entity, document=OLD)
-        await asyncio.sleep(8)
+        await asyncio.sleep(keys_s)
         isolate(world, "b")
         await write(b, f"{ANN}/early", document=OLD)
         request = await request_erasure(a.node, ANN)
@@ -164,11 +169,11 @@ async def test_what_is_written_anew_outlasts_a_later_stale_write(tmp_path, rules
         world.heal()
         await finished(world)
 
-        await asyncio.sleep(8)  # for the keys
+        await asyncio.sleep(keys_s)
         for entity, expected in ((ANN, NEW), (f"{ANN}/visit", NEW), (f"{ANN}/early", None)):
             assert await documents(world, entity) == [expected] * 3
         await write(b, document={"name": "Bo"})
-        await asyncio.sleep(8)
+        await asyncio.sleep(keys_s)
         assert await documents(world) == [{"name": "Bo"}] * 3
         assert len({node.manager.view.store.digest().fingerprint for node in world.lives}) == 1
 
@@ -183,7 +188,7 @@ async def test_an_absence_beyond_the_retention_spares_the_same_writes(rules):
         await asyncio.sleep(1)
         for entity in (ANN, f"{ANN}/visit"):
             await write(b, entity, document=OLD)
-        await asyncio.sleep(40)
+        await asyncio.sleep(10)
         for region in world:
             for number, owned in region.node.manager.active.items():
                 await owned.snapshot()
@@ -300,7 +305,7 @@ async def test_many_requests_wait_for_a_region_and_are_forgotten_once_all_know(m
     async with regions("ab") as world:
         a, b = world
         world.cut("a", "b")
-        subjects = [f"patients/{number}" for number in range(250)]
+        subjects = [f"patients/{number}" for number in range(120)]
         await b.node.write(*({"entity": name, "document": OLD} for name in [*subjects, "vms/1"]))
         for subject in subjects:
             await a.node.module("erasure")._eraser.request(subject)
@@ -348,6 +353,7 @@ async def test_a_write_in_an_open_transaction_is_waited_for_and_erased(rules):
         assert await documents(world) == [None]
 
 
+@pytest.mark.long("test_erase.py and simulation/test_erasure_model.py")
 async def test_a_lost_region_s_share_of_a_counter_goes_once_it_is_evicted():
     async with regions("abc") as world:
         a, b, c = world

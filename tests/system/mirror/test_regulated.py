@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dwcp.client.http import get_json, post_json, user_name
+from dwcp.client.http import get_json, get_lines, post_json, user_name
 from dwcp.config.encryption import add_master_key
 from dwcp.demo.cluster import DemoCluster
 from dwcp.demo.ends import End
@@ -191,15 +191,17 @@ async def test_a_region_that_is_away_is_named_and_hears_of_the_erasure_when_it_i
     code, output = await dwcp("erase", "staff/18", "--wait-s", "0", "--url", east, "--json")
     assert (code, json.loads(output)["waiting"]) == (1, ["west"])
     assert await is_read()
+    await post_json(east, "/state", {"entity": "staff/18/new", "document": {"name": "Fay"}})
+    for entity in ("staff/18/new", "staff/18/late"):  # west has not heard of the erasure
+        await post_json(west, "/state", {"entity": entity, "document": {"name": "Eve"}})
     cluster.heal("east")
 
-    async def is_gone() -> bool:
-        try:
-            return "jwe" in await shown()  # the key goes first, or the entity
-        except NodeError as error:
-            return "there is no entity" in str(error)
+    async def is_only_new_left() -> bool:
+        listings = [get_lines(url, "/state", {"prefix": "staff/18"}) for url in (east, west)]
+        documents = [[line["document"] async for line in lines] for lines in listings]
+        return documents == [[{"name": "Fay"}]] * 2
 
-    await until(is_gone, 60, "the erasure")
+    await until(is_only_new_left, 60, "the erasure")
 
 
 def holds(bootstrap: str, word: bytes, topic: str) -> bool:
