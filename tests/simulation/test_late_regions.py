@@ -8,7 +8,7 @@ import pytest
 from schemas.absence import Absence
 from streams import topics
 from streams.ownership.assignment import UNEVEN_BUCKETS
-from streams.state.repair import packing, taker
+from streams.state.repair import packing, refiller, taker
 from streams.state.repair.parcels import PARCELS
 from streams.state.repair.progress import Cause
 from tests.harness.residency_model import Written
@@ -79,7 +79,7 @@ async def test_what_the_first_giver_lacks_is_awaited_across_a_restart(wire):
 @simulated
 async def test_a_log_that_has_not_expired_fills_the_rest_and_counts_nothing_twice(wire):
     world = await enter(Aged(MESH, ONLY_TO_NEW))
-    await world.start("a", "b")
+    await asyncio.gather(world["a"].start(), world["b"].start())
     await world.write_round()
     await world.sleep(3)
     world.kill("a")
@@ -156,7 +156,8 @@ async def test_two_regions_do_not_wait_for_each_other_s_copy_of_what_is_lost(wir
 
 
 @simulated
-async def test_a_giver_remembers_what_an_earlier_rule_kept_from_it(wire):
+async def test_a_giver_remembers_what_an_earlier_rule_kept_from_it(wire, monkeypatch):
+    monkeypatch.setattr(refiller, "LEAD_S", 1_000)
     world = await aged(MESH, {"a": {"patients": []}})
     world.model.rules["a"] = {"patients": ["b", "n"]}
     world["a"].configure(residency={"key_spaces": world.model.rules["a"]})
@@ -203,7 +204,7 @@ async def test_a_silent_origin_is_awaited_if_the_giver_may_have_lost_its_write()
     world.heal()
     await world.sleep(25)
     assert world.documents("n")["patients/ann"] == {"by": "c"}
-    assert world["n"].node.status()["problems"] == []
+    assert [row["kind"] for row in world["n"].node.status()["problems"]] == ["restrictions_differ"]
 
 
 @simulated

@@ -21,6 +21,10 @@ ANN = "patients/ann"
 MESH = ["ab", "ac", "bc"]
 
 
+def also(value):
+    return pytest.param(value, marks=pytest.mark.long("the same test with its first parameter"))
+
+
 async def ruled(edges, names="abc", **rules):
     world = await federate(edges, partition_count=1)
     for name, key_spaces in rules.items():
@@ -163,7 +167,7 @@ async def replaced(*, has_expired):
     return world
 
 
-@pytest.mark.parametrize("has_expired", [False, True])
+@pytest.mark.parametrize("has_expired", [True, also(value=False)])
 @simulated
 async def test_a_replacement_warns_of_an_evicted_region_s_writes_until_they_are_written_again(
     has_expired,
@@ -190,7 +194,7 @@ async def test_an_operator_can_accept_that_an_evicted_region_s_changes_are_missi
     assert not incomplete(world["n"])
 
 
-@pytest.mark.parametrize("remedy", ["write again", "equal rules"])
+@pytest.mark.parametrize("remedy", ["write again", also("equal rules")])
 @simulated
 async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(remedy):
     world = await enter(Aged(["ab", "bn"], {"a": {"patients": ["b"]}}))
@@ -211,7 +215,7 @@ async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(rem
     await ends_with(world, "n", {"by": "a"})
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
+@pytest.mark.parametrize("merge_rules", [2, also(1)])
 @simulated
 async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rules):
     world = await enter(Aged(["ab"], {}, merge_rules, partition_count=2))
@@ -329,7 +333,7 @@ async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
     await ends_with(world, "b", {"by": "a"})
 
 
-@pytest.mark.parametrize("seed", [0, 1])
+@pytest.mark.parametrize("seed", [0, also(1), also(21)])
 async def test_no_region_lacks_a_change_silently(seed):
     await random_schedule(seed)
 

@@ -160,7 +160,7 @@ class StateGiver:
         """Stay silent if we cannot give: the peer asks again, and the session must go on."""
         partition = order.partition
         owned = self._partitions.active.get(partition)
-        if owned is None or owned.state.buckets_ahead or self.refusal(partition):
+        if owned is None or self.refusal(partition):
             return
         book, terms = self._all.rulebook(), self._terms(partition)
         share = Share(book, terms, book.region, self._peer, order.selection)

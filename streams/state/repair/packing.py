@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from schemas.partitioning import key_space_of
 from schemas.registry import Record, encode_event
-from streams.state.crdt.coverage import only
+from streams.state.crdt.coverage import Coverage
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record, positions
 from streams.state.crdt.partition import PartitionState
@@ -73,13 +73,18 @@ def pack(
         thinned=tuple(sorted(thinned & share.key_spaces.keys())),
         postponed=tuple(sorted(postponed)),
         has_private_writes=bool(thinned and share.private),
-        applied=only(state.vector, state.vector.keys() - share.private) if is_refill else None,
+        applied=_applied(held, share) if is_refill else None,
     )
     events = [
         encode_event("SnapshotBucket", {"chunk": number, "entities": records, **common})
         for number, records in enumerate(chunks)
     ]
     return Parcel(label, events)
+
+
+def _applied(held: Coverage, share: Share) -> dict[str, int]:
+    """Return the version vector of the one key-space that a refill asks for."""
+    return dict(held.without(share.private).of(next(iter(share.selected), "")))
 
 
 def _has_lost_content(entity: Entity, record: Record, left: Record | None) -> bool:

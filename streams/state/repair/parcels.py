@@ -69,7 +69,7 @@ class Label(BaseModel):
         thinned: The key-spaces that are given, but without some writes that the giver has.
         postponed: Those that are left out for now; see `Share.must_wait`.
         has_private_writes: The giver has left out writes of `Terms.private`.
-        applied: Only in a refill: the giver's version vector.
+        applied: Only in a refill: the giver's version vector of that key-space.
     """
 
     buckets: tuple[Bucket, ...] = Field(min_length=1)

@@ -86,18 +86,21 @@ class Refill:
         self._key_space = key_space
         self._label = label
         self._applied = applied = label.applied or {}
-        origins = {*label.terms.rules, *state.vector, *book.gaps}
+        origins = {*label.terms.rules, *state.origins(), *book.gaps}
         allowed = {origin for origin in origins if book.allows(origin, key_space, book.region)}
         self._forbidden = origins - allowed
+        held = [state.coverage(bucket).of(key_space) for bucket in label.buckets]
         self._complete = {
             origin
             for origin in origins
             if self._has_no_gap(origin)
             if checkpoints[0].vector.get(origin, 0) <= applied.get(origin, 0)
             if applied.get(origin, 0) <= state.vector.get(origin, 0)
+            # An unfinished state transfer may have brought writes that no checkpoint tells of.
+            if all(vector.get(origin, 0) <= state.vector.get(origin, 0) for vector in held)
         }
         self._whole = self._complete & allowed
-        self._has_unshared_writes = bool(allowed.intersection(state.vector) - self._whole)
+        self._has_unshared_writes = bool(allowed.intersection(state.origins()) - self._whole)
         self._with_slots = {o for o in self._whole if not book.needs_encryption(o, key_space)}
         self._checkpoint = next(
             checkpoint

@@ -61,7 +61,7 @@ class OpenGaps:
                     gap = Gap(name, number, origin, book.gaps[origin].until_ms.get(name, 0))
                     # Until then, records with such gaps may still come.
                     is_over = state.heard_ms.get(origin, 0) > gap.until_ms
-                    if (is_over or origin not in book.sharing) and not state.buckets_ahead:
+                    if is_over or origin not in book.sharing:
                         # A recovered partition lacks the joins that were in no snapshot.
                         is_same = gap in earlier and self._states.get(number) is state
                         self.mendings[gap] = earlier[gap] if is_same else Mending()
@@ -98,6 +98,7 @@ class Refiller:
         self._is_forked = is_forked
         self._awaited: tuple[Order, asyncio.Future[Delivery]] | None = None
         self._round_count = 0
+        self._merge_counts: dict[int, int] = {}  # by partition, as this round has left them
 
     def on_delivery(self, delivery: Delivery) -> None:
         """Take a parcel. One that answers an earlier order is dropped."""
@@ -134,6 +135,7 @@ class Refiller:
         self._round_count += 1
         turn = self._round_count % max(1, len(numbers))
         begun = [(active[n], _checkpoint(active[n])) for n in numbers[turn:] + numbers[:turn]]
+        self._merge_counts = {number: active[number].state.merges for number in numbers}
         await asyncio.sleep(LEAD_S)
         has_progressed = False
         for name in sorted({gap.key_space for gap in mendings}):
@@ -206,7 +208,9 @@ class Refiller:
     ) -> bool:
         """Join a parcel, and tell whether that was progress."""
         book, state, label = self._transfers.rulebook(), owned.state, delivery.label
-        if not self._is_held(owned) or state.buckets_ahead or self._is_forked(owned.number):
+        if not self._is_held(owned) or self._is_forked(owned.number):
+            return False
+        if state.merges != self._merge_counts[owned.number]:  # such changes leave no places
             return False
         if book.unknown(label.terms) or not book.allows(self._peer, name, book.region):
             return False
@@ -217,6 +221,7 @@ class Refiller:
             has_progressed |= bool(changed)
             for gap, mending in wanted.items():
                 has_progressed |= mending.note(refill, gap.origin, bucket, doubtful)
+        self._merge_counts[owned.number] = state.merges
         return has_progressed
 
     async def _store_mended(self, owned: OwnedPartition, wanted: dict[Gap, Mending]) -> None:

@@ -50,6 +50,7 @@ class Share:
 
     Attributes:
         key_spaces: Those that rules concern, or did. All others are given whole.
+        selected: The only ones that are wanted; all if empty.
         private: The origins of which nothing is given, in any key-space. Nothing is waived either,
             so their logs can follow later.
     """
@@ -62,6 +63,7 @@ class Share:
         self._giver = giver
         self._taker = taker
         self._selection = selection
+        self.selected = selection.key_spaces
         self.private = frozenset(terms.private) - {taker}
         self._shared = frozenset(terms.rules) - self.private
         self._once_encrypted = {name for gaps in terms.gaps.values() for name in gaps.clear_text}

@@ -236,6 +236,7 @@ def main():
     for seed in range(options.seed, options.seed + options.schedules):
         try:
             virtual_time.run(random_schedule(seed))
+            sys.stdout.write(f"seed {seed}: passed\n")
         except AssertionError as error:
             failed_count += 1
             sys.stdout.write(f"seed {seed}: {error}\n")
