@@ -36,7 +36,8 @@ def test_a_guard_and_its_test_still_exist(mutant: Mutant) -> None:
     test = GUARDS[mutant]
 
     with planted(mutant):
-        assert f"def {test.name}(" in test.path.read_text()
+        function = test.name.partition("[")[0]
+        assert f"def {function}(" in test.path.read_text()
 
 
 def test_a_hunt_begins_with_the_recorded_seed(

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 import pytest
 
+from tests.harness.mutants.gate_mutants import UNGATED
 from tests.harness.mutants.planting import Mutant
 
 _TESTS: Final = Path(__file__).parents[2]
@@ -469,4 +470,5 @@ GUARDS: Final = {
     ): GuardTest(
         "simulation/network/test_dispatcher.py", "test_flags_are_forwarded_as_older_nodes_read_them"
     ),
+    **{mutant: GuardTest(*test) for mutant, test in UNGATED.items()},
 }

@@ -1,0 +1,383 @@
+"""Each way out of a region without its gate, with the test that fails then."""
+
+from typing import Final
+
+from tests.harness.mutants.planting import Mutant
+
+_TOPICS: Final = "simulation/test_topic_ways_out.py"
+_COPIES: Final = "simulation/test_restricted_copies.py"
+_TAKEOVERS: Final = "simulation/network/service_logs/test_log_takeovers.py"
+_WEB: Final = "simulation/network/test_web_residency.py"
+_STATE: Final = "simulation/test_state_ways_out.py"
+
+UNGATED: Final = {
+    Mutant(
+        "gate: the own log",
+        "streams.state.gossip.sending.sender:StateSender._read_own",
+        "readable, self._port.peer\n",
+        "readable, self._port.peer\n) if False else (readable, 0\n",
+    ): ("simulation/test_gossip.py", "test_the_origin_s_residency_holds_on_hops_that_have_no_rule"),
+    Mutant(
+        "gate: the own log, not replicated",
+        "streams.state.gossip.sending.sender:StateSender.on_event",
+        "if self._settings.is_replicated",
+        "if True",
+    ): (
+        "simulation/test_region_restrictions.py",
+        "test_state_waits_while_one_node_keeps_it_private",
+    ),
+    Mutant(
+        "gate: a forwarded log",
+        "streams.state.gossip.sending.forwarder:Forwarder._forward",
+        "policy.residency.withhold([taken], peer)",
+        "[taken], 0",
+    ): ("simulation/test_gossip.py", "test_the_origin_s_residency_holds_on_hops_that_have_no_rule"),
+    Mutant(
+        "gate: a forwarded log, not replicated",
+        "streams.state.gossip.subscription:Policy.obstacle",
+        "self.is_private",
+        "False",
+    ): (
+        "simulation/test_residency_gaps.py",
+        "test_a_neighbour_passes_nothing_on_of_a_region_that_has_stopped_replicating",
+    ),
+    Mutant(
+        "gate: a relay for an older node",
+        "streams.state.gossip.receiving.relay:RelaySource._read",
+        "policy.residency.withhold(ranges, self._port.peer)[0]",
+        "ranges",
+    ): (_STATE, "test_a_relay_for_an_older_node_withholds_as_the_origin_does"),
+    Mutant(
+        "gate: fallback.kafka",
+        "streams.state.gossip.receiving.kafka_fallback:KafkaFallback._append",
+        "self._exchange.policy(self.peer, region).residency.withhold(ranges, region)[0]",
+        "ranges",
+    ): ("simulation/test_relay.py", "test_the_fallback_applies_the_source_s_residency"),
+    Mutant(
+        "gate: a state transfer",
+        "streams.state.repair.share:Share.filter",
+        "filtered(record, origins.given, origins.encrypted, is_private=origins.is_private)",
+        "record",
+    ): (
+        "unit/test_transfer_shares.py",
+        "test_a_forbidden_write_leaves_neither_its_type_nor_its_renewal",
+    ),
+    Mutant(
+        "gate: the rules of a state transfer",
+        "streams.state.repair.rulebook:Rulebook._keeps",
+        "gate.refusal(rules.restrictions, content, target) is not None",
+        "False",
+    ): ("unit/test_transfer_shares.py", "test_an_unapplied_amendment_follows_its_origin_s_rules"),
+    Mutant(
+        "gate: anti-entropy",
+        "streams.state.crdt.partition:PartitionState.is_resident",
+        "bool(self._resident) and",
+        "False and",
+    ): (_STATE, "test_anti_entropy_brings_no_restricted_entity"),
+    Mutant(
+        "gate: a heartbeat",
+        "streams.state.gossip.exchange:Exchange.digest",
+        "if self.settings.is_replicated:",
+        "if True:",
+    ): (_STATE, "test_a_heartbeat_says_nothing_of_state_that_is_not_replicated"),
+    Mutant(
+        "gate: a link's cache",
+        "streams.state.gossip.sending.sweeper:CacheSweeper._withheld_key_spaces",
+        "residency.held_refusal(",
+        "False and residency.held_refusal(",
+    ): (
+        "simulation/test_kept_deltas.py",
+        "test_a_forwarder_resumes_nothing_that_the_origin_now_withholds",
+    ),
+    Mutant(
+        "gate: a baseline",
+        "streams.links.io.baselines:Baselines._sample",
+        " and self._residency.is_free(record)",
+        "",
+    ): ("simulation/test_automatic_baselines.py", "test_nothing_restricted_is_trained_on"),
+    Mutant(
+        "gate: a baseline from before a rule",
+        "streams.links.io.baselines:Baselines._on_restrictions",
+        "self._is_outdated = True",
+        "return",
+    ): (
+        "simulation/test_automatic_baselines.py",
+        "test_one_that_was_trained_before_a_stricter_rule_is_not_sent",
+    ),
+    Mutant(
+        "gate: salvaged changes",
+        "streams.state.admin.salvage:Salvage._letter",
+        "self._residency.withhold([part], region)[1]",
+        "False",
+    ): ("simulation/test_restored_region.py", "test_the_remedy_names_what_it_cannot_save"),
+    Mutant(
+        "gate: a restored dump",
+        "streams.state.admin.dump_matching:WritePolicy.refusal",
+        'self._leaks.get(space, "")',
+        '""',
+    ): (
+        "simulation/network/test_more_partitions.py",
+        "test_a_restore_does_not_pass_on_what_its_origin_withholds",
+    ),
+    Mutant(
+        "gate: an answer over HTTP",
+        "streams.web.server.residency:check_residency",
+        "_contents(call)",
+        "()",
+    ): (_WEB, "test_state_that_is_not_replicated_is_not_shown_to_another_region"),
+    Mutant(
+        "gate: an entity's writers over HTTP",
+        "streams.web.state.reading:RegionReader._read",
+        "check_residency(call, self.forwarder.residency, regions)",
+        "pass",
+    ): (_WEB, "test_what_a_region_wrote_before_it_kept_its_state_is_not_shown_by_its_peer"),
+    Mutant(
+        "gate: an id in a forwarded read",
+        "streams.web.state.reading:RegionReader._read",
+        "self.forwarder.residency.may_mention(ahead, entity_id)",
+        "True",
+    ): (_WEB, "test_a_region_is_not_asked_for_an_entity_that_it_must_not_have"),
+    Mutant(
+        "gate: an id in the console's request",
+        "streams.web.console.federation:Federation.answers",
+        "_named_ids(path)",
+        "()",
+    ): (_WEB, "test_no_other_request_takes_a_restricted_id_to_a_region"),
+    Mutant(
+        "gate: fetch on a link or tunnel",
+        "streams.mirror.source.session:MirrorSource._refusal",
+        "gate.refusal(topic, self._target, Use.MIRROR)",
+        '""',
+    ): (_COPIES, "test_a_copy_without_rule_and_peer_goes_only_where_its_origin_allowed"),
+    Mutant(
+        "gate: regions that a tunnel passes",
+        "streams.mirror.source.session:MirrorSource._refusal",
+        "gate.refusal(topic, region, Use.RECORDS)",
+        '""',
+    ): ("simulation/test_merged_residency.py", "test_it_passes_no_excluded_region"),
+    Mutant(
+        "gate: a running session",
+        "streams.mirror.source.shipper:Shipper._ship",
+        "self._check({part.topic for part in ranges})",
+        "()",
+    ): (_TOPICS, "test_a_running_session_ships_no_further_record_and_resumes"),
+    Mutant(
+        "gate: schemas of a mirrored topic",
+        "streams.mirror.source.session:MirrorSource._describe_schema",
+        "self._problem(topic).text",
+        '""',
+    ): (_TOPICS, "test_schemas_stay_with_their_topic[mirrored]"),
+    Mutant(
+        "gate: schemas of stranded records",
+        "streams.mirror.source.session:MirrorSource._describe_schema",
+        "settings.gate.refusal(topic, self._target, Use.RECORDS)",
+        '""',
+    ): (_TOPICS, "test_schemas_stay_with_their_topic[stranded]"),
+    Mutant(
+        "gate: direct source and fallback.kafka",
+        "streams.mirror.rules.topic_gate:TopicGate._own_verdicts",
+        "self._own(topic).refusal(target)",
+        '""',
+    ): (_TOPICS, "test_a_reader_of_the_sources_kafka_obeys_what_that_stores[fallback]"),
+    Mutant(
+        "gate: queries to a direct source",
+        "streams.mirror.routes.direct:DirectSource._refusal",
+        "gate.refusal(topic, peer, use)",
+        '""',
+    ): (_TOPICS, "test_a_reader_of_the_sources_kafka_obeys_what_that_stores[direct]"),
+    Mutant(
+        "gate: the doctor's preview",
+        "streams.mirror.doctor.preview:Preview._source_topics",
+        "gate.refusal(name, settings.region, Use.MIRROR)",
+        '""',
+    ): ("simulation/test_mirror_doctor.py", "test_a_topic_that_residency_keeps_back_is_reported"),
+    Mutant(
+        "gate: stranded records",
+        "streams.mirror.inspection.inspector:Inspector._answer_page",
+        "self._gate(range_.topic, peer, Use.RECORDS)",
+        '""',
+    ): (_TOPICS, "test_stranded_records_stay_although_their_hashes_may_go"),
+    Mutant(
+        "gate: hashes, checksums, bounds, offsets by time",
+        "streams.mirror.inspection.inspector:Inspector._permitted",
+        "self.visible(peer, topic)",
+        "topic",
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[window]"),
+    Mutant(
+        "gate: settings",
+        "streams.mirror.inspection.inspector:Inspector._answer_describe",
+        'self.visible(peer, query["topic"])',
+        'query["topic"]',
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[describe]"),
+    Mutant(
+        "gate: readers",
+        "streams.mirror.inspection.inspector:Inspector._answer_readers",
+        'self.visible(peer, query["topic"])',
+        'query["topic"]',
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[readers]"),
+    Mutant(
+        "gate: retained offsets",
+        "streams.mirror.inspection.inspector:Inspector._answer_retained",
+        'self.visible(peer, query["topic"])',
+        'query["topic"]',
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[retained]"),
+    Mutant(
+        "gate: partitions",
+        "streams.mirror.inspection.inspector:Inspector._answer_partitions",
+        "self.refusal(topic, peer)",
+        '""',
+    ): (_TOPICS, "test_a_list_leaves_the_topic_out[partitions]"),
+    Mutant(
+        "gate: absent topics",
+        "streams.mirror.inspection.inspector:Inspector._answer_absent",
+        "self.refusal(topic, peer)",
+        '""',
+    ): (_TOPICS, "test_a_list_leaves_the_topic_out[absent]"),
+    Mutant(
+        "gate: table scans",
+        "streams.mirror.inspection.table_scans:TableAnswers._answer",
+        "self._inspector.visible(peer, topic)",
+        "topic",
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[table_sum]"),
+    Mutant(
+        "gate: table scans for older nodes",
+        "streams.mirror.inspection.table_scans:TableAnswers._answer_legacy",
+        'self._inspector.visible(peer, query["topic"])',
+        'query["topic"]',
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[table]"),
+    Mutant(
+        "gate: handover",
+        "streams.mirror.cutover.handover:Handovers._answer_handover",
+        'self.inspector.visible(peer, query["topic"])',
+        'query["topic"]',
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[handover]"),
+    Mutant(
+        "gate: topics of a failback",
+        "streams.mirror.cutover.handover:Handovers._answer_promoted",
+        "self.inspector.refusal(name, peer)",
+        '""',
+    ): (_TOPICS, "test_a_list_leaves_the_topic_out[promoted]"),
+    Mutant(
+        "gate: failback ranges",
+        "streams.mirror.cutover.failback_ranges:answer_failback_ranges",
+        'translator.inspector.visible(peer, query["topic"])',
+        'query["topic"]',
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[failback_ranges]"),
+    Mutant(
+        "gate: consumers and their offsets",
+        "streams.mirror.cutover.clusters:Clusters._answer_consumers",
+        "self._inspector.refusal(name, peer)",
+        '""',
+    ): (_TOPICS, "test_a_list_leaves_the_topic_out[consumers]"),
+    Mutant(
+        "gate: ACLs",
+        "streams.mirror.cutover.clusters:Clusters.is_visible",
+        "self._inspector.refusal(acl.name.removeprefix(PREFIX), peer)",
+        '""',
+    ): (_TOPICS, "test_a_list_leaves_the_topic_out[authorizer]"),
+    Mutant(
+        "gate: metadata of group offsets",
+        "streams.mirror.groups.home_groups:HomeGroups._visible_to",
+        "refusal(position.name, peer)",
+        '""',
+    ): (_TOPICS, "test_a_list_leaves_the_topic_out[groups]"),
+    Mutant(
+        "gate: ends of Kafka Streams topics",
+        "streams.mirror.groups.state_check:answer_internal_ends",
+        "translator.inspector.refusal(name, peer)",
+        '""',
+    ): (_TOPICS, "test_a_query_about_the_topic_is_refused[internal_ends]"),
+    Mutant(
+        "gate: a copy over HTTP",
+        "streams.security.residency:Residency.held_refusal",
+        "self.copy_refusal(content.name, target)",
+        '""',
+    ): (_COPIES, "test_a_promoted_copy_keeps_its_rule_but_may_go_home"),
+    Mutant(
+        "gate: service-log transfer",
+        "streams.service_logs.io.transfer:serve",
+        "catalog.gate.refusal(topic_of(name), region, Use.RECORDS)",
+        '""',
+    ): (_TAKEOVERS, "test_a_transfer_stops_when_residency_becomes_stricter"),
+    Mutant(
+        "gate: service-log checksums in a survey",
+        "streams.service_logs.io.member:Member._copy_for",
+        "gate.refusal(stored.topic, asker, Use.SUMMARY)",
+        '""',
+    ): (_TAKEOVERS, "test_no_checksum_goes_to_a_region_that_residency_excludes"),
+    Mutant(
+        "gate: service-log targets of an append",
+        "streams.service_logs.io.origin:Origin.choose",
+        "gate.refusal(topic, region, Use.MIRROR)",
+        '""',
+    ): (_TAKEOVERS, "test_the_first_origins_residency_holds_after_a_takeover"),
+    Mutant(
+        "gate: service-log default targets",
+        "streams.service_logs.io.upkeep:Upkeep._add_default_targets",
+        "gate.refusal(stored.topic, name, Use.MIRROR)",
+        '""',
+    ): (
+        "simulation/network/service_logs/test_log_targets.py",
+        "test_a_log_that_is_written_only_to_kafka_reaches_the_permitted_regions",
+    ),
+    Mutant(
+        "copy: stored rules bind",
+        "streams.mirror.rules.topic_gate:TopicGate._verdicts",
+        "origin.refusal(target)",
+        '""',
+    ): (_COPIES, "test_a_promoted_copy_keeps_its_rule_but_may_go_home"),
+    Mutant(
+        "copy: a new rule precedes the next record",
+        "streams.mirror.source.session:MirrorSource._stop_refused",
+        "self._catalog.retell_origins(refusals)",
+        "pass",
+    ): (_COPIES, "test_a_chain_passes_on_the_first_origins_rule_and_its_changes"),
+    Mutant(
+        "copy: no record before its rule is stored",
+        "streams.mirror.topics.topic:MirroredTopic.accepts",
+        "self.awaits_origins",
+        "False",
+    ): (_COPIES, "test_no_record_follows_a_rule_that_cannot_be_stored"),
+    Mutant(
+        "copy: rules are stored with the mark",
+        "streams.mirror.topics.ownership:TopicOwnership.claim",
+        "self._store.origins.settings_for(origins)",
+        "{}",
+    ): (_COPIES, "test_the_rule_is_stored_before_the_first_record"),
+    Mutant(
+        "copy: copies without a rule follow",
+        "streams.mirror.target.task:MirrorTask._follow_origins",
+        "await origins.hear(self.source, self.listing.origins)",
+        "pass",
+    ): (_COPIES, "test_a_copy_that_nothing_fills_follows_its_origin"),
+    Mutant(
+        "copy: older word loses",
+        "streams.mirror.model.origin_rules:OriginRule.told_by_other",
+        " or not is_news",
+        "",
+    ): (_COPIES, "test_an_older_word_of_a_region_in_between_loosens_nothing"),
+    Mutant(
+        "copy: positions are searched",
+        "streams.mirror.topics.origin_upkeep:OriginUpkeep._adopt",
+        "await self._traces()",
+        "set()",
+    ): (_COPIES, "test_a_copy_without_a_stored_rule_gets_it_before_it_is_served"),
+    Mutant(
+        "copy: marks are adopted",
+        "streams.mirror.topics.origin_upkeep:OriginUpkeep._marked",
+        "if mark.target_id:",
+        "if False:",
+    ): (_COPIES, "test_a_copy_that_an_older_node_has_marked_gets_its_rule"),
+    Mutant(
+        "copy: lost rules are stored again",
+        "streams.mirror.model.origin_rules:OriginRules.doubt",
+        "self.unsaved.update(self)",
+        "pass",
+    ): (_COPIES, "test_a_running_node_stores_lost_rules_again"),
+    Mutant(
+        "copy: rules end with the topic",
+        "streams.mirror.topics.origin_upkeep:OriginUpkeep._forget_deleted",
+        "outdated & self._outdated",
+        "()",
+    ): (_COPIES, "test_a_topic_that_a_user_has_made_anew_is_no_copy"),
+}
