@@ -198,11 +198,14 @@ class PartitionSweeper:
         has_delete = entity.version is not None and entity.document is None
         # The others get a delete first, which regions of older releases may need.
         dropped = private | (cut_off if has_delete or entity.fields else set())
+        # A delete holds no clear text, so it would leave although these writes do not.
+        unsent = regions.withheld_clear_offsets(entity)
 
         def is_dropped(region: str, offset: int) -> bool:
-            return region in dropped and judge.age(region, offset) is Age.STALE
+            is_unsent = region == self._own and offset in unsent
+            return (region in dropped or is_unsent) and judge.age(region, offset) is Age.STALE
 
-        if dropped:
+        if dropped or (unsent and self._own in stale_origins(entity, judge.age)):
             rest = without(entity, is_dropped, origins - cut_off)
             self._view.notify([self._state.replace(rest)])
 

@@ -2,9 +2,12 @@
 
 from schemas.partitioning import key_space_of
 from streams.security.gate import Target
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.entity_records import entity_record
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.origins import Standing
 from streams.state.gossip.routes import OriginPartition
+from streams.state.repair.filtering import clear_writes
 
 
 class Regions:
@@ -54,6 +57,13 @@ class Regions:
         if directory.entries[origin].residency.entity_refusal(self.own, entity_id):
             return True
         return not directory.has_path(key_space_of(entity_id), origin, self.own)
+
+    def withheld_clear_offsets(self, entity: Entity) -> set[int]:
+        """Return the offsets of our writes in an entity that stay here as clear text."""
+        if key_space_of(entity.entity_id) not in self._exchange.settings.residency.clear_text:
+            return set()
+        writes = clear_writes(entity_record(entity, {}))
+        return {write.offset for write in writes if write.region == self.own}
 
     def would_spread(self, origin: str, entity_id: str) -> bool:
         """Tell whether our record about a region's write could go where that region forbids it."""
