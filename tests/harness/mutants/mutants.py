@@ -12,13 +12,16 @@ from typing import Final
 
 from tests.harness.mutants.flow_mutants import FLOWING
 from tests.harness.mutants.guard_mutants import GUARDS, GuardReport
+from tests.harness.mutants.leak_mutants import LEAKING
 from tests.harness.mutants.mirror_mutants import MIRRORING, SCRIPTED
 from tests.harness.mutants.planting import Mutant, planted
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.flows import FlowReport, run_flow
+from tests.harness.simulated.marked.run import MarksReport, run_marks
 from tests.harness.simulated.mirror_schedule import MirrorReport, run_mirror
 
-Simulation = Callable[[int], Report | FlowReport | MirrorReport | GuardReport]
+AnyReport = Report | FlowReport | MirrorReport | GuardReport | MarksReport
+Simulation = Callable[[int], AnyReport]
 
 _SEEDS: Final = Path(__file__).with_name("seeds.json")
 _ENTITY: Final = "streams.state.crdt.entity:Entity"
@@ -128,6 +131,7 @@ MUTANTS: Final = (
     *STRIPING,
     *FLOWING,
     *MIRRORING,
+    *LEAKING,
     *GUARDS,
     Mutant(
         "equal stamps: the later arrival wins",
@@ -395,7 +399,7 @@ class Control:
     seed: int
     unmasked_by: Mutant | None
 
-    def run(self) -> Report | FlowReport | MirrorReport | GuardReport:
+    def run(self) -> AnyReport:
         """Run it."""
         with planted(self.unmasked_by):
             return self.simulation(self.seed)
@@ -439,6 +443,8 @@ def control_of(verdict: Verdict) -> Control:
 def _simulation(mutant: Mutant) -> Simulation:
     if mutant in GUARDS:
         return GUARDS[mutant]
+    if mutant in LEAKING:
+        return run_marks
     if mutant in SCRIPTED:
         return SCRIPTED[mutant]
     return run_mirror if mutant in MIRRORING else run_flow if mutant in FLOWING else run_schedule

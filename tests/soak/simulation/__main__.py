@@ -5,7 +5,7 @@ import os
 import sys
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from functools import partial
 from multiprocessing import get_context
@@ -18,12 +18,21 @@ from rich.text import Text
 
 from dwcp.cli.output import console, emit_json, json_option
 from tests.harness.mutants.guard_mutants import GuardReport
-from tests.harness.mutants.mutants import MUTANTS, Control, Verdict, control_of, hunt, record_seeds
-from tests.harness.simulated.federation import Report, run_schedule
+from tests.harness.mutants.mutants import (
+    MUTANTS,
+    AnyReport,
+    Control,
+    Verdict,
+    control_of,
+    hunt,
+    record_seeds,
+)
+from tests.harness.simulated.federation import run_schedule
 from tests.harness.simulated.flows import FlowReport
 from tests.harness.simulated.lost_region import run_round_trips
+from tests.harness.simulated.marked.run import MarksReport, run_marks
 from tests.harness.simulated.mirror_schedule import MirrorReport, run_mirror
-from tests.harness.simulated.together.run import run_together
+from tests.harness.simulated.together.run import TogetherReport, run_together
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -38,6 +47,7 @@ R = TypeVar("R")
 @click.option("--mirror", is_flag=True, help="Copies of topics instead.")
 @click.option("--round-trips", is_flag=True, help="Lose a region and fail back instead.")
 @click.option("--together", is_flag=True, help="Use every feature at once instead.")
+@click.option("--marks", is_flag=True, help="Restrict and erase marked content instead.")
 @json_option
 def main(  # noqa: PLR0913 - one a command-line option
     *,
@@ -49,12 +59,13 @@ def main(  # noqa: PLR0913 - one a command-line option
     mirror: bool,
     round_trips: bool,
     together: bool,
+    marks: bool,
     as_json: bool,
 ) -> None:
     """Run federations of three or five regions on a virtual network, each from one seed."""
     seeds = range(seed, seed + schedules)
     check = check_round_trips if round_trips else check_mirror if mirror else check_schedules
-    check = check_together if together else check
+    check = check_together if together else check_marks if marks else check
     verdict = check_mutants(seeds, jobs, record=record) if mutants else check(seeds, jobs)
     if as_json:
         emit_json(verdict)
@@ -124,7 +135,15 @@ def check_round_trips(seeds: range, jobs: int) -> dict[str, Any]:
 
 def check_together(seeds: range, jobs: int) -> dict[str, Any]:
     """Use every feature under faults, and report."""
-    reports = sorted(tracked("together", run_together, seeds, jobs))
+    return _summary(sorted(tracked("together", run_together, seeds, jobs)))
+
+
+def check_marks(seeds: range, jobs: int) -> dict[str, Any]:
+    """Search for marked content where restrictions and erasures forbid it, and report."""
+    return _summary(sorted(tracked("marks", run_marks, seeds, jobs)))
+
+
+def _summary(reports: Sequence[TogetherReport | MarksReport]) -> dict[str, Any]:
     failures = [report for report in reports if report.check]
     for report in reports if len(reports) == 1 else failures:
         console.print(report.describe(), markup=False, soft_wrap=True)
@@ -136,8 +155,8 @@ def check_together(seeds: range, jobs: int) -> dict[str, Any]:
         console.print(
             f"{title}:", ", ".join(f"{n:,} {name}" for name, n in sorted(counted.items()))
         )
-    console.print(f"{len(seeds):,} schedules, {len(failures):,} violations")
-    totals = {"schedules": len(seeds), "violations": len(failures)}
+    console.print(f"{len(reports):,} schedules, {len(failures):,} violations")
+    totals = {"schedules": len(reports), "violations": len(failures)}
     return totals | counts | {"failures": [report._asdict() for report in failures]}
 
 
@@ -177,13 +196,15 @@ def check_mutants(seeds: range, jobs: int, *, record: bool) -> dict[str, Any]:
     }
 
 
-def failure(report: Report | FlowReport | MirrorReport | GuardReport) -> dict[str, Any]:
+def failure(report: AnyReport) -> dict[str, Any]:
     """Return what a machine has to know of a broken promise."""
     replay = f'make simulate ARGS="--schedules 1 --seed {report.seed}"'
     if isinstance(report, MirrorReport):
         replay = f'make simulate ARGS="--mirror --schedules 1 --seed {report.seed}"'
     if isinstance(report, FlowReport):
         replay = f"tests.harness.simulated.flows.run_flow({report.seed})"
+    if isinstance(report, MarksReport):
+        replay = report.replay
     if isinstance(report, GuardReport):
         replay = f"pytest {report.test_id}"
     return {"seed": report.seed, "what": report.what, "replay": replay}
