@@ -107,6 +107,7 @@ async def record_federation(folder):
         await _snapshot_and_delete_logs(world)
         await _count(eu, "in-log", 10)
 
+        await _post(eu, "/keys/destroy", {"subject": "erased/1", "erase": True})
         await _post(eu, "/kv/jobs/next", {"value": 7})
         eu.cluster.create(TopicSpec("orders", 1))
         await eu.open_log().append("orders", 0, [NewRecord(None, b"%d" % n) for n in range(3)])

@@ -371,3 +371,9 @@ async def test_a_lost_region_s_share_of_a_counter_goes_once_it_is_evicted():
             await asyncio.sleep(1)
             assert report["waiting"] == []
             assert [await one.node.lines("/state?merged=true") for one in (a, b)] == [[], []]
+
+
+async def test_a_region_that_has_never_held_state_confirms():
+    async with regions("ab", own={"b": {"state": {"enabled": False}}}) as world:
+        _, report = await erase(world["a"].node, ANN, 20)
+        assert stages(report) == {"a": "confirmed", "b": "confirmed"}

@@ -63,3 +63,8 @@ POST /keys/destroy:
   before: [POST /state: {entity: patients/$n, document: {}}]
   body: {subject: patients/$n}
   shows: [keys]
+GET /keys/remains?subject=patients/gone&request=$request (an erasure):
+  before: [POST /keys/destroy: {subject: patients/gone, erase: true}]
+  parameters: {wait_s: 20}
+  shows: [stage]
+  is_brief: true
