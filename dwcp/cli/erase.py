@@ -3,6 +3,8 @@
 import asyncio
 import json
 import time
+from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Any, Final
 
 import click
@@ -87,6 +89,7 @@ def _print_confirmations(report: dict[str, Any]) -> None:
         console.print(f"confirmed by {', '.join(confirmed)}")
     for region in report["waiting"]:
         reason = reasons.get(region, "it receives the erasure when its link is up")
+        reason = reason or "its mirror of dwcp.keys still holds the destroyed keys"
         console.print(f"{region} has not confirmed yet: {reason}", style="red")
     if report["request"] is None:
         console.print("this node stores no erasures: repeat it if a region was away meanwhile")
@@ -144,21 +147,25 @@ async def _follow(
 ) -> dict[str, Any]:
     """Add the regions that have not confirmed, and all that remains."""
     subject, params = found["subject"], {"search_s": str(search_s)}
-    waiting = found["too_old"]
+    waiting, deadline_s = found["too_old"], time.monotonic() + wait_s
     if found["request"] is not None:
         params |= {"request": found["request"], "wait_s": str(min(wait_s, _WAIT_S_MAX))}
     else:
-        waiting = await _wait_for_links(found["offset"], wait_s, url, access)
+        # At a node that stores no requests, only links and the mirror tell who has heard.
+        waiting = await _until_none(partial(_waiting, found["offset"], url, access), deadline_s)
     report = {"regions": [], **found, **await _search(subject, params, url, access)}
     if regions := report["regions"]:
         waiting = [row["region"] for row in regions if row["stage"] != "confirmed"]
         report["too_old"] = [row["region"] for row in regions if row["stage"] == "too_old"]
     elif found["request"] is not None and not report["unsearched"]:
         report["unsearched"] = [_unsearched("the node that answered knows no requests to erase")]
+    left = []
     try:
         left = await _entities(subject, {"merged": "true"}, url, access)
+        if regions and not waiting and found["keys"]:
+            behind = partial(_lagging_copies, found["offset"], url, access)
+            waiting = await _until_none(behind, deadline_s)
     except NodeError as error:
-        left = []
         report["unsearched"].append(_unsearched(str(error)))
     return {**report, "waiting": waiting, "left": left}
 
@@ -178,11 +185,27 @@ def _unsearched(reason: str) -> dict[str, str | None]:
     return {"region": None, "topic": None, "reason": reason}
 
 
-async def _wait_for_links(offset: int, wait_s: float, url: str, access: NodeAccess) -> list[str]:
-    """At a node that stores no requests, only links and the mirror tell who has heard."""
-    deadline_s = time.monotonic() + wait_s
+async def _lagging_copies(offset: int, url: str, access: NodeAccess) -> list[str]:
+    """Return the regions whose running mirror of our keys has yet to overwrite destroyed ones."""
+    try:
+        rows = (await get_json(url, "/mirror", access))["topics"]
+    except NodeError as error:
+        if error.answered_reason == "ModuleOff":
+            return []
+        raise
+    region = (await get_json(url, "/federation", access))["region"]
+    return sorted(
+        row["to"]
+        for row in rows
+        if (row["topic"], row["from"], row["state"]) == ("dwcp.keys", region, "up")
+        and (copied := row["partitions"]["0"]["offset"]) is not None
+        and copied < offset
+    )
+
+
+async def _until_none(ask: Callable[[], Awaitable[list[str]]], deadline_s: float) -> list[str]:
     while True:
-        waiting = await _waiting(offset, url, access)
+        waiting = await ask()
         if not waiting or time.monotonic() > deadline_s:
             return waiting
         await asyncio.sleep(_POLL_S)
