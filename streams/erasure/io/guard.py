@@ -39,7 +39,7 @@ class _Arrival(NamedTuple):
 
 
 class FreshGuard:
-    """An `ArrivalGuard`. It opens records only while some request is unfinished."""
+    """An `ArrivalGuard`. It opens a log's records only while some request is unfinished."""
 
     def __init__(
         self, partitions: PartitionManager, ledger: Ledger, regions: Regions, spreading: Spreading
@@ -64,7 +64,7 @@ class FreshGuard:
 
     async def before_entities(self, partition: int, entities: Iterable[Record]) -> None:
         """See `ArrivalGuard`."""
-        if self._is_active():
+        if self._ledger.entries:  # a looser rule brings withheld scrubs long after the request
             await self._protect(partition, _in_entities(entities))
 
     def _is_active(self) -> bool:

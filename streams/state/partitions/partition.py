@@ -13,6 +13,7 @@ import structlog
 from connectors.log import Append, AtomicWriter, Log, LogRecord, NewRecord, RecordRange
 from schemas.errors import ConflictError, DwcpError, LogError, NotYetError
 from schemas.log_trouble import LogStoppedError, LogTroubleError, LogTruncatedError
+from schemas.registry import Record
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.merging import Buckets, merge_bucket
 from streams.state.crdt.partition import PartitionState, bucket_of
@@ -312,6 +313,11 @@ class OwnedPartition:
         """
         return await self._appender.append(origin, part)
 
+    async def tell_guards(self, entities: Mapping[int, Iterable[Record]]) -> None:
+        """Await this before another region's entities, given by bucket, are joined into ours."""
+        for guard in self._context.guards:
+            await guard.before_entities(self.number, chain(*entities.values()))
+
     async def merge_buckets(
         self, buckets: Buckets, previews: Iterable[tuple[PreviewKey, bytes]], arrived_s: float
     ) -> None:
@@ -323,8 +329,7 @@ class OwnedPartition:
             LogTroubleError: That region has applied more of our log than the log has.
             PartitionNotHeldError: The partition is no longer active.
         """
-        for guard in self._context.guards:
-            await guard.before_entities(self.number, chain(*buckets.entities.values()))
+        await self.tell_guards(buckets.entities)
         log_ends, vector, excerpt = self._context.log_ends, buckets.vector, buckets.excerpt
         if self._amender.is_on:  # a change that the bucket has is not applied, nor reviewed
             high_watermark = await log_ends.high_watermark_after(self.number, arrived_s)

@@ -196,6 +196,8 @@ class Refiller:
             return None
         applied, progress = delivery.label.applied or {}, self._transfers.partitions.view.progress
         await progress.until(lambda: not owned.state.lacking(applied, (), 0), CATCH_UP_S)
+        if self._is_held(owned):
+            await owned.tell_guards(delivery.entities)
         return delivery
 
     def _join(

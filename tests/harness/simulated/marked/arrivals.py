@@ -65,6 +65,8 @@ class Arrivals(Load):
         """Tell whether a mirror rule covers a topic that holds the write, be it a copy."""
         topics = self.run.inspection.search.seen[source]
         is_informed = source == write.origin or not write.withheld_from & {source, target}
+        if not self.run.model.allows(source, write, target):  # its own rules bind its copies too
+            return False
         covered = TOPICS if pattern == "*" else [pattern]
         return is_informed and any((write.value, "") in topics[topic] for topic in covered)
 

@@ -1,10 +1,10 @@
-"""An erasure spreads no id that `encryption.clear_text: withhold` has kept in its region."""
+"""Erasures under restrictions, reduced from seeds of `make simulate ARGS=--marks`."""
 
 import asyncio
 
 import pytest
 
-from tests.harness.erasures import erase
+from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.web_node import encrypted, put, web_world
 
@@ -40,3 +40,31 @@ async def test_withheld_clear_text_is_erased_without_its_id_leaving(tmp_path, me
         assert report["waiting"] == []
         assert await east.node.lines("/state") == []
         assert ANN not in stored_text(west)
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+async def test_a_withheld_delete_that_comes_in_a_refill_spares_a_new_write(
+    monkeypatch, merge_rules
+):
+    monkeypatch.setattr("streams.erasure.io.guard.LINGER_S", 0)  # the rule may change days later
+    async with web_world(["east", "west"], Timers.BESIDE_STATE) as world:
+        east, west = world
+        for region in world:
+            region.configure(state={"merge_rules": merge_rules, "partition_count": 1})
+        east.configure(residency={"key_spaces": {"patients": []}})
+        await world.start()
+        await asyncio.sleep(3)
+        world.cut("east", "west")
+        await carried_out(west, await request_erasure(west.node, ANN))
+        await west.node.write(put(ANN, {"name": "New"}))
+        await asyncio.sleep(0.1)
+        await east.node.write(put(ANN, {"name": "Old"}))
+        world.heal()
+        await finished([east, west])
+        await asyncio.sleep(3)
+
+        await east.restart(residency={"key_spaces": {"patients": ["west"]}})
+        await world.until(lambda: "state.refilled" in repr(world.events), 30, "refill")
+        await asyncio.sleep(3)
+
+        assert [await region.document(ANN) for region in world] == [{"name": "New"}] * 2
