@@ -316,6 +316,7 @@ class TopicDescription(NamedTuple):
     replication_factor: int
     under_replicated: tuple[int, ...] = ()  # partitions
     setting_sources: Mapping[str, SettingSource] = {}
+    leaderless: tuple[int, ...] = ()  # partitions; Kafka says so, whichever brokers we can reach
 
     @property
     def own_settings(self) -> dict[str, str]:

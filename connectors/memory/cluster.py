@@ -192,8 +192,9 @@ class MemoryCluster:
         limit = {"max.message.bytes": str(self.size_limit(topic))}
         settings = {**self.default_settings, **limit, **spec.settings}
         sources = dict.fromkeys(spec.settings, SettingSource.TOPIC)
+        leaderless = tuple(sorted(number for name, number in self.leaderless if name == topic))
         return TopicDescription(
-            self.describe(topic), settings, spec.replication_factor, setting_sources=sources
+            self.describe(topic), settings, spec.replication_factor, (), sources, leaderless
         )
 
     def refusal(self, tp: TopicPartition, record: LogRecord) -> RecordRefusedError | None:

@@ -154,7 +154,7 @@ def _unequal_restrictions(ours: "RegionConfig", theirs: "RegionConfig") -> list[
     if ours.region == theirs.region:
         rules = [*added_rules(own, other), *added_rules(other, own)]
     else:
-        rules = differing_rules(own, other, (ours.region, theirs.region))
+        rules = [*differing_rules(own, other, (ours.region, theirs.region))]
     return sorted(set(map(str, rules)))
 
 

@@ -94,9 +94,8 @@ def rule_problems(config: RegionConfig, exchange: Exchange) -> Iterator[Problem]
         for name, entry in exchange.directory.entries.items()
         if exchange.standings.get(name) in PRESENT and name not in exchange.legacy
     }
+    yield from federation_problems(config.region, own, others)
     read_directly = {*config.fallback.kafka, *config.mirror.sources}
-    mirrored = read_directly if config.mirror.enabled else ()
-    yield from federation_problems(config.region, own, others, mirrored)
     known = {config.region, *exchange.standings, *read_directly, *config.web.regions}
     yield from name_problems(own, known)
 

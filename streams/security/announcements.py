@@ -8,7 +8,7 @@ import hashlib
 import json
 from collections import defaultdict
 from collections.abc import Collection, Iterable
-from functools import reduce
+from functools import cached_property, lru_cache, reduce
 from typing import Final, Self
 
 from pydantic import BaseModel, ConfigDict
@@ -44,7 +44,7 @@ class Announcement(BaseModel):
     has_namesake: bool = False
     is_heard: bool = False
 
-    @property
+    @cached_property
     def restrictions(self) -> Restrictions:
         """What it binds the region to."""
         return Restrictions(self.topics, self.key_spaces, self.clear_text, self.is_replicated)
@@ -82,6 +82,7 @@ class Announcement(BaseModel):
         return any(self.owner == (one.node, one.url) and role in one.roles for one in members)
 
 
+@lru_cache
 def role_of(restrictions: Restrictions) -> str:
     """Return the role by which a node tells its consumer group what its file restricts."""
     rules = (restrictions.topics, restrictions.key_spaces)
@@ -93,9 +94,24 @@ def is_older(member: Member) -> bool:
     return not any(role.startswith(ROLE) for role in member.roles)
 
 
+def files_of(
+    announcements: Iterable[Announcement], members: Iterable[Member]
+) -> list[tuple[str, Restrictions]]:
+    """Return the members whose restrictions are known, each with those of its own file."""
+    each = {Restrictions(), *(announcement.restrictions for announcement in announcements)}
+    by_role = {role_of(restrictions): restrictions for restrictions in each}
+    return [(one.node, by_role[role]) for one in members for role in one.roles & by_role.keys()]
+
+
+def knows_files(announcements: Iterable[Announcement], members: Collection[Member]) -> bool:
+    """Tell whether these announcements include all that a group's members have made."""
+    announcing = [member for member in members if not is_older(member)]
+    return bool(members) and len(files_of(announcements, announcing)) == len(announcing)
+
+
 def strictest_of(announcements: Iterable[Announcement]) -> Restrictions:
     """Return the restrictions that allow only what all announcements allow."""
-    each = (announcement.restrictions for announcement in announcements)
+    each = {announcement.restrictions for announcement in announcements}
     return reduce(Restrictions.strictest, each, Restrictions())
 
 

@@ -7,8 +7,9 @@ in docs/internals/architecture.md.
 
 import enum
 from collections.abc import Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
+from functools import lru_cache
 from typing import Final, NamedTuple, Self
 
 from connectors.encryption import KEYS_TOPIC
@@ -16,6 +17,8 @@ from streams.topics import LOG, MERGED
 
 Rules = Mapping[str, Collection[str]]
 """Regions by topic or key-space; none: it never leaves."""
+
+_TOPICS_REMEMBERED: Final = 1 << 15  # a mirror asks about each of its topics every few seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +42,9 @@ class Restrictions:
         object.__setattr__(self, "topics", _sorted(self.topics))
         object.__setattr__(self, "key_spaces", _sorted(self.key_spaces))
         object.__setattr__(self, "clear_text", tuple(sorted(set(self.clear_text))))
+
+    def __hash__(self) -> int:
+        return hash((*self.topics, *self.key_spaces))
 
     def strictest(self, other: Self) -> Self:
         """Return the restrictions that allow only what both allow."""
@@ -138,6 +144,16 @@ def refusal(restrictions: Restrictions, content: Content, target: str | Target) 
             return _any_entity_refusal(restrictions, target)
 
 
+@lru_cache(maxsize=_TOPICS_REMEMBERED)
+def concerning(restrictions: Restrictions, topic: Topic) -> Restrictions:
+    """Return only those restrictions that can keep a topic from some region."""
+    name, rules = topic.name, restrictions.topics
+    topics = {pattern: rules[pattern] for pattern in rules if _is_meant(name, pattern)}
+    if is_merged(name):
+        return replace(restrictions, topics=topics)
+    return Restrictions(topics, restrictions.key_spaces if name.startswith(LOG) else {})
+
+
 def is_merged(topic: str) -> bool:
     """Tell whether a topic is `dwcp.merged` or a copy of it, over however many regions."""
     return f".{topic}".endswith(f".{MERGED}")
@@ -145,14 +161,17 @@ def is_merged(topic: str) -> bool:
 
 def _topic_refusal(restrictions: Restrictions, topic: str, target: str | Target) -> Refusal | None:
     for pattern, regions in restrictions.topics.items():
-        is_meant = fnmatchcase(topic, pattern) and (topic != KEYS_TOPIC or pattern == topic)
-        if is_meant and target not in regions:
+        if target not in regions and _is_meant(topic, pattern):
             return Refusal(Setting.TOPICS, f"{pattern} {_where(regions)}")
     if is_merged(topic):
         return refusal(restrictions, State.ANY, target)
     if topic.startswith(LOG):  # it holds keys, which are named as entities are
         return _any_key_space_refusal(restrictions, target)
     return None
+
+
+def _is_meant(topic: str, pattern: str) -> bool:
+    return fnmatchcase(topic, pattern) and (topic != KEYS_TOPIC or pattern == topic)
 
 
 def _entities_refusal(

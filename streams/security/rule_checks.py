@@ -1,11 +1,12 @@
 """Finds restrictions that differ from others, and rules that seem to miss their aim. Pure."""
 
 import difflib
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from streams.security import gate
-from streams.security.gate import Content, Entities, Restrictions, Setting, Target, Topic
+from streams.security.gate import Entities, Restrictions, Setting, Target, Topic
 
 _SIMILARITY_MIN: Final = 0.75  # of a misspelt name with the right one
 
@@ -40,7 +41,10 @@ def added_rules(restrictions: Restrictions, stricter: Restrictions) -> list[Rule
     return added
 
 
-def differing_rules(ours: Restrictions, theirs: Restrictions, pair: Collection[str]) -> list[Rule]:
+@lru_cache  # health asks often, and each rule is compared with all others
+def differing_rules(
+    ours: Restrictions, theirs: Restrictions, pair: tuple[str, str]
+) -> Sequence[Rule]:
     """Return the residency rules for which no one file could serve a pair of regions.
 
     A region's rule says nothing about that region itself. So only third regions can be compared.
@@ -53,15 +57,6 @@ def differing_rules(ours: Restrictions, theirs: Restrictions, pair: Collection[s
         for rule in sorted({rule for rule, _ in entries})
         if any(_refuses(ours, rule, one) != _refuses(theirs, rule, one) for one in targets)
     ]
-
-
-def unenforced_topics(source: Restrictions, reader: Restrictions, region: str) -> list[Rule]:
-    """Return the source's topic rules that fail where a region reads its Kafka directly.
-
-    No node of the source takes part then, so only the reader's own rules hold.
-    """
-    rules = [Rule(Setting.TOPICS, pattern) for pattern in source.topics]
-    return [r for r in rules if _refuses(source, r, region) and not _refuses(reader, r, region)]
 
 
 def unknown_regions(restrictions: Restrictions, known: Collection[str]) -> Iterator[UnknownRegion]:
@@ -88,9 +83,12 @@ def _entries(restrictions: Restrictions) -> Iterator[tuple[Rule, Collection[str]
 
 def _refuses(restrictions: Restrictions, rule: Rule, target: str | Target) -> bool:
     """Ask the gate about what a rule names, under the setting of that rule alone."""
-    content: Content
-    if rule.setting is Setting.TOPICS:
-        alone, content = Restrictions(topics=restrictions.topics), Topic(rule.name)
-    else:
-        alone, content = Restrictions(key_spaces=restrictions.key_spaces), Entities(rule.name)
-    return gate.refusal(alone, content, target) is not None
+    content = Topic(rule.name) if rule.setting is Setting.TOPICS else Entities(rule.name)
+    return gate.refusal(_alone(restrictions, rule.setting), content, target) is not None
+
+
+@lru_cache
+def _alone(restrictions: Restrictions, setting: Setting) -> Restrictions:
+    if setting is Setting.TOPICS:
+        return Restrictions(topics=restrictions.topics)
+    return Restrictions(key_spaces=restrictions.key_spaces)

@@ -294,3 +294,27 @@ async def test_health_names_an_older_node(world, monkeypatch, file, severity, te
     (row,) = [row for row in problems(strict) if row["kind"] == "restrictions_unshared"]
     assert (row["severity"], row["cause"].split()[0]) == (severity, "older")
     assert text in row["cause"]
+
+
+@pytest.mark.parametrize("file", [{}, STRICT], ids=["unrestricted", "restricted"])
+async def test_changes_flow_while_no_broker_leads_the_settings(world, file):
+    a, b = world
+    await asyncio.gather(add_node(a, **file), b.start())
+    await asyncio.sleep(1)
+    a.cluster.leaderless.add((topics.SETTINGS, 0))
+    await asyncio.sleep(LEASE_S)
+    await write(a.node, "orders")
+    await asyncio.sleep(10)  # one request for the topic's end has to fail
+    assert await served(b) == ids("orders")
+
+
+async def test_a_rule_that_was_announced_before_the_settings_lost_their_leader_holds(world):
+    a, b = world
+    await world.start()
+    released = hold_settings(a.node)
+    strict = await add_node(a, **STRICT)
+    await write(strict, "patients")
+    a.cluster.leaderless.add((topics.SETTINGS, 0))
+    released.set()
+    await asyncio.sleep(12)
+    assert await served(b) == set()

@@ -3,6 +3,7 @@
 `payments` of a goes to b. No other region has a rule for it, and only nodes have a directory.
 """
 
+import time
 from dataclasses import replace
 
 import pytest
@@ -374,3 +375,48 @@ async def test_a_copy_that_mirrormaker_made_inherits_the_rule(pair):
     west = pair.start("west", peers=())
     await pause_s(1)
     assert "may only go to west" in west.gate.refusal("east.t", "north", Use.MIRROR)
+
+
+@simulated
+async def test_many_rules_cost_a_listing_of_many_topics_little():
+    """A node lists and follows them every few seconds, without a pause for other work."""
+    rules = {f"team{number}.*": ["b"] for number in range(300)}
+    regions = await federate(["ab"], partition_count=1)
+    for region in regions:
+        region.configure(mirror={"enabled": True}, residency={"topics": rules})
+    await regions.start()
+    gate = regions["b"].node.mirror.gate
+    await regions.until(lambda: gate.federation().get("a"), 20, "directory")
+    copies = [f"a.team{number % 300}.{number}" for number in range(1_000)]
+
+    def listing_s():
+        began_s = time.process_time()
+        for copy in copies:
+            assert "may only go to b" in gate.refusal(copy, "c", Use.MIRROR)
+        return time.process_time() - began_s
+
+    assert min(listing_s(), listing_s()) < 1
+
+
+@pytest.mark.parametrize("value", [b"{", b"{}"])
+async def test_an_unreadable_rule_is_taken_from_the_directory_again(line, value):
+    await line.copy(only("b"), same_name=True)
+    b = line.nodes["b"]
+    await b.rule_store.save([replace(b.rules.get("a", "payments"), promoted=True, paused=True)])
+    await pause_s(6)
+    await line.stop("a", "b")
+    (key,) = line.stored_rules("b")
+    line.lose_settings("b", ORIGINS)
+    line.kafka["b"].append(topics.SETTINGS, 0, NewRecord(key.encode(), value))
+    b = await line.start("b")
+    b.federation = lambda: {"a": Residency(only("b").topics)}
+
+    assert await line.mirrored("c", "b") == ""
+
+
+async def test_a_reader_of_the_sources_kafka_obeys_the_directory(line):
+    """A source of an earlier release stores no restrictions."""
+    b = await line.start("b")
+    b.federation = lambda: {"a": Residency(only().topics)}
+
+    assert "never leaves" in b.gate_of("a", b.marks, ()).refusal("payments", "b", Use.MIRROR)

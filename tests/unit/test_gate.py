@@ -12,6 +12,7 @@ from streams.security.gate import (
     State,
     Target,
     Topic,
+    concerning,
     refusal,
 )
 
@@ -67,3 +68,11 @@ def test_the_strictest_restrictions_refuse_exactly_what_either_refuses():
 
 def test_the_order_of_a_file_makes_no_difference():
     assert Restrictions({"a": ["x", "y"], "b": []}) == Restrictions({"b": (), "a": ("y", "x")})
+
+
+@pytest.mark.parametrize("content", [one for one in REFUSING if isinstance(one, Topic)], ids=str)
+def test_only_the_rules_that_can_refuse_a_topic_concern_it(content):
+    kept = {name for name, one in SETTINGS.items() if concerning(one, content) == one}
+    dropped = {name for name, one in SETTINGS.items() if concerning(one, content) == Restrictions()}
+
+    assert (kept, dropped) == (REFUSING[content], SETTINGS.keys() - REFUSING[content])

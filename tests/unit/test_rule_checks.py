@@ -31,26 +31,13 @@ def patients(regions):
     ],
 )
 def test_regions_differ_only_if_no_one_file_could_serve_both(in_a, in_b, differs):
-    problems = [*federation_problems("a", patients(in_a), {"b": patients(in_b)}, ())]
+    problems = [*federation_problems("a", patients(in_a), {"b": patients(in_b)})]
     assert [problem.kind for problem in problems] == ["restrictions_differ"] * differs
 
 
 def test_a_rule_that_a_pattern_repeats_is_no_difference():
     wide, both = Restrictions({"eu.*": []}), Restrictions({"eu.*": [], "eu.orders": []})
-    assert not [*federation_problems("a", wide, {"b": both}, ())]
-
-
-@pytest.mark.parametrize(
-    ("own", "theirs", "is_bypassed"),
-    [
-        ({}, {"payments": []}, True),
-        ({"pay*": []}, {"payments": []}, False),
-        ({}, {"x": ["a"]}, False),
-    ],
-)
-def test_reading_a_kafka_directly_bypasses_the_rules_that_we_lack(own, theirs, is_bypassed):
-    problems = federation_problems("a", Restrictions(own), {"b": Restrictions(theirs)}, {"b"})
-    assert ("restriction_ineffective" in {problem.kind for problem in problems}) == is_bypassed
+    assert not [*federation_problems("a", wide, {"b": both})]
 
 
 @pytest.mark.parametrize(

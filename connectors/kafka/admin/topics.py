@@ -86,8 +86,9 @@ async def inspect_topics(
         short = tuple(
             sorted(n for n, p in topic.partitions.items() if p.in_sync_count < p.replica_count)
         )
+        leaderless = tuple(sorted(n for n, p in topic.partitions.items() if p.leader is None))
         results[name] = TopicDescription(
-            info, settings.effective, topic.replication_factor, short, settings.sources
+            info, settings.effective, topic.replication_factor, short, settings.sources, leaderless
         )
     return results
 

@@ -7,15 +7,9 @@ from typing import Final
 
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import Member, Owner
-from streams.security.announcements import Announcement, role_of
+from streams.security.announcements import Announcement, files_of
 from streams.security.gate import Restrictions
-from streams.security.rule_checks import (
-    Rule,
-    added_rules,
-    differing_rules,
-    unenforced_topics,
-    unknown_regions,
-)
+from streams.security.rule_checks import Rule, added_rules, differing_rules, unknown_regions
 
 SHOWN_MAX: Final = 5
 
@@ -24,15 +18,12 @@ def binding_problems(
     announcements: Collection[Announcement], members: Collection[Member]
 ) -> Iterator[Problem]:
     """Name the nodes that bind members more strictly than those members' files do."""
-    by_role = {role_of(one.restrictions): one.restrictions for one in announcements}
-    by_role[role_of(Restrictions())] = Restrictions()
-    files = [(one.node, by_role[role]) for one in members for role in one.roles & by_role.keys()]
-    binders = defaultdict[tuple[str, bool], list[str]](list)
-    for announcement in announcements:
-        role = role_of(announcement.restrictions)
-        binders[role, announcement.is_running(members)].append(announcement.node)
-    for (role, is_running), nodes in binders.items():
-        added = [(node, added_rules(file, by_role[role])) for node, file in files]
+    files = files_of(announcements, members)
+    binders = defaultdict[tuple[Restrictions, bool], list[str]](list)
+    for one in announcements:
+        binders[one.restrictions, one.is_running(members)].append(one.node)
+    for (binding, is_running), nodes in binders.items():
+        added = [(node, added_rules(file, binding)) for node, file in files]
         if bound := [node for node, rules in added if rules]:
             stricter = _some(rule for _, rules in added for rule in rules)
             cause = f"the stricter restrictions of {_some(nodes)} ({stricter}) bind {_some(bound)}"
@@ -57,22 +48,13 @@ def older_node_problems(
 
 
 def federation_problems(
-    region: str,
-    own: Restrictions,
-    others: Mapping[str, Restrictions],
-    read_directly: Collection[str],
+    region: str, own: Restrictions, others: Mapping[str, Restrictions]
 ) -> Iterator[Problem]:
-    """Compare a region's rules with those of others, of which it reads some without a link."""
+    """Compare a region's rules with those of others."""
     regions_by_rules = defaultdict[str, list[str]](list)
     for other, theirs in sorted(others.items()):
         if rules := differing_rules(own, theirs, (region, other)):
             regions_by_rules[_some(rules)].append(other)
-        if other in read_directly and (rules := unenforced_topics(theirs, own, region)):
-            yield _ineffective(
-                f"{other} cannot enforce {_some(rules)} while this region reads its Kafka directly",
-                f"add these rules here, or remove {other} from `fallback.kafka` and "
-                "`mirror.sources`",
-            )
     for names, regions in regions_by_rules.items():
         cause = f"the rules of {region} differ from those of {_some(regions)}: {names}"
         remedy = "each rule covers only its own region's data: give all regions the same"
@@ -84,7 +66,8 @@ def name_problems(own: Restrictions, known: Collection[str]) -> Iterator[Problem
     for rule, name, meant in [*unknown_regions(own, known)][:SHOWN_MAX]:
         cause = f"{rule} allows {name}, which is no known region"
         remedy = f"if you meant {meant}, write that" if meant else "correct the name"
-        yield _ineffective(cause, f"{remedy}; list a spare name beside the region that it is for")
+        remedy += "; list a spare name beside the region that it is for"
+        yield Problem(NODE, ProblemKind.RESTRICTION_INEFFECTIVE, Severity.WARNING, cause, remedy)
 
 
 def _running_binder(cause: str) -> Problem:
@@ -107,10 +90,6 @@ def _differing(cause: str, remedy: str) -> Problem:
 def _older(severity: Severity, cause: str) -> Problem:
     remedy = "upgrade it; until then, keep the restrictions in all nodes' files equal"
     return Problem(NODE, ProblemKind.RESTRICTIONS_UNSHARED, severity, cause, remedy)
-
-
-def _ineffective(cause: str, remedy: str) -> Problem:
-    return Problem(NODE, ProblemKind.RESTRICTION_INEFFECTIVE, Severity.WARNING, cause, remedy)
 
 
 def _some(items: Iterable[str | Rule]) -> str:

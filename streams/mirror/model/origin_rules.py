@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from connectors.topic_ids import may_be_same
 from streams.security import gate
-from streams.security.gate import Restrictions, State, Target, Topic
+from streams.security.gate import Restrictions, State, Topic
 from streams.security.residency import Residency
 
 ORIGINS: Final = "mirror-origin/"  # of keys in dwcp.settings; see `OriginKey`
@@ -46,8 +46,8 @@ class OriginRule(NamedTuple):
     def of(cls, region: str, topic: str, restrictions: Restrictions) -> Self:
         """Take what concerns a topic from all restrictions of its region."""
         if topic == ANY_STATE:  # a region that keeps its state to itself adds none to ours
-            restrictions = replace(restrictions, is_replicated=True)
-        return cls(region, topic, _concerning(restrictions, _content(topic)))
+            return cls(region, topic, replace(restrictions, topics={}, is_replicated=True))
+        return cls(region, topic, gate.concerning(restrictions, Topic(topic)))
 
     @classmethod
     def of_service_log(cls, region: str, topic: str, allowed: Collection[str] | None) -> Self:
@@ -89,7 +89,8 @@ class OriginRule(NamedTuple):
         """Return why its known restrictions keep the records from a region; else empty."""
         if target == self.region or self.restrictions is None:
             return ""
-        refusal = gate.refusal(self.restrictions, _content(self.topic), target)
+        content = State.ANY if self.topic == ANY_STATE else Topic(self.topic)
+        refusal = gate.refusal(self.restrictions, content, target)
         return f"{refusal} ({self.relation})" if refusal else ""
 
     def following(self, federation: Federation, now_ms: int = 0) -> Self:
@@ -215,28 +216,6 @@ def lineage(topic: str, regions: Collection[str]) -> list[OriginRule]:
         topic = topic.removeprefix(f"{region}.")
         origins.append(OriginRule(region, topic))
     return origins
-
-
-def _content(topic: str) -> gate.Content:
-    return State.ANY if topic == ANY_STATE else Topic(topic)
-
-
-def _concerning(restrictions: Restrictions, content: gate.Content) -> Restrictions:
-    """Leave out each rule that alone would let the content go anywhere."""
-
-    def binds(part: Restrictions) -> bool:
-        return gate.refusal(part, content, Target.EVERYWHERE) is not None
-
-    if not binds(restrictions):
-        return _UNRESTRICTED
-    topics = restrictions.topics.items()
-    key_spaces = restrictions.key_spaces.items()
-    return Restrictions(
-        {name: to for name, to in topics if binds(Restrictions(topics={name: to}))},
-        {name: to for name, to in key_spaces if binds(Restrictions(key_spaces={name: to}))},
-        [name for name in restrictions.clear_text if binds(Restrictions(clear_text=[name]))],
-        not binds(Restrictions(is_replicated=restrictions.is_replicated)),
-    )
 
 
 def _restrictions_record(restrictions: Restrictions | None) -> dict[str, Any] | None:

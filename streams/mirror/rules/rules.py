@@ -187,7 +187,7 @@ class Rules:
         return self.source_of(name) or region, name
 
     def refusal(self, topic: str, peers: Iterable[str]) -> str:
-        """Say why a mirror topic of ours is not simply shipped; empty for others. See `chains`."""
+        """Say why a mirror topic of ours is not simply shipped; empty for others."""
         origin, _ = self.origin_of(topic, "", peers)
         return f"it is a copy of a topic of {origin}: mirror it from there" if origin else ""
 

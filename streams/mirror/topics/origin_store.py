@@ -3,6 +3,7 @@
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any
 
+from connectors.log import LogRecord
 from connectors.timing import wall_ms
 from streams.mirror.model.origin_rules import (
     INHERITED,
@@ -16,7 +17,7 @@ from streams.mirror.model.origin_rules import (
 from streams.mirror.topics.topic import MirroredTopic
 from streams.security import announcements
 from streams.security.gate import Restrictions
-from streams.settings_topic import SettingsView
+from streams.settings_topic import SettingsView, key_of
 
 
 class OriginStore:
@@ -31,15 +32,19 @@ class OriginStore:
         self.federation = federation
         self._view = view
         self._announcements: dict[str, announcements.Announcement] = {}
-        view.subscribe(ORIGINS, self.rules.load, self.rules.doubt)
+        self._announced: Restrictions | None = None  # the strictest of them, once asked for
+        view.subscribe_records(ORIGINS, self._on_key, self.rules.doubt)
+        view.subscribe(ORIGINS, self.rules.load)
         view.subscribe(INHERITED, self.rules.load_service_log)
-        view.subscribe(announcements.PREFIX, self._on_announcement, self._announcements.clear)
+        view.subscribe(announcements.PREFIX, self._on_announcement, self._on_reset)
 
     def announced(self) -> Restrictions | None:
         """Return what the cluster's own nodes restrict; None if its settings cannot be read."""
         if not self._view.is_loaded:
             return None
-        return announcements.strictest_of(self._announcements.values())
+        if self._announced is None:
+            self._announced = announcements.strictest_of(self._announcements.values())
+        return self._announced
 
     def settings_for(self, topics: Iterable[MirroredTopic]) -> dict[str, Any]:
         """Return what must be stored before more records are written to these mirror topics."""
@@ -89,7 +94,18 @@ class OriginStore:
         """Delete the rules of topics that are gone; raises LogError."""
         await self._view.delete([*map(str, keys)])
 
+    def _on_key(self, record: LogRecord) -> None:
+        """The key names the origin, so a rule whose value is unreadable can be learnt again."""
+        match key_of(record).removeprefix(ORIGINS).split("/"):
+            case [copy, copy_id, region, topic]:
+                self.rules.adopt(copy, copy_id, [OriginRule(region, topic)])
+
+    def _on_reset(self) -> None:
+        self._announced = None
+        self._announcements.clear()
+
     def _on_announcement(self, key: str, value: Any) -> None:
+        self._announced = None
         if value is None:
             self._announcements.pop(key, None)
         else:

@@ -9,11 +9,19 @@ from typing import Any, NoReturn
 
 import structlog
 
+from connectors.log import TopicDescription
 from connectors.retries import Retries
 from connectors.timing import now_s
 from schemas.errors import LogError, UnknownPartitionError
 from streams.ownership.assignment import Member
-from streams.security.announcements import PREFIX, Announcement, covers, strictest_of, surplus
+from streams.security.announcements import (
+    PREFIX,
+    Announcement,
+    covers,
+    knows_files,
+    strictest_of,
+    surplus,
+)
 from streams.security.gate import Restrictions
 from streams.security.io.lease import NOTICE_S, Lease
 from streams.security.residency import Residency
@@ -45,7 +53,7 @@ class RegionRestrictions:
         self._earlier: list[Announcement] = []  # found at the start; some may be replaced
         self._heard_s = 0.0
         self._is_outdated = False
-        self._is_topic_deleted = False
+        self._is_topic_closed = False
         self._settled = asyncio.Event()
         self._settled.set()
         self._changed = asyncio.Event()
@@ -116,19 +124,24 @@ class RegionRestrictions:
 
     async def _read(self) -> None:
         await self._settled.wait()
-        # Nobody can announce anything in a deleted topic, and a read of it takes long to fail.
-        if self._is_topic_deleted and await self._finds_topic_deleted():
+        # Nobody can announce anything in a closed topic, and a read of it takes long to fail.
+        if self._is_topic_closed and await self._finds_topic_closed():
             return
         try:
             await self._view.catch_up()
         except LogError:
-            if not await self._finds_topic_deleted():
+            if not await self._finds_topic_closed():
                 raise
 
-    async def _finds_topic_deleted(self) -> bool:
+    async def _finds_topic_closed(self) -> bool:
+        """Tell whether it is deleted, or has no leader and no news from a node of our group."""
         topic = (await self._view.log.inspect_topics([SETTINGS])).get(SETTINGS)
-        self._is_topic_deleted = topic is None or isinstance(topic, UnknownPartitionError)
-        return self._is_topic_deleted
+        if isinstance(topic, TopicDescription):
+            is_informed = knows_files(self.announcements, self.members)
+            self._is_topic_closed = bool(topic.leaderless) and is_informed
+        else:
+            self._is_topic_closed = topic is None or isinstance(topic, UnknownPartitionError)
+        return self._is_topic_closed
 
     async def _reconcile(self) -> None:
         namesakes = [member for member in self.members if member.node == self.own.node]
