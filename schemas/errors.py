@@ -63,7 +63,7 @@ import weakref
 from collections import deque
 from typing import ClassVar, Final, Self
 
-_FORMATTED: Final[deque["weakref.ref[DwcpError]"]] = deque(maxlen=16)
+_FORMATTED: Final[deque["weakref.ref[DwcpError]"]] = deque(maxlen=64)
 
 
 class DwcpError(Exception):
@@ -75,22 +75,18 @@ class DwcpError(Exception):
 
     def __str__(self) -> str:
         """Return the whole message; see `recently_formatted`."""
-        self._note_formatted()
+        _FORMATTED.append(weakref.ref(self))
         return super().__str__()
 
     def __repr__(self) -> str:
         """Return the class and the whole message."""
-        self._note_formatted()
+        _FORMATTED.append(weakref.ref(self))
         return super().__repr__()
 
     def logged_as(self, text_without_values: str) -> Self:
         """Give this one error a second text, because its message quotes a user's value."""
         self.text_without_values = text_without_values
         return self
-
-    def _note_formatted(self) -> None:
-        if (reference := weakref.ref(self)) not in tuple(_FORMATTED):
-            _FORMATTED.append(reference)
 
     @property
     def reason(self) -> str:
@@ -100,7 +96,8 @@ class DwcpError(Exception):
 
 def recently_formatted() -> list[DwcpError]:
     """Return the errors whose messages may be part of a string that is logged now."""
-    return [error for reference in tuple(_FORMATTED) if (error := reference()) is not None]
+    errors = (reference() for reference in _FORMATTED.copy())  # other threads may append
+    return list({id(error): error for error in errors if error is not None}.values())
 
 
 class ConfigError(DwcpError):

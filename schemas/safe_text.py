@@ -9,7 +9,7 @@ import dis
 import re
 import sys
 import traceback
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from itertools import islice
 from typing import Final
 
@@ -25,9 +25,12 @@ _PLAIN_PACKAGES: Final = ("aiokafka.", "botocore.", "gssapi.")
 _OWN_PACKAGES: Final = ("connectors.", "dwcp.", "schemas.", "streams.", "transport.")
 _OWN_PARSERS: Final = "schemas.text."
 
-_URL_LOGIN: Final = re.compile(r"(?<=://)\S{1,1000}(?=@)")
-_ADDRESS_LOGIN: Final = re.compile(r"(?<![^\s'\"])[^\s'\"/:]+:[^\s/]{1,1000}(?=@[\w.:\[\]-]+:\d)")
-_URL_QUERY: Final = re.compile(r"(://[^\s?]{1,1000}\?)[^\s'\"]*[^\s'\":,)]")
+# Each pattern consumes what it has searched even if it finds no secret, so its time is linear.
+_URL_LOGIN: Final = re.compile(r"://(?:(?P<secret>\S+)(?=@)|\S*)")
+_ADDRESS_LOGIN: Final = re.compile(
+    r"(?<![^\s'\"])(?=[^\s'\"/:]+:)(?:(?P<secret>[^:]+:[^\s/]+)(?=@[\w.:\[\]-]+:\d)|[^\s/]+)"
+)
+_URL_QUERY: Final = re.compile(r"://[^\s?]+(?:\?(?P<secret>[^\s'\"]*[^\s'\":,)]))?")
 _URL_PATH: Final = re.compile(r"(://[^\s/]+/)[^\s'\"]+")
 
 
@@ -43,9 +46,9 @@ def safe_text(error: BaseException) -> str:
 def without_values(text: str, subject: BaseException | None = None) -> str:
     """Replace the errors that a text quotes: `subject`, the one being handled, and recent ones."""
     current = _chain(subject or sys.exception(), has_causes=False)
-    quoted = [error for error in (*current, *recently_formatted()) if _is_quoted(text, error)]
+    quoted = [error for error in (*current, *recently_formatted()) if _quotes(text, error)]
     # One message may be a part of another, which would then no longer be found.
-    for error in sorted(quoted, key=lambda error: -len(str(error))):
+    for error in sorted(quoted, key=lambda error: -len(_printed(error))):
         text = _unquoted(text, error, safe_text(error))
     return without_credentials(text)
 
@@ -53,8 +56,8 @@ def without_values(text: str, subject: BaseException | None = None) -> str:
 def without_credentials(text: str) -> str:
     """Hide the logins and queries of the URLs and addresses in a text."""
     if "@" in text:
-        text = _ADDRESS_LOGIN.sub(HIDDEN, _URL_LOGIN.sub(HIDDEN, text))
-    return _URL_QUERY.sub(rf"\1{HIDDEN}", text) if "?" in text else text
+        text = _ADDRESS_LOGIN.sub(_without_secret, _URL_LOGIN.sub(_without_secret, text))
+    return _URL_QUERY.sub(_without_secret, text) if "?" in text else text
 
 
 def without_paths(text: str) -> str:
@@ -73,22 +76,36 @@ def safe_traceback(error: BaseException) -> str:
     return "\n\nThat led to:\n\n".join(parts)
 
 
+def _without_secret(found: re.Match[str]) -> str:
+    return found[0].removesuffix(found["secret"]) + HIDDEN if found["secret"] else found[0]
+
+
+def _printed(error: BaseException, form: Callable[[object], str] = str) -> str:
+    """Return "" if an error cannot be printed, as with a huge integer: logging it must not fail."""
+    try:
+        return form(error)
+    except Exception:  # noqa: BLE001 - `__str__` may be anybody's code
+        return ""
+
+
 def _own_text(error: BaseException) -> str:
     if isinstance(error, DwcpError):
-        return error.text_without_values or str(error)
+        return error.text_without_values or _printed(error)
     if isinstance(error, _PLAIN_TYPES) or type(error).__module__.startswith(_PLAIN_PACKAGES):
-        return without_paths(str(error))
-    return str(error) if _is_worded_by_dwcp(error) else type(error).__name__
+        return without_paths(_printed(error))
+    return _printed(error) if _has_known_wording(error) else type(error).__name__
 
 
-def _is_worded_by_dwcp(error: BaseException) -> bool:
+def _has_known_wording(error: BaseException) -> bool:
     """Tell `raise ValueError(...)` in our code from the errors of `int(text)` or `table[key]`."""
     last = error.__traceback__
     if last is None:
         return False
     while last.tb_next is not None:
         last = last.tb_next
-    module: str = last.tb_frame.f_globals.get("__name__", "")
+    module: str = last.tb_frame.f_globals.get("__name__") or ""
+    if isinstance(error, RuntimeError) and module == "threading":  # "can't start new thread"
+        return True
     if not module.startswith(_OWN_PACKAGES) or module.startswith(_OWN_PARSERS):
         return False
     is_raised = dis.opname[last.tb_frame.f_code.co_code[last.tb_lasti]] == "RAISE_VARARGS"
@@ -105,16 +122,15 @@ def _chain(error: BaseException | None, *, has_causes: bool = True) -> Iterator[
         found += [one for one in (*members, *causes) if one is not None and one not in found]
 
 
-def _quotes(error: BaseException) -> list[str]:
-    return [quote for quote in (repr(error), str(error)) if len(quote) >= _QUOTE_MIN]
-
-
-def _is_quoted(text: str, error: BaseException) -> bool:
-    return any(quote in text for quote in _quotes(error))
+def _quotes(text: str, error: BaseException) -> list[str]:
+    """Return the forms of an error that a text has. A `repr` may copy a whole input."""
+    forms = (repr, str) if type(error).__name__ in text else (str,)
+    printed = (_printed(error, form) for form in forms)
+    return [quote for quote in printed if len(quote) >= _QUOTE_MIN and quote in text]
 
 
 def _unquoted(text: str, error: BaseException, safe: str) -> str:
-    if safe != str(error):
-        for quote in _quotes(error):
+    if safe != _printed(error):
+        for quote in _quotes(text, error):
             text = text.replace(quote, safe)
     return text

@@ -99,7 +99,8 @@ async def _node_until_signal(config: Any) -> dict[str, Any]:
     try:
         await node.run(stop)
     except DwcpError as error:
-        error.args = (safe_text(error),)  # it becomes the last line of the node's log
+        if (text := safe_text(error)) != str(error):
+            error.args = (text,)  # it becomes the last line of the node's log
         raise
     return node.status()
 
@@ -144,11 +145,13 @@ def name_worker_in_logs(index: int, node: str) -> None:
 
 def start_logs(*, log_json: bool, as_json: bool) -> None:
     """Set up a node's log, and exit if memory runs out from now on, even during imports."""
-    from dwcp.node.logs import configure_logs  # noqa: PLC0415
+    from dwcp.node.logs import configure_logs, hiding_background_errors  # noqa: PLC0415
     from dwcp.node.out_of_memory import guard_process  # noqa: PLC0415
 
     configure_logs(as_json=log_json)
-    click.get_current_context().with_resource(guard_process(log_json=log_json, as_json=as_json))
+    context = click.get_current_context()
+    context.with_resource(hiding_background_errors())
+    context.with_resource(guard_process(log_json=log_json, as_json=as_json))
 
 
 def stop_on_signal() -> asyncio.Event:

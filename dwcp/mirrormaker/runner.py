@@ -17,6 +17,7 @@ from dwcp.mirrormaker.translation import Translation
 from dwcp.node.region_node import RegionNode
 from dwcp.node.workers import check_workers, worker_config
 from schemas.errors import ConfigError, DwcpError, LogUnavailableError
+from schemas.safe_text import safe_text
 from schemas.text.decoding import TextError
 from schemas.text.strict_yaml import parse_yaml
 
@@ -152,5 +153,5 @@ def _in_terms_of_the_file(error: DwcpError, alias: str) -> DwcpError:
     if isinstance(error, ConfigError) and error.field == "region":
         owner = error.remedy.partition(":")[0]
         return ConfigError("clusters", alias, f"{owner}: add --region {alias}={owner.split()[-1]}")
-    error.args = (f"target {alias}: {error}",)
+    error.args = (f"target {alias}: {safe_text(error)}",)  # the last line of the log
     return error

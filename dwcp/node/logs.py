@@ -1,9 +1,12 @@
 """Logs of a node: one line an event, through structlog. Errors appear without users' values."""
 
+import contextlib
 import copy
 import logging
 import sys
+import threading
 import time
+from collections.abc import Iterator
 from types import TracebackType
 
 import structlog
@@ -11,9 +14,13 @@ from structlog.typing import EventDict
 
 from schemas.safe_text import safe_text, safe_traceback, without_values
 
+_python_log = logging.getLogger("python")
+
 # Expected while brokers start and stop, and repeated many times a second.
 _QUIET = ("aiokafka", "faust", "mode", "aiohttp")
 _TIME_FORMAT = "%Y-%m-%dT%H:%M:%SZ"
+_FIXED_FIELDS = ("event", "level", "timestamp")  # an error's message can match them only by chance
+_ASYNCIO_CALLS = ("Exception in callback", "Executing")  # these go on with the call's arguments
 REPEAT_S = 10.0
 REMEMBERED_MAX = 1_000
 
@@ -46,8 +53,10 @@ class SafeFormatter(logging.Formatter):
         if isinstance(record.args, tuple):
             safe.args = tuple(_safe_argument(argument) for argument in record.args)
         message = safe.getMessage()
-        if record.name == "asyncio":  # it goes on with a callback's arguments or a task's result
-            message = message.partition("\n")[0].partition("(")[0]
+        if record.name == "asyncio":
+            message = message.partition("\n")[0]  # further lines show a task's result
+            if message.startswith(_ASYNCIO_CALLS):
+                message = message.partition("(")[0]
         safe.msg, safe.args = without_values(message, error), None
         safe.exc_info = None
         safe.exc_text = safe_traceback(error) if error else None
@@ -60,7 +69,7 @@ def hide_values(_logger: object, _level: str, event: EventDict) -> EventDict:
     if error and not isinstance(error, BaseException):
         error = error[1] if isinstance(error, tuple) else sys.exception()
     for name, value in event.items():
-        if isinstance(value, str):
+        if isinstance(value, str) and name not in _FIXED_FIELDS:
             event[name] = without_values(value, error or None)
         elif isinstance(value, BaseException):
             event[name] = safe_text(value)
@@ -102,6 +111,26 @@ def configure_logs(*, as_json: bool, level: str = "info") -> None:
     for name in _QUIET:
         logging.getLogger(name).setLevel(logging.ERROR)
     sys.excepthook = _print_crash
+
+
+@contextlib.contextmanager
+def hiding_background_errors() -> Iterator[None]:
+    """Log the errors of threads and finalizers, which Python would print with their values."""
+
+    def on_thread_error(failure: threading.ExceptHookArgs) -> None:
+        if failure.exc_type is not SystemExit:
+            name = failure.thread.name if failure.thread else ""
+            _python_log.error("thread %s failed", name, exc_info=failure.exc_value)
+
+    def on_ignored_error(failure: "sys.UnraisableHookArgs") -> None:
+        _python_log.error("an error was ignored", exc_info=failure.exc_value)
+
+    earlier = threading.excepthook, sys.unraisablehook
+    threading.excepthook, sys.unraisablehook = on_thread_error, on_ignored_error
+    try:
+        yield
+    finally:
+        threading.excepthook, sys.unraisablehook = earlier
 
 
 def name_in_logs(**fields: object) -> None:

@@ -1,14 +1,20 @@
 """An error's second text holds no user's value, and stays useful."""
 
+import threading
+import time
+from types import SimpleNamespace
+
 import aiohttp
 import pydantic
 import pytest
 
 from connectors.retries import describe
+from dwcp.node.logs import hide_values
 from schemas import errors
-from schemas.safe_text import safe_text, safe_traceback, without_credentials
+from schemas.safe_text import safe_text, safe_traceback, without_credentials, without_values
 from streams.federation.peers import check_address
 from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.web.state.global_keys import GlobalKeys
 
 MARK = "Ann-4711"
 
@@ -92,3 +98,82 @@ def test_messages_about_the_machine_and_settings_stay():
 )
 def test_logins_and_queries_of_addresses_are_hidden(text, safe):
     assert without_credentials(text) == safe
+
+
+def test_a_login_or_query_of_any_length_is_hidden():
+    long = "e" * 2_000  # as a JWT is
+
+    assert without_credentials(f"ssl://ann:{long}@registry") == "ssl://***@registry"
+    assert without_credentials(f"ann:{long}@kafka:9092") == "***@kafka:9092"
+    assert without_credentials(f"ssl://{long}?key=1") == f"ssl://{long}?***"
+
+
+@pytest.mark.parametrize("start", ["://", "'a:"])
+def test_a_text_full_of_addresses_does_not_stall_the_node(start):
+    began_s = time.thread_time()
+    without_credentials(start * 100_000 + " @?")
+
+    assert time.thread_time() - began_s < 0.5
+
+
+def logged_while_handling(error, **event):
+    try:
+        raise error
+    except type(error):
+        return hide_values(None, "", event)
+
+
+@pytest.mark.parametrize("error", [KeyError(2027), ValueError("mirror"), ValueError("error")])
+def test_the_name_level_and_time_of_an_event_stay(error):
+    event = {"event": "mirror.failed", "level": "error", "timestamp": "2027-01-02T13:00:00Z"}
+
+    assert logged_while_handling(error, **event) == event
+
+
+def test_an_error_that_cannot_be_printed_is_logged():
+    event = logged_while_handling(KeyError(10**5_000), text="a KeyError", exc_info=True)
+
+    assert event["text"] == "a KeyError"
+    assert event["exception"].endswith("\nKeyError")
+
+
+def test_an_error_is_formatted_only_for_a_text_that_may_quote_it():
+    class HugeError(Exception):
+        def __repr__(self):
+            pytest.fail("that of a UnicodeDecodeError has all of its input")
+
+    assert logged_while_handling(HugeError(), topic="orders") == {"topic": "orders"}
+
+
+def test_an_error_is_found_each_time_that_it_is_formatted():
+    lasting = errors.ConflictError(MARK)
+    for count in range(100):
+        str(lasting)
+        for other in [errors.LogError("no leader") for _ in range(count)]:
+            str(other)
+
+        assert MARK not in without_values(f"{lasting}; {errors.LogError('no leader')}")
+
+
+def test_the_errors_of_threads_stay():
+    thread = threading.Thread()
+    with pytest.raises(RuntimeError) as raised:
+        thread.join()  # `start` raises "can't start new thread" in the same way
+
+    assert safe_text(raised.value) == "cannot join thread before it is started"
+
+
+async def test_an_entity_that_its_owner_cannot_show_is_not_named():
+    async def refuse(_url):
+        return 503, b""
+
+    view = SimpleNamespace(store=SimpleNamespace(partition_of=lambda _: 3), readable={})
+    forwarder = SimpleNamespace(
+        read=lambda _, read: read(), owner_of=lambda _: "http://127.0.0.1:6066", ask=refuse
+    )
+    keys = GlobalKeys(SimpleNamespace(view=view), None, forwarder)
+
+    with pytest.raises(errors.PartitionNotHeldError, match=MARK) as raised:
+        await keys.document(f"requests/{MARK}")
+
+    assert MARK not in describe(raised.value)

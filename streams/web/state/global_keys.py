@@ -61,7 +61,8 @@ class GlobalKeys:
         except NodeError as error:
             raise PartitionNotHeldError(f"partition {partition}: {error}") from error
         if status not in (HTTPStatus.OK, HTTPStatus.NOT_FOUND):
-            raise PartitionNotHeldError(f"{url} cannot show {entity_id} just now: try again")
+            failure = PartitionNotHeldError(f"{url} cannot show {entity_id} just now: try again")
+            raise failure.logged_as(f"{url} cannot show an entity of partition {partition}")
         found: dict[str, Any] | None = json.loads(body).get("document")
         return found
 
