@@ -145,7 +145,8 @@ class LeaderCalls:
         except aiohttp.ClientConnectorError:
             return None
         except (aiohttp.ClientError, ValueError) as error:
-            raise AnswerLostError(f"the leader at {url} did not answer: {error!r}") from error
+            cause = f"{type(error).__name__}: {error}"  # its `repr` may have our request's token
+            raise AnswerLostError(f"the leader at {url} did not answer: {cause}") from error
 
 
 def _may_gather(command: Command) -> bool:

@@ -177,7 +177,7 @@ async def _keep_sending(sender: OutboundSettings) -> None:
         try:
             await run_sender(sender)
         except Exception as error:
-            status.note_failure("down", f"Unexpected: {error!r}; see this node's log")
+            status.note_failure("down", f"Unexpected: {type(error).__name__}; see this node's log")
             raise
 
     retries = Retries("link.failed", on=Exception, peer=status.peer, address=status.address)

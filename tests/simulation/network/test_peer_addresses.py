@@ -109,11 +109,12 @@ async def test_an_impossible_host_name_is_shown_as_down(pair, host):
 
 
 async def test_a_sender_shows_an_unexpected_error_and_tries_again(pair):
-    with patch("streams.links.io.outbound.dial", side_effect=KeyError("a bug")):
+    with patch("streams.links.io.outbound.dial", side_effect=KeyError("Ann-4711")):
         await pair.join("new")
     (sender,) = pair.senders.senders
     assert sender.status.state == "down"
-    assert "a bug" in sender.status.error
+    assert sender.status.error.startswith("Unexpected: ")
+    assert "Ann-4711" not in sender.status.error
 
     assert await pair.ship() == ["new"]
 

@@ -19,9 +19,10 @@ from dwcp.client.http import NodeAccess, get_json
 from dwcp.client.keys import Keys
 from dwcp.config.region import parse_config
 from dwcp.node.access import neighbours_of, web_credentials, web_guard
-from schemas.consensus_errors import UnavailableError
+from schemas.consensus_errors import AnswerLostError, UnavailableError
 from streams.ownership.io.rebalance_signal import RebalanceSignal
 from streams.web.api.node import LOG_IN
+from streams.web.leader_calls import LeaderCalls
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder, Neighbours
 
@@ -292,3 +293,19 @@ async def test_a_saved_token_goes_only_to_the_node_that_it_was_saved_for(
             (east.port, None),
             (east.port, "Bearer of-east"),  # saved under the region's name
         ]
+
+
+async def test_a_garbled_answer_of_a_leader_does_not_show_our_token_to_the_caller():
+    async def garble(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"this is not HTTP\r\n\r\n")
+        writer.close()
+
+    forwarder = Forwarder(Neighbours(token=lambda: READ))
+    async with await asyncio.start_server(garble, "127.0.0.1", 0) as server:
+        url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        with pytest.raises(AnswerLostError, match="ClientResponseError") as raised:
+            await LeaderCalls(forwarder).describe("regional", url)
+    await forwarder.close()
+
+    assert READ not in str(raised.value)
