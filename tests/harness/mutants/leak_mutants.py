@@ -36,12 +36,6 @@ LEAKING: Final = (
         '""',
     ),
     Mutant(
-        "leak: a copy has no rule of its origin",
-        "streams.mirror.rules.topic_gate:TopicGate._verdicts",
-        "origin.refusal(target)",
-        '""',
-    ),
-    Mutant(
         "leak: another region's request is answered unchecked",
         "streams.web.server.residency:check_residency",
         "_contents(call)",

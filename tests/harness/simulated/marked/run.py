@@ -26,6 +26,7 @@ from tests.harness.simulated.together.load import SETTLE_S, TIMEOUT_S, eventuall
 from tests.harness.simulated.topology import quick_starts
 
 RUN_S_MAX = 900
+REFILL_S = 12  # before that, health would excuse nearly all that was withheld
 
 
 class MarksReport(NamedTuple):
@@ -131,6 +132,7 @@ class Run:
             self.judged.update(f"withheld {w.kind}" for w in self.model.writes if w.withheld_from)
             if world.seed % 3 == 0:  # what was withheld then comes, but not what was erased
                 await self.operators.lift_restrictions()
+                await asyncio.sleep(REFILL_S)
                 await self._judge()
 
     async def _change(self):
