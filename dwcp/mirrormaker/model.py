@@ -5,6 +5,7 @@ import enum
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from schemas.errors import ConfigError
@@ -31,6 +32,7 @@ class Setting:
         is_secret: The translation names an environment variable for it, or for a part of it.
         slip: How to mend a backslash that is the likely cause of any refusal.
         line: Where the file has it; 0 for a setting that the file only implies.
+        provider_files: The files that its `${provider:...}` variables were read from.
     """
 
     key: str
@@ -44,6 +46,7 @@ class Setting:
     is_secret: bool = False
     slip: str = ""
     line: int = 0
+    provider_files: list[Path] = field(default_factory=list)
 
     @property
     def label(self) -> str:

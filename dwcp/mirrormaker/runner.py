@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -13,6 +12,7 @@ import structlog
 from dwcp.config.region import RegionConfig, parse_config
 from dwcp.inputs.files import read_text, reading
 from dwcp.mirrormaker.processes import announce, reserved_port
+from dwcp.mirrormaker.provided_secrets import export_secrets
 from dwcp.mirrormaker.translation import Translation
 from dwcp.node.region_node import RegionNode
 from dwcp.node.workers import check_workers, worker_config
@@ -92,7 +92,7 @@ def worker_configs(
 
 def node_contents(translation: Translation, overrides: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return each target's settings, and set the variables from which they take their secrets."""
-    os.environ.update({name: secret.value for name, secret in translation.secrets.items()})
+    export_secrets(translation)
     return [_merged(translated, overrides) for translated in translation.configs.values()]
 
 

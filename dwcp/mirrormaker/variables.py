@@ -39,7 +39,7 @@ def _resolve(setting: Setting, providers: dict[str, str]) -> None:
             why = f"the config provider {name[:40]!r} is unknown: {_REMEDY}"
         else:
             try:
-                return _provided(providers[name], path or "", key)
+                return _provided(providers[name], path or "", key, setting.provider_files)
             except ConfigError as error:
                 why = str(error)
         setting.unresolved[variable[0]] = why
@@ -48,12 +48,14 @@ def _resolve(setting: Setting, providers: dict[str, str]) -> None:
     setting.value = _VARIABLE.sub(look_up, setting.value).strip()
 
 
-def _provided(provider: str, path: str, key: str) -> str:
+def _provided(provider: str, path: str, key: str, files_read: list[Path]) -> str:
     if provider == "DirectoryConfigProvider":
+        files_read.append(Path(path, key))
         return read_text(provider, Path(path, key)).rstrip("\n")
     if provider == "EnvVarConfigProvider":
         values = dict(os.environ)
     elif provider == "FileConfigProvider":
+        files_read.append(Path(path))
         with reading(provider, path):
             values = {name: value for _, name, value in property_entries(read_text(provider, path))}
     else:

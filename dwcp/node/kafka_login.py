@@ -16,7 +16,7 @@ from dwcp.config.kafka_client import AwsConfig, KafkaClientConfig, OAuthConfig
 from dwcp.config.key_stores import broker_context, check_whole_pem, tls_inputs, trusting_context
 from dwcp.config.named_files import check_login_extra
 from dwcp.inputs.files import read_bytes
-from dwcp.node.secrets import files_of, load_password, load_token
+from dwcp.node.secrets import files_of, load_password, load_token, variables_of
 from schemas.errors import ConfigError
 from transport.aio.reloaded import Reloaded
 
@@ -89,4 +89,7 @@ def _reloading_tls(
     def paths() -> list[Path]:
         return files_of(tls_inputs(section))
 
-    return Reloaded(name, paths, load, check=lambda _: check_whole_pem(name, paths())).get
+    def check(_: T) -> None:
+        check_whole_pem(name, paths())
+
+    return Reloaded(name, paths, load, check=check, variables=variables_of(tls_inputs(section))).get

@@ -1,6 +1,7 @@
 """The one way to load a credential: it is made of files, and made anew when they change."""
 
 import contextlib
+import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextvars import ContextVar
@@ -31,6 +32,7 @@ class Reloaded(Generic[T]):
         paths: The files, or a function that lists them at each look.
         load: Makes it; raises `ConfigError` when the files cannot be used.
         check: Raises `ConfigError` for a flaw. A flawed value replaces no other, but is the first.
+        variables: Environment variables that it is made of, which `dwcp mirror run` may replace.
         is_logged: False in commands, whose output has no room for a log.
 
     Attributes:
@@ -46,12 +48,14 @@ class Reloaded(Generic[T]):
         load: Callable[[], T],
         *,
         check: Callable[[T], None] = lambda _: None,
+        variables: Sequence[str] = (),
         is_logged: bool = True,
     ) -> None:
         self.name = name
         self._paths = paths if callable(paths) else lambda: paths
         self._load = load
         self._check = check
+        self._variables = variables
         self._is_logged = is_logged
         self.reloads = 0
         self.error = ""
@@ -92,8 +96,8 @@ class Reloaded(Generic[T]):
         self.error = str(error)
         self._retry_at_s = time.monotonic() + RETRY_S
 
-    def _stamps(self) -> list[tuple[int, ...]]:
-        return [_stamp(path) for path in self._paths()]
+    def _stamps(self) -> list[object]:
+        return [*map(_stamp, self._paths()), *map(os.environ.get, self._variables)]
 
 
 @contextlib.contextmanager

@@ -3,6 +3,8 @@
 
 from collections import defaultdict
 from collections.abc import Callable
+from contextlib import AbstractAsyncContextManager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -99,6 +101,7 @@ def run(
     import structlog
 
     from dwcp.cli.start import name_worker_in_logs, run_workers, start_logs
+    from dwcp.mirrormaker.provided_secrets import following_providers
     from dwcp.mirrormaker.runner import node_configs, read_overrides, worker_configs
     from dwcp.mirrormaker.translation import translate
 
@@ -106,13 +109,15 @@ def run(
     start_logs(log_json=log_json, as_json=as_json)
     if options["workers"] > 1:
         _require_regular_files([*files, *filter(None, [config_path])])
-    translation = translate(files, targets, regions, needs_secrets=True)
+    read = partial(translate, files, targets, regions, needs_secrets=True)
+    translation = read()
     exit_if_refused(translation, as_json=as_json)
+    following = following_providers(files, translation, read)
     overrides = read_overrides(config_path) if config_path else {}
     if (index := options["worker_index"]) is not None:
         configs = worker_configs(translation, overrides, options["worker_ports"], index)
         name_worker_in_logs(index, next(iter(configs.values())).node_name)
-        _run_until_signal(configs, as_json=as_json)
+        _run_until_signal(configs, following, as_json=as_json)
         return
     log = structlog.get_logger(__name__)
     for setting in translation.settings:
@@ -125,7 +130,7 @@ def run(
             flows = [f"{source}->{config.region}" for source in config.mirror.sources]
             log.info("mirror.starting", flows=flows, console=config.web_url)
         if options["workers"] == 1:
-            _run_until_signal(configs, as_json=as_json)
+            _run_until_signal(configs, following, as_json=as_json)
             return
         arguments = ["mirror", "run", *(str(path.absolute()) for path in files)]
         arguments += [f"--config={config_path}"] if config_path else []
@@ -143,13 +148,19 @@ def _require_regular_files(paths: list[Path]) -> None:
             raise ConfigError("FILE", str(path), remedy)
 
 
-def _run_until_signal(configs: "dict[str, RegionConfig]", *, as_json: bool) -> None:
+def _run_until_signal(
+    configs: "dict[str, RegionConfig]",
+    following: AbstractAsyncContextManager[None],
+    *,
+    as_json: bool,
+) -> None:
     from dwcp.cli.start import stop_on_signal
     from dwcp.mirrormaker.runner import run_nodes
     from transport.aio import loop
 
     async def until_signal() -> list[Any]:
-        return await run_nodes(configs, stop_on_signal())
+        async with following:
+            return await run_nodes(configs, stop_on_signal())
 
     statuses = loop.run(until_signal())
     if as_json:

@@ -1,13 +1,18 @@
 """The login settings of Kafka's Java client become `kafka.client`."""
 
+from functools import partial
+
 import pytest
+from structlog.testing import capture_logs
 
 from dwcp.config.key_stores import broker_context
 from dwcp.config.region import KafkaConfig, parse_config
+from dwcp.mirrormaker import provided_secrets
 from dwcp.mirrormaker.model import Verdict
 from dwcp.mirrormaker.translation import translate
 from dwcp.node.access import kafka_client
 from tests.harness.certs import Certificates
+from tests.harness.waiting import until
 
 SECURITY = "org.apache.kafka.common.security"
 PLAIN = f"B.sasl.mechanism=PLAIN\nB.sasl.jaas.config={SECURITY}.plain.PlainLoginModule required"
@@ -187,3 +192,36 @@ def test_the_source_is_read_from_a_rack(flow, prefix):
 def test_the_idle_time_reaches_the_client(flow, prefix, value, idle_ms):
     kafka = flow(f"{prefix}connections.max.idle.ms = {value}").config["kafka"]
     assert kafka_client(KafkaConfig(**kafka))["connections_max_idle_ms"] == idle_ms
+
+
+@pytest.mark.parametrize(
+    ("variable", "start"), [("${file:FOLDER/one:password}", "password="), ("${dir:FOLDER:one}", "")]
+)
+async def test_a_providers_changed_file_applies_to_the_next_login(
+    variable, start, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(provided_secrets, "INTERVAL_S", 0.01)
+    monkeypatch.setenv("MM2_B_PASSWORD", "old")
+    path, secret = tmp_path / "mm2.properties", tmp_path / "one"
+    password = variable.replace("FOLDER", str(tmp_path))
+    path.write_text(
+        "clusters=A,B\nA.bootstrap.servers=a:9092\nB.bootstrap.servers=b:9092\nA->B.enabled=true\n"
+        f'B.security.protocol=SASL_PLAINTEXT\n{PLAIN} username="a" password="{password}";'
+    )
+    secret.write_text(f"{start}old")
+    read = partial(translate, path, needs_secrets=True)
+    first = read()
+    login = kafka_client(parse_config(first.configs["B"]).kafka)["sasl_plain_password"].password
+
+    def is_warning(line):
+        return line["event"] == "files.not_reloaded"
+
+    async with provided_secrets.following_providers([path], first, read):
+        for new in ("second", "third"):
+            secret.write_text(start + new)
+            await until(lambda new=new: login.spellings() == [new], 10, "the new password")
+        with capture_logs() as logs:
+            secret.unlink()
+            await until(lambda: any(map(is_warning, logs)), 10, "a warning")
+
+    assert login.spellings() == ["third"]
