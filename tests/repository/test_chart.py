@@ -1,6 +1,8 @@
 """What the Helm chart renders, and which values it refuses."""
 
 import base64
+import os
+import subprocess
 
 import kubernetes_validate
 import pytest
@@ -12,6 +14,7 @@ from tests.harness.repository import ROOT
 
 FILE = "clusters = A, B\r\nA->B.topics = {{ x }}\\.é.*\nA.ssl.key.password = hunter2\n"
 MIRROR = {"mirrorMaker": {"file": FILE, "target": "B"}}
+IPV4 = "0.0.0.0"  # noqa: S104 - nothing listens
 EVERYTHING = MIRROR | {
     "replicas": 3,
     "config": {"web": {"port": 8443, "tls": {"cert": "web.pem", "key": "web.key"}}},
@@ -85,6 +88,25 @@ def test_pods_listen_on_both_families_unless_the_values_say_otherwise():
     assert addresses() == ("*", "*:7400", "127.0.0.1:6066")
     only_ipv6 = {"web": {"bind": "::"}, "link": {"listen": "[::]:7400"}}
     assert addresses(**only_ipv6) == ("::", "[::]:7400", "[::1]:6066")
+
+
+@pytest.mark.parametrize(
+    ("version", "host"), [("0.5.0", IPV4), ("0.6.0", IPV4), ("0.7.0", "*"), ("0.10.0", "*")]
+)
+def test_an_earlier_image_gets_an_address_that_it_knows(tmp_path, version, host):
+    manifests = render(REGION_VALUES)
+    (container,) = pod_of(manifests)["spec"]["containers"]
+    (tmp_path / "given.yaml").write_text(file_of(manifests, "node.yaml"))
+    (tmp_path / "dwcp").write_text(f"#!/bin/sh\necho dwcp, version {version}\n")
+    (tmp_path / "dwcp").chmod(0o700)
+    shell, flags, script, name = container["command"]
+    script = script.replace("/etc/dwcp/config/node.yaml", "given.yaml").replace("/data/", "")
+
+    environment = {"PATH": f"{tmp_path}:{os.defpath}", "POD": "dr-0"}
+    subprocess.run([shell, flags, script, name], cwd=tmp_path, env=environment, check=True)
+
+    config = yaml.safe_load((tmp_path / "node.yaml").read_text())
+    assert (config["web"]["bind"], config["link"]["listen"]) == (host, f"{host}:7400")
 
 
 @pytest.mark.parametrize("link", [{}, {"ipFamilyPolicy": "PreferDualStack"}])

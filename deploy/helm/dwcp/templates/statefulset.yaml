@@ -42,7 +42,13 @@ spec:
           command:
             - /bin/sh
             - -ec
-            - sed "s/@POD@/$POD/g" /etc/dwcp/config/node.yaml > /data/node.yaml; exec dwcp "$@"
+            - |
+              sed "s/@POD@/$POD/g" /etc/dwcp/config/node.yaml > /data/node.yaml
+              # Images before 0.7.0 do not know the host `*`.
+              case $(dwcp --version) in *" 0."[1-6].*)
+                sed -Ei "s/^(  (bind|listen): ')[*]/\10.0.0.0/" /data/node.yaml
+              esac
+              exec dwcp "$@"
             - dwcp
           args:
             {{- if .Values.mirrorMaker.file }}
