@@ -202,6 +202,12 @@ class StateProducer:
         if self._unsettled:
             await asyncio.wait(list(self._unsettled))
 
+    def end_chains(self) -> None:
+        """Send every entity's next document whole, because an erasure may have dropped its last."""
+        for sender in self._senders:
+            if sender.differ is not None:
+                sender.differ.end_chains()
+
     def observe(self, stamp: int) -> None:
         """Learn the hybrid timestamp of what was read: whoever overwrites it from now on wins.
 

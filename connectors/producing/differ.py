@@ -45,6 +45,8 @@ class Differ:
         self._size_bytes = 0
         self._known: OrderedDict[str, Known] = OrderedDict()
         self._staged: dict[str, Known | None] = {}
+        self._last_stamp = 0
+        self._ended_stamp = 0  # nothing up to it is built on
 
     def convert(self, changes: Iterable[StateChange]) -> list[StateChange]:
         """Make patches of the documents of a batch, where that pays."""
@@ -78,6 +80,10 @@ class Differ:
         if known is not None:
             self._size_bytes -= len(known.text)
 
+    def end_chains(self) -> None:
+        """Let every entity's next document travel whole. What is known can still be asked for."""
+        self._ended_stamp = self._last_stamp
+
     def _converted(self, change: StateChange) -> StateChange:
         entity_id, text, stamp = (
             change["entity_id"],
@@ -91,7 +97,8 @@ class Differ:
         if text is None or stamp is None or has_lifetime or len(text) > self._bytes_max:
             self._staged[entity_id] = None
             return change
-        if base is not None and stamp - base.stamp > _BASE_AGE_MAX:
+        self._last_stamp = max(self._last_stamp, stamp)
+        if base is not None and base.stamp < max(stamp - _BASE_AGE_MAX, self._ended_stamp + 1):
             base = None
         deltas = diff_texts(base.text, text) if base is not None else None
         if base is None or not deltas or _size_bytes(deltas) > WORTH_IT * len(text):

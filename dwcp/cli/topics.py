@@ -90,12 +90,24 @@ async def _accept(
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from connectors.regions import REGION_TOPIC, check_owner, region_of  # noqa: PLC0415
+    from streams.erasure.io.ledger import Ledger  # noqa: PLC0415
+    from streams.settings_topic import SettingsView  # noqa: PLC0415
     from streams.state.admin import offset_reset  # noqa: PLC0415
+    from streams.topics import SETTINGS  # noqa: PLC0415
 
     async with KafkaLog(client) as log:
         if REGION_TOPIC in await log.list_topics() and (owner := await region_of(log)):
             check_owner(region, owner)  # another name would not fence the partition's owner
-        return await offset_reset.accept(log, region, partition, skip, has_peers=has_peers)
+        has_settings = SETTINGS in await log.list_topics()
+        ledger = Ledger(region, SettingsView(log))
+
+        async def lower_cuts(end: int) -> None:
+            if has_settings:
+                await ledger.lower_cuts(partition, skip | {region: end})
+
+        return await offset_reset.accept(
+            log, region, partition, skip, has_peers=has_peers, before_rewinding=lower_cuts
+        )
 
 
 async def _end_undecided(

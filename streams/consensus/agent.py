@@ -84,7 +84,12 @@ class GroupAgent:
     @property
     def log_name(self) -> str:
         """Its name, with what tells its log from others: several groups may be called `local`."""
-        return f"{self.name}@{numbering_of(self._group.machine, '').epoch_us}"
+        return f"{self.name}@{self.epoch_us}"
+
+    @property
+    def epoch_us(self) -> int:
+        """When its log began; 0 if that is not known."""
+        return numbering_of(self._group.machine, "").epoch_us
 
     @property
     def leader_url(self) -> str:

@@ -18,7 +18,8 @@ covers all. These invariants make that true:
    record may name the entity, and regions do not compare it, is it dropped in place. `scrubbing`
 6. A stale write, or the delete that removes it, may be later by the clock than a fresh one. So the
    fresh values are written again before such a record is stored here. Otherwise the merge rules
-   drop them for good. `FreshGuard`
+   drop them for good. Where residency keeps such a record from us, its region's report tells
+   its time. `FreshGuard`, `Report.late_ms`
 7. A region encrypts only under its own keys, and only it tells which of them are stale. Otherwise
    a fresh write loses its key. `Encryption._encrypt`, `KeySweeper`
 8. A request is forgotten only after every region has seen it finished. Otherwise a copy without our

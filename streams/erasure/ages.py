@@ -1,8 +1,9 @@
 """Tells the writes that an erasure removes from those that it spares. Pure."""
 
 import enum
-from collections.abc import Callable, Collection, Sequence
-from dataclasses import dataclass
+import math
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from streams.erasure.entries import Entry
 
@@ -27,20 +28,23 @@ class Judge:
         entries: All requests for the subject.
         evicted: Regions that will never report a cut.
         presuming: The requests for which every write without a known cut is stale.
+        ends: Of logs that were truncated or recreated. A later write is from before that.
     """
 
     entries: Sequence[Entry]
     partition: int
     evicted: Collection[str] = ()
     presuming: Collection[str] = ()
+    ends: Mapping[str, int] = field(default_factory=dict)
 
     def age(self, region: str, offset: int) -> Age:
         """See `AgeOf`."""
-        age = Age.FRESH
+        age, is_of_lost_log = Age.FRESH, offset >= self.ends.get(region, math.inf)
         for entry in self.entries:
             cut = entry.report(region).cuts.get(self.partition)
             if cut is not None:
-                if offset < cut:
+                # What a finished request has spared stays spared.
+                if offset < cut or (is_of_lost_log and not entry.was_finished):
                     return Age.STALE
             elif region in self.evicted or entry.id in self.presuming:
                 return Age.STALE

@@ -27,7 +27,7 @@ class Request(_Value):
 
     Attributes:
         region: Where it was made.
-        made_ms: When, by that node's clock. It never decides what is erased.
+        made_ms: When, by that node's clock. It never tells stale writes from fresh ones.
     """
 
     id: Hex
@@ -42,6 +42,7 @@ class Report(_Value):
     Attributes:
         cuts: By partition, the offset from which its writes are fresh.
         key_cut: Likewise for its `dwcp.keys`.
+        late_ms: The time of its last stale write or scrub, if that is after the request; else 0.
         key_ids: The encryption keys that it has found to be stale.
         has_all_keys: They include all of its own.
         groups: The consensus groups from which it has deleted the subject's keys.
@@ -52,6 +53,7 @@ class Report(_Value):
 
     cuts: Mapping[int, int] = {}
     key_cut: int | None = None
+    late_ms: int = 0
     key_ids: frozenset[str] = frozenset()
     has_all_keys: bool = False
     groups: frozenset[str] = frozenset()
@@ -67,6 +69,7 @@ class Report(_Value):
         return Report(
             cuts=_joined(self.cuts, other.cuts, min),
             key_cut=min(key_cuts, default=None),
+            late_ms=max(self.late_ms, other.late_ms),
             key_ids=self.key_ids | other.key_ids,
             has_all_keys=self.has_all_keys or other.has_all_keys,
             groups=self.groups | other.groups,
@@ -102,11 +105,13 @@ class Swept(NamedTuple):
     Attributes:
         cut: None unless it was the first.
         regions: Those of which the partition now holds nothing stale.
+        late_ms: See `Report`.
     """
 
     partition: int
     cut: int | None
     regions: Collection[str]
+    late_ms: int = 0
 
 
 _NO_REPORT: Final = Report.model_construct()
@@ -124,6 +129,11 @@ class Entry(_Value):
     def id(self) -> str:
         """That of its request."""
         return self.request.id
+
+    @property
+    def was_finished(self) -> bool:
+        """Whether some region has seen it finished, among the regions of that time."""
+        return any(report.finished_ms for report in self.reports.values())
 
     def report(self, region: str) -> Report:
         """Return a region's report, which is empty until one is known."""
@@ -146,7 +156,8 @@ class Entry(_Value):
             region: frozenset(sweep.partition for sweep in sweeps if region in sweep.regions)
             for region in {region for sweep in sweeps for region in sweep.regions}
         }
-        return self.reporting(own_region, Report(cuts=cuts), Work(swept=swept))
+        late_ms = max((sweep.late_ms for sweep in sweeps), default=0)
+        return self.reporting(own_region, Report(cuts=cuts, late_ms=late_ms), Work(swept=swept))
 
     def has_swept(self, own_region: str, store: int, region: str) -> bool:
         """Tell whether one of our stores holds nothing stale of a region."""

@@ -23,9 +23,11 @@ from schemas.changes import (
 )
 from schemas.clocks import COUNT_MAX
 from streams.erasure.ages import Age, AgeOf
+from streams.state.crdt.bases import SCRUB_COUNT
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, Field, FieldKey, Register, SlotKey
 from streams.state.crdt.fields import LIFETIME, Fields
+from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.rules1 import AddWinsSet, Concurrent, Counter
 from streams.state.crdt.rules2_types import Contributions, Value
 from streams.state.rules.steps import Draft, resets
@@ -38,7 +40,7 @@ _NULL: Final = "null"  # all that merge rules 1 can leave in a concurrent field
 class Rank(enum.IntEnum):
     """The count in the stamp of an erasure's write, which lets the region win that knows most."""
 
-    SCRUB = COUNT_MAX - 2
+    SCRUB = SCRUB_COUNT
     RESCUE = COUNT_MAX - 1
     AUTHOR_S_RESCUE = COUNT_MAX
     """By the region that has made the last fresh write."""
@@ -79,9 +81,23 @@ def stale_origins(entity: Entity, age: AgeOf) -> set[str]:
     return {region for region, _ in _stale_values(entity, age)} | {key[1] for key in slot_keys}
 
 
-def scrub(entity: Entity, age: AgeOf, lowest_stamp: int) -> Scrub | None:
-    """Return what removes the stale writes; None if there are none."""
-    stamps = [stamp for _, stamp in _stale_values(entity, age)]
+def shortened_logs(state: PartitionState, entity_id: str) -> dict[str, int]:
+    """Return the ends of the logs that no longer reach a write which an entity holds."""
+    if (entity := state.entities.get(entity_id)) is None:
+        return {}
+    ends = state.entity_vector(entity_id)
+
+    def age(region: str, offset: int) -> Age:
+        return Age.STALE if offset >= ends.get(region, 0) else Age.FRESH
+
+    return {region: ends.get(region, 0) for region in stale_origins(entity.unpacked(), age)}
+
+
+def scrub(
+    entity: Entity, age: AgeOf, lowest_stamp: int, base_stamps: Collection[int] = ()
+) -> Scrub | None:
+    """Return what removes the stale writes, and our bases with these stamps; None if needless."""
+    stamps = [*base_stamps, *(stamp for _, stamp in _stale_values(entity, age))]
     stale = _stale_slots(entity, age)
     if not stamps and not stale:
         return None

@@ -46,6 +46,7 @@ class ErasingSite(Site):
             too_old=frozenset,
             orphans=frozenset,
             is_received=lambda *_: True,
+            is_withheld=lambda *_: False,
         )
         self.regions.would_spread = lambda *_: False
 

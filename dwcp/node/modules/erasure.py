@@ -10,12 +10,13 @@ from dwcp.node.modules.services import ServicesModule
 from dwcp.node.modules.state import StateModule
 from streams.clear_text.io.search import RemainsSearch
 from streams.consensus.io.region_keys import RegionKeys
+from streams.erasure.io.encryption_keys import HAS_MASTER_KEY
 from streams.erasure.io.eraser import Eraser, Stores
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
 from streams.mirror.mirror import Mirror
 from streams.monitoring.problems import Problem
-from streams.ownership.assignment import ERASES, Assignment
+from streams.ownership.assignment import ERASES, Assignment, Member
 from streams.security.encryption_keys import SEGMENT_HOURS
 from streams.state.gossip.exchange import Exchange
 from streams.web import keys, remains
@@ -57,6 +58,7 @@ class ErasureModule(Module):
             state.encryption,
             self._region_keys.agents,
             partial(members, server.app),
+            state.producer.end_chains,
         )
         retention_hours = config.state.retention_hours
         keep_s = (retention_hours + SEGMENT_HOURS) * 3_600
@@ -74,6 +76,12 @@ class ErasureModule(Module):
         )
         others = partial(self._others, regions)
         remains.add_routes(server.web, search.search, others, eraser)
+
+    def announce(self, member: Member) -> Member:
+        """See `Module`."""
+        if self._state.encryption is None:
+            return member
+        return member._replace(roles=member.roles | {HAS_MASTER_KEY})
 
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""

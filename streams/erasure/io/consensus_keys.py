@@ -19,22 +19,22 @@ ANSWER_S: Final = 5.0
 _AT_ONCE: Final = 500
 
 
-def has_swept(agent: GroupAgent, report: Report) -> bool:
-    """Tell whether a region's report includes a group."""
-    return agent.log_name in report.groups
+def has_swept(agent: GroupAgent, entry: Entry, region: str) -> bool:
+    """Tell whether a region's report includes a group, or it was made before the group's log."""
+    report = entry.report(region)
+    is_later = report.is_carried_out and agent.epoch_us > entry.request.made_ms * 1_000
+    return is_later or agent.log_name in report.groups
 
 
 async def sweep_group(agent: GroupAgent, ledger: Ledger, entries: Sequence[Entry]) -> None:
     """Carry out the requests that a group lacks, if this node leads it; raises `DwcpError`."""
-    if not agent.is_leader or all(has_swept(agent, e.report(ledger.region)) for e in entries):
+    if not agent.is_leader or all(has_swept(agent, e, ledger.region) for e in entries):
         return
     if await agent.ask(Command("get"), ANSWER_S) is None:
         return
     await ledger.catch_up()  # the last leader may have done it, and keys were written since
     current = ledger.current(entry.id for entry in entries)
-    due = {
-        entry.id: entry for entry in current if not has_swept(agent, entry.report(ledger.region))
-    }
+    due = {entry.id: entry for entry in current if not has_swept(agent, entry, ledger.region)}
     keys = await in_time_slices(_find(agent, ledger, due.keys()))
     for start in range(0, len(keys), _AT_ONCE):
         if not await _delete(agent, keys[start : start + _AT_ONCE]):

@@ -6,13 +6,15 @@ from collections.abc import Sequence
 from typing import Final
 
 from connectors.encryption import DESTROYED, KEYS_TOPIC, Encryption
-from connectors.log import Log
+from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from streams.erasure.entries import KEY_STORE, Entry, Report, Work
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
+from streams.ownership.assignment import Member
 from transport.aio.time_slices import in_time_slices
 
+HAS_MASTER_KEY: Final = "master-key"  # a member's role
 _SCANNED_AT_ONCE: Final = 500
 
 
@@ -31,16 +33,17 @@ class KeySweeper:
         self._regions = regions
         self._own = regions.own
 
-    async def sweep(self, entries: Sequence[Entry]) -> None:
+    async def sweep(self, entries: Sequence[Entry], members: Sequence[Member]) -> None:
         """Do what is due for some requests; raises `LogError`."""
         request_ids = [entry.id for entry in entries if self._is_due(entry)]
         if not request_ids:
             return
         await self._cut(self._ledger.current(request_ids))
-        if self._encryption is None:
-            await self._without_master_key(self._ledger.current(request_ids))
-        else:
+        if self._encryption is not None:
             await self._destroy(self._encryption, request_ids)
+        # Our word would keep a node that can read the keys from looking through them.
+        elif members and not any(HAS_MASTER_KEY in member.roles for member in members):
+            await self._without_master_key(self._ledger.current(request_ids))
 
     def _is_due(self, entry: Entry) -> bool:
         return not entry.report(self._own).has_all_keys or bool(self._due_regions(entry))
@@ -69,7 +72,12 @@ class KeySweeper:
                 if (entry.report(self._own).key_cut or 0) <= first_offset
             )
         current = self._ledger.current(entry.id for entry in entries)
-        await self._ledger.save(self._swept(entry, self._due_regions(entry)) for entry in current)
+        due = [(entry, regions) for entry in current if (regions := self._due_regions(entry))]
+        key_ids = {kid for e, regions in due for name in regions for kid in e.report(name).key_ids}
+        if key_ids:  # services may read them in a copy that the mirror no longer writes
+            records = [NewRecord(kid.encode(), DESTROYED) for kid in sorted(key_ids)]
+            await self._log.append(KEYS_TOPIC, 0, records)
+        await self._ledger.save(self._swept(entry, regions) for entry, regions in due)
 
     async def _first_key_offset(self) -> int:
         """Return where the first key of our topic that is not destroyed stands, or its end."""

@@ -47,6 +47,7 @@ class Stores:
     Attributes:
         groups: Returns its members of consensus groups.
         members: Returns the region's nodes.
+        end_chains: Keeps its next writes from building on documents that a sweep has dropped.
     """
 
     node: str
@@ -54,6 +55,7 @@ class Stores:
     encryption: Encryption | None
     groups: Callable[[], Sequence[GroupAgent]]
     members: Callable[[], Sequence[Member]]
+    end_chains: Callable[[], None]
 
 
 class Eraser:
@@ -242,7 +244,8 @@ class Eraser:
         # A former owner may have cut a partition, which a second cut would erase again.
         await ledger.catch_up()
         # Keys first, so that no write after a cut is encrypted under a key that is about to go.
-        await self._attempt("keys", partial(self._keys.sweep, ledger.current(request_ids)))
+        sweep_keys = partial(self._keys.sweep, ledger.current(request_ids), self._stores.members())
+        await self._attempt("keys", sweep_keys)
         partitions = self._stores.partitions.active
         await ledger.catch_up()
         entries = ledger.current(request_ids)
@@ -263,6 +266,7 @@ class Eraser:
             for agent in self._stores.groups():
                 delete = partial(sweep_group, agent, ledger, entries)
                 tasks.create_task(self._attempt(agent.name, delete))
+        self._stores.end_chains()
         await ledger.save(e.after(self._own, sweeps[e.id]) for e in ledger.current(sweeps))
         if await self._is_stateless():
             await ledger.save(map(self._without_state, ledger.current(request_ids)))
@@ -288,7 +292,7 @@ class Eraser:
         return carried_out | self._regions.evicted()
 
     def _has_swept_groups(self, entry: Entry) -> bool:
-        return all(has_swept(agent, entry.report(self._own)) for agent in self._stores.groups())
+        return all(has_swept(agent, entry, self._own) for agent in self._stores.groups())
 
     def _conclusion(self, entry: Entry) -> Entry:
         """Return what follows for our region from the work of its nodes."""

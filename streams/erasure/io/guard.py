@@ -2,6 +2,7 @@
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 import structlog
@@ -18,7 +19,7 @@ from streams.erasure.io.partitions import repeatable_age
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.spreading import Spreading
 from streams.erasure.io.writing import ScrubWriter
-from streams.erasure.scrubbing import Scrub, is_erasing, rescue
+from streams.erasure.scrubbing import Scrub, is_erasing, rescue, shortened_logs
 from streams.state.crdt.outcomes import changes_of
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
@@ -118,7 +119,9 @@ class FreshGuard:
             stamps[threat.entity_id] = max(threat.stamp, stamps.get(threat.entity_id, 0))
         plans = []
         for entity_id, stamp in stamps.items():
-            age = repeatable_age(self._judge(owned.number, entity_id), self._regions, entity_id)
+            ends = shortened_logs(owned.state, entity_id)
+            judge = replace(self._judge(owned.number, entity_id), ends=ends)
+            age = repeatable_age(judge, self._regions, entity_id)
             entity = owned.entity(entity_id).unpacked()
             plans.append(rescue(entity, age, self._regions.own, stamp, lowest_stamp))
         return [plan for plan in plans if plan is not None]

@@ -2,9 +2,13 @@
 
 import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
 from typing import Final
 
-from schemas.errors import NotYetError
+import structlog
+
+from schemas.clocks import pack_stamp, stamp_wall_ms
+from schemas.errors import NotYetError, RecordTooLargeError
 from streams.erasure.ages import Age, AgeOf, Judge
 from streams.erasure.entries import Entry, Swept
 from streams.erasure.finding import Finder
@@ -12,11 +16,22 @@ from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.spreading import Spreading
 from streams.erasure.io.writing import ScrubWriter
-from streams.erasure.scrubbing import Scrub, scrub, stale_origins, without
+from streams.erasure.scrubbing import (
+    Rank,
+    Scrub,
+    is_erasing,
+    rescue,
+    scrub,
+    shortened_logs,
+    stale_origins,
+    without,
+)
 from streams.state.crdt.entity import Entity
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
 from transport.aio.time_slices import in_time_slices
+
+log = structlog.get_logger(__name__)
 
 SETTLE_S: Final = 5.0  # for an open transaction; then the next round tries again
 _WRITTEN_AT_ONCE: Final = 200
@@ -77,10 +92,17 @@ class PartitionSweeper:
         entity_ids = await self._find(wanted, new)
         cut = self._state.vector.get(self._own, 0)
         await self._scrub_all(entity_ids, new)
+        await in_time_slices(self._rescue_all(entity_ids, due))
+        late_ms = await in_time_slices(self._late_times_ms(entity_ids, new, cut))
         cuts = dict.fromkeys(new, cut)
         unclean = await in_time_slices(self._unclean(entity_ids, cuts))
         return {
-            name: Swept(self._number, cuts.get(name), due[name].difference(unclean.get(name, ())))
+            name: Swept(
+                self._number,
+                cuts.get(name),
+                due[name].difference(unclean.get(name, ())),
+                late_ms.get(name, 0),
+            )
             for name in wanted
         }
 
@@ -156,6 +178,47 @@ class PartitionSweeper:
             if self._owned.has_unsaved_merges:
                 raise NotYetError(f"partition {self._number} has yet to write its snapshot")
 
+    async def _rescue_all(self, entity_ids: Sequence[str], due: Mapping[str, set[str]]) -> None:
+        """Repeat fresh values above the stale writes that never come here, but go where ours do."""
+        for entity_id in entity_ids:
+            if plan := self._rescue_plan(entity_id, due):
+                try:
+                    await self._writer.write([plan])
+                except RecordTooLargeError as error:  # the erasure must still finish
+                    log.warning("erasure.not_rescued", partition=self._number, reason=error.reason)
+            await asyncio.sleep(0)
+
+    def _rescue_plan(self, entity_id: str, due: Mapping[str, set[str]]) -> Scrub | None:
+        times_ms = [
+            late_ms
+            for entry in self._ledger.of_entity(entity_id)
+            for region in due.get(entry.id, set()) - {self._own}
+            if (late_ms := entry.report(region).late_ms) and self._is_cut_off(region, entity_id)
+        ]
+        if not times_ms or (entity := self._shown(entity_id)) is None:
+            return None
+        age = repeatable_age(self._judge(entity_id), self._regions, entity_id)
+        threat = pack_stamp(max(times_ms), Rank.SCRUB)
+        # Not as the author: a region with a later write that we never get must be able to win.
+        return rescue(entity, age, "", threat, self._writer.lowest_stamp())
+
+    async def _late_times_ms(
+        self, entity_ids: Sequence[str], new: Collection[str], cut: int
+    ) -> dict[str, int]:
+        """Return `Report.late_ms` by request, once the scrubs are applied."""
+        times_ms: dict[str, int] = {}
+        for entity_id in entity_ids if new else ():
+            await asyncio.sleep(0)
+            entity = self._shown(entity_id)
+            if entity is None or (version := entity.version) is None:
+                continue
+            if is_erasing(version.stamp) or (version.region == self._own and version.offset < cut):
+                time_ms = stamp_wall_ms(version.stamp)
+                for entry in self._ledger.of_entity(entity_id):
+                    if entry.id in new and time_ms > entry.request.made_ms:
+                        times_ms[entry.id] = max(time_ms, times_ms.get(entry.id, 0))
+        return times_ms
+
     def _grouped(
         self, entity_ids: Sequence[str], new: Collection[str]
     ) -> Iterator[tuple[bool, list[str]]]:
@@ -168,7 +231,8 @@ class PartitionSweeper:
         yield from groups.items()
 
     def _judge(self, entity_id: str, new: Collection[str] = ()) -> Judge:
-        return Judge(self._ledger.of_entity(entity_id), self._number, self._evicted, new)
+        entries, ends = self._ledger.of_entity(entity_id), shortened_logs(self._state, entity_id)
+        return Judge(entries, self._number, self._evicted, new, ends)
 
     def _shown(self, entity_id: str) -> Entity | None:
         entity = self._state.read(entity_id)
@@ -178,12 +242,26 @@ class PartitionSweeper:
         judge = self._judge(entity_id, new)
         if not judge.entries or entity_id not in self._state.entities:
             return None
-        self._drop_private(self._state.entities[entity_id], judge)
+        stored = self._state.entities[entity_id]
+        self._drop_private(stored, judge)
+        self._drop_cut_off_bases(stored)
         entity = self._shown(entity_id)
         assert entity is not None, "an emptied entity stays until it is collected"
         # As late as the request, so that it also beats what an older release has yet to send.
         lowest = self._writer.lowest_stamp(max(entry.request.made_ms for entry in judge.entries))
-        return scrub(entity, repeatable_age(judge, self._regions, entity_id), lowest)
+        age = repeatable_age(judge, self._regions, entity_id)
+        is_first = any(entry.id in new for entry in judge.entries)
+        bases = stored.bases.of_nodes(self._own) if stored.bases and is_first else {}
+        return scrub(entity, age, lowest, [base.stamp for base in bases.values()])
+
+    def _is_cut_off(self, origin: str, entity_id: str) -> bool:
+        return origin in self._regions.orphans() or self._regions.is_withheld(origin, entity_id)
+
+    def _drop_cut_off_bases(self, stored: Entity) -> None:
+        """A base holds a whole document, and only a record of its origin would end it."""
+        origins = {origin for origin, _ in stored.bases or ()}
+        cut_off = {origin for origin in origins if self._is_cut_off(origin, stored.entity_id)}
+        self._state.drop_bases(stored, cut_off)
 
     def _drop_private(self, stored: Entity, judge: Judge) -> None:
         """Drop stale writes in place if our delete would spread their id, or could not do it."""
@@ -191,9 +269,7 @@ class PartitionSweeper:
             return
         regions, entity, entity_id = self._regions, stored.unpacked(), stored.entity_id
         origins = stale_origins(entity, judge.age) - {self._own}
-        cut_off = {
-            o for o in origins if o in regions.orphans() or regions.is_withheld(o, entity_id)
-        }
+        cut_off = {origin for origin in origins if self._is_cut_off(origin, entity_id)}
         private = {origin for origin in origins if regions.would_spread(origin, entity_id)}
         has_delete = entity.version is not None and entity.document is None
         # The others get a delete first, which regions of older releases may need.
@@ -222,7 +298,7 @@ class PartitionSweeper:
             if (entity := self._shown(entity_id)) is None:
                 continue
             entries = [self._with_cut(e, cuts.get(e.id)) for e in self._ledger.of_entity(entity_id)]
-            judge = Judge(entries, self._number, self._evicted)
+            judge = replace(self._judge(entity_id), entries=entries)
             origins = stale_origins(entity, judge.age)
             if (plan := scrub(entity, judge.age, 0)) is not None and plan.rewrite is None:
                 origins -= orphans  # nobody can empty their fields further

@@ -1,7 +1,7 @@
 """Carries out what an operator decided about a partition in trouble; for `dwcp topics accept`."""
 
 import json
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from connectors.log import Headers, Log, NewRecord
@@ -26,7 +26,13 @@ from streams.topics import APPLIED
 
 
 async def accept(
-    log_: Log, region: str, partition: int, skip: Mapping[str, int], *, has_peers: bool = True
+    log_: Log,
+    region: str,
+    partition: int,
+    skip: Mapping[str, int],
+    *,
+    has_peers: bool = True,
+    before_rewinding: Callable[[int], Awaitable[None]] | None = None,
 ) -> dict[str, Any]:
     """Let a partition go on with its topics as they are; whoever holds it is shut out meanwhile.
 
@@ -36,6 +42,7 @@ async def accept(
         partition: The partition.
         skip: Next offset to want of other regions' logs.
         has_peers: Whether another region may hold changes of this one.
+        before_rewinding: Told the offset from which our log's records may be other ones now.
 
     Returns:
         What it was before and is now.
@@ -61,6 +68,8 @@ async def accept(
             note = ReviewNote.decode(stored)  # records that have replaced reviewed ones are new
             note = note._replace(reviewed_end=min(note.reviewed_end, bounds[topics.STATE].end))
             records.append(NewRecord(REVIEW_KEY, note._replace(unseen=None).encode()))
+        if before_rewinding is not None:
+            await before_rewinding(bounds[topics.STATE].end)
         await writer.append(topics.SNAPSHOTS, partition, records)
     finally:
         await writer.close()

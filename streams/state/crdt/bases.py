@@ -7,7 +7,11 @@ follow from that log alone: every region decides alike, whatever else it has app
 
 from typing import Final, NamedTuple
 
+from schemas.clocks import COUNT_MAX
+
 BASES_MAX: Final = 4  # of one entity and one origin; the oldest goes, and its producer is asked
+SCRUB_COUNT: Final = COUNT_MAX - 2  # in the stamp of a write by which an erasure removes others
+NODE_PRODUCER: Final = "/http"  # follows a node's name
 
 BaseKey = tuple[str, str]  # origin, producer
 
@@ -36,3 +40,14 @@ class Bases(dict[BaseKey, Base]):
         of_origin = [other for other in self if other[0] == key[0]]
         for other in of_origin[:-BASES_MAX]:
             del self[other]
+
+    def of_nodes(self, origin: str) -> dict[BaseKey, Base]:
+        """Return those that an origin's erasure ends.
+
+        Only nodes learn of it. Another producer would go on patching, and might lose a write.
+        """
+        return {
+            key: base
+            for key, base in self.items()
+            if key[0] == origin and key[1].partition("#")[0].endswith(NODE_PRODUCER)
+        }

@@ -14,7 +14,7 @@ import xxhash
 
 from schemas.amendments import SWITCH, check_amendment
 from schemas.changes import AGE_MS_MAX, StateChange, check_change, is_withheld
-from schemas.clocks import pack_stamp
+from schemas.clocks import COUNT_MAX, pack_stamp
 from schemas.errors import (
     EventError,
     UnknownBaseError,
@@ -28,7 +28,7 @@ from schemas.lifetimes import TTL, split_lifetime
 from schemas.partitioning import key_space_of, partition_of
 from schemas.patching import patched_text
 from schemas.tokens import join_positions
-from streams.state.crdt.bases import Base, BaseKey, Bases
+from streams.state.crdt.bases import SCRUB_COUNT, Base, BaseKey, Bases
 from streams.state.crdt.collection import collect
 from streams.state.crdt.compression import Compressor
 from streams.state.crdt.coverage import Coverage
@@ -355,6 +355,12 @@ class PartitionState:
         self.announce(entity, was_visible=was_visible)
         return entity
 
+    def drop_bases(self, entity: Entity, origins: Collection[str]) -> None:
+        """Drop an entity's bases in the logs of origins from which no patch can come any more."""
+        for key in [key for key in entity.bases or () if key[0] in origins]:
+            self._keep_base(entity, key, None)
+            self.merges += 1  # no log holds this
+
     def horizon(self, regions: Iterable[str]) -> int:
         """Return the stamp before which tombstones and removals are no longer needed.
 
@@ -499,6 +505,10 @@ class PartitionState:
             stamp = change["hybrid_timestamp"] or version.stamp  # as its producer knows it
             base = None if document is None else Base(stamp, document)
             self._keep_base(entity, (version.region, producer), base)
+        if entity.bases and version.stamp & COUNT_MAX == SCRUB_COUNT:
+            for key, erased in entity.bases.of_nodes(version.region).items():
+                if erased.stamp < version.stamp:
+                    self._keep_base(entity, key, None)
         if added is None and self.is_amended(entity):  # its amendment may let it win
             added = 0
         if added is None and entity.type_version != version:  # a hidden write may name the type

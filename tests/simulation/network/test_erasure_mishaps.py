@@ -1,0 +1,229 @@
+"""Erasures beside chained patches, lost logs, new logs, residency and missing master keys."""
+
+import asyncio
+import contextlib
+from unittest.mock import patch
+
+import pytest
+from click.testing import CliRunner
+
+from connectors.encryption import Encryption
+from dwcp.cli.topics import accept
+from streams import topics
+from streams.erasure.io import eraser
+from streams.erasure.io.consensus_keys import sweep_group
+from streams.erasure.io.encryption_keys import KeySweeper
+from streams.state.crdt.entity_records import entity_record
+from tests.harness.erasures import carried_out, erase, finished, request_erasure
+from tests.harness.web_node import ON, encrypted
+from tests.simulation.network.test_erasure_requests import (
+    ANN,
+    NEW,
+    OLD,
+    both_rules,
+    documents,
+    isolate,
+    regions,
+    write,
+)
+
+CHART = {"chart": "long enough that a patch pays " * 9}
+
+
+def held_text(region):
+    """Return all that a snapshot or a state transfer would hold of the subject."""
+    entities = region.node.manager.get(region.partition_of(ANN)).state.entities
+    return str(entity_record(entities[ANN], {})) if ANN in entities else ""
+
+
+@both_rules
+async def test_the_document_that_patches_build_on_is_erased(rules):
+    async with regions("ab", rules) as world:
+        a, b = world
+        await write(b, document=OLD | CHART)
+        await asyncio.sleep(1)
+        await write(a, document=OLD | CHART | {"ward": 1})
+        world.cut("a", "b")
+        await carried_out(a, await request_erasure(a.node, ANN))
+        world.heal()
+        await finished(world)
+        await asyncio.sleep(1)
+
+        assert not [region for region in world if "Ann Old" in held_text(region)]
+        for region in world:
+            await write(region, document=NEW | CHART | {"by": region.name})
+            assert await documents(world) == [NEW | CHART | {"by": region.name}] * 2
+            assert region.count(topics.DEADLETTER) == 0
+
+
+async def test_so_is_that_of_an_evicted_region():
+    async with regions("ab") as world:
+        a, b = world
+        await write(b, document=OLD)
+        assert await documents(world) == [OLD, OLD]
+        b.kill()
+        await a.node.post("/federation/evict", {"region": "b"})
+
+        await request_erasure(a.node, ANN)
+        await finished([a])
+
+        assert "Ann Old" not in held_text(a)
+
+
+async def recreate_log(world, origin):
+    """Follow the manual for a recreated `dwcp.state`."""
+    for region in world:
+        await region.stop()
+    origin.cluster.recreate(topics.STATE)
+    for region in world:
+        skip = [] if region is origin else ["--origin", origin.name, "--offset", "0"]
+        kafka = contextlib.nullcontext(region.open_log())
+        with patch("connectors.kafka.log.KafkaLog", lambda _client, kafka=kafka: kafka):
+            for partition in "01":
+                line = ["--region", region.name, "--partition", partition, "--json", *skip]
+                done = await asyncio.to_thread(CliRunner().invoke, accept, line)
+                assert done.exit_code == 0, done.exception
+    await world.start()
+    states = [region.node.manager.get(0).state for region in world]
+    await world.until(lambda: all(s.vector.get(origin.name) for s in states), 99, "the new log")
+
+
+async def write_often(region, count=150):
+    number = region.partition_of(ANN)
+    names = (f"vms/{suffix}" for suffix in range(9))
+    entity = next(name for name in names if region.partition_of(name) == number)
+    for _ in range(count):
+        await region.produce({"entity": entity, "document": {}})
+
+
+async def test_writes_to_a_recreated_log_are_not_taken_for_those_before_an_erasure():
+    async with regions("ab") as world:
+        a, b = world
+        await write_often(a)
+        await request_erasure(a.node, ANN)
+        await finished(world)
+        await write(b, document={"name": "Bo"})
+        await asyncio.sleep(1)
+        await recreate_log(world, a)
+
+        await write(a, document=NEW)
+
+        assert await documents(world) == [NEW, NEW]
+
+
+async def test_a_write_of_the_log_before_it_was_recreated_is_erased():
+    async with regions("ab") as world:
+        a, _ = world
+        await write_often(a)
+        await write(a, document=OLD)
+        await asyncio.sleep(1)
+        await recreate_log(world, a)
+        await a.restart(residency={"key_spaces": {"patients": []}})
+        world.cut("a", "b")
+        await carried_out(a, await request_erasure(a.node, ANN))
+
+        world.heal()
+        await finished(world)
+
+        assert await documents(world) == [None, None]
+
+
+async def test_a_node_without_the_master_key_does_not_confirm_for_one_that_has_it(tmp_path):
+    async with regions("ac", **encrypted(tmp_path, "patients")) as world:
+        a, c = world
+        await write(c, document=OLD)
+        await asyncio.sleep(8)
+        ciphertext = c.shown(ANN)
+        c.kill()
+        keyless = a.launch(encryption={"keys": None, "key_spaces": []})
+        await a.settled()
+        await a.node.post("/federation/evict", {"region": "c"})
+        await asyncio.sleep(2)
+        sweep = KeySweeper.sweep
+
+        async def sweep_slowly(sweeper, *arguments):
+            await asyncio.sleep(2 if sweeper._encryption else 0)
+            await sweep(sweeper, *arguments)
+
+        with patch.object(KeySweeper, "sweep", sweep_slowly):
+            code, _ = await erase(keyless, ANN, 60)
+
+        assert code == 0
+        assert a.node.module("state").encryption.open_value(ANN, ciphertext) == ciphertext
+
+
+async def test_a_service_loses_the_keys_where_no_node_has_the_master_key(tmp_path):
+    async with regions("ab", **encrypted(tmp_path, "patients")) as world:
+        a, b = world
+        encryption = a.node.module("state").encryption
+        ciphertext = await encryption.encrypt(ANN, b"Ann Old")
+        await asyncio.sleep(8)
+        await b.restart(encryption={"keys": None, "key_spaces": []})
+
+        async def decrypted():
+            async with Encryption(b.open_log(), encryption._master_keys, []) as service:
+                return service.decrypt(ANN, ciphertext)
+
+        assert await decrypted() == b"Ann Old"
+        assert (await erase(a.node, ANN, 60))[0] == 0
+        assert await decrypted() is None
+
+
+async def test_a_consensus_log_that_begins_after_an_erasure_keeps_its_keys(monkeypatch):
+    async def sweep_slowly(*arguments):
+        await asyncio.sleep(9)
+        await sweep_group(*arguments)
+
+    monkeypatch.setattr(eraser, "sweep_group", sweep_slowly)
+    async with regions("a") as world:
+        a = world["a"]
+        await carried_out(a, await request_erasure(a.node, ANN))
+        await asyncio.sleep(1)
+        await a.restart(consensus=ON)
+        await a.elected()
+
+        assert (await a.node.request("POST", f"/kv/{ANN}", json={"value": 2}))[0] == 200
+
+        await asyncio.sleep(15)
+        assert (await a.node.read(f"/kv/{ANN}"))["value"] == 2
+
+
+@both_rules
+@pytest.mark.parametrize("late_change", [{"document": OLD}, {"document": None}])
+async def test_a_new_write_outlasts_a_stale_one_that_its_region_never_gets(rules, late_change):
+    own = {name: {"residency": {"key_spaces": {"patients": ["c"]}}} for name in "ab"}
+    async with regions("abc", rules, own=own) as world:
+        a, b, _ = world
+        isolate(world, "b")
+        await carried_out(a, await request_erasure(a.node, ANN))
+        await write(a, document=NEW)
+        await asyncio.sleep(1)
+        await write(b, **late_change)
+
+        world.heal()
+        await finished(world)
+
+        assert await documents(world) == [NEW, None, NEW]
+
+
+async def test_it_does_in_the_late_region_too_but_yields_to_a_later_new_write():
+    async with regions("abc", residency={"key_spaces": {"patients": ["b"]}}) as world:
+        a, b, c = world
+        visit = f"{ANN}/visit"
+        await a.restart(residency={"key_spaces": {"patients": ["b", "c"]}})
+        isolate(world, "b")
+        request = await request_erasure(a.node, ANN)
+        for region in (a, c):
+            await carried_out(region, request)
+        for entity in (ANN, visit):
+            await write(a, entity, document=NEW)
+        await asyncio.sleep(1)
+        await write(c, visit, document={"name": "Bo"})
+        await asyncio.sleep(1)
+        await write(b, document=OLD)
+
+        world.heal()
+        await finished(world)
+
+        assert await documents(world) == [NEW] * 3
+        assert await documents(world, visit) == [NEW, {"name": "Bo"}, {"name": "Bo"}]
