@@ -1,14 +1,17 @@
 """Where regions' rules differ, a change that a region may hold arrives, or health says why not."""
 
+import asyncio
 from itertools import pairwise
 
 import pytest
 
 from connectors.memory import MemoryLog
 from streams.settings_topic import save_setting
+from streams.state.crdt.partition import bucket_of
 from streams.state.gossip.directory import Directory, RegionEntry
 from streams.state.gossip.gaps import gaps_by_rules, published_gaps
 from streams.state.repair import inventory, refiller
+from streams.state.repair.refill import Refill
 from streams.state.repair.rulebook import Gaps
 from streams.topics import MERGED, REPLICA, SETTINGS
 from tests.harness.simulated.aged import Aged
@@ -460,3 +463,161 @@ def test_withheld_clear_text_neither_hides_an_earlier_gap_nor_opens_it_again():
     directory.announce("a", loose, 2)
 
     assert published_gaps("b", directory, {"a": noted}) == {"patients": 1}
+
+
+@simulated
+async def test_a_removed_rule_degrades_no_region_while_the_refill_is_on_its_way():
+    world = await enter(Aged(["ab"], {"a": {"patients": []}}))
+    await world.start()
+    await world.sleep(3)
+    await put(world, "a")
+    world["a"].settings["residency"] = {}
+    await restart(world["a"])
+    await ends_with(world, "b", {"by": "a"})
+    await world.sleep(3)
+
+    assert [causes(region, "state_differed") for region in world] == ["", ""]
+
+
+@simulated
+async def test_dropping_excluded_values_restores_nothing_that_their_writer_removed():
+    world = await enter(Aged(["ab"], {}))
+    await world.start()
+    await world.sleep(3)
+    await world.produce("b", {"entity": "patients/bob", "document": {"name": "Bob", "ward": 1}})
+    for name in "ab":
+        await world.produce(name, {"entity": ANN, "add": {"/n": 1}})
+    await world.sleep(1)
+    await world.produce("a", {"entity": ANN, "document": None})
+    await world.produce("a", {"entity": "patients/bob", "remove": ["/name"], "patch": {"/x": 1}})
+    await world.sleep(1)
+    await rule(world, "a", settle_s=1, patients=[])
+    await restart(world["b"], state={"drop_excluded": ["patients"]})
+    await world.sleep(3)
+
+    assert world.documents("b") == {"patients/bob": {"ward": 1}}
+    assert not held(world["b"])
+
+
+@simulated
+async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypatch):
+    world = await enter(Aged(["ab"], {}))
+    await world.start()
+    await world.sleep(3)
+    await put(world, "a")
+    await rule(world, "ab", settle_s=1, patients=[])
+    await world.produce("b", {"entity": ANN, "document": None})
+    await world.produce("a", {"entity": "patients/bob", "document": {}})
+    monkeypatch.setattr("streams.state.crdt.partition.AGE_MS_MAX", 500)
+    await world.sleep(5)
+    partition = world["b"].node.manager.active[0]
+    partition.collect(bucket_of(ANN))
+    assert ANN not in partition.state.entities
+    await partition.snapshot()
+
+    await rule(world, "ab", settle_s=15, patients=["a", "b"])
+    assert world.documents("b") == {"patients/bob": {}}
+    assert incomplete(world["a"])
+
+    await world.produce("a", {"entity": ANN, "document": None})
+    await ends_with(world, "a", None)
+    await ends_with(world, "b", None)
+
+
+@pytest.mark.parametrize("is_collected", [False, also(value=True)])
+@simulated
+async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collected):
+    world = await enter(Aged(["ab"], {}, 2))
+    await world.start()
+    await world.sleep(3)
+    await world.produce("a", {"entity": ANN, "insert": {"/tags": ["x"]}})
+    await world.sleep(1)
+    await rule(world, "ab", settle_s=1, patients=[])
+    for document in (None, {"by": "b"}):
+        await world.produce("b", {"entity": ANN, "document": document})
+        await world.sleep(1)
+    if is_collected:
+        world["b"].node.manager.active[0].collect(bucket_of(ANN))
+        await world["b"].node.snapshot()
+
+    await rule(world, "ab", settle_s=15, patients=["a", "b"])
+    assert world.documents("b") == {ANN: {"by": "b"}}
+    assert incomplete(world["a"])
+
+    await world.produce("a", {"entity": ANN, "document": None})
+    await world.sleep(1)
+    await put(world, "a")
+    for name in "ab":
+        await ends_with(world, name, {"by": "a"})
+
+
+@simulated
+async def test_a_refill_brings_the_delete_of_an_entity_with_a_lifetime():
+    world = await enter(Aged(["ab"], {}, 2))
+    await world.start()
+    await world.sleep(3)
+    await world.produce("a", {"entity": ANN, "document": {}, "ttl_s": 3_000})
+    await world.sleep(1)
+    await rule(world, "ab", settle_s=1, patients=[])
+    await world.produce("b", {"entity": ANN, "document": None})
+    for name in "ab":  # as an erasure does
+        await world.produce(name, {"entity": "patients/bob", "document": None})
+    await world.sleep(2)
+    await rule(world, "ab", settle_s=20, patients=["a", "b"])
+
+    assert world.documents("a") == world.documents("b") == {}
+    assert [incomplete(region) for region in world] == ["", ""]
+
+
+@pytest.mark.parametrize(("first", "later"), [(["n"], ["n"]), ([], ["b", "n"])])
+@simulated
+async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(first, later):
+    world = await enter(Aged(["ab", "bn"], {name: {"patients": first} for name in "ab"}))
+    await world.start(*"ab")
+    await world.sleep(3)
+    await world.write("a")
+    await world.sleep(1)
+    world.kill("a")
+    await world["b"].change_peer("evict", "a")
+    await world.expire_logs()
+    await rule(world, "bn", settle_s=15, patients=later)
+
+    assert world["n"].entities() == world["b"].entities() != set()
+    assert [incomplete(world[name]) for name in "bn"] == ["", ""]
+
+
+@simulated
+async def test_a_region_without_replicated_state_does_not_decide_what_another_should_hold():
+    world = await enter(
+        Aged(["ab", "bc", "cn"], {name: {"patients": ["a", "b"]} for name in "abc"})
+    )
+    world["n"].configure(state={"replicated": False})
+    await world.start()
+    await world.sleep(4)
+    world.kill("a")
+    await world["b"].change_peer("evict", "a")
+    await world.sleep(4)
+
+    assert [incomplete(world[name]) for name in "bcn"] == ["", "", ""]
+
+
+@simulated
+async def test_a_refill_lets_other_work_run_between_buckets(monkeypatch):
+    """A small parcel covers all buckets, however much the region itself holds in them."""
+    loop, join, turn, sizes = asyncio.get_running_loop(), Refill.join, [], []
+
+    def counted(self, bucket, records):
+        loop.call_soon(turn.clear)
+        turn.append(bucket)
+        sizes.append(len(turn))
+        return join(self, bucket, records)
+
+    monkeypatch.setattr(Refill, "join", counted)
+    world = await enter(Aged(["ab"], {"a": {"patients": []}}))
+    await world.start()
+    await world.sleep(3)
+    await put(world, "a")
+    await rule(world, "a", patients=["b"])
+    await ends_with(world, "b", {"by": "a"})
+
+    assert max(sizes) == 1

@@ -20,6 +20,7 @@ def gaps_by_rules(
     kept = tuple(entry.residency.kept_from(region))
     allowed_in_clear = set(noted.clear_text).difference(entry.clear_text)
     changed = set(kept)
+    begun = [] if earlier is None else [name for name in kept if noted.is_mended(name)]
     if earlier is not None:
         changed.update(
             earlier.residency.kept_from(region), {*earlier.clear_text} & allowed_in_clear
@@ -28,6 +29,7 @@ def gaps_by_rules(
         key_spaces=kept,
         missed=(*kept, *sorted(allowed_in_clear)),
         clear_text=entry.clear_text,
+        since_ms=dict.fromkeys(begun, time_ms),
         until_ms=dict.fromkeys(sorted(changed), time_ms),
     )
 

@@ -44,7 +44,7 @@ class Leftovers:
         self._due_s = now_s + STEP_S
         entries = self._store.directory.entries.values()
         is_restricted = self._view.store.resident or not all(e.is_replicated for e in entries)
-        is_idle = not (is_restricted or self._lifted())
+        is_idle = not (is_restricted or self.lifted())
         if is_idle and self._was_idle:
             return
         self._was_idle = is_idle
@@ -70,12 +70,12 @@ class Leftovers:
 
         It takes a gap for damage, and could undo a withheld discard or add at its origin.
         """
-        if not (lifted := self._lifted()):
+        if not (lifted := self.lifted()):
             return False
         book = self._transfers.rulebook()._replace(restricted=lifted)
         return any(book.missing(origin, [partition]) for origin in book.gaps)
 
-    def _lifted(self) -> set[str]:
+    def lifted(self) -> set[str]:
         """Return the key-spaces with gaps that no rule names any more, while a refill may come."""
         store, now_s = self._view.store, time.monotonic()
         names = {
@@ -94,7 +94,7 @@ class Leftovers:
         }
 
     def _with_lifted(self, book: Rulebook) -> Rulebook:
-        return book._replace(restricted={*book.restricted, *self._lifted()})
+        return book._replace(restricted={*book.restricted, *self.lifted()})
 
     def _note_dropped(self, book: Rulebook, thinned: list[Entity]) -> None:
         """A dropped value may have replaced one that we may hold."""

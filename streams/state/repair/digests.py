@@ -1,9 +1,13 @@
 """What one node knows of itself, for whoever shows it. Pure."""
 
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
 
 from schemas.registry import Record
+from streams.state.crdt.entity import FINGERPRINT_MASK
 from streams.state.crdt.store import Digest, StateStore
+
+REFILLING: Final = FINGERPRINT_MASK  # in place of a fingerprint that is expected to differ
 
 
 class Contradiction(NamedTuple):
@@ -21,12 +25,14 @@ class Gossip:
     Attributes:
         peers: Last digest of each peer region; what its nodes say, put together.
         contradictions: How often each peer contradicted us since the start.
+        is_refilling: Tells whether a partition still lacks changes that its vector covers.
     """
 
     def __init__(self, store: StateStore) -> None:
         self._store = store
         self.peers: dict[str, Digest] = {}
         self.contradictions: dict[str, int] = {}
+        self.is_refilling: Callable[[int], bool] = lambda _partition: False
 
     def digest(self) -> Record:
         """Return what we hold, for a heartbeat."""
@@ -41,6 +47,7 @@ class Gossip:
         found = [
             Contradiction(peer, p, ours.partitions[p].fingerprint, theirs.partitions[p].fingerprint)
             for p in ours.contradictions(theirs)
+            if theirs.partitions[p].fingerprint != REFILLING and not self.is_refilling(p)
         ]
         if found:
             self.contradictions[peer] = self.contradictions.get(peer, 0) + len(found)
@@ -73,6 +80,16 @@ class Gossip:
             for origin, offset in (known.vector if known is not None else {}).items():
                 best[origin] = max(best.get(origin, 0), offset)
         return best
+
+
+def with_refills(digest: Digest, is_refilling: Callable[[int], bool]) -> Digest:
+    """Return a digest that tells a peer which partitions it cannot compare yet."""
+    return Digest(
+        {
+            number: held._replace(fingerprint=REFILLING) if is_refilling(number) else held
+            for number, held in digest.partitions.items()
+        }
+    )
 
 
 def digest_json(digest: Digest) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from connectors.ciphertext.clear_text import is_clear_document
 from schemas.partitioning import key_space_of
+from schemas.registry import Record
 from streams.security.gate import Setting
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record, load_entity
@@ -137,4 +138,17 @@ def _drop(state: PartitionState, entity: Entity, exclusion: Exclusion) -> Entity
     scratch = PartitionState(state.partition, state.partition_count)
     if left := filtered(record, allowed, exclusion.encrypted, is_private=False):
         load_entity(scratch, left)
+    if not scratch.entity(entity.entity_id).is_empty:
+        load_entity(scratch, _removals(entity.unpacked()))
     return state.replace(scratch.entity(entity.entity_id))
+
+
+def _removals(entity: Entity) -> Record:
+    """Return an entity's delete and removed fields. They hide values that are not dropped."""
+    bare = Entity(entity.entity_id, entity.bucket)
+    if entity.document is None:
+        bare.set_register(entity.version, None, 0)
+    for key, field in entity.fields.items():
+        if not isinstance(field, CausalField) and field.is_removed:
+            bare.own_fields()[key] = field
+    return entity_record(bare, {})

@@ -12,6 +12,7 @@ Nothing is guessed. A value is never dropped for being absent. An entity that ca
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
+from schemas.clocks import pack_stamp
 from schemas.partitioning import key_space_of
 from schemas.registry import Record
 from streams.state.crdt.bases import Bases
@@ -22,7 +23,7 @@ from streams.state.crdt.field_types import CausalField, Slot, SlotKey
 from streams.state.crdt.locations import unpack_location
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
 from streams.state.crdt.rules1 import Counter
-from streams.state.crdt.rules2_types import Members, Sum
+from streams.state.crdt.rules2_types import Lifetime, Members, Sum
 from streams.state.repair.filtering import filtered
 from streams.state.repair.parcels import Label, Selection
 from streams.state.repair.rulebook import Gaps, Rulebook
@@ -126,7 +127,10 @@ class Refill:
         """Join a bucket, and return the entities that changed and the ids of the doubtful ones."""
         state, changed, doubtful = self._state, [], set()
         given = PartitionState(state.partition, state.partition_count)
+        unfiltered = PartitionState(state.partition, state.partition_count)
         for record in records:
+            if self._has_unshared_writes:
+                load_entity(unfiltered, record)
             if left := filtered(record, self._whole, (), is_private=False):
                 load_entity(given, left | {"places": []})
         ids = {entity.entity_id for entity in state.buckets[bucket]} | given.entities.keys()
@@ -135,7 +139,11 @@ class Refill:
             ours, theirs = ours.unpacked(), given.entity(entity_id)
             if _outline(ours) == _outline(theirs):
                 continue
-            if self._is_undecidable(ours, theirs):
+            is_disputed = self._has_unshared_writes and (
+                self._has_lost(ours, theirs, self._book.gaps)
+                or self._has_lost(unfiltered.entity(entity_id), ours, self._label.terms.gaps)
+            )
+            if is_disputed or self._is_undecidable(ours, theirs):
                 doubtful.add(entity_id)
                 continue
             joined = self._joined(ours, theirs)
@@ -159,11 +167,26 @@ class Refill:
         if not self._has_unshared_writes:
             return False
         # A removed member leaves no trace, and each side may have missed the other's removal.
+        # A replaced lifetime may return, because only the newest counts.
         for key in _causal_keys(ours) & _causal_keys(theirs):
-            if not isinstance(ours.fields[key], Counter | Sum):
+            if not isinstance(ours.fields[key], Counter | Sum | Lifetime):
                 here, there = _members(ours, key), _members(theirs, key)
                 if there - here or any(region not in self._whole for _, region in here - there):
                     return True
+        return False
+
+    def _has_lost(self, entity: Entity, other: Entity, gaps: Mapping[str, Gaps]) -> bool:
+        """Tell whether a copy lacks a part of the other that was written before its `gaps` began.
+
+        Its region has probably removed that part, so a join must not bring it back.
+        """
+        horizon = self._state.horizon([self._book.region])
+        for origin, stamp in _untraced_parts(entity, other, horizon):
+            noted = gaps.get(origin, Gaps())
+            since = pack_stamp(noted.since_ms.get(self._key_space, 0))
+            is_filtered = origin in self._forbidden or self._key_space in noted.thinned
+            if stamp < since and not is_filtered:
+                return True
         return False
 
     def _joined(self, ours: Entity, theirs: Entity) -> Entity:
@@ -230,6 +253,17 @@ class Mending:
     def _weight(self, bucket: int) -> tuple[bool, bool, int]:
         doubt_count = len(self._doubtful.get(bucket, ()))
         return bucket in self._undelivered, bucket in self._unproved, doubt_count
+
+
+def _untraced_parts(entity: Entity, other: Entity, horizon: int) -> Iterator[tuple[str, int]]:
+    """Yield the origin and stamp of the other's parts that may be removed without a trace."""
+    version = other.version or (other.newest if entity.is_empty else None)
+    if entity.version is None and other.exists and version and version.stamp < horizon:
+        yield version.region, version.stamp
+    for key, field in other.fields.items():
+        if isinstance(field, Members):
+            kept = _slots(entity, key) if key in entity.fields else {}
+            yield from ((at[1], field.stamp_of(at)) for at in field.slots if at not in kept)
 
 
 def _causal_keys(entity: Entity) -> set[tuple[str, str]]:

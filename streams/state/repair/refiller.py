@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import time
+from collections import defaultdict
 from collections.abc import Callable, Collection
 from typing import Final
 
@@ -40,7 +41,7 @@ class OpenGaps:
         mendings: What is left of each.
         changed: Set, and replaced, when there is a new one.
         progressed_s: By key-space, when a parcel last brought something.
-        busy: The key-spaces and partitions that some session is refilling.
+        turns: By key-space and partition. Sessions queue, so a useless one starves no other.
     """
 
     def __init__(self, transfers: StateTransfers) -> None:
@@ -48,7 +49,7 @@ class OpenGaps:
         self.mendings: dict[Gap, Mending] = {}
         self.changed = asyncio.Event()
         self.progressed_s: dict[str, float] = {}
-        self.busy: set[tuple[str, int]] = set()
+        self.turns = defaultdict[tuple[str, int], asyncio.Lock](asyncio.Lock)
         self._states: dict[int, PartitionState] = {}
 
     def review(self, book: Rulebook) -> None:
@@ -142,14 +143,11 @@ class Refiller:
             for owned, checkpoint in begun:
                 place = name, owned.number
                 wanted = {gap: mendings[gap] for gap in mendings if gap[:2] == place}
-                if not wanted or place in self._gaps.busy:
+                if not wanted:
                     continue
-                self._gaps.busy.add(place)
-                try:
+                async with self._gaps.turns[place]:
                     is_useful = await self._refill(owned, name, wanted, checkpoint)
                     await self._store_mended(owned, wanted)
-                finally:
-                    self._gaps.busy.remove(place)
                 if not is_useful:
                     break
                 has_progressed = True
@@ -175,7 +173,13 @@ class Refiller:
             checkpoints = [first, *checkpoints[-CHECKPOINTS_MAX:], _checkpoint(owned)]
             asked = left if is_useful else left[:1]
             delivery = await self._fetch(owned, name, asked)
-            if delivery is None or not self._join(owned, name, wanted, delivery, checkpoints):
+            if delivery is None:
+                break
+            has_progressed = False
+            for bucket in delivery.entities:  # a small parcel can meet a million of our entities
+                has_progressed |= self._join(owned, name, wanted, delivery, bucket, checkpoints)
+                await asyncio.sleep(0)
+            if not has_progressed:
                 break
             self._gaps.progressed_s[name] = time.monotonic()
             is_useful, left = True, left[len(delivery.label.buckets) :]
@@ -206,9 +210,10 @@ class Refiller:
         name: str,
         wanted: dict[Gap, Mending],
         delivery: Delivery,
+        bucket: int,
         checkpoints: list[Checkpoint],
     ) -> bool:
-        """Join a parcel, and tell whether that was progress."""
+        """Join a bucket of a parcel, and tell whether that was progress."""
         book, state, label = self._transfers.rulebook(), owned.state, delivery.label
         if not self._is_held(owned) or self._is_forked(owned.number):
             return False
@@ -216,13 +221,13 @@ class Refiller:
             return False
         if book.unknown(label.terms) or not book.allows(self._peer, name, book.region):
             return False
-        refill, has_progressed = Refill(book, state, name, label, checkpoints), False
-        for bucket, records in delivery.entities.items():
-            changed, doubtful = refill.join(bucket, records)
-            self._transfers.partitions.view.notify(changed)
-            has_progressed |= bool(changed)
-            for gap, mending in wanted.items():
-                has_progressed |= mending.note(refill, gap.origin, bucket, doubtful)
+        alone = label.model_copy(update={"buckets": (bucket,)})
+        refill = Refill(book, state, name, alone, checkpoints)
+        changed, doubtful = refill.join(bucket, delivery.entities[bucket])
+        self._transfers.partitions.view.notify(changed)
+        has_progressed = bool(changed)
+        for gap, mending in wanted.items():
+            has_progressed |= mending.note(refill, gap.origin, bucket, doubtful)
         self._merge_counts[owned.number] = state.merges
         return has_progressed
 

@@ -28,6 +28,7 @@ class Gaps(BaseModel):
         thinned: Those that a state transfer has brought with a `Label.thinned`.
         missed: Those that need a refill once the region may hold them.
         is_exhaustive: False if the region ran a release that did not note them.
+        since_ms: By key-space, when a rule began to withhold it from a region that lacked nothing.
         until_ms: By key-space, the append time after which the origin's log has no such gap.
         refilled_ms: By key-space and partition, the `until_ms` that a refill has proved mended.
         is_left_out: A state transfer came without its writes, because it has stopped replicating.
@@ -42,6 +43,7 @@ class Gaps(BaseModel):
     thinned: tuple[str, ...] = ()
     missed: tuple[str, ...] = ()
     is_exhaustive: bool = True
+    since_ms: dict[str, int] = {}
     until_ms: dict[str, int] = {}
     refilled_ms: dict[str, dict[int, int]] = {}
     is_left_out: bool = False
@@ -66,6 +68,7 @@ class Gaps(BaseModel):
             thinned=tuple(sorted({*self.thinned, *other.thinned})),
             missed=tuple(sorted({*self.missed, *other.missed})),
             is_exhaustive=self.is_exhaustive and other.is_exhaustive,
+            since_ms=_latest(self.since_ms, other.since_ms),
             until_ms=_latest(self.until_ms, other.until_ms),
             refilled_ms=refilled_ms,
             is_left_out=self.is_left_out or other.is_left_out,
@@ -77,6 +80,13 @@ class Gaps(BaseModel):
         """Tell whether no gap was noted since the last refill began."""
         refilled_ms = self.refilled_ms.get(key_space, {}).get(partition)
         return refilled_ms is not None and refilled_ms >= self.until_ms.get(key_space, 0)
+
+    def is_mended(self, key_space: str) -> bool:
+        """Tell whether a key-space had no gap, or none is left in the partitions once refilled."""
+        partitions = self.refilled_ms.get(key_space, {})
+        if not partitions:
+            return key_space not in self.missed
+        return all(self.is_refilled(key_space, number) for number in partitions)
 
     def left_in(self, partition: int) -> "Gaps":
         """Return what a partition's entities may still lack, as a taker has to know it."""
@@ -90,6 +100,7 @@ class Gaps(BaseModel):
             thinned=self.thinned,
             missed=unmended(self.missed),
             is_exhaustive=self.is_exhaustive,
+            since_ms=self.since_ms,
             is_left_out=self.is_left_out,
         )
 
@@ -200,13 +211,18 @@ class Rulebook(NamedTuple):
         allowed = (region for region in self.sharing if self.allows(origin, key_space, region))
         return sorted(region for region in allowed if self.allows(region, key_space, self.region))
 
+    def is_lost(self, key_space: str, origin: str) -> bool:
+        """Tell whether an origin is evicted, and let no remaining other region hold a key-space."""
+        others = self.rules.keys() - self.evicted - {self.region}
+        return origin in self.evicted and not any(self.allows(origin, key_space, r) for r in others)
+
     def _may_hold(self, key_space: str, origin: str) -> bool:
         """An evicted origin's rules are frozen, so the others' say what we should have."""
         if self.allows(origin, key_space, self.region):
             return True
-        if origin not in self.evicted:
+        if origin not in self.evicted or self.is_lost(key_space, origin):
             return False
-        judges = self.rules.keys() - self.evicted - {self.region} or {self.region}
+        judges = self.rules.keys() & self.sharing or {self.region}
         return not all(self._keeps(judge, key_space, self.region) for judge in judges)
 
     def _keeps(self, source: str, key_space: str, target: str) -> bool:

@@ -190,7 +190,9 @@ class Share:
                 end = label.vectors.get(name, {}).get(origin, 0)
                 is_new = any(coverage.of(name).get(origin, 0) < end for coverage in coverages)
                 is_missed = name in self._terms.gaps.get(origin, Gaps()).missed
-                if is_new and (may_be_replaced or is_missed or origin in settled):
+                is_lacking = is_missed or origin in settled
+                is_owed = is_lacking and not self._book.is_lost(name, origin)
+                if is_new and (may_be_replaced or is_owed):
                     note(origin, Gaps.missing([name], now_ms))
         return lacked
 

@@ -52,9 +52,15 @@ class Model:
             write.audience.update(r for r in NAMES if self.lets(write.origin, write.key_space, r))
 
     def is_due(self, write, region):
-        """An evicted region's writes are also due where all remaining rules allow them."""
+        """An evicted region's writes are also due where all remaining rules allow them.
+
+        Those that no other region may hold are lost with it, like those that it had not sent.
+        """
         origin, key_space = write.origin, write.key_space
         present = self.rules.keys() - self.evicted
+        has_holder = any(self.lets(origin, key_space, other) for other in present - {region})
+        if origin in self.evicted and not has_holder:
+            return False
         is_wanted = all(self.lets(other, key_space, region) for other in present)
         return self.lets(origin, key_space, region) or (origin in self.evicted and is_wanted)
 

@@ -130,7 +130,7 @@ class StateReceiver(Channel):
 
     def digest(self) -> Record:
         """See `Channel`."""
-        return self._exchange.digest()
+        return self._exchange.digest(self._port.session.capabilities)
 
     def close(self) -> None:
         """See `Channel`."""
