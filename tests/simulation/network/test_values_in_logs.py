@@ -39,7 +39,7 @@ def patched(delta, **fields):
 
 
 def refused_values():
-    yield json.dumps({"entity": ENTITY, "documnet": {"name": MARK}}).encode()
+    yield json.dumps({"entity": ENTITY, "body": {"name": MARK}}).encode()
     yield json.dumps({"entity": ENTITY, "document": {}, MARK: 1}).encode()
     yield json.dumps({"entity": ENTITY, "patch": {MARK: 1}}).encode()
     yield f'{{"entity": "{MARK}'.encode()
@@ -80,7 +80,7 @@ async def test_only_the_caller_sees_why_a_request_was_refused():
         await node.region.elected()
         await node.write({"entity": ENTITY, "document": {MARK: [1]}})
         requests = [
-            ("POST", "/state", {"entity": ENTITY, "documnet": MARK}),
+            ("POST", "/state", {"entity": ENTITY, "body": MARK}),
             ("POST", "/state", {"entity": ENTITY, "patch": {f"/{MARK}/7": 1}}),
             ("POST", "/kv/locks/a", {"value": 1, "ttl_ms": MARK}),
             ("GET", f"/state?where={MARK}", None),
