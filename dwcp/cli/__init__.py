@@ -55,7 +55,7 @@ _SECTIONS: Final = {
     "Security": {
         "certs": "Issue, renew and show link certificates.",
         "keys": "Create and rotate master encryption keys.",
-        "erase": "Destroy a subject's encryption keys in all regions.",
+        "erase": "Erase a subject's entities and keys in all regions.",
         "audit": "Show and verify the audit log.",
     },
     "Shell": {

@@ -14,6 +14,7 @@ from dwcp.cli.client import asks_node
 from dwcp.cli.output import FAILED, console, emit_json
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from schemas.errors import NodeError
+from streams import topics
 
 _POLL_S: Final = 0.5
 _CHANGES: Final = 1_000
@@ -107,14 +108,16 @@ def _print_remains(report: dict[str, Any]) -> None:
     for row in report["unsearched"]:
         place = f"{row['topic'] or 'topics'} in {row['region'] or 'all regions'}"
         console.print(f"not searched: {place}: {row['reason']}", style="red")
-    if report["readable"] or report["unsearched"]:
+    if report["readable"]:
         gone = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(report["gone_by_s"]))
         console.print(f"unencrypted records expire from the state topics by {gone},")
         console.print("and from mirrored topics when their own retention ends")
         if any((row["topic"] or "").endswith("dwcp.merged") for row in report["readable"]):
             console.print("dwcp.merged and its copies forget them only while they are written:")
             console.print("delete those that no longer are")
-    else:
+        if any(topics.LOG in row["topic"] for row in report["readable"]):
+            console.print("dwcp.log has no expiry: it forgets them after 1 GiB of later entries")
+    elif not report["unsearched"]:
         console.print("nothing readable in state topics, or under its key in mirrored topics")
 
 
