@@ -11,6 +11,7 @@ from connectors.producer import ProducerSettings, StateProducer
 from schemas.errors import ConfigError
 from schemas.log_trouble import LogStoppedError
 from streams import topics
+from streams.security.io.lease import NOTICE_S
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.salvage import salvage
 from tests.harness.partitions import DrivenManager
@@ -261,7 +262,7 @@ async def test_the_remedy_names_what_it_cannot_save():
 
     pair["a"].peers = []
     await pair.start("a")
-    await pair.sleep(1)
+    await pair.sleep(NOTICE_S + 2)  # the backup is older than the end of its first notice
     (result,) = await salvage(*logs(pair, "a", "b"))
     await pair.sleep(1)
     assert (len(result.unsaved), shown(pair["b"])) == (1, {"n": 37})
