@@ -14,9 +14,7 @@ from streams.erasure.io import eraser
 from streams.erasure.io.consensus_keys import sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.state.crdt.entity_records import entity_record
-from tests.harness.erasures import carried_out, erase, finished, request_erasure
-from tests.harness.web_node import ON, encrypted
-from tests.simulation.network.test_erasure_requests import (
+from tests.harness.erasure_regions import (
     ANN,
     NEW,
     OLD,
@@ -26,6 +24,8 @@ from tests.simulation.network.test_erasure_requests import (
     regions,
     write,
 )
+from tests.harness.erasures import carried_out, erase, finished, request_erasure
+from tests.harness.web_node import ON, encrypted
 
 CHART = {"chart": "long enough that a patch pays " * 9}
 

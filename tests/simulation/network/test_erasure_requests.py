@@ -1,7 +1,6 @@
 """An erasure is a request that every region carries out once, whatever has happened meanwhile."""
 
 import asyncio
-import contextlib
 import json
 from unittest.mock import patch
 
@@ -12,42 +11,19 @@ from streams import topics
 from streams.erasure.io import eraser
 from streams.erasure.io.ledger import PREFIX
 from streams.ownership.assignment import ERASES
+from tests.harness.erasure_regions import (
+    ANN,
+    LONG,
+    NEW,
+    OLD,
+    both_rules,
+    documents,
+    isolate,
+    regions,
+    write,
+)
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
-from tests.harness.simulated.nodes.seams import Timers
-from tests.harness.web_node import ON, encrypted, web_world
-
-ANN = "patients/17"
-OLD = {"name": "Ann Old"}
-NEW = {"name": "Ann New"}
-LONG = pytest.mark.long("the other parameters, and simulation/test_erasure_model.py")
-both_rules = pytest.mark.parametrize("rules", [1, pytest.param(2, marks=LONG)])
-
-
-@contextlib.asynccontextmanager
-async def regions(names, rules=1, *, edges=None, node_count=1, own=(), **sections):
-    options = {"edges": edges, "node_count": node_count, "rare": Timers.BESIDE_STATE}
-    async with web_world(list(names), **options) as world:
-        for region in world:
-            region.configure(state={"merge_rules": rules, "partition_count": 2})
-            region.configure(**sections)
-            region.configure(**dict(own).get(region.name, {}))
-        await world.start()
-        await asyncio.sleep(3)
-        yield world
-
-
-async def write(region, entity=ANN, **change):
-    await region.node.write({"entity": entity, **change})
-
-
-async def documents(world, entity=ANN):
-    await asyncio.sleep(1)
-    return [await region.document(entity) for region in world if region.nodes]
-
-
-def isolate(world, name):
-    for other in world.regions.keys() - {name}:
-        world.cut(name, other)
+from tests.harness.web_node import ON, encrypted
 
 
 def stages(report):
