@@ -333,6 +333,7 @@ def calls_of_services(silent_address):
         (200, "/logs/api-failover/promote", {}),
         (200, "/moves", {"path": "disk.img", "to": "north"}),
         *((200, f"/{name}") for name in (*lists.split(), "forecasts", "placements")),
+        (200, "/federation/retire", {"nodes": ["gone"]}),
         (200, "/federation/leave", {"region": "north"}),
         (200, "/federation/evict", {"region": "north"}),
     ]
