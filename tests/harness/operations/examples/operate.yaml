@@ -36,6 +36,6 @@ POST /federation/leave:
   before: &joined [POST /federation/join: &peer {region: r$n, addresses: ["127.0.9.1:7$n"]}, wait_s: 0.05]
   body: {region: r$n}
   shows: [state]
-POST /federation/retire: {body: {nodes: [gone-$n]}}
+POST /federation/retire: {body: {nodes: [gone-$n]}, changes_nothing: true}
 POST /federation/evict: {before: *joined, body: {region: r$n}, fields: {if_silent: true}, shows: [state]}
 POST /federation/join: {body: *peer, fields: {from_file: true}, shows: [state]}
