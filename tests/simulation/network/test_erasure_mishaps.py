@@ -14,7 +14,8 @@ from streams.erasure.io import eraser
 from streams.erasure.io.consensus_keys import sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.state.crdt.entity_records import entity_record
-from tests.harness.erasure_regions import (
+from tests.harness.erasures import carried_out, erase, finished, request_erasure
+from tests.harness.simulated.erasure_regions import (
     ANN,
     NEW,
     OLD,
@@ -24,7 +25,6 @@ from tests.harness.erasure_regions import (
     regions,
     write,
 )
-from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.web_node import ON, encrypted
 
 CHART = {"chart": "long enough that a patch pays " * 9}

@@ -11,7 +11,8 @@ from streams import topics
 from streams.erasure.io import eraser
 from streams.erasure.io.ledger import PREFIX
 from streams.ownership.assignment import ERASES
-from tests.harness.erasure_regions import (
+from tests.harness.erasures import carried_out, erase, finished, request_erasure
+from tests.harness.simulated.erasure_regions import (
     ANN,
     LONG,
     NEW,
@@ -22,7 +23,6 @@ from tests.harness.erasure_regions import (
     regions,
     write,
 )
-from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.web_node import ON, encrypted
 
 
