@@ -3,6 +3,9 @@
 Released nodes refuse these records, so applying them would make regions differ. For the same
 reason `form_of` must never claim a record that `schemas.state_records` can read.
 
+Reading such a record has two steps. `schemas.framing.framings` says which schemas to look up, and
+`read_record` reads it with those that were found.
+
 The schemas in `avro/exact` are version 2 with the `double` branch of a delta's value wrapped in a
 record. Writers choose a branch by value: avro-python3 takes the last that fits and fastavro the
 first, and an integer fits `double`, so no order of bare branches is right for both. A record adds
@@ -12,12 +15,13 @@ no bytes, so the binary encoding is that of version 2.
 import enum
 import functools
 import json
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from fastavro.schema import SchemaParseException, parse_schema
 
-from schemas.errors import MalformedEventError
-from schemas.framing import is_framed, schema_id_of, unframe
+from schemas.errors import MalformedEventError, UnknownSchemaError
+from schemas.framing import Headers, SchemaName, framings, name_in_headers, schema_id_of, unframe
 from schemas.registry import (
     DECODE_ERRORS,
     FOLDER,
@@ -25,10 +29,16 @@ from schemas.registry import (
     MAGIC,
     Record,
     decode_event,
+    encode_event,
     fingerprint_of,
     written,
 )
+from schemas.resolution import exact_headers, resolve
+from schemas.writer_schemas import Format, UnfitDataError, WriterSchema
 from schemas.written_changes import read_written
+
+SchemasOf = Callable[[SchemaName], Sequence[WriterSchema]]
+"""Returns all that a name may stand for; several if its registry has given it out twice."""
 
 CHANGE_EVENTS: Final = ("StateBatch", "StateChange")
 _FAUST_KEY: Final = "__faust"
@@ -38,31 +48,104 @@ _FAUST_BYTES: Final = _FAUST_KEY.encode()
 class Form(enum.Enum):
     """What keeps a record from being applied as it stands."""
 
-    FRAMED = enum.auto()  # it names its schema by the id of a Schema Registry
+    FRAMED = enum.auto()  # it names its schema in a registry, in its value or a header
     EXACT = enum.auto()  # it has the fingerprint of a schema in `avro/exact`
     FAUST = enum.auto()  # it is the JSON of a `faust.Record`
 
 
-def form_of(value: bytes | None) -> Form | None:
+def form_of(value: bytes | None, headers: Headers = ()) -> Form | None:
     """Return the form of a record that must be converted; None for every other record."""
     if value is None:
         return None
     if value.startswith(MAGIC):
-        return Form.EXACT if value[:HEADER_BYTES] in _exact_headers() else None
-    if is_framed(value):
-        return Form.FRAMED
-    if _FAUST_BYTES not in value or not value.lstrip().startswith(b"{"):
+        return Form.EXACT if value[:HEADER_BYTES] in exact_headers() else None
+    if not value.lstrip().startswith(b"{"):
+        return Form.FRAMED if framings(value, headers) else None
+    # Avro data may begin like JSON, and releases apply JSON whatever its headers say.
+    is_named = headers and name_in_headers(headers)
+    if not is_named and _FAUST_BYTES not in value:
         return None
     try:
         # Only at the top: releases store a document that has the key, so it must stay there.
         return Form.FAUST if _FAUST_KEY in json.loads(value) else None
     except (ValueError, RecursionError):
-        return None
+        return Form.FRAMED if is_named else None
+
+
+def read_record(
+    value: bytes, headers: Headers = (), region: str = "", schemas_of: SchemasOf = lambda _: ()
+) -> tuple[str, Record]:
+    """Decode a value of any form, as `decode_event` does. A change in JSON is of `region`.
+
+    Raises:
+        EventError: It cannot be read, or would lose meaning.
+    """
+    match form_of(value, headers):
+        case Form.FRAMED:
+            return _read_framed(value, headers, region, schemas_of)
+        case Form.EXACT:
+            return read_exact(value)
+        case Form.FAUST:
+            return read_faust(value, region)
+        case None if value.lstrip().startswith(b"{"):
+            return "StateChange", dict(read_written(value, region))
+    return decode_event(value)
+
+
+def published_schemas(_name: SchemaName) -> Sequence[WriterSchema]:
+    """Return DWCP's own schemas, for a reader that has no registry and must assume one of them."""
+    return _published()
+
+
+def _read_framed(
+    value: bytes, headers: Headers, region: str, schemas_of: SchemasOf
+) -> tuple[str, Record]:
+    """Read a record, if all schemas that it may name and that fit its bytes agree."""
+    ways = framings(value, headers)
+    readings: list[tuple[str, Record] | MalformedEventError] = []
+    misfit = None
+    for name, payload in ways:
+        for writer in schemas_of(name):
+            try:
+                readings.append(_read_payload(payload, writer, region))
+            except UnfitDataError as error:
+                misfit = MalformedEventError(f"{name}: {error}")
+            except MalformedEventError as error:
+                readings.append(MalformedEventError(f"{name}: {error}"))
+    if not readings:
+        raise misfit or UnknownSchemaError(f"{ways[0].schema} is not known here")
+    first = readings[0]
+    if any(_stored(other) != _stored(first) for other in readings[1:]):
+        raise MalformedEventError(
+            f"{ways[0].schema} stands for several schemas, which read the record differently: "
+            "register the producer's schema under a new id, for example with another doc"
+        )
+    if isinstance(first, MalformedEventError):
+        raise first
+    return first
+
+
+def _read_payload(payload: bytes, writer: WriterSchema, region: str) -> tuple[str, Record]:
+    if writer.format is Format.JSON and payload.lstrip().startswith(b"{"):
+        return "StateChange", dict(read_written(payload, region))
+    return resolve(writer, payload)
+
+
+def _stored(reading: tuple[str, Record] | MalformedEventError) -> bytes | None:
+    """Return a reading as bytes, in which 1, 1.0 and true differ."""
+    return None if isinstance(reading, MalformedEventError) else encode_event(*reading)
+
+
+@functools.cache
+def _published() -> list[WriterSchema]:
+    versions = [f"{name}.{number}" for name in CHANGE_EVENTS for number in (1, 2)]
+    paths = [FOLDER / "history" / f"{name}.avsc" for name in (*versions, "MergedEntity.1")]
+    return [WriterSchema.of(path.read_text()) for path in paths]
 
 
 def read_exact(value: bytes) -> tuple[str, Record]:
     """Decode a record of the form `EXACT`, as `decode_event` does."""
-    return decode_event(_exact_headers()[value[:HEADER_BYTES]] + value[HEADER_BYTES:])
+    return decode_event(exact_headers()[value[:HEADER_BYTES]] + value[HEADER_BYTES:])
 
 
 def read_framed(value: bytes, header: bytes | None) -> tuple[str, Record]:
@@ -98,7 +181,7 @@ def change_header(schema_text: str) -> bytes | None:
         header = _header_of(schema_text)
     except (*DECODE_ERRORS, AttributeError, SchemaParseException):
         return None
-    header = _exact_headers().get(header, header)
+    header = exact_headers().get(header, header)
     return header if header in written() and written()[header][0] in CHANGE_EVENTS else None
 
 
@@ -107,13 +190,6 @@ def change_schemas() -> list[str]:
     paths = [FOLDER / "exact" / f"{name}.avsc" for name in CHANGE_EVENTS]
     paths += [FOLDER / "history" / f"{name}.2.avsc" for name in CHANGE_EVENTS]
     return [path.read_text() for path in paths]
-
-
-@functools.cache
-def _exact_headers() -> dict[bytes, bytes]:
-    """Map the header of each exact schema to that of the version with the same encoding."""
-    headers = [_header_of(text) for text in change_schemas()]
-    return dict(zip(headers[: len(CHANGE_EVENTS)], headers[len(CHANGE_EVENTS) :], strict=True))
 
 
 def _header_of(schema_text: str) -> bytes:

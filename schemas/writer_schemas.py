@@ -1,0 +1,181 @@
+"""A schema from a registry, and the data that was written with it. It knows nothing of changes."""
+
+import enum
+import functools
+import io
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple, Self
+
+import fastavro
+from fastavro.schema import SchemaParseException, parse_schema
+
+from schemas.errors import MalformedEventError
+from schemas.registry import DECODE_ERRORS
+
+Type = Any
+"""An Avro type as JSON: a name, the branches of a union, or a definition."""
+
+PARSED_MAX: Final = 256
+PRIMITIVES: Final = frozenset(
+    {"null", "boolean", "int", "long", "float", "double", "bytes", "string"}
+)
+_NAMED: Final = frozenset({"record", "error", "enum", "fixed"})
+_INNER: Final = {"array": "items", "map": "values"}
+_SCHEMA_ERRORS: Final = (*DECODE_ERRORS, AttributeError, SchemaParseException)
+
+
+class Format(enum.StrEnum):
+    """A registry's `schemaType`."""
+
+    AVRO = "AVRO"
+    JSON = "JSON"
+    OTHER = "OTHER"
+
+
+class UnfitDataError(MalformedEventError):
+    """The bytes cannot have been written with a schema, or nothing can be read with it."""
+
+
+class WriterSchema(NamedTuple):
+    """A schema that needs no other.
+
+    Attributes:
+        text: For Avro, JSON with full names and without docs, so that equal schemas have one text.
+    """
+
+    text: str
+    format: Format = Format.AVRO
+
+    @classmethod
+    def of(cls, text: str, references: Iterable[str] = (), schema_type: str = "AVRO") -> Self:
+        """Join a schema with those that it refers to, each of which follows its own references."""
+        if schema_type != Format.AVRO:
+            return cls("", Format.JSON if schema_type == Format.JSON else Format.OTHER)
+        definitions: dict[str, Type] = {}
+        try:
+            for reference in references:
+                _inlined(json.loads(reference), "", definitions, set())
+            whole = _inlined(json.loads(text), "", definitions, set())
+            return cls(json.dumps(whole, separators=(",", ":"), sort_keys=True))
+        except _SCHEMA_ERRORS:
+            return cls("", Format.OTHER)
+
+
+class Parsed(NamedTuple):
+    """An Avro schema that is ready for reading.
+
+    Attributes:
+        definitions: Its named types, by full name.
+        raw: For fastavro, without logical types.
+    """
+
+    root: Type
+    definitions: Mapping[str, Type]
+    raw: Any
+
+    def read(self, payload: bytes) -> Any:
+        """Decode exactly one datum; raises `UnfitDataError`.
+
+        Logical types keep their underlying values. A named type in a union is (full name, value).
+        """
+        source = io.BytesIO(payload)
+        try:
+            datum = fastavro.schemaless_reader(source, self.raw, None, return_named_type=True)
+        except DECODE_ERRORS as error:
+            raise UnfitDataError(
+                f"{len(payload):,} bytes do not decode with it: {type(error).__name__} {error}"
+            ) from error
+        if rest := len(payload) - source.tell():
+            raise UnfitDataError(f"{rest:,} bytes follow the record")
+        return datum
+
+
+@functools.lru_cache(maxsize=PARSED_MAX)
+def parse(writer: WriterSchema) -> Parsed:
+    """Prepare a schema for reading; raises `UnfitDataError`."""
+    if writer.format is not Format.AVRO:
+        raise UnfitDataError("it is no valid Avro schema, or a type that it refers to is missing")
+    definitions: dict[str, Type] = {}
+    try:
+        root = _inlined(json.loads(writer.text), "", definitions, set())
+        raw = parse_schema(json.loads(writer.text, object_hook=_without_annotations))
+        is_unbounded = _has_empty_items(root, definitions)
+    except _SCHEMA_ERRORS as error:
+        raise UnfitDataError(f"it is no valid Avro schema: {error}") from error
+    if is_unbounded:  # a few bytes could stand for billions of them
+        raise UnfitDataError("it has an array whose items take no bytes: remove that array")
+    return Parsed(root, definitions, raw)
+
+
+def kind_of(type_: Type) -> str:
+    """Return "union", a primitive type's name, the kind of a definition, or a full name."""
+    if isinstance(type_, list):
+        return "union"
+    return type_ if isinstance(type_, str) else str(type_["type"])
+
+
+def _inlined(type_: Type, namespace: str, definitions: dict[str, Type], seen: set[str]) -> Type:
+    """Return a type in which each name is full, and defined where it is first used."""
+    if isinstance(type_, list):
+        return [_inlined(branch, namespace, definitions, seen) for branch in type_]
+    if isinstance(type_, str):
+        name = _full_name(type_, namespace)
+        if type_ in PRIMITIVES or name in seen:
+            return type_ if type_ in PRIMITIVES else name
+        return _inlined(definitions[name], "", definitions, seen)
+    kind = type_["type"]
+    if not isinstance(kind, str) or kind not in {*PRIMITIVES, *_NAMED, *_INNER}:
+        return _inlined(kind, namespace, definitions, seen)
+    result = _without_doc(type_)
+    if kind in _INNER:
+        result[_INNER[kind]] = _inlined(type_[_INNER[kind]], namespace, definitions, seen)
+    elif kind in _NAMED:
+        name = _full_name(type_["name"], type_.get("namespace", namespace) or "")
+        if name in seen:
+            return name
+        seen.add(name)
+        namespace = name.rpartition(".")[0]
+        result |= {"name": name, "namespace": namespace}
+        if kind in ("record", "error"):
+            result["fields"] = [
+                _without_doc(field)
+                | {"type": _inlined(field["type"], namespace, definitions, seen)}
+                for field in type_["fields"]
+            ]
+        definitions[name] = result
+    return result
+
+
+def _full_name(name: str, namespace: str) -> str:
+    return name if "." in name or not namespace else f"{namespace}.{name}"
+
+
+def _without_doc(members: Mapping[str, Any]) -> dict[str, Any]:
+    return {name: value for name, value in members.items() if name != "doc"}
+
+
+def _without_annotations(members: dict[str, Any]) -> dict[str, Any]:
+    """Registries take defaults that fastavro refuses, and a writer's defaults mean nothing."""
+    members.pop("logicalType", None)
+    members.pop("default", None)
+    return members
+
+
+def _has_empty_items(type_: Type, definitions: Mapping[str, Type]) -> bool:
+    kind = kind_of(type_)
+    if kind == "array" and _is_empty(type_["items"], definitions):
+        return True
+    if kind in _INNER:
+        return _has_empty_items(type_[_INNER[kind]], definitions)
+    if kind in ("record", "error"):
+        return any(_has_empty_items(field["type"], definitions) for field in type_["fields"])
+    return kind == "union" and any(_has_empty_items(branch, definitions) for branch in type_)
+
+
+def _is_empty(type_: Type, definitions: Mapping[str, Type]) -> bool:
+    type_ = definitions.get(type_, type_) if isinstance(type_, str) else type_
+    kind = kind_of(type_)
+    if kind in ("record", "error"):
+        return all(_is_empty(field["type"], definitions) for field in type_["fields"])
+    return kind == "null" or (kind == "fixed" and not type_["size"])
