@@ -44,12 +44,14 @@ setup: $(VENV)/.dev ## Install everything into .venv; .venv/bin/dwcp is the comm
 test-simulation: $(VENV)/.quick-tests ## The tests in virtual time, with Kafka in memory.
 	$(BIN)/python -m pytest -n $(JOBS) --dist loadfile tests/simulation -m "not long" $(ARGS)
 
-test-slow: $(VENV)/.dev warm-up ## The system tests: real brokers, sockets and processes.
+test-slow: $(VENV)/.dev warm-up ## The system tests not marked long: real brokers, sockets and processes.
 	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness --ignore tests/system/smoke -m "not containers and not long" $(ARGS)
 
-test-soak: $(VENV)/.dev warm-up ## Before a release, not in CI: the tests marked long, kill runs, more seeds and examples.
+test-soak: $(VENV)/.dev warm-up ## Before a release, not in CI: all system and long tests, kill runs, more seeds and examples.
 	$(BIN)/python -m pytest $(PARALLEL) tests/soak tests/unit --hypothesis-profile soak --timeout 900 $(ARGS)
-	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness tests/simulation -m long $(ARGS) || test $$? = 5 # ARGS chose none
+	@# Whole files, because a long test may continue from what an earlier one left in a shared cluster.
+	$(BIN)/python -m pytest $(PARALLEL) tests/system tests/harness -m "long or not containers" $(ARGS) || test $$? = 5 # ARGS chose none
+	$(BIN)/python -m pytest $(PARALLEL) tests/simulation -m long $(ARGS) || test $$? = 5
 	RACES=all $(BIN)/python -m pytest $(PARALLEL) tests/simulation/races --timeout 0 $(ARGS) || test $$? = 5
 
 test-go: $(VENV)/.dev warm-up ## The Go client and its examples against real regions.
