@@ -1,7 +1,7 @@
 """Which partition an entity belongs to: Java's default partitioner.
 
-All producers must agree on it, or changes of one entity lose their order. The Java client,
-aiokafka and our SDK do; librdkafka needs `partitioner=murmur2_random`, sarama a custom one.
+The Java client, aiokafka and our SDK choose it by default. A change that another producer has put
+elsewhere is rerouted by its region.
 
 Source: `org.apache.kafka.common.utils.Utils.murmur2` and `toPositive`.
 """

@@ -59,6 +59,7 @@ class ProblemKind(StrEnum):
     MERGE_RULES = auto()
     MERGED_TOPIC = auto()
     CLEAR_TEXT = auto()
+    CHANGES_MISPLACED = auto()
     REGISTRY_UNAVAILABLE = auto()
     # The mirror and service logs
     TOPIC_NOT_MIRRORED = auto()

@@ -20,6 +20,7 @@ from connectors.retries import Retries
 from connectors.supervisor import Fail, supervised, vital
 from schemas.errors import LogError, WriterFencedError
 from streams import topics
+from streams.ownership.assignment import REROUTES
 from streams.state.partitions.handover import Handover
 from streams.state.partitions.maintenance import EXPIRY_S, MARK_MS, Maintenance
 from streams.state.partitions.manager import PartitionManager
@@ -57,6 +58,8 @@ def follow_group(app: Any, manager: PartitionManager, handover: Handover, fail: 
         ]
         with vital(fail):
             assert by_topic[0] == by_topic[1], f"topics shared out differently: {by_topic}"
+            capabilities = app.transport.assignor.assignment.capabilities
+            manager.context.detours.is_agreed = REROUTES in capabilities
             steps = app.transport.assignor.steps
             confirm = app.consumer.confirm_membership
             handover.follow(app.consumer_generation_id, by_topic[0], steps, confirm)

@@ -17,14 +17,17 @@ from dwcp.node.partition_count import allow_surplus, count_in_use
 from schemas.errors import ConfigError, LogError, TopicMismatchError
 from schemas.partitioning import partition_of
 from streams import topics
+from streams.settings_topic import save_setting
 from streams.state.admin.backup import TypedField
 from streams.state.admin.dump_restorer import DumpRestorer
 from streams.state.admin.operators import dead_letters, replay_letter
 from streams.state.admin.resending import Resender
 from tests.harness.memory_region import MemoryRegion, wall_ms
+from tests.harness.rerouting import ReroutingRegion, elsewhere
 
 COUNT, GROWN = 4, 6
 SIBLINGS = (topics.STATE, topics.REPLICA, topics.SNAPSHOTS, topics.MIRROR)
+ADD = json.dumps({"entity": "e", "add": {"/n": 1}}).encode()
 IDS = [f"vm/{number}" for number in range(30)]
 
 
@@ -78,45 +81,57 @@ async def test_our_writers_keep_to_the_recorded_count():
 
 
 @pytest.mark.parametrize("form", [{}, {"__faust": {}}])
-async def test_stock_writes_degrade_health_until_they_are_replayed_once(form):
-    region = await grown()
-    await produce_as_stock(region, add={"/n": 1}, **form)
-    await region.fold()  # converts them
-    assert "dwcp deadletter replay --reason WrongPartition" in await watch(region)
-    assert await watch(await region.restart())
+async def test_stock_writes_degrade_health_until_all_nodes_are_upgraded(form):
+    async with ReroutingRegion() as region:
+        region.is_upgraded = False
+        await region.restart()
+        region.cluster.grow(topics.STATE, GROWN)
+        await produce_as_stock(region, add={"/n": 1}, **form)
+        await region.settle()
+        assert "Upgrade all nodes" in await watch(region)
 
-    await replay_all(region)
-    assert await watch(region) == ""
-    region.cluster.truncate(topics.DEADLETTER, 0, 10_000)
-    await region.manager.snapshot_all()
-    assert await watch(await region.restart()) == ""
-    await replay_all(region)
+        region.is_upgraded = True
+        await (await region.restart()).settle()
+        assert "dwcp deadletter replay --reason WrongPartition" in await watch(region)
+        await region.replay_letters()
+        await region.settle()
+        assert await watch(region) == ""
+        assert documents(region) == [{"n": 1}] * len(IDS)
+
+
+async def test_a_crash_of_the_replay_doubles_nothing(monkeypatch):
+    region = await grown()
+    await region.log.append(topics.STATE, elsewhere("e"), [NewRecord(None, ADD)])
     await region.fold()
-    assert documents(region) == [{"n": 1}] * len(IDS)
-
-
-@pytest.mark.parametrize("failing", [topics.SETTINGS, topics.DEADLETTER])
-async def test_a_crash_of_the_node_or_the_replay_doubles_nothing(failing, monkeypatch):
-    region = await grown()
-    await produce_as_stock(region, add={"/n": 1})
     append = region.log.append
 
     async def crash(topic, partition, records):
-        if topic == failing and (topic == topics.SETTINGS or records[0].value is None):
+        if topic == topics.DEADLETTER:
             raise LogError("crash")
         return await append(topic, partition, records)
 
     with monkeypatch.context() as patch:
         patch.setattr(region.log, "append", crash)
-        with pytest.raises(LogError):  # noqa: PT012 - either step
-            await watch(region)
+        with pytest.raises(LogError):
             await replay_all(region)
-    await replay_all(region)
-    await watch(await region.restart())
     await replay_all(region)
 
     assert await watch(region) == ""
-    assert documents(region) == [{"n": 1}] * len(IDS)
+    assert region.shown("e") == {"n": 1}
+
+
+async def test_the_offsets_of_older_releases_are_read_and_kept_up():
+    async with ReroutingRegion() as region:
+        region.cluster.grow(topics.STATE, GROWN)
+        for _ in range(3):
+            await region.produce(COUNT, ADD)
+        stored = {"topic_id": region.cluster.topic_id(topics.STATE), "offset": 2}
+        await save_setting(region.log, f"surplus/{COUNT}", stored)
+        await region.settle()
+        await watch(region)
+
+        assert region.shown("e") == {"n": 1}
+        assert json.loads(region.stored(topics.SETTINGS)[-1].value) == stored | {"offset": 3}
 
 
 async def test_patches_and_discards_of_an_older_producer_keep_their_meaning():
@@ -128,20 +143,21 @@ async def test_patches_and_discards_of_an_older_producer_keep_their_meaning():
                 await (await producer.put(entity_id, {"text": text, "v": version}))
             await (await producer.write_fields(entity_id, {"insert": {"/tags": ["a", "b"]}}))
             await (await producer.write_fields(entity_id, {"discard": {"/tags": ["a"]}}))
-    await record_partition_count(region.log, COUNT)
-    await watch(region)
-    await replay_all(region)
+    async with ReroutingRegion(region.cluster) as upgraded:
+        await upgraded.settle()
 
-    assert await watch(region) == ""
-    assert documents(region) == [{"text": text, "v": 2, "tags": ["b"]}] * len(IDS)
+        assert await watch(upgraded) == ""
+        assert documents(upgraded) == [{"text": text, "v": 2, "tags": ["b"]}] * len(IDS)
 
 
 async def test_a_record_that_is_no_change_becomes_a_dead_letter():
-    region = await grown()
-    await region.log.append(topics.STATE, COUNT, [NewRecord(None, b"x"), NewRecord(b"k", None)])
+    async with ReroutingRegion() as region:
+        region.cluster.grow(topics.STATE, GROWN)
+        await region.log.append(topics.STATE, COUNT, [NewRecord(None, b"x"), NewRecord(b"k", None)])
+        await region.settle()
 
-    assert await watch(region) == ""
-    assert [*await dead_letters(region.log)] == ["dwcp.state/4/0/-1", "dwcp.state/4/1/-1"]
+        assert await watch(region) == ""
+        assert [*await dead_letters(region.log)] == ["dwcp.state/4/0/-1", "dwcp.state/4/1/-1"]
 
 
 @pytest.mark.parametrize("is_recorded", [True, False])

@@ -203,6 +203,7 @@ class StateModule(Module):
         yield from self.transactions.problems()
         yield from view.staleness.problems(view.store.partitions, view.regions)
         yield from self._merged.problems()
+        yield from manager.context.detours.problems(view.store.partition_count)
         yield from self._clear_text.problems()
         for trouble in self.encryption.troubles() if self.encryption else ():
             yield Problem("kafka", ProblemKind.KEYS_AT_RISK, Severity.DEGRADED, trouble)

@@ -24,6 +24,7 @@ from schemas.errors import (
     NewerSchemaError,
     RecordTooLargeError,
     UnknownSchemaError,
+    WrongPartitionError,
 )
 from schemas.input_forms import form_of
 from schemas.log_trouble import CorruptLogError, RetentionOverrunError
@@ -36,6 +37,7 @@ from streams.state.partitions.amender import Amender
 from streams.state.partitions.appender import ReplicaAppender
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.converter import Converter
+from streams.state.partitions.detour import Detour
 from streams.state.partitions.hidden_records import HiddenRecords
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.records.conversion import kind_at_origin
@@ -75,6 +77,7 @@ class RecordApplier:
         appender: ReplicaAppender,
         converter: Converter,
         amender: Amender,
+        detour: Detour,
     ) -> None:
         self.positions = dict.fromkeys(APPLIED, 0)
         self.pauses: dict[str, Pause] = {}
@@ -89,6 +92,7 @@ class RecordApplier:
         self._appender = appender
         self._converter = converter
         self._amender = amender
+        self._detour = detour
         self._previews = amender.previews
         self._catch_up_step: asyncio.Event | None = None  # set when it ends
         self._caught_up_end = 0  # of our log; the consumer may still deliver what is before it
@@ -106,7 +110,7 @@ class RecordApplier:
 
     def has_pending_writes(self) -> bool:
         """Tell whether an applied record still owes Kafka a write; no snapshot may cover it yet."""
-        return self._context.letters.are_under_way(self._partition)
+        return self._context.letters.are_under_way(self._partition) or self._detour.needs_survey
 
     async def apply(
         self, topic: str, records: Sequence[LogRecord], fetched_s: float, gap_from: int | None
@@ -338,6 +342,8 @@ class RecordApplier:
                     self._note_unapplied(origin, record)
                 return len(applied) + 1
             if outcome.rejected:
+                self._leave_misplaced(record, outcome, is_own=is_own)
+            if outcome.rejected:
                 self._note_run(topic, region, applied)
                 await self._write_dead_letters(topic, region, record, outcome)
                 self._note_run(topic, region, [(record, offset, outcome)])
@@ -348,6 +354,17 @@ class RecordApplier:
             applied.append((record, offset, outcome))
         self._note_run(topic, region, applied)
         return len(applied)
+
+    def _leave_misplaced(self, record: LogRecord, outcome: Outcome, *, is_own: bool) -> None:
+        """Take the changes that need no dead letter out of `rejected`: their origin has them."""
+        others = [
+            rejected
+            for rejected in outcome.rejected
+            if not isinstance(rejected.error, WrongPartitionError) or rejected.event is None
+        ]
+        has_misplaced = len(others) < len(outcome.rejected)
+        if has_misplaced and (not is_own or self._detour.take(record)):
+            outcome.rejected[:] = others
 
     def _note_unapplied(self, origin: Origin, copy: LogRecord) -> None:
         self._snapshots.last_records.note(origin.region, origin.offset, copy.record_time_ms)

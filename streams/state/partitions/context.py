@@ -10,6 +10,7 @@ from connectors.log import Log, LogRecord
 from connectors.shared_transactions import SharedTransactions
 from schemas.registry import Record
 from streams.monitoring.histogram import Histogram
+from streams.state.partitions.detour_costs import Detours
 from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.view import StateView
 from streams.state.records.dead_letter_writer import DeadLetterWriter
@@ -40,6 +41,7 @@ class PartitionContext:
         schema_ids: Of the region's Schema Registry; None if none is configured.
         encryption: The node's keys, if it has any.
         on_transferred: Called with a partition when a state transfer has become durable.
+        detours: Of misplaced changes.
         changes: Changes applied, by origin.
         duplicates: Records that came again and were ignored, by origin.
         visible_ms: Produce-to-visible times of other regions' changes.
@@ -55,6 +57,7 @@ class PartitionContext:
     encryption: Encryption | None
     on_transferred: list[Callable[[int], None]] = field(default_factory=list)
     guards: list[ArrivalGuard] = field(default_factory=list)
+    detours: Detours = field(default_factory=Detours)
     changes: Counter[str] = field(default_factory=Counter)
     duplicates: Counter[str] = field(default_factory=Counter)
     visible_ms: Histogram = field(default_factory=Histogram)

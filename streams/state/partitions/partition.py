@@ -22,6 +22,7 @@ from streams.state.partitions.appender import ReplicaAppender
 from streams.state.partitions.applier import RecordApplier
 from streams.state.partitions.context import PartitionContext
 from streams.state.partitions.converter import Converter
+from streams.state.partitions.detour import Decode, Detour, Ownership
 from streams.state.partitions.lifecycle import Lifecycle, Phase
 from streams.state.partitions.marker import Marker
 from streams.state.records.pauses import Pause
@@ -52,6 +53,7 @@ class OwnedPartition:
         has_settled: All that earlier owners have appended is applied.
         positions: The next offset to apply, by topic.
         pauses: The topics of which nothing is applied now, and why.
+        surplus_detours: Of the added partitions that it follows, by their numbers.
     """
 
     def __init__(
@@ -83,9 +85,11 @@ class OwnedPartition:
         converter = Converter(context, number, writer)
         self._amender = Amender(context, state, lifecycle, self._snapshots)
         self.previews = self._amender.previews
-        self._applier = RecordApplier(
-            context, state, lifecycle, self._snapshots, self._appender, converter, self._amender
-        )
+        self._ownership = Ownership(context, state, lifecycle, self._snapshots, writer)
+        self._detour = Detour(self._ownership, number)
+        self.surplus_detours: dict[int, Detour] = {}
+        parts = (self._snapshots, self._appender, converter, self._amender, self._detour)
+        self._applier = RecordApplier(context, state, lifecycle, *parts)
         self._marker = Marker(context.view.staleness.clock(number))
         self._marked_end = 0
         self._catch_ups: set[asyncio.Task[None]] = set()
@@ -164,6 +168,7 @@ class OwnedPartition:
                 if self.positions[topic] < delivered[topic]:
                     await self._applier.replay(topic, delivered[topic])
             await self._amender.write_soon()
+            self._detour.start()
         except LogTroubleError as error:
             await self._note_trouble(error)
             raise
@@ -214,6 +219,18 @@ class OwnedPartition:
         if not self.has_settled:
             await self._snapshots.read_old_batches()
         self.has_settled = True
+
+    def follow_surplus(self, number: int, offsets: range, decode: Decode) -> None:
+        """Reroute an added partition's changes. `offsets` are those that older releases left."""
+        detour = self.surplus_detours[number] = Detour(self._ownership, number, decode)
+        detour.load(offsets.stop)
+        detour.follow(offsets.start)
+
+    async def settle_detours(self) -> None:
+        """Return when the misplaced changes that Kafka has acknowledged have their copies."""
+        await self.settle(with_amendments=False)
+        for detour in self._detours():
+            await detour.settle()
 
     def has_applied(self, offset: int) -> bool:
         """Tell whether a record of our log is applied."""
@@ -375,7 +392,7 @@ class OwnedPartition:
         with self._lifecycle.writing():
             try:
                 count, is_transferred = await self._snapshots.write(
-                    self.positions, must_wait, self._amender.flush, max_delay_s
+                    self.positions, must_wait, self._flush, max_delay_s
                 )
                 for listener in self._context.on_transferred if is_transferred else ():
                     listener(self.number)
@@ -431,8 +448,17 @@ class OwnedPartition:
         for task in self._catch_ups:
             task.cancel()
         await asyncio.gather(*self._catch_ups, return_exceptions=True)
+        for detour in self._detours():
+            await detour.close()
         await self._amender.close()
         await self._writer.close()
+
+    def _detours(self) -> list[Detour]:
+        return [self._detour, *self.surplus_detours.values()]
+
+    async def _flush(self) -> None:
+        await self._amender.flush()
+        await self._detour.store_backlog()
 
     async def _expire(self, now_ms: int) -> None:
         while self.phase is not Phase.CLOSED:
@@ -480,6 +506,7 @@ class OwnedPartition:
             if ends[topic] < seen:
                 raise LogTruncatedError(topic, self.number, seen, ends[topic])
         await self._amender.load(self.positions, ends[STATE])
+        self._detour.load(ends[STATE])
         if note := self._snapshots.review_note:  # reviews must see what their writers had seen
             for topic, end in ((STATE, note.reviewed_end), (REPLICA, note.replica_offset)):
                 count += await self._applier.replay(topic, min(end, ends[topic]))

@@ -11,7 +11,8 @@ from connectors.retries import Retries
 from schemas.errors import LogError
 from streams import topics
 from streams.monitoring.problems import Problem, ProblemKind, Severity
-from streams.state.partitions.manager import shared_id_prefix
+from streams.security.kafka_access import group_of
+from streams.state.partitions.manager import writer_name
 from streams.state.partitions.open_transactions import HELD_BACK_S, PartitionWatch
 
 log = structlog.get_logger(__name__)
@@ -104,12 +105,14 @@ class TransactionMonitor:
             log.debug("producer.unknown", error=str(error))
 
     async def _restore_markers(self) -> None:
-        """A partition's writer restores its own markers, but not those of a shared transaction."""
-        prefix = shared_id_prefix(self._region)
+        """A partition's writer restores its own markers, but not those of our other writers."""
+        prefix = f"{group_of(self._region)}-"
         hanging = {
             (topics.STATE, watch.partition): None
             for watch in self._watches.values()
-            if watch.producer and (watch.producer.transactional_id or "").startswith(prefix)
+            if (name := watch.producer and watch.producer.transactional_id)
+            and name.startswith(prefix)
+            and name.partition(".spare-")[0] != writer_name(self._region, watch.partition)
         }
         if hanging:
             try:

@@ -14,8 +14,8 @@ key                 value
 ``review``          JSON: how far our log has been reviewed under merge rules 2, see `ReviewNote`
 ==================  ======================================================================
 
-The keys ``origin/#receipts/N`` belong to `snapshots.receipts`, and ``preview/...`` to
-`snapshots.previews`.
+The keys ``origin/#receipts/N`` belong to `snapshots.receipts`, ``origin/#detour/N`` to
+`partitions.detour`, and ``preview/...`` to `snapshots.previews`.
 
 Buckets may be newer than the manifest, so each has its own version vector.
 

@@ -66,8 +66,8 @@ def bad_change(dice: Random, change: StateChange, partition_count: int) -> tuple
         (patch | {"deltas": [_set("/a", {"json": "{"})]}, "MalformedEvent"),
     ]
     foreign = _foreign_entity(change["entity_id"], partition_count)
-    if foreign is not None:
-        kinds.append(({"entity_id": foreign}, "WrongPartition"))
+    if foreign is not None:  # only a valid change is rerouted
+        kinds.append(({"entity_id": foreign, "origin_region": "elsewhere"}, "WrongRegion"))
     fault, reason = dice.choice(kinds)
     # A stamp too far ahead would be refused for another reason.
     calm: Any = dict(change) | {"hybrid_timestamp": None} | fault

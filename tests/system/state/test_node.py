@@ -112,14 +112,11 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
             change("b/1"),
         ],
     }
-    elsewhere = next(e for e in map(str, range(99)) if partition_of(e, PARTITIONS) != 0)
     append_raw(east, "b/1", b"poison")
     append_raw(east, "b/1", None)
     append_raw(east, "b/1", b"\xc3\x01nobodys!" + b"x")
     append_raw(east, "b/1", encode_event("StateChange", dict(change("b/1")))[:-3])
     append_raw(east, "b/1", encode_event("StateBatch", batch))
-    misplaced = encode_event("StateChange", dict(change(elsewhere)))
-    StockKafka(east.broker.bootstrap).write(STATE, [misplaced])
 
     skip = await skip_command(east, west)
     assert (await asyncio.to_thread(CliRunner().invoke, main, skip)).exit_code == 0
@@ -129,7 +126,6 @@ async def test_bad_records_become_dead_letters_and_their_neighbours_go_on(
         "MalformedEvent": 3,
         "UnknownSchema": 1,
         "WrongEventType": 1,
-        "WrongPartition": 1,
         "WrongRegion": 1,
         "ClockAhead": 1,
     }

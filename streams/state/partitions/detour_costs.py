@@ -1,0 +1,59 @@
+"""What misplaced changes cost a node, for its status."""
+
+import time
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.state.records.rerouting import Misplaced
+
+WARNING_S: Final = 600.0  # after the last misplaced change
+
+
+class Detours:
+    """What the detours of a node's partitions share.
+
+    Attributes:
+        is_agreed: All nodes of the region can reroute changes.
+        rerouted_count: Since the node started.
+    """
+
+    def __init__(self) -> None:
+        self.is_agreed = False
+        self.rerouted_count = 0
+        self._delay_ms = 0
+        self._rerouted_s: float | None = None
+        self._surplus_s: float | None = None
+
+    def note_rerouted(self, changes: Sequence[Misplaced], partition_count: int) -> None:
+        """Count the changes of a transaction that has just been committed."""
+        if changes:
+            self.rerouted_count += len(changes)
+            self._delay_ms = max(0, time.time_ns() // 1_000_000 - changes[0].written_ms)
+            self._rerouted_s = time.monotonic()
+            if changes[0].place.partition >= partition_count:
+                self._surplus_s = self._rerouted_s
+
+    def problems(self, partition_count: int) -> Iterator[Problem]:
+        """Warn while producers misplace changes."""
+        if not _is_recent(self._rerouted_s):
+            return
+        cause = (
+            f"changes arrive outside their entity's partition ({self.rerouted_count:,} so far). "
+            "They take effect, but each is stored, sent and read twice, and the last ones were "
+            f"delayed by {self._delay_ms:,} ms"
+        )
+        remedy = (
+            "key records by entity id, and partition them by murmur2 as Java does (librdkafka: "
+            "partitioner=murmur2_random)"
+        )
+        if _is_recent(self._surplus_s):
+            remedy = (
+                "somebody has added partitions to dwcp.state, so let producers name the "
+                f"partition: murmur2(entity id) modulo {partition_count}"
+            )
+        yield Problem("state", ProblemKind.CHANGES_MISPLACED, Severity.WARNING, cause, remedy)
+
+
+def _is_recent(moment_s: float | None) -> bool:
+    return moment_s is not None and time.monotonic() < moment_s + WARNING_S

@@ -1,0 +1,289 @@
+"""A valid change takes effect once, whichever partition of `dwcp.state` it lands in."""
+
+import asyncio
+import json
+from random import Random
+
+import pytest
+
+from connectors.log import NewRecord
+from connectors.memory.log import MemoryWriter
+from schemas.changes import field_delta
+from schemas.clocks import pack_stamp
+from schemas.errors import OutcomeUnknownError
+from schemas.partitioning import partition_of
+from schemas.registry import encode_event
+from streams import topics
+from streams.state.admin.operators import dead_letters
+from streams.state.partitions import detour
+from tests.harness.conversions import exact, faust_json
+from tests.harness.events import batch, event, patch, put
+from tests.harness.memory_region import wall_ms
+from tests.harness.oracles.json_document import JsonDocument, operations
+from tests.harness.random_changes import any_change, vm_change
+from tests.harness.rerouting import COUNT, ReroutingRegion, elsewhere
+from tests.harness.reviewed_regions import avro_change
+from tests.harness.simulated.nodes.world import LEAN, World
+
+HOME, AWAY = partition_of("e", COUNT), elsewhere("e")
+ADD = {"entity": "e", "add": {"/n": 1}}
+
+
+@pytest.fixture
+async def region():
+    async with ReroutingRegion() as region:
+        yield region
+
+
+async def yield_to_tasks(count=50):
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+@pytest.mark.parametrize("source", [AWAY, COUNT + 1])
+async def test_every_format_takes_effect(region, source, merge_rules):
+    if merge_rules == 2:
+        await region.switch_rules()
+    region.cluster.grow(topics.STATE, COUNT + 2)
+    add = field_delta("/n", "add", 1)
+    others = [patch(f"vm-{number}", add) for number in range(8)]
+    for value in (ADD, faust_json(add={"/n": 1}), exact(add), batch(patch("e", add), *others)):
+        await region.produce(source, value)
+    await region.settle()
+
+    assert region.shown("e") == {"n": 4}
+    assert [region.shown(one["entity_id"]) for one in others] == [{"n": 1}] * 8
+    assert await region.reasons() == []
+
+
+@pytest.mark.parametrize("draw", [any_change, vm_change])
+@pytest.mark.parametrize(
+    "seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 150))]
+)
+async def test_a_partition_keeps_its_order_whenever_its_owner_is_killed(region, draw, seed):
+    dice, model, refused = Random(seed), JsonDocument(), 0
+    await region.switch_rules()
+    region.cluster.grow(topics.STATE, COUNT + 1)
+    source = COUNT if seed % 3 == 2 else AWAY
+    for _ in range(15):
+        for change in (draw(dice) for _ in range(dice.randrange(1, 6))):
+            if "document" in change or len(operations(change)) == 1:
+                written = avro_change("ams", {"entity": "e", **change})
+                await region.produce(source, encode_event("StateChange", written))
+                refused += not model.write(change)
+            region.ahead_ms += dice.choice((0, 0, 0, 1, 3))
+            if dice.random() < 0.5:
+                await region.apply_new(dice.choice((HOME, AWAY)))
+            await yield_to_tasks(dice.randrange(12))
+            if dice.random() < 0.2:
+                await region.manager.snapshot_all()
+            if dice.random() < 0.2:
+                await region.restart()
+        await region.settle()
+        assert region.shown("e") == model.value
+
+    assert len(await region.reasons()) == refused
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+async def test_between_partitions_time_decides(region, merge_rules):
+    if merge_rules == 2:
+        await region.switch_rules()
+    tag = {"entity": "e", "insert": {"/tags": ["a", "b"]}}
+    discard = event(patch("e", field_delta("/tags", "discard", "a")))
+    discard_b = event(patch("e", field_delta("/tags", "discard", "b")))
+    await region.produce(AWAY, {"entity": "e", "patch": {"/first": 1}})
+    await region.settle()
+    for partition, value in (
+        (HOME, {"entity": "e", "patch": {"/a": "old"}}),
+        (HOME, tag),
+        (AWAY, {"entity": "e", "patch": {"/a": "new", "/b": "old"}}),
+        (AWAY, discard),
+        (AWAY, discard_b),
+        (HOME, {"entity": "e", "patch": {"/b": "new"}}),
+        (HOME, {"entity": "e", "insert": {"/tags": ["b"]}}),
+    ):
+        region.ahead_ms += 1
+        await region.produce(partition, value)
+    await region.settle()
+
+    assert region.shown("e") == {"first": 1, "a": "new", "b": "new", "tags": ["b"]}
+
+
+async def test_a_converted_discard_does_not_take_its_offset_along(region):
+    for _ in range(5):  # further than the other partition
+        await region.produce(HOME, {"entity": "e", "insert": {"/tags": ["a", "b"]}})
+    await region.produce(AWAY, exact(field_delta("/tags", "discard", "a")))
+    await region.settle()
+
+    assert region.shown("e") == {"tags": ["b"]}
+
+
+async def test_a_slow_clock_loses_no_write_under_merge_rules_2(region):
+    await region.switch_rules()
+    await region.produce(HOME, {"entity": "e", "document": {"v": 1}})
+    region.ahead_ms += 1
+    slow = pack_stamp(wall_ms() - 60_000)
+    await region.produce(AWAY, event(put("e", '{"v":2}', hybrid_timestamp=slow)))
+    await region.settle()
+
+    assert region.shown("e") == {"v": 2}
+
+
+@pytest.mark.parametrize("source", [AWAY, COUNT])
+async def test_an_invalid_change_gets_one_dead_letter_and_holds_up_no_other(source):
+    async with ReroutingRegion(limits={topics.STATE: 2_000}) as region:
+        region.cluster.grow(topics.STATE, COUNT + 1)
+        add = field_delta("/n", "add", 1)
+        foreign, broken = patch("e", add, origin_region="iad"), put("e", "[]")
+        await region.produce(source, batch(foreign, patch("e", add), broken))
+        await region.produce(source, b"x")
+        await region.produce(source, {"entity": "e", "document": {"text": "x" * 1_940}})
+        await region.produce(source, ADD)
+        await region.settle()
+        await (await region.restart()).settle()
+
+        assert region.shown("e") == {"n": 2}
+        reasons = ["MalformedEvent", "MalformedEvent", "RecordTooLarge", "WrongRegion"]
+        assert sorted(await region.reasons()) == reasons
+
+
+async def test_dead_letters_from_before_the_upgrade_stay_and_count_once(region):
+    region.is_upgraded = False
+    await region.restart()
+    await region.produce(AWAY, ADD)
+    await region.settle()
+    await region.replay_letters()
+    await region.produce(AWAY, ADD)
+    await region.settle()
+    await region.kill()
+    await region.produce(AWAY, ADD)  # no older node has seen this one
+    region.is_upgraded = True
+    await (await region.restart()).settle()
+    assert (region.shown("e"), await region.reasons()) == ({"n": 2}, ["WrongPartition"])
+
+    await region.replay_letters()
+    await (await region.restart()).settle()
+    assert (region.shown("e"), await region.reasons()) == ({"n": 3}, [])
+
+
+async def test_the_letter_that_an_older_owner_writes_for_a_rerouted_change_doubles_nothing(
+    region, monkeypatch
+):
+    await region.produce(AWAY, ADD)
+    await region.settle()
+    with monkeypatch.context() as older:
+        older.setattr(detour.Detour, "take", lambda *_: False)
+        await region.restart()
+    assert await region.reasons() == ["WrongPartition"]
+
+    await region.replay_letters()
+    await (await region.restart()).settle()
+    assert region.shown("e") == {"n": 1}
+
+
+@pytest.mark.parametrize("source", [AWAY, COUNT])
+async def test_lost_snapshots_double_nothing(region, source):
+    region.cluster.grow(topics.STATE, COUNT + 1)
+    await region.produce(source, ADD)
+    await region.settle()
+    await region.kill()
+    await region.produce(source, ADD)
+    for topic in (topics.SNAPSHOTS, topics.SETTINGS):
+        region.cluster.recreate(topic)
+    await (await region.restart()).settle()
+
+    assert region.shown("e") == {"n": 2}
+
+
+async def test_a_zombie_and_a_lost_answer_double_nothing(region, monkeypatch):
+    append_all, zombie = MemoryWriter.append_all, region.manager
+
+    async def lose_the_answer(writer, appends):
+        await append_all(writer, appends)
+        raise OutcomeUnknownError("no answer")
+
+    await region.restart(keeps_zombie=True)
+    await region.produce(AWAY, ADD)
+    await zombie.apply(topics.STATE, AWAY, region.stored(topics.STATE, AWAY))
+    await region.settle()
+    await region.produce(AWAY, ADD)
+    with monkeypatch.context() as failing:
+        failing.setattr(MemoryWriter, "append_all", lose_the_answer)
+        await region.manager.apply(topics.STATE, AWAY, region.stored(topics.STATE, AWAY))
+        await yield_to_tasks()
+    assert AWAY not in {*zombie.active, *region.manager.active}
+
+    await (await region.restart()).settle()
+    assert region.shown("e") == {"n": 2}
+
+
+async def test_a_target_without_a_leader_stops_neither_the_source_nor_its_snapshots(region):
+    neighbour = next(name for name in map(str, range(99)) if partition_of(name, COUNT) == AWAY)
+    await region.manager.snapshot_all()
+    region.cluster.leaderless.add((topics.STATE, HOME))
+    await region.produce(AWAY, ADD)
+    await region.produce(AWAY, {"entity": neighbour, "document": {}})
+    await region.apply_new(AWAY)
+    await asyncio.sleep(5)
+    assert region.shown(neighbour) == {}
+    assert await region.manager.get(AWAY).snapshot()
+
+    await region.kill()
+    region.cluster.leaderless.clear()
+    await (await region.restart()).settle()
+    assert region.shown("e") == {"n": 1}
+
+
+async def test_a_backlog_that_retention_deletes_gets_a_dead_letter(region):
+    region.cluster.leaderless.add((topics.STATE, HOME))
+    await region.produce(AWAY, ADD)
+    await region.apply_new(AWAY)
+    await region.manager.get(AWAY).snapshot()
+    region.cluster.truncate(topics.STATE, AWAY, 1)
+    region.cluster.leaderless.clear()
+    await region.produce(AWAY, ADD)
+    await region.settle()
+
+    assert (region.shown("e"), await region.reasons()) == ({"n": 1}, ["RetentionOverrun"])
+
+
+async def test_a_log_that_has_lost_its_end_reroutes_from_there(region):
+    for _ in range(3):
+        await region.produce(AWAY, ADD)
+    await region.settle()
+    await region.kill()
+    region.cluster.cut_end(topics.STATE, AWAY, 0)
+    region.ahead_ms += 1_000
+    await region.produce(AWAY, ADD)
+    await (await region.restart()).settle()
+
+    assert region.shown("e") == {"n": 4}
+
+
+async def test_counters_end_exact_in_both_regions_and_status_names_the_remedy():
+    dice, entity_ids = Random(0), [f"vm-{number}" for number in range(6)]
+    async with World(["east", "west"], node_count=2, settings=LEAN) as world:
+        await world.start()
+        east, log = world["east"], world["east"].open_log()
+        for step in range(60):
+            if step == 20:
+                east.nodes[0].kill()
+            if step == 30:
+                east.cluster.grow(topics.STATE, COUNT + 1)
+            change = json.dumps({"entity": entity_ids[step % 6], "add": {"/n": 1}}).encode()
+            partition = dice.randrange(len(east.cluster.offsets(topics.STATE)))
+            await log.append(topics.STATE, partition, [NewRecord(None, change)])
+            await asyncio.sleep(0.05)
+        await asyncio.sleep(15)
+
+        for region in world:
+            async with region.client() as dwcp:
+                assert [(await dwcp.get(name)).document for name in entity_ids] == [{"n": 10}] * 6
+            assert await dead_letters(region.open_log()) == {}
+        (problem,) = (
+            row for row in (await east.node.read("/status"))["problems"] if row["module"] == "state"
+        )
+        assert (problem["kind"], problem["severity"]) == ("changes_misplaced", "warning")
+        assert "murmur2(entity id) modulo 4" in problem["remedy"]
