@@ -1,27 +1,31 @@
 """Linked regions on this machine that go on when the command that started them has ended.
 
 `python -m dwcp.local FOLDER TOPOLOGY REGION...` is the process in the background: it runs a Kafka
-and a node for each region, and writes `FOLDER/regions.json` once all are ready.
+and a node for each region, and writes `FOLDER/regions.json` once all are ready. With
+`--temporary` before the folder, it ends with its standard input and deletes the folder.
 """
 
 import asyncio
 import contextlib
 import json
+import select
 import shutil
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
-from dataclasses import replace
+from collections.abc import Callable, Sequence
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlsplit
 
 import psutil
 
 from connectors.embedded.folder import BrokerFolder
-from connectors.embedded.host import data_folder
+from connectors.embedded.host import claiming_ports, data_folder
 from dwcp.client.http import STATUS_S, get_json
+from dwcp.demo.registries import Registries
 from dwcp.topology import MESH
 from schemas.addresses import split_address
 from schemas.errors import ConfigError, DwcpError, NodeError, PortInUseError
@@ -33,11 +37,25 @@ READY_S: Final = 180.0
 STOP_S: Final = 60.0
 KAFKA_PORT: Final = 19_092  # of the first region, if it is free; 9092 is that of `dwcp kafka up`
 WEB_PORT: Final = 6066
+REGISTRY_PORT: Final = 18_081
 START_ATTEMPTS: Final = 3
 POLL_S: Final = 0.2
 _LAST_LINES: Final = 15
 _RULES_FILE: Final = "merge-rules.txt"  # data of release 0.3.0 has none
 _MEMBERS_FILE: Final = "members-only"  # older data has none, and keeps admitting unlisted regions
+_REGISTRIES_FILE: Final = "registries.json"
+_LOG_FILE: Final = "up.log"
+_TEMPORARY: Final = "--temporary"
+
+
+@dataclass(frozen=True, slots=True)
+class Wanted:
+    """The regions to start. The last two fields are kept for later starts; None: as before."""
+
+    regions: Sequence[str]
+    topology: str = MESH
+    merge_rules: int | None = None
+    registries: Registries | None = None
 
 
 def local_folder() -> Path:
@@ -74,14 +92,18 @@ def local_bootstrap(region: str) -> str:
     return str(known[region])
 
 
-async def down_regions(regions: Sequence[dict[str, Any]]) -> list[str]:
+async def down_regions(regions: Sequence[dict[str, Any]], registries: Registries) -> list[str]:
     """Return which of the regions that `find_local` returns do not answer."""
 
     async def answers(one: dict[str, Any]) -> bool:
+        addresses = [one["bootstrap"]]
+        if one.get("registry") and registries.starts_one(one["region"]):
+            addresses.append(urlsplit(one["registry"]).netloc)
         try:
             async with asyncio.timeout(STATUS_S):
-                _, writer = await asyncio.open_connection(*split_address(one["bootstrap"]))
-                writer.close()
+                for address in addresses:
+                    _, writer = await asyncio.open_connection(*split_address(address))
+                    writer.close()
                 return bool((await get_json(one["url"], "/status"))["is_ready"])
         except (OSError, NodeError):
             return False
@@ -97,6 +119,17 @@ def local_rules(folder: Path) -> int:
         return 1 if _has_data(folder) else 2
 
 
+def local_registries(folder: Path) -> Registries:
+    """Return the Schema Registries that were last chosen for a folder."""
+    try:
+        return Registries(**json.loads((folder / _REGISTRIES_FILE).read_text()))
+    except FileNotFoundError:
+        return Registries()
+    except (ValueError, TypeError) as error:
+        remedy = "this file is damaged: choose again with --registry or --no-registry"
+        raise ConfigError("path", str(folder / _REGISTRIES_FILE), remedy) from error
+
+
 def node_settings(folder: Path) -> dict[str, Any]:
     """Return the sections that all nodes in a folder have in common."""
     return {
@@ -109,12 +142,8 @@ def _has_data(folder: Path) -> bool:
     return any(folder.glob("*/kafka"))
 
 
-def start_local(
-    folder: Path, regions: Sequence[str], topology: str = MESH, merge_rules: int | None = None
-) -> dict[str, Any]:
+def start_local(folder: Path, wanted: Wanted) -> dict[str, Any]:
     """Start regions in the background and wait until they are ready; see `find_local`.
-
-    `merge_rules` is kept for later starts; None: see `local_rules`.
 
     Raises:
         NodeError: They ended, or took too long, or others are being started; with the way out.
@@ -122,36 +151,53 @@ def start_local(
     folder.mkdir(parents=True, exist_ok=True)
     if _running(folder) is not None:
         raise NodeError("regions are being started here already: wait, or `dwcp down` first")
-    (folder / "regions.json").unlink(missing_ok=True)
-    (folder / _RULES_FILE).write_text(f"{merge_rules or local_rules(folder)}\n")
-    if not _has_data(folder):
-        (folder / _MEMBERS_FILE).touch()
-    log_path = folder / "up.log"
-    with log_path.open("wb") as log:
-        process = subprocess.Popen(  # noqa: S603 - our own module
-            [sys.executable, "-P", "-m", "dwcp.local", str(folder), topology, *regions],
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            start_new_session=True,
-        )
-    (folder / "up.pid").write_text(str(process.pid))
+    process = spawn_local(folder, wanted)
     try:
-        return _when_ready(process, folder, log_path)
+        return wait_until_ready(process, folder)
     except BaseException:  # Ctrl-C, too
         process.terminate()
         process.wait()
         raise
 
 
-def _when_ready(process: subprocess.Popen[bytes], folder: Path, log_path: Path) -> dict[str, Any]:
+def spawn_local(
+    folder: Path, wanted: Wanted, *, is_temporary: bool = False
+) -> subprocess.Popen[bytes]:
+    """Store what is wanted in a folder, and start the background process."""
+    (folder / "regions.json").unlink(missing_ok=True)
+    (folder / _RULES_FILE).write_text(f"{wanted.merge_rules or local_rules(folder)}\n")
+    if wanted.registries is not None:
+        (folder / _REGISTRIES_FILE).write_text(json.dumps(asdict(wanted.registries)))
+    if not _has_data(folder):
+        (folder / _MEMBERS_FILE).touch()
+    command = [sys.executable, "-P", "-m", "dwcp.local", *([_TEMPORARY] if is_temporary else [])]
+    with (folder / _LOG_FILE).open("wb") as log:
+        process = subprocess.Popen(  # noqa: S603 - our own module
+            [*command, str(folder), wanted.topology, *wanted.regions],
+            stdin=subprocess.PIPE if is_temporary else subprocess.DEVNULL,
+            stdout=log,
+            stderr=subprocess.STDOUT,
+            start_new_session=True,
+        )
+    (folder / "up.pid").write_text(str(process.pid))
+    return process
+
+
+def wait_until_ready(process: subprocess.Popen[bytes], folder: Path) -> dict[str, Any]:
+    """Return `find_local` once the background process is ready; raises `NodeError`."""
     deadline_s = time.monotonic() + READY_S
     while (found := find_local(folder)) is None:
         if process.poll() is not None or time.monotonic() > deadline_s:
-            words = "\n".join(log_path.read_text(errors="replace").splitlines()[-_LAST_LINES:])
-            raise NodeError(f"the regions did not start; {log_path} ends with:\n{words}")
+            raise NodeError(f"the regions did not start; {last_words(folder)}")
         time.sleep(POLL_S)
     return found
+
+
+def last_words(folder: Path) -> str:
+    """Quote the end of the background process's log."""
+    path = folder / _LOG_FILE
+    words = "\n".join(path.read_text(errors="replace").splitlines()[-_LAST_LINES:])
+    return f"{path} ends with:\n{words}"
 
 
 def _running(folder: Path) -> psutil.Process | None:
@@ -224,7 +270,7 @@ async def start_cluster(settings: "ClusterSettings") -> "DemoCluster":
         else:
             return cluster
         # Random ones, because another `dwcp up` would try the same next ports.
-        settings = replace(settings, kafka_port=None, web_port=None)
+        settings = replace(settings, kafka_port=None, web_port=None, registry_port=None)
 
 
 async def _wait_for_rules(cluster: "DemoCluster") -> None:
@@ -235,7 +281,7 @@ async def _wait_for_rules(cluster: "DemoCluster") -> None:
         raise NodeError(f"{error}. To go on, {remedy}") from error
 
 
-async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
+async def _run(folder: Path, topology: str, regions: Sequence[str], *, is_temporary: bool) -> None:
     from dwcp.demo.cluster import ClusterSettings  # noqa: PLC0415 - not to look only
 
     task = asyncio.current_task()
@@ -250,12 +296,17 @@ async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
     settings = ClusterSettings(
         regions,
         folder,
-        kafka_port=KAFKA_PORT,
-        web_port=WEB_PORT,
         topology=topology,
         gossip=True,
         node_config=node_settings(folder),
+        registries=local_registries(folder),
     )
+    if is_temporary:
+        _call_when_stdin_closes(stop)
+    else:
+        settings = replace(
+            settings, kafka_port=KAFKA_PORT, web_port=WEB_PORT, registry_port=REGISTRY_PORT
+        )
     with contextlib.suppress(asyncio.CancelledError):  # by `stop`, also while they start
         cluster = await start_cluster(settings)
         try:
@@ -267,6 +318,7 @@ async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
                     "bootstrap": region.broker.bootstrap,
                     "url": region.url,
                     "config": str(region.nodes[0].config_path),
+                    "registry": region.registry_url,
                 }
                 for name, region in cluster.regions.items()
             ]
@@ -280,8 +332,29 @@ async def _run(folder: Path, topology: str, regions: Sequence[str]) -> None:
             await cluster.stop()
 
 
-if __name__ == "__main__":
+def _call_when_stdin_closes(callback: Callable[[], None]) -> None:
+    loop = asyncio.get_running_loop()
+
+    def closed() -> None:  # nothing is ever written to it
+        loop.remove_reader(sys.stdin)
+        callback()
+
+    loop.add_reader(sys.stdin, closed)
+
+
+def _main(arguments: Sequence[str]) -> None:
+    is_temporary = arguments[0] == _TEMPORARY
+    folder, topology, *regions = arguments[1:] if is_temporary else arguments
     try:
-        asyncio.run(_run(Path(sys.argv[1]), sys.argv[2], sys.argv[3:]))
+        with claiming_ports():
+            asyncio.run(_run(Path(folder), topology, regions, is_temporary=is_temporary))
     except DwcpError as failure:
         sys.exit(str(failure))
+    finally:
+        # While our starter holds the pipe, it wants to read our log, and then deletes the folder.
+        if is_temporary and select.select([sys.stdin], [], [], 0)[0]:
+            shutil.rmtree(folder, ignore_errors=True)
+
+
+if __name__ == "__main__":
+    _main(sys.argv[1:])

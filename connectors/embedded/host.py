@@ -7,7 +7,7 @@ import secrets
 import shutil
 import socket
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +31,7 @@ _FAMILY: Final = socket.AF_INET6 if ":" in LOOPBACK else socket.AF_INET
 _CONNECT_TIMEOUT_S: Final = 1.0
 _PORTS: Final = (20_000, 32_000)
 _given: set[int] = set()
+_claims: list[contextlib.ExitStack] = []
 
 
 def _home() -> Path:
@@ -97,8 +98,33 @@ def free_port(first: int | None = None) -> int:
         with contextlib.suppress(PortInUseError):
             require_free_port(port)
             if port not in _given:
+                _claim(port)
                 _given.add(port)
                 return port
+
+
+@contextlib.contextmanager
+def claiming_ports() -> Iterator[None]:
+    """Keep the ports that `free_port` returns in this block from other processes in such a block.
+
+    Seconds pass until a broker binds its port, in which a parallel test could choose the same. A
+    claim is a UDP socket with the port's number, so it hinders no listener and ends with us.
+    """
+    with contextlib.ExitStack() as claims:
+        _claims.append(claims)
+        try:
+            yield
+        finally:
+            _claims.remove(claims)
+
+
+def _claim(port: int) -> None:
+    if _claims:
+        claim = _claims[-1].enter_context(socket.socket(_FAMILY, socket.SOCK_DGRAM))
+        try:
+            claim.bind((LOOPBACK, port))
+        except OSError as error:
+            raise port_in_use(port) from error
 
 
 def require_free_port(port: int) -> None:

@@ -7,12 +7,13 @@ and the marker is written last: what a killed download leaves is taken up by the
 never looks complete.
 """
 
+import contextlib
 import hashlib
 import json
 import os
 import shutil
 import tempfile
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -28,9 +29,9 @@ UNRECORDED_VERSION: Final = "4.4.0"
 EMBEDDED_VERSIONS: Final = (KAFKA_VERSION, UNRECORDED_VERSION)
 """Every version that a data folder may need, so none is ever removed."""
 MARKER_NAME: Final = "complete.json"
+LOCK_TIMEOUT_S: Final = 600.0
 _THREAD_COUNT: Final = 4
 _ATTEMPT_COUNT: Final = 2
-_LOCK_TIMEOUT_S: Final = 600.0
 _HTTP_TIMEOUT_S: Final = 30
 _SPARE_BYTES: Final = 64 << 20
 _REMEDY: Final = (
@@ -40,18 +41,21 @@ _REMEDY: Final = (
 
 
 class Jar(NamedTuple):
-    """One pinned jar."""
+    """One pinned jar, or archive of jars."""
 
     coordinates: str
     """Maven's group:artifact:version."""
     size_bytes: int
     sha256: str
+    classifier: str = ""
+    packaging: str = "jar"
 
     @property
     def file_name(self) -> str:
         """Name of the jar's file."""
         _, artifact, version = self.coordinates.split(":")
-        return f"{artifact}-{version}.jar"
+        suffix = f"-{self.classifier}" if self.classifier else ""
+        return f"{artifact}-{version}{suffix}.{self.packaging}"
 
 
 Fetch = Callable[[Jar, Path], Path]
@@ -151,11 +155,11 @@ def _complete(
 ) -> None:
     def wait() -> None:
         if should_stop():
-            raise _stopped()
+            raise stopped_download()
         report(0, None, "another process is fetching them")
 
     folder.parent.mkdir(parents=True, exist_ok=True)
-    with locked(folder.parent / f"{folder.name}.lock", _LOCK_TIMEOUT_S, wait):
+    with locked(folder.parent / f"{folder.name}.lock", LOCK_TIMEOUT_S, wait):
         if _is_complete(folder, pins):
             return
         (folder / MARKER_NAME).unlink(missing_ok=True)
@@ -180,7 +184,7 @@ def _fetch_all(
         ThreadPoolExecutor(_THREAD_COUNT) as pool,
     ):
         running = {
-            pool.submit(_fetch_right, jar, Path(staging), fetch, should_stop): jar
+            pool.submit(fetch_verified, jar, Path(staging), fetch, should_stop): jar
             for jar in missing
         }
         try:
@@ -192,12 +196,14 @@ def _fetch_all(
             pool.shutdown(cancel_futures=True)
 
 
-def _fetch_right(jar: Jar, staging: Path, fetch: Fetch, should_stop: Callable[[], bool]) -> Path:
+def fetch_verified(
+    jar: Jar, staging: Path, fetch: Fetch, should_stop: Callable[[], bool] = lambda: False
+) -> Path:
     """Fetch one jar, twice if need be, and check its hash."""
     cause: Exception | None = None
     for _ in range(_ATTEMPT_COUNT):
         if should_stop():
-            raise _stopped()
+            raise stopped_download()
         try:
             path = fetch(jar, staging)
         except (OSError, RuntimeError, ValueError, AssertionError) as error:
@@ -213,7 +219,8 @@ def _fetch_right(jar: Jar, staging: Path, fetch: Fetch, should_stop: Callable[[]
     raise JarDownloadError(f"cannot fetch {jar.coordinates}: {cause}; {_REMEDY}") from cause
 
 
-def _stopped() -> JarDownloadError:
+def stopped_download() -> JarDownloadError:
+    """Word the error for a download that its caller has ended."""
     return JarDownloadError("the download was stopped; what was fetched is kept")
 
 
@@ -227,16 +234,30 @@ def _is_right(path: Path, jar: Jar) -> bool:
         return False
 
 
-def jgo_fetch() -> Fetch:
-    """Make the fetcher that asks jgo, with the user's settings of jgo and of Maven's folder."""
+def jgo_fetch(on_bytes: Callable[[int], None] = lambda _: None) -> Fetch:
+    """Make the fetcher that asks jgo, with the user's settings of jgo and of Maven's folder.
+
+    `on_bytes` is told how much of a file has been downloaded.
+    """
     # jgo loads requests: 0.2 s that only a download should cost.
     from jgo.config import GlobalSettings  # noqa: PLC0415
-    from jgo.maven import MavenContext  # noqa: PLC0415
+    from jgo.maven import MavenContext, PythonResolver  # noqa: PLC0415
 
     settings = GlobalSettings.load()
     remotes = dict(settings.repositories)  # the user's come before the default one
     for name, url in MavenContext().remote_repos.items():
         remotes.setdefault(name, url)
+
+    @contextlib.contextmanager
+    def counting(_file_name: str, _size_bytes: int) -> Iterator[Callable[[int], None]]:
+        done_bytes = 0
+
+        def count(more_bytes: int) -> None:
+            nonlocal done_bytes
+            done_bytes += more_bytes
+            on_bytes(done_bytes)
+
+        yield count
 
     def fetch(jar: Jar, staging: Path) -> Path:
         group, artifact, version = jar.coordinates.split(":")
@@ -250,7 +271,13 @@ def jgo_fetch() -> Fetch:
             target.parent.mkdir(parents=True, exist_ok=True)
             return Path(shutil.copyfile(locate(settings.repo_cache), target))
         # Its own cache folder: jgo writes jars in place, so a killed one would poison a shared one.
-        context = MavenContext(repo_cache=staging, remote_repos=remotes, timeout=_HTTP_TIMEOUT_S)
-        return Path(context.project(group, artifact).at_version(version).artifact().resolve())
+        context = MavenContext(
+            resolver=PythonResolver(progress_callback=counting),
+            repo_cache=staging,
+            remote_repos=remotes,
+            timeout=_HTTP_TIMEOUT_S,
+        )
+        component = context.project(group, artifact).at_version(version)
+        return Path(component.artifact(jar.classifier, jar.packaging).resolve())
 
     return fetch

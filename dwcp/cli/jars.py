@@ -1,5 +1,6 @@
-"""Kafka's jars with a progress bar, for every command that starts a broker."""
+"""Jars with a progress bar, for every command that starts a broker or a Schema Registry."""
 
+import contextlib
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -7,6 +8,7 @@ from rich.progress import Progress
 
 from connectors.embedded.folder import BrokerFolder
 from connectors.embedded.jars import KAFKA_VERSION, ensure_jars
+from connectors.embedded.registry_jars import ARCHIVE, REGISTRY_VERSION, ensure_registry
 from dwcp.cli.output import progress_console
 
 
@@ -31,3 +33,19 @@ def fetch_jars(version: str = KAFKA_VERSION) -> list[Path]:
             )
 
         return ensure_jars(version=version, on_progress=show)
+
+
+def fetch_registry() -> None:
+    """Fetch the embedded Schema Registry if it is missing, with a line and a bar on stderr."""
+    title = f"fetching Apicurio Registry {REGISTRY_VERSION} ({ARCHIVE.size_bytes / 1e6:.0f} MB)"
+    with contextlib.ExitStack() as stack:
+        progress = Progress(console=progress_console, transient=True)
+        task = progress.add_task("", total=ARCHIVE.size_bytes)
+
+        def show(done_bytes: int, _total_bytes: int | None, what: str) -> None:
+            if not progress.live.is_started:
+                progress_console.print(title)  # a log shows no bar
+                stack.enter_context(progress)
+            progress.update(task, completed=done_bytes, description=what)
+
+        ensure_registry(show)

@@ -1,6 +1,10 @@
 """`dwcp up`: linked regions on this machine."""
+# ruff: noqa: PLC0415 - `dwcp --help` stays fast
 
 import asyncio
+from collections.abc import Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
 
 import click
 
@@ -8,6 +12,10 @@ from dwcp.cli.literal import styled
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.topology import HELP, MESH, TOPOLOGIES, parse_regions
 from schemas.errors import ConfigError, NodeError
+
+if TYPE_CHECKING:
+    from dwcp.demo.registries import Registries
+    from dwcp.local import Wanted
 
 REGIONS = "eu-west,us-east"
 
@@ -18,6 +26,9 @@ Examples:
   dwcp up
   dwcp up --regions eu-west,us-east,ap-south --json
   dwcp up --regions a,b,c,d --topology ring
+  dwcp up --registry
+  dwcp up --registry-url eu-west=http://127.0.0.1:8081
+  dwcp up --temporary --json
 """
 )
 @click.option(
@@ -30,52 +41,157 @@ Examples:
     show_default="2 for new data, else as before",
     help="2 switches existing data to merge rules 2, for good.",
 )
+@click.option(
+    "--registry/--no-registry",
+    default=None,
+    help="Start a Schema Registry in each region, and write dwcp.merged in Confluent's wire "
+    "format. Default: as before, at first none.",
+)
+@click.option(
+    "--registry-url",
+    metavar="REGION=URL",
+    multiple=True,
+    help="Give a region a Schema Registry that is running already. Repeatable.",
+)
+@click.option(
+    "--temporary",
+    is_flag=True,
+    help="For tests: use a new folder and free ports, and stay in the foreground. Ctrl-C, or the "
+    "end of a pipe on standard input, stops the regions and deletes their data.",
+)
 @json_option
-def up(regions: str, topology: str | None, merge_rules: int | None, *, as_json: bool) -> None:
+def up(
+    regions: str,
+    topology: str | None,
+    merge_rules: int | None,
+    *,
+    temporary: bool,
+    as_json: bool,
+    **registry_options: Any,
+) -> None:
     """Start linked regions on this machine, each with a broker and a node.
 
     They run until `dwcp down`. Data is kept between runs in $XDG_DATA_HOME/dwcp/local (on Linux by
     default under ~/.local/share), and so are ports if still free. The first start downloads Kafka
-    (45 MB).
+    (45 MB), and the first with --registry downloads Apicurio Registry (101 MB).
     """
-    from dwcp.cli.jars import fetch_jars_for  # noqa: PLC0415 - `dwcp --help` stays fast
-    from dwcp.local import (  # noqa: PLC0415
-        down_regions,
-        find_local,
-        local_folder,
-        local_rules,
-        start_local,
-    )
+    from dwcp.local import Wanted, find_local, local_folder, start_local
 
     names = parse_regions(regions)
+    wanted = Wanted(names, topology or MESH, merge_rules, _registries(names, **registry_options))
+    if temporary:
+        _run_temporary(wanted, as_json=as_json)
+        return
     folder = local_folder()
     found = find_local(folder)
     if found is None:
-        fetch_jars_for(folder / name / "kafka" for name in names)
+        _prepare(folder, wanted)
         with progress_console.status(f"starting {len(names)} brokers and {len(names)} nodes"):
-            found = start_local(folder, names, topology or MESH, merge_rules)
-    elif {one["region"] for one in found["regions"]} != set(names) and regions != REGIONS:
+            found = start_local(folder, wanted)
+    else:
+        _require_same(folder, found, wanted, regions, topology)
+        _require_answers(folder, found)
+    _show(found, as_json=as_json)
+    if not as_json:
+        _suggest_commands(found)
+
+
+def _registries(
+    names: Sequence[str], *, registry: bool | None, registry_url: Sequence[str]
+) -> "Registries | None":
+    """Read the options; None if none is given."""
+    from dwcp.demo.registries import Registries
+
+    if registry is None and not registry_url:
+        return None
+    if registry is False and registry_url:
+        raise click.UsageError("give either --no-registry or --registry-url")
+    urls: dict[str, str] = {}
+    for text in registry_url:
+        region, _, url = text.partition("=")
+        if not url or "://" in region:  # not quoted, because a URL may hold a password
+            example = f"{names[0]}=http://127.0.0.1:8081"
+            raise click.UsageError(f"give --registry-url as REGION=URL, such as {example}")
+        if urls.setdefault(region, url) != url:
+            raise ConfigError("--registry-url", region, "give each region only once")
+    registries = Registries(bool(registry), urls)
+    registries.check_regions("--registry-url", names)
+    return registries
+
+
+def _prepare(folder: Path, wanted: "Wanted") -> None:
+    """Ask the given registries, and download what is missing."""
+    from dwcp.cli.jars import fetch_jars_for, fetch_registry
+    from dwcp.demo.registries import check_reachable
+    from dwcp.local import local_registries
+
+    registries = wanted.registries or local_registries(folder)
+    option = "--registry-url" if wanted.registries else "--registry-url (kept until --no-registry)"
+    for name in wanted.regions:
+        if name in registries.urls:
+            asyncio.run(check_reachable(option, name, {"url": registries.urls[name]}))
+    fetch_jars_for(folder / name / "kafka" for name in wanted.regions)
+    if any(map(registries.starts_one, wanted.regions)):
+        fetch_registry()
+
+
+def _run_temporary(wanted: "Wanted", *, as_json: bool) -> None:
+    from dwcp.temporary import run_temporary
+
+    def announce(found: dict[str, Any]) -> None:
+        _show(found, as_json=as_json)
+        if not as_json:
+            console.print("\nCommands reach a region by --url. Ctrl-C stops and deletes them all.")
+
+    run_temporary(wanted, lambda folder: _prepare(folder, wanted), announce)
+
+
+def _require_same(
+    folder: Path, found: dict[str, Any], wanted: "Wanted", regions: str, topology: str | None
+) -> None:
+    """Refuse options that the running regions do not have."""
+    from dwcp.local import local_registries, local_rules
+
+    if {one["region"] for one in found["regions"]} != set(wanted.regions) and regions != REGIONS:
         running = ", ".join(one["region"] for one in found["regions"])
         raise ConfigError("--regions", regions, f"{running} are already running: `dwcp down` first")
-    elif topology not in (None, found.get("topology", MESH)):
+    if topology not in (None, found.get("topology", MESH)):
         remedy = f"the regions run as a {found.get('topology', MESH)} already: `dwcp down` first"
         raise ConfigError("--topology", topology, remedy)
-    elif merge_rules not in (None, local_rules(folder)):
+    if wanted.merge_rules not in (None, local_rules(folder)):
         remedy = f"the regions run with {local_rules(folder)} already: `dwcp down` first"
-        raise ConfigError("--merge-rules", merge_rules, remedy)
-    elif down := asyncio.run(down_regions(found["regions"])):
+        raise ConfigError("--merge-rules", wanted.merge_rules, remedy)
+    if wanted.registries is not None and wanted.registries != local_registries(folder):
+        used = ", ".join(filter(None, (one.get("registry") for one in found["regions"])))
+        remedy = f"the regions run with {used or 'no registry'} already: `dwcp down` first"
+        if wanted.registries.urls:
+            raise ConfigError("--registry-url", ", ".join(wanted.registries.urls), remedy)
+        raise ConfigError("--registry", wanted.registries.is_embedded, remedy)
+
+
+def _require_answers(folder: Path, found: dict[str, Any]) -> None:
+    from dwcp.local import down_regions, local_registries
+
+    if down := asyncio.run(down_regions(found["regions"], local_registries(folder))):
         running = ",".join(one["region"] for one in found["regions"])
         if found.get("topology", MESH) != MESH:
             running += f" --topology {found['topology']}"
         again = f"`dwcp down && dwcp up --regions {running}`"
         raise NodeError(f"{', '.join(down)} does not answer: {again}")
+
+
+def _show(found: dict[str, Any], *, as_json: bool) -> None:
     if as_json:
         emit_json({"regions": found["regions"], "topology": found.get("topology", MESH)})
         return
     for one in found["regions"]:
-        console.print(
-            styled(one["region"], "bold"), f" console {one['url']}  Kafka {one['bootstrap']}"
-        )
+        addresses = f" console {one['url']}  Kafka {one['bootstrap']}"
+        if one.get("registry"):
+            addresses += f"  registry {one['registry']}"
+        console.print(styled(one["region"], "bold"), addresses, soft_wrap=True)
+
+
+def _suggest_commands(found: dict[str, Any]) -> None:
     first, second = found["regions"][0]["region"], found["regions"][:2][-1]["region"]
     console.print(
         "\nShare state:\n"

@@ -10,11 +10,13 @@ from typing import Any, Final
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import LOOPBACK, free_port, local_address
 from connectors.embedded.process import GuardedProcess
+from connectors.embedded.registry import EmbeddedRegistry
 from dwcp.certs.authority import Authority
 from dwcp.client.http import NodeAccess, get_json, post_json
 from dwcp.config.access import SecretConfig
 from dwcp.demo.control import LinkControl
 from dwcp.demo.node import NodeProcess
+from dwcp.demo.registries import Registries, with_registry
 from dwcp.demo.shaper import ShapedLink
 from dwcp.topology import MESH, linked_pairs
 from schemas.errors import ConfigError, NodeError
@@ -42,6 +44,8 @@ class ClusterSettings:
         kafka_port: First port to try for Kafkas, `web_port` for nodes' web servers; None: any.
         topology: Who links with whom; all but a mesh need `gossip`.
         gossip: Whether the regions let their peers forward.
+        registries: Their Schema Registries.
+        registry_port: First port to try for those that they start; None: any.
     """
 
     regions: Sequence[str]
@@ -57,6 +61,8 @@ class ClusterSettings:
     web_port: int | None = None
     topology: str = MESH
     gossip: bool = False
+    registries: Registries = field(default_factory=Registries)
+    registry_port: int | None = None
 
 
 async def _start_all(starts: Iterable[Awaitable[None]]) -> None:
@@ -72,6 +78,8 @@ class DemoRegion:
     Attributes:
         images: Its nodes' `move.folder`.
         broker: Its Kafka.
+        registry: The Schema Registry that it starts, if any.
+        registry_url: The address of that one, or of a given one.
         nodes: Its nodes.
         peers: Addresses of the other regions' nodes, by region.
         web: More settings of its nodes' web servers.
@@ -82,6 +90,12 @@ class DemoRegion:
         self.folder = settings.data_dir / name
         self.images = self.folder / "images"
         self.broker = KafkaBroker(self.folder / "kafka", port=free_port(settings.kafka_port))
+        self.registry: EmbeddedRegistry | None = None
+        self.registry_url = settings.registries.urls.get(name)
+        if settings.registries.starts_one(name):
+            port = free_port(settings.registry_port)
+            self.registry = EmbeddedRegistry(self.folder / "registry", port=port)
+            self.registry_url = self.registry.url
         self.nodes = [
             NodeProcess(
                 f"{name}-{number}",
@@ -116,6 +130,11 @@ class DemoRegion:
         secret = web.get("read_token") or web.get("write_token")
         token = SecretConfig.model_validate(secret).read("web.read_token") if secret else None
         return NodeAccess(token=token)
+
+    @property
+    def servers(self) -> list[KafkaBroker | EmbeddedRegistry]:
+        """What its nodes need."""
+        return [self.broker] if self.registry is None else [self.broker, self.registry]
 
     async def start_node(self, number: int = 0) -> None:
         """Start a node and wait until it is ready.
@@ -158,7 +177,7 @@ class DemoRegion:
 
     def _config(self) -> dict[str, Any]:
         state = {"partition_count": self._settings.partition_count, "snapshot_interval_s": 10}
-        more = self._settings.node_config
+        more = with_registry(self._settings.node_config, self.registry_url)
         return {
             **({"gossip": {"enabled": True}} if self._settings.gossip else {}),
             **more,
@@ -203,13 +222,13 @@ class DemoCluster:
             region.web = {"regions": others, "demo": self._control.url}
 
     async def start(self) -> None:
-        """Start brokers, links and nodes."""
+        """Start brokers, registries, links and nodes."""
         for region in self.regions.values():
             region.folder.mkdir(parents=True, exist_ok=True)
         if not self._settings.is_plain:
             self._issue_certificates()
         await self._control.start()
-        await _start_all(region.broker.start() for region in self.regions.values())
+        await _start_all(server.start() for server in self._servers())
         for left, right in linked_pairs(self._settings.topology, list(self.regions)):
             await self._join(self.regions[left], self.regions[right])
             await self._join(self.regions[right], self.regions[left])
@@ -256,7 +275,7 @@ class DemoCluster:
         self.regions[name] = region
         if not self._settings.is_plain:
             Authority(self._settings.data_dir / "certs").issue(name)
-        await region.broker.start()
+        await _start_all(server.start() for server in region.servers)
         for other in others:
             await self._join(region, other)
             await self._join(other, region)
@@ -282,7 +301,10 @@ class DemoCluster:
         await asyncio.gather(*(region.stop_node() for region in regions))
         await self._control.stop()
         await asyncio.gather(*(link.stop() for links in self.links.values() for link in links))
-        await asyncio.gather(*(region.broker.stop() for region in regions))
+        await asyncio.gather(*(server.stop() for server in self._servers()))
+
+    def _servers(self) -> list[KafkaBroker | EmbeddedRegistry]:
+        return [server for region in self.regions.values() for server in region.servers]
 
     def cut(self, region: str) -> None:
         """Cut all links of a region, both ways."""

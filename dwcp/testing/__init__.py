@@ -1,5 +1,6 @@
 """Linked regions for tests of your own services: a pytest plugin, see docs/services/faust.md."""
 
+import contextlib
 from collections.abc import Iterator
 from typing import Any
 
@@ -25,6 +26,8 @@ def dwcp_cluster(
     pytestconfig: pytest.Config,
 ) -> Iterator[Regions]:
     """The running regions, shared by all tests of the session."""
+    if dwcp_options.get("registry") is True:
+        _fetch_registry_visibly(pytestconfig)
     with Regions(tmp_path_factory.mktemp("dwcp"), **dwcp_options) as regions:
         pytestconfig.stash[_SUMMARY] = (
             f"dwcp: Kafka back end: {regions.backend} ({regions.backend_reason}); "
@@ -38,6 +41,15 @@ def dwcp_regions(dwcp_cluster: Regions) -> Iterator[Regions]:
     """Linked regions with `cut()` and `heal()`. Links are healed after the test; data stays."""
     yield dwcp_cluster
     dwcp_cluster.heal()
+
+
+def _fetch_registry_visibly(config: pytest.Config) -> None:
+    """Show the download's progress, which pytest would capture."""
+    from dwcp.cli.jars import fetch_registry  # noqa: PLC0415 - pytest loads us in every run
+
+    capture = config.pluginmanager.get_plugin("capturemanager")
+    with capture.global_and_fixture_disabled() if capture else contextlib.nullcontext():
+        fetch_registry()
 
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:

@@ -10,20 +10,32 @@ import threading
 import warnings
 from collections.abc import Coroutine, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Self
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self
+
+if TYPE_CHECKING:
+    from dwcp.demo.registries import Registries
 
 LINKED_S: Final = 120.0
 _POLL_S: Final = 0.1
 _RULES_OPTION: Final = '`"config": {"state": {"merge_rules": 2}}`'
 
 
-class Region(NamedTuple):
-    """A running region: its Kafka's bootstrap servers, and its first node's URL and settings."""
-
+class _RegionFields(NamedTuple):
     name: str
     bootstrap: str
     url: str
     config: Path
+
+
+class Region(_RegionFields):
+    """A running region: its Kafka's bootstrap servers, and its first node's URL and settings.
+
+    Attributes:
+        registry: Its Schema Registry's URL, if it has one. This is no fifth field, because tests
+            may unpack the four.
+    """
+
+    registry: str | None = None
 
 
 class Regions(Mapping[str, Region]):
@@ -36,12 +48,14 @@ class Regions(Mapping[str, Region]):
         backend: `containers`, `embedded` or `auto`; default: DWCP_TEST_BACKEND, else `auto`.
         delay_ms: One-way delay of each link.
         node_count: Nodes in each region.
+        registry: Whether each region starts a Schema Registry, with either back end as a process.
+        registry_urls: Registries that are running already, by region.
 
     Attributes:
         backend: The one that runs; `backend_reason` says why.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - the options of `dwcp_options`
         self,
         folder: Path | str,
         names: Sequence[str] = ("east", "west"),
@@ -50,6 +64,8 @@ class Regions(Mapping[str, Region]):
         backend: str | None = None,
         delay_ms: float = 5.0,
         node_count: int = 1,
+        registry: bool = False,
+        registry_urls: Mapping[str, str] | None = None,
     ) -> None:
         from dwcp.config.region import RULES_UNSET
         from dwcp.demo.cluster import ClusterSettings
@@ -59,6 +75,7 @@ class Regions(Mapping[str, Region]):
         if isinstance(names, str) or not names or len(set(names)) != len(names):
             raise ValueError(f"names = {names!r}: give a list of different names")
         config = config or {}
+        registries = _registries(names, config, registry, registry_urls or {})
         state = config.get("state", {})
         if "merge_rules" not in state and state.get("enabled", True):
             text = f"{RULES_UNSET}: add {_RULES_OPTION} to dwcp_options"
@@ -74,10 +91,13 @@ class Regions(Mapping[str, Region]):
             rate_bytes_per_s=None,
             node_count=node_count,
             node_config={**config, "state": {"merged_topic": True, **state}},
+            registries=registries,
         )
         self._regions: dict[str, Region] = {}
 
     def __enter__(self) -> Self:
+        from connectors.embedded.host import claiming_ports
+
         # The links are proxies. In a thread of their own they keep running while a test blocks.
         self._loop = asyncio.new_event_loop()
         thread = threading.Thread(target=self._loop.run_forever, name="dwcp-regions", daemon=True)
@@ -86,9 +106,11 @@ class Regions(Mapping[str, Region]):
             stack.callback(self._loop.close)
             stack.callback(thread.join)
             stack.callback(self._loop.call_soon_threadsafe, self._loop.stop)
-            self._run(self._build())
-            stack.callback(lambda: self._run(self._cluster.stop()))
-            self._run(self._cluster.start())
+            self._run(self._check_registries())
+            with claiming_ports():
+                self._run(self._build())
+                stack.callback(lambda: self._run(self._cluster.stop()))
+                self._run(self._cluster.start())
             self._run(self._wait_for_links())
             self._run(self._cluster.wait_for_rules())
             self._cleanup = stack.pop_all()
@@ -124,16 +146,25 @@ class Regions(Mapping[str, Region]):
         finally:
             future.cancel()  # after Ctrl-C or a test's time-out
 
+    async def _check_registries(self) -> None:
+        from dwcp.demo.registries import check_reachable, with_registry
+
+        for name, url in self._settings.registries.urls.items():
+            state = with_registry(self._settings.node_config, url)["state"]
+            await check_reachable("registry_urls", name, state["schema_registry"])
+
     async def _build(self) -> None:
         from dwcp.demo.cluster import DemoCluster
         from dwcp.testing.containers import CONTAINERS, ContainerBroker
 
         self._cluster = DemoCluster(self._settings)
+        shared = self._settings.node_config["state"].get("schema_registry", {})
         for name, region in self._cluster.regions.items():
             if self.backend == CONTAINERS:
                 region.broker = ContainerBroker()  # type: ignore[assignment] # as far as we use it
             config = region.nodes[0].config_path
             self._regions[name] = Region(name, region.broker.bootstrap, region.url, config)
+            self._regions[name].registry = region.registry_url or shared.get("url")
 
     async def _switch(self, region: str | None, other: str | None, *, is_cut: bool) -> None:
         named = {self[name].name for name in (region, other) if name is not None}
@@ -164,3 +195,24 @@ class Regions(Mapping[str, Region]):
         access = self._cluster.regions[region].read_access()
         answer = await get_json(self[region].url, "/federation", access)
         return next(row for row in answer["peers"] if row["region"] == peer)
+
+
+def _registries(
+    names: Sequence[str], config: Mapping[str, Mapping[str, Any]], registry: object, urls: object
+) -> "Registries":
+    """Check the options `registry` and `registry_urls`; raises `ConfigError`."""
+    from dwcp.demo.registries import Registries
+    from schemas.errors import ConfigError
+
+    example = f'"registry_urls": {{"{names[0]}": "http://127.0.0.1:8081"}}'
+    if not isinstance(registry, bool):
+        remedy = f"give True, or name running registries as {example}"
+        raise ConfigError("registry", type(registry), remedy)
+    if not isinstance(urls, Mapping) or not all(isinstance(url, str) for url in urls.values()):
+        raise ConfigError("registry_urls", type(urls), f"give URLs by region, as {example}")
+    if (registry or urls) and "url" in config.get("state", {}).get("schema_registry", {}):
+        remedy = "give either it, or registry and registry_urls"
+        raise ConfigError("state.schema_registry.url", None, remedy)
+    registries = Registries(registry, dict(urls))
+    registries.check_regions("registry_urls", names)
+    return registries

@@ -1,5 +1,6 @@
 """What commands say of the regions that `dwcp up` started, also where one is silent."""
 
+import contextlib
 import json
 import subprocess
 import sys
@@ -9,11 +10,12 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner, Result
 
-from connectors.embedded.host import LOOPBACK, free_port
+from connectors.embedded.host import LOOPBACK, free_port, local_address
 from dwcp import local
 from dwcp.cli import main
 from dwcp.client import http
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.registries import Registries
 from dwcp.mirrormaker.processes import announce, reserved_port
 from schemas.errors import PortInUseError
 from tests.harness.canned_node import CannedNode
@@ -65,6 +67,56 @@ def test_up_does_not_call_a_frozen_region_started(urls: dict[str, str]) -> None:
         "us-east does not answer: `dwcp down && dwcp up --regions eu-west,us-east`" in found.output
     )
     assert urls["eu-west"] not in found.output
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ("--registry", "run with no registry already: `dwcp down` first"),
+        ("--registry-url http://u:secret@localhost", "REGION=URL, such as eu-west=http"),
+        ("--registry-url us-eats=http://localhost", "eu-west, us-east"),
+        ("--registry-url us-east=http://a --registry-url us-east=http://b", "only once"),
+        ("--registry-url us-east=http://a --no-registry", "either"),
+        ("--registry-url us-east=http://u:secret@localhost --temporary", "username"),
+    ],
+)
+@pytest.mark.usefixtures("urls")
+def test_up_refuses_registries_that_cannot_be(options, message, monkeypatch):
+    monkeypatch.setattr("dwcp.temporary._dismissable", contextlib.nullcontext)
+    found = run("up", *options.split())
+    assert found.exit_code != 0
+    assert message in found.output
+    assert "secret" not in found.output
+
+
+def test_up_shows_registries_and_notices_that_its_own_has_died(urls):
+    def describe(registry_url):
+        found = local.find_local(folder)
+        found["regions"] = [found["regions"][0] | {"registry": registry_url}]
+        (folder / "regions.json").write_text(json.dumps(found))
+
+    folder = local.local_folder()
+    (folder / "registries.json").write_text('{"is_embedded": true}')
+    describe(url := f"{urls['eu-west']}/apis/ccompat/v6")
+    assert f"registry {url}" in run("up").stdout
+    assert json.loads(run("up", "--registry", "--json").stdout)["regions"][0]["registry"] == url
+
+    describe(f"http://{local_address(free_port())}")
+    assert "eu-west does not answer" in run("up").output
+
+
+def test_up_keeps_the_registries_of_its_data_unless_asked(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
+    monkeypatch.setattr("sys.executable", "/bin/false")
+    monkeypatch.setattr("dwcp.cli.jars.fetch_jars_for", list)
+    with CannedNode(200, b"[]") as registry, registry.answering():
+        for options in ([f"--registry-url=us-east={registry.url}"], []):
+            assert "did not start" in run("up", *options).output
+            assert local.local_registries(local.local_folder()).urls == {"us-east": registry.url}
+
+    assert "--no-registry" in run("up").output
+    assert "did not start" in run("up", "--no-registry").output
+    assert local.local_registries(local.local_folder()) == Registries()
 
 
 @pytest.mark.parametrize(

@@ -29,7 +29,7 @@ def test_up_keeps_the_rules_of_its_data_unless_asked(
         (tmp_path / "east" / "kafka").mkdir(parents=True)
     for merge_rules in (asked, None):
         with pytest.raises(NodeError, match="did not start"):
-            local.start_local(tmp_path, ["east"], merge_rules=merge_rules)
+            local.start_local(tmp_path, local.Wanted(["east"], merge_rules=merge_rules))
         (tmp_path / "east" / "kafka").mkdir(parents=True, exist_ok=True)
         assert local.local_rules(tmp_path) == expected
         assert local.node_settings(tmp_path)["link"] == {"members_only": not has_data}
