@@ -42,3 +42,8 @@ def split_address(address: str) -> tuple[str, int]:
     """
     host, _, port = address.rpartition(":")
     return bare_host(host), int(port)
+
+
+def registry_addresses(url: str) -> list[str]:
+    """Return the addresses of a Schema Registry, between which its clients put commas."""
+    return re.split(r"\s*,\s*(?=https?://)", url)

@@ -18,20 +18,15 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from fastavro.schema import SchemaParseException, parse_schema
-
 from schemas.errors import MalformedEventError, UnknownSchemaError
-from schemas.framing import Headers, SchemaName, framings, name_in_headers, schema_id_of, unframe
+from schemas.framing import Headers, SchemaName, framings, name_in_headers
 from schemas.registry import (
-    DECODE_ERRORS,
     FOLDER,
     HEADER_BYTES,
     MAGIC,
     Record,
     decode_event,
     encode_event,
-    fingerprint_of,
-    written,
 )
 from schemas.resolution import exact_headers, resolve
 from schemas.writer_schemas import Format, UnfitDataError, WriterSchema
@@ -148,16 +143,6 @@ def read_exact(value: bytes) -> tuple[str, Record]:
     return decode_event(exact_headers()[value[:HEADER_BYTES]] + value[HEADER_BYTES:])
 
 
-def read_framed(value: bytes, header: bytes | None) -> tuple[str, Record]:
-    """Decode a record of the form `FRAMED`, given `change_header` of its schema."""
-    if header is None:
-        raise MalformedEventError(
-            f"schema id {schema_id_of(value)} is neither StateChange nor StateBatch: serialize "
-            "with an unchanged schema from schemas/avro/history or schemas/avro/exact"
-        )
-    return decode_event(unframe(value, header))
-
-
 def read_faust(value: bytes, region: str) -> tuple[str, Record]:
     """Decode a record of the form `FAUST`, as `decode_event` does.
 
@@ -175,25 +160,11 @@ def read_faust(value: bytes, region: str) -> tuple[str, Record]:
     return "StateChange", dict(read_written(text.encode(), region))
 
 
-def change_header(schema_text: str) -> bytes | None:
-    """Return the header under which we decode data of a writer's schema; None if it is foreign."""
-    try:
-        header = _header_of(schema_text)
-    except (*DECODE_ERRORS, AttributeError, SchemaParseException):
-        return None
-    header = exact_headers().get(header, header)
-    return header if header in written() and written()[header][0] in CHANGE_EVENTS else None
-
-
 def change_schemas() -> list[str]:
     """Return the schemas that we offer to writers. The last one suits most."""
     paths = [FOLDER / "exact" / f"{name}.avsc" for name in CHANGE_EVENTS]
     paths += [FOLDER / "history" / f"{name}.2.avsc" for name in CHANGE_EVENTS]
     return [path.read_text() for path in paths]
-
-
-def _header_of(schema_text: str) -> bytes:
-    return MAGIC + fingerprint_of(parse_schema(json.loads(schema_text)))
 
 
 def _without_faust_key(members: dict[str, Any]) -> dict[str, Any]:

@@ -11,7 +11,7 @@ import fastavro
 from fastavro.schema import SchemaParseException, parse_schema
 
 from schemas.errors import MalformedEventError
-from schemas.registry import DECODE_ERRORS
+from schemas.registry import DECODE_ERRORS, fingerprint_of
 
 Type = Any
 """An Avro type as JSON: a name, the branches of a union, or a definition."""
@@ -106,6 +106,14 @@ def parse(writer: WriterSchema) -> Parsed:
     if is_unbounded:  # a few bytes could stand for billions of them
         raise UnfitDataError("it has an array whose items take no bytes: remove that array")
     return Parsed(root, definitions, raw)
+
+
+def is_same_encoding(one: WriterSchema, other: WriterSchema) -> bool:
+    """Tell whether two Avro schemas differ at most in defaults and annotations."""
+    try:
+        return one == other or fingerprint_of(parse(one).raw) == fingerprint_of(parse(other).raw)
+    except UnfitDataError:
+        return False
 
 
 def kind_of(type_: Type) -> str:

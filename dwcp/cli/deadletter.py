@@ -1,6 +1,7 @@
 """`dwcp deadletter`: list and show."""
 
 import asyncio
+from pathlib import Path
 from typing import Any
 
 import click
@@ -71,15 +72,27 @@ def show(letter_id: str, client: dict[str, Any], *, as_json: bool) -> None:
 @deadletter.command()
 @click.argument("letter_id", metavar="[ID]", required=False)
 @click.option("--reason", help="Replay all dead letters with this reason.")
+@click.option(
+    "--schema",
+    "schema_path",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Avro schema that the records were written with, if the registry no longer knows it.",
+)
 @json_option
 @kafka_options
 def replay(
-    letter_id: str | None, reason: str | None, client: dict[str, Any], *, as_json: bool
+    letter_id: str | None,
+    reason: str | None,
+    schema_path: Path | None,
+    client: dict[str, Any],
+    *,
+    as_json: bool,
 ) -> None:
     """Produce dead letters again, with their original timestamps."""
     if (letter_id is None) == (reason is None):
         raise click.UsageError("give the id of a dead letter, or --reason")
-    result = asyncio.run(_replay(client, letter_id, reason))
+    schema_text = schema_path.read_text(errors="replace") if schema_path else None
+    result = asyncio.run(_replay(client, letter_id, reason, schema_text))
     if as_json:
         emit_json(result)
     else:
@@ -91,22 +104,31 @@ def replay(
 
 
 async def _replay(
-    client: dict[str, Any], letter_id: str | None, reason: str | None
+    client: dict[str, Any],
+    letter_id: str | None,
+    reason: str | None,
+    schema_text: str | None = None,
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
+    from schemas.writer_schemas import Format, WriterSchema  # noqa: PLC0415
+    from streams.state.admin.letter_contents import LetterContents  # noqa: PLC0415
     from streams.state.admin.operators import dead_letters, replay_letter  # noqa: PLC0415
     from streams.state.admin.resending import Resender  # noqa: PLC0415
 
+    schema = None if schema_text is None else WriterSchema.of(schema_text)
+    if schema and schema.format is not Format.AVRO:
+        raise click.UsageError("--schema: give an Avro schema that defines all its types")
     count, refused = 0, {}
     async with KafkaLog(client) as log:
         letters = await dead_letters(log)
         resender = await Resender.of(log) if letters else None
+        contents = LetterContents(log, resender.region, schema) if resender else None
         if letter_id is not None and letter_id not in letters:
             refused[letter_id] = "there is no such dead letter: see `dwcp deadletter list`"
         for name, letter in letters.items():
             if letter_id == name or letter["reason"] == reason:
                 try:
-                    count += await replay_letter(log, name, letter, resender)
+                    count += await replay_letter(log, name, letter, resender, contents)
                 except (InvalidChangeError, EventError) as error:
                     refused[name] = str(error)
     return {"replayed": count, "refused": refused}

@@ -38,12 +38,8 @@ def check_settings(config: Any) -> None:
         "kafka.client.security_protocol: SSL or SASL_SSL": (
             config.kafka.client.security_protocol in _ENCRYPTED
         ),
-        "mirror.schema_registry.url with https://": (
-            config.mirror.schema_registry.url or "https://"
-        ).startswith("https://"),
-        "state.schema_registry.url with https://": (
-            config.state.schema_registry.url or "https://"
-        ).startswith("https://"),
+        "mirror.schema_registry.url with https://": not config.mirror.schema_registry.is_plain,
+        "state.schema_registry.url with https://": not config.state.schema_registry.is_plain,
         "encryption.keys and encryption.key_spaces (encrypted payloads)": bool(
             config.encryption.key_spaces
         ),

@@ -4,11 +4,13 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import ClassVar, Final
+from urllib.parse import urlsplit
 
 from pydantic import Field, field_validator
 
 from dwcp.config.access import SecretConfig, Section
 from dwcp.config.kafka_client import OAuthConfig
+from schemas.addresses import registry_addresses
 from schemas.errors import ConfigError
 
 _URL: Final = re.compile(r"https?://[^@\s]+")
@@ -59,9 +61,17 @@ class SchemaRegistryConfig(Section):
     @field_validator("url")
     @classmethod
     def _check_url(cls, url: str | None) -> str | None:
-        if url is not None and not _URL.fullmatch(url):
-            raise ValueError("begin with http:// or https://, and give the name by username")
+        for address in registry_addresses(url) if url is not None else ():
+            if not _URL.fullmatch(address):
+                raise ValueError("begin with http:// or https://, and give the name by username")
+            if not _has_host(address):
+                raise ValueError("write http://HOST:PORT, and put commas between several of them")
         return url
+
+    @property
+    def is_plain(self) -> bool:
+        """Whether one of its addresses is without TLS."""
+        return any(one.startswith("http://") for one in registry_addresses(self.url or ""))
 
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
@@ -75,8 +85,7 @@ class SchemaRegistryConfig(Section):
         yield missing, has_user != self.password.is_given, "give username and password, or neither"
         yield "username", has_user and oauth.is_given, "give either it or oauth"
         yield "key", (self.cert is None) != (self.key is None), "give cert and key"
-        is_plain = (self.url or "").startswith("http://")
-        yield "url", self.cert and is_plain, "a client certificate needs https://"
+        yield "url", self.cert and self.is_plain, "a client certificate needs https://"
         is_unclear = oauth.is_given and bool(oauth.token_url) == oauth.token.is_given
         yield "oauth.token_url", is_unclear, "give either token_url or token"
         if oauth.token_url and not is_unclear:
@@ -84,3 +93,11 @@ class SchemaRegistryConfig(Section):
             yield "oauth.client_secret", not oauth.client_secret.is_given, "give env or file"
         store = oauth.truststore
         yield "oauth.truststore.pem", store.path and store.pem.is_given, "give either path or pem"
+
+
+def _has_host(address: str) -> bool:
+    try:
+        parts = urlsplit(address)
+        return bool(parts.hostname) and "," not in parts.netloc and parts.port != 0
+    except ValueError:
+        return False

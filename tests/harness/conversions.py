@@ -8,7 +8,9 @@ from connectors.log import NewRecord
 from schemas.errors import SchemaRegistryError
 from schemas.framing import frame
 from schemas.registry import FOLDER, MAGIC, encode_bare, fingerprint_of
+from schemas.writer_schemas import WriterSchema
 from streams import topics
+from streams.settings_topic import SettingsView
 from streams.state.records.schema_ids import SchemaIds
 from tests.harness.events import APPENDED_MS, patch
 from tests.harness.memory_region import (
@@ -16,7 +18,8 @@ from tests.harness.memory_region import (
     new_cluster,
 )
 
-CHANGE_ID, FOREIGN_ID = 7, 8
+MERGED_ID, CHANGE_ID, FOREIGN_ID = 1, 7, 8
+ID_HEADER = ("__value_schema_id", b"\0\0\0\0\7")
 EXACT_TEXT = (FOLDER / "exact" / "StateChange.avsc").read_text()
 
 
@@ -29,6 +32,10 @@ def framed(*deltas, schema_id=CHANGE_ID):
     return frame(exact(*deltas), schema_id)
 
 
+def with_id_in_header(*deltas):
+    return NewRecord(b"e", encode_bare("StateChange", patch("e", *deltas)), (ID_HEADER,))
+
+
 def faust_json(**fields):
     return json.dumps({"entity": "e", **fields, "__faust": {"ns": "app.Change"}}).encode()
 
@@ -36,17 +43,26 @@ def faust_json(**fields):
 class FakeRegistry:
     def __init__(self):
         self.texts = {CHANGE_ID: EXACT_TEXT, FOREIGN_ID: '"string"'}
+        self.texts[MERGED_ID] = (FOLDER / "dwcp.MergedEntity.avsc").read_text()
         self.is_down = False
         self.lookups = 0
 
-    async def schema_text(self, schema_id):
-        self.lookups += 1
+    async def schema(self, name):
+        number = int(name.identifier)
+        self.lookups += number != MERGED_ID
         if self.is_down:
             raise SchemaRegistryError("connection refused")
-        return self.texts.get(schema_id)
+        return WriterSchema.of(self.texts[number]) if number in self.texts else None
 
-    async def publish(self, _subject, _schema_texts):
-        return 1
+    async def schemas_under(self, _subject):
+        return {}
+
+    async def publish(self, _subject, text):
+        number = next(
+            (n for n, known in self.texts.items() if known == text), len(self.texts) + 100
+        )
+        self.texts[number] = text
+        return number
 
 
 class Origin(MemoryRegion):
@@ -61,7 +77,9 @@ class Origin(MemoryRegion):
 
     async def start(self):
         """Start a node. The previous one is neither stopped nor asked for a snapshot."""
-        self.replace_node(schema_ids=self.registry and SchemaIds(self.registry))
+        self.replace_node(
+            schema_ids=self.registry and SchemaIds(self.registry, SettingsView(self.log))
+        )
         self.manager.loss_listeners.append(lambda _partition, error: self.lost.append(error))
         await self.manager.recover_all()
         await self.fold()
@@ -69,7 +87,8 @@ class Origin(MemoryRegion):
     def append(self, *values, step_ms=1):
         for value in values:
             self.now_ms += step_ms
-            offset = self.cluster.append(topics.STATE, 0, NewRecord(b"e", value))
+            record = value if isinstance(value, NewRecord) else NewRecord(b"e", value)
+            offset = self.cluster.append(topics.STATE, 0, record)
         return offset
 
     def records(self, topic=topics.STATE):

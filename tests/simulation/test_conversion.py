@@ -13,17 +13,32 @@ from connectors.memory import MemoryWriter
 from connectors.regions import claim_region
 from dwcp.config.region import parse_config
 from schemas.changes import set_field
-from schemas.errors import ConfigError, OutcomeUnknownError, SchemaRegistryError
+from schemas.errors import (
+    ConfigError,
+    MalformedEventError,
+    OutcomeUnknownError,
+    SchemaRegistryError,
+)
 from schemas.field_writes import add_to_field, discard_member, insert_member
-from schemas.framing import merged_entity, schema_id_of
-from schemas.input_forms import change_header, change_schemas, form_of
-from schemas.registry import FOLDER, encode_event
+from schemas.framing import IdKind, SchemaName, merged_entity, schema_id_of
+from schemas.input_forms import change_schemas, form_of
+from schemas.registry import encode_event
 from streams import topics
 from streams.mirror.registry.client import Registry
-from streams.state.admin.operators import dead_letters, skip_record
+from streams.settings_topic import SettingsView
+from streams.state.admin.operators import dead_letters, replay_letter, skip_record
 from streams.state.partitions import converter
+from streams.state.records.conversion import CONVERTED_HEADER
+from streams.state.records.dead_letters import Place
 from streams.state.records.schema_ids import SchemaIds
-from tests.harness.conversions import FOREIGN_ID, Origin, exact, faust_json, framed
+from tests.harness.conversions import (
+    FOREIGN_ID,
+    Origin,
+    exact,
+    faust_json,
+    framed,
+    with_id_in_header,
+)
 from tests.harness.events import batch, event, patch
 from tests.harness.links import Region, fallback, has_all, shipping
 from tests.harness.loopback import loopback
@@ -37,8 +52,9 @@ __all__ = ["loopback"]  # the fixture
 
 ADD = add_to_field("/n", 1)
 ORIGINALS = {"framed": framed(ADD), "exact": exact(ADD), "faust": faust_json(add={"/n": 1})}
+ALL_ORIGINALS = ORIGINALS | {"header": with_id_in_header(ADD)}
 MARK = batch()
-each_form = pytest.mark.parametrize("original", ORIGINALS.values(), ids=ORIGINALS)
+each_form = pytest.mark.parametrize("original", ALL_ORIGINALS.values(), ids=ALL_ORIGINALS)
 
 
 @pytest.fixture
@@ -178,32 +194,82 @@ async def test_an_operator_can_skip_what_waits_for_the_registry(ams):
     await ams.fold()
 
     assert (ams.document, ams.manager.pauses) == ({"n": 1}, {})
-    assert await details(ams) == ["an operator skipped the record: produce the change again"]
+    assert await details(ams) == ["an operator skipped the record: replay it when it can be read"]
 
 
 @pytest.mark.parametrize(
     ("value", "remedy"),
     [
-        (framed(ADD, schema_id=9), "schema id 9 is not in the registry"),
-        (framed(ADD, schema_id=FOREIGN_ID), "serialize with an unchanged schema"),
+        (b"\3\0" + bytes(20), "AWS Glue"),
+        (b"\0\0\0\0%c\2x" % FOREIGN_ID, "string is neither StateChange"),
         (framed(ADD)[:-3], "do not decode as StateChange"),
         (exact(ADD)[:-3], "do not decode as StateChange"),
         (faust_json(colour="red"), "colour = 'red': known are"),
         (faust_json(), "send either document, or"),
         (framed(set_field("/a", "x" * ((1 << 20) - 50))), "bytes"),
     ],
-    ids=["unknown id", "foreign", "cut", "cut exact", "field", "empty", "outgrown"],
+    ids=["glue", "foreign", "cut", "cut exact", "field", "empty", "outgrown"],
 )
 async def test_a_refusal_has_one_letter_and_is_final(ams, value, remedy):
     ams.append(exact(ADD), value)
     await ams.fold()
-    ams.registry.texts[9] = change_schemas()[-1]
+    ams.registry.texts[FOREIGN_ID] = change_schemas()[-1]
     await ams.start()
 
     (detail,) = await details(ams)
     assert remedy in detail
     assert len(ams.records(topics.DEADLETTER)) == 1
     assert ams.document == {"n": 1}
+
+
+async def refuse_as_an_older_node(origin, offset):
+    (record,) = (record for record in origin.records() if record.offset == offset)
+    place, error = Place(topics.STATE, 0, offset), MalformedEventError("not known")
+    await origin.manager.context.letters.write_dead_letter("ams", place, record, error)
+
+
+async def replay_twice(origin):
+    await claim_region(origin.log, "ams")
+    ((name, letter),) = (await dead_letters(origin.log)).items()
+    async with in_background(origin.manager.context.schema_ids.run()):
+        counts = [await replay_letter(origin.log, name, letter) for _ in range(2)]
+    await origin.start()
+    return counts
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        *ALL_ORIGINALS.values(),
+        framed(ADD, set_field("/a", "x" * topics.DEADLETTER_VALUE_BYTES_MAX)),
+    ],
+    ids=[*ALL_ORIGINALS, "truncated"],
+)
+async def test_what_an_older_node_refused_is_not_converted_but_replayed_once(ams, value):
+    await refuse_as_an_older_node(ams, ams.append(value))
+    await ams.start()
+    assert ams.document is None
+
+    assert await replay_twice(ams) == [1, 0]
+    assert ams.document["n"] == 1
+
+
+async def test_what_an_older_node_refused_after_its_conversion_is_not_replayed(ams):
+    offset = ams.append(with_id_in_header(ADD))
+    await ams.fold()
+    await refuse_as_an_older_node(ams, offset)
+
+    assert await replay_twice(ams) == [0, 0]
+    assert (ams.document, await details(ams)) == ({"n": 1}, [])
+
+
+async def test_what_an_older_node_passed_over_before_it_died_is_converted_once(ams):
+    later = ams.append(with_id_in_header(ADD), exact(ADD))
+    ams.append(NewRecord(b"e", event(patch("e", ADD)), ((CONVERTED_HEADER, b"%d" % later),)))
+    await ams.start()
+    await ams.start()
+
+    assert (ams.document, await details(ams)) == ({"n": 2}, [])
 
 
 async def test_without_a_registry_the_letter_names_the_setting(ams):
@@ -283,7 +349,8 @@ async def test_json_that_releases_apply_keeps_its_meaning(ams):
 async def test_no_original_reaches_another_region(route):
     source, target = Region("ams"), Region("iad")
     await claim_region(source.log, "ams")
-    await source.log.append(topics.STATE, 0, [NewRecord(b"e", v) for v in ORIGINALS.values()])
+    records = [with_id_in_header(ADD), *(NewRecord(b"e", v) for v in ORIGINALS.values())]
+    await source.log.append(topics.STATE, 0, records)
     async with target.listening():
         if route == "link":
             async with shipping(source, "iad", target.address):
@@ -293,13 +360,7 @@ async def test_no_original_reaches_another_region(route):
                 await until(has_all(target, source), 20, "the records")
 
     empty = encode_event("StateBatch", {"producer": "", "changes": []})
-    assert [(record.key, record.value) for record in target.merged(0)] == [(None, empty)] * 3
-
-
-@pytest.mark.parametrize("text", ["", "syntax = 'proto3';", "4", '{"type": "dwcp.Other"}', "[[]]"])
-def test_any_other_schema_is_foreign(text):
-    assert change_header(text) is None
-    assert change_header((FOLDER / "history" / "DeadLetter.1.avsc").read_text()) is None
+    assert [(record.key, record.value) for record in target.merged(0)] == [(None, empty)] * 4
 
 
 @pytest.mark.parametrize("value", [None, b"", b"\0\0", b'["__faust"]', b'{"__faust"', b"{" * 9_999])
@@ -322,22 +383,22 @@ async def test_only_the_registry_s_own_word_makes_an_id_unknown(status, body):
     app.router.add_route("*", "/{path:.*}", answer)
     async with TestServer(app) as server:
         registry = Registry(str(server.make_url("")))
-        assert await registry.schema_text(1) is None
+        assert await registry.schema(SchemaName(IdKind.ID, "1")) is None
         with pytest.raises(SchemaRegistryError):
-            await registry.schema_text(2)
-        ids = SchemaIds(registry)
+            await registry.schema(SchemaName(IdKind.ID, "2"))
+        ids = SchemaIds(registry, SettingsView(Origin().log))
         await ids.retry()
 
-    assert "cannot register schemas" in ids.trouble
+    assert "cannot register schemas" in ids.own.trouble
     with pytest.raises(SchemaRegistryError, match="cannot register"):
-        ids.frame_merged({})
+        ids.own.frame_merged({})
 
 
 async def test_a_merged_entity_is_read_in_both_formats(ams):
     merged = {"entity_id": "e", "entity_type": "vm", "document": "{}", "version": 3}
     ids = ams.manager.context.schema_ids
     await ids.retry()
-    value = ids.frame_merged(merged)
+    value = ids.own.frame_merged(merged)
 
     assert schema_id_of(value) == 1
     assert merged_entity(value) == merged_entity(encode_event("MergedEntity", merged))
@@ -348,6 +409,8 @@ async def test_a_merged_entity_is_read_in_both_formats(ams):
     ("state", "field"),
     [
         ({"merged_framing": "confluent"}, "state.schema_registry.url"),
+        ({"schema_registry": {"url": "http://a:8081,b:8081"}}, "state.schema_registry.url"),
+        ({"schema_registry": {"url": "http://a:8081,http://b:x"}}, "state.schema_registry.url"),
         ({"schema_registry": {"username": "dwcp"}}, "state.schema_registry.password"),
     ],
 )

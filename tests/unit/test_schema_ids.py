@@ -1,5 +1,6 @@
 """Ids of schemas in closed batches are replaced, and nothing else."""
 
+import asyncio
 import struct
 import tracemalloc
 from collections.abc import Callable, Iterable
@@ -8,6 +9,7 @@ import pytest
 
 from connectors.batches.record_batch import ZSTD, build_batch, read_header, read_records
 from connectors.log import NewRecord
+from connectors.timing import now_s
 from schemas.errors import SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.registry.client import Registry
@@ -100,11 +102,44 @@ def test_a_registry_may_know_a_new_schema_a_moment_later(first: list[str] | None
     assert [one.value for one in read_records(found)] == [framed(1_000)]
 
 
+def test_a_translation_follows_a_registry_that_has_lost_its_data():
+    batch = build_batch([NewRecord(None, framed(7), (), 1)], 0)
+    source, target = {"versions": ["order"], "error": ""}, []
+
+    class Forgetful(Registry):
+        async def find(self, versions, _rename):
+            return target.index(versions) + 1 if versions in target else None
+
+        async def write(self, versions, rename):
+            target.append(versions)
+            return await self.find(versions, rename)
+
+    def ask(request):
+        translator.hear([one | source for one in request["schemas"]])
+
+    async def meaning_later():
+        await asyncio.sleep(6)
+        [copy] = await translator.translated(Rule("east", "orders"), "orders", [batch])
+        return target[read_records(copy)[0].value[4] - 1]
+
+    async def lose_both():
+        assert await meaning_later() == ["order"]
+        target[:] = [["customer"]]
+        assert await meaning_later() == ["order"]
+        source["versions"] = ["invoice"]
+        assert await meaning_later() == ["invoice"]
+        source["error"] = "connection refused"
+        assert await meaning_later() == ["invoice"]
+
+    translator = SchemaTranslator("east", Forgetful(""), KnownIds(), ask)
+    run(lose_both())
+
+
 async def test_batches_that_expand_a_lot_are_not_all_open_at_once():
     batches = [build_batch([NewRecord(None, framed(1, bytes(1 << 20)))], ZSTD)] * 60
     known = KnownIds()
-    known.note_translated(SourceId("east", "orders", SchemaId(is_key=False, number=1)), 2)
-    translator = SchemaTranslator("east", None, known, lambda _: None)
+    known.note_translated(SourceId("east", "orders", SchemaId(is_key=False, number=1)), 2, now_s())
+    translator = SchemaTranslator("east", Copied(""), known, lambda _: None)
     tracemalloc.start()
     try:
         translated = await translator.translated(Rule("east", "orders"), "orders", batches)

@@ -22,7 +22,6 @@ from streams.ownership.io.rejoin import request_rejoin
 from streams.state.agents import SnapshotTimes, add_agents, follow_group
 from streams.state.live.resumable import ResumableWatches
 from streams.state.live.source import Source
-from streams.state.merged.records import encode_value
 from streams.state.merged.topic import MergedTopic
 from streams.state.partitions.handover import Handover
 from streams.state.partitions.manager import PartitionManager, StateSettings
@@ -60,7 +59,7 @@ class StateModule(Module):
         config = node.config
         self.encryption = config.encryption.open(node.log)
         registry = registry_of(config.state.schema_registry)
-        self._schema_ids = ids = SchemaIds(registry) if registry else None
+        self._schema_ids = ids = SchemaIds(registry, node.settings) if registry else None
         merges = load_merges(config.state.merges)
         count = config.state.partition_count
         settings = StateSettings(config.region, count, merges, self.encryption, ids)
@@ -73,8 +72,7 @@ class StateModule(Module):
         self.view.store.set_resident(frozenset(resident))
         self._clear_text = ClearTextMonitor(self.view, config.encryption.key_spaces)
         is_framed = config.state.merged_framing == "confluent"
-        encode = ids.frame_merged if ids and is_framed else encode_value
-        self._merged = MergedTopic(manager, node.fail, encode)
+        self._merged = MergedTopic(manager, node.fail, ids.own if ids and is_framed else None)
         self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.active)
         self.producer: StateProducer
         self.global_keys: GlobalKeys
@@ -198,7 +196,7 @@ class StateModule(Module):
         for partition, error in sorted({**manager.pauses, **manager.troubles}.items()):
             cause = f"partition {partition}: {error}"
             yield Problem("state", ProblemKind.PARTITION_STOPPED, severity, cause)
-        if self._schema_ids and (trouble := self._schema_ids.trouble):
+        if self._schema_ids and (trouble := self._schema_ids.own.trouble):
             yield Problem("state", ProblemKind.REGISTRY_UNAVAILABLE, severity, trouble)
         yield from self.transactions.problems()
         yield from view.staleness.problems(view.store.partitions, view.regions)

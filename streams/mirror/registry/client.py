@@ -1,11 +1,14 @@
 """A region's Schema Registry: Confluent's, or one that speaks its REST API."""
 
 import base64
+import enum
 import json
 import re
 import ssl
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
+from functools import cached_property
 from http import HTTPStatus
 from typing import Any, Final, NamedTuple, Protocol
 from urllib.parse import quote, unquote
@@ -15,17 +18,42 @@ import aiohttp
 from yarl import URL
 
 from connectors.kafka.auth.credentials import Password
+from schemas.addresses import registry_addresses
 from schemas.errors import SchemaRegistryError
+from schemas.framing import IdKind, SchemaName
+from schemas.writer_schemas import Format, WriterSchema
 
 TIMEOUT_S: Final = 5.0
 TEXT_MAX: Final = 200  # of an error: it may quote whole schemas
 _UNKNOWN_SUBJECT: Final = 40401
 _UNKNOWN_ID: Final = 40403
 _ID_MAX: Final = (1 << 31) - 1
+_LONG_ID_MAX: Final = (1 << 63) - 1
+_NOT_FOUND: Final = 404
+_REFERENCES_MAX: Final = 200
+_VERSIONS_MAX: Final = 50
+_APICURIO: Final = re.compile(r"/apis/ccompat/v\d+$")
+_READ_ONLY: Final = 42205
 _INCOMPATIBLE: Final = 409
 _WRITTEN: Final = ("schema", "schemaType", "metadata", "ruleSet")  # all but the first are optional
 _DEFAULT_CONTEXT: Final = "."
 _VERSION_PROPERTY: Final = "confluent:version"
+
+
+class _Api(enum.Enum):
+    """Whom a question is for, and how its answer is read."""
+
+    CONFLUENT = enum.auto()
+    APICURIO = enum.auto()
+    APICURIO_TEXT = enum.auto()
+
+
+class _AddressError(SchemaRegistryError):
+    """Another address of the registry may do better."""
+
+
+class _DeniedError(SchemaRegistryError):
+    """Our account may not do it, or the registry is read-only."""
 
 
 class BasicLogin(NamedTuple):
@@ -52,12 +80,13 @@ class BearerTokens(Protocol):
 
 @dataclass(frozen=True)
 class Registry:
-    """How to reach it; ids never change, so every question opens a connection of its own.
+    """How to reach it. Questions are rare, so every one opens a connection of its own.
 
     All coroutines raise `SchemaRegistryError`.
 
     Attributes:
-        url: What stands before `/subjects`; it may end in `/contexts/NAME`.
+        url: What stands before `/subjects`; it may end in `/contexts/NAME`. Of several, with
+            commas between them, one is used until it fails.
         auth: Name and password, if it asks.
         context: Returns how to encrypt now; None: as the system does.
         tokens: If it asks for bearer tokens.
@@ -141,30 +170,109 @@ class Registry:
             schema_id = int(found["id"])
         return schema_id
 
-    async def schema_text(self, schema_id: int) -> str | None:
-        """Return the schema with an id; None if the registry says that there is none."""
-        if schema_id > _ID_MAX:  # registries answer as they would to a wrong URL
-            return None
-        answer = await self._ask("GET", f"/schemas/ids/{schema_id}", but=_UNKNOWN_ID)
-        if answer is None:
-            return None
-        if not isinstance(answer, dict) or not isinstance(answer.get("schema"), str):
-            raise SchemaRegistryError(f"{self.url}: no schema in the answer for id {schema_id}")
-        return str(answer["schema"])
+    async def publish(self, subject: str, schema_text: str) -> int | None:
+        """Register an Avro schema under a subject of DWCP's own; return its id, or None if denied.
 
-    async def publish(self, subject: str, schema_texts: Sequence[str]) -> int:
-        """Register Avro schemas under a subject of DWCP's own; return the id of the last one.
-
-        If they are refused as incompatible, the subject's compatibility is set to `NONE`.
+        If it is refused as incompatible, the subject's compatibility is set to `NONE`.
         """
         try:
-            ids = [
-                await self._register(subject, {"schema": text}, is_copy=True)
-                for text in schema_texts
-            ]
+            return await self._register(subject, {"schema": schema_text}, is_copy=True)
+        except _DeniedError:
+            return None
         except (KeyError, TypeError, ValueError) as error:
             raise SchemaRegistryError(f"{self.url}: no id in the answer for {subject}") from error
-        return ids[-1]
+
+    async def schema(self, name: SchemaName) -> WriterSchema | None:
+        """Return the schema with a name; None if the registry says that it lacks some of it."""
+        try:
+            if name.kind in (IdKind.GLOBAL_ID, IdKind.CONTENT_ID):
+                return await self._apicurio_schema(name)
+            if name.kind is IdKind.GUID:
+                path, unknown = f"/schemas/guids/{_quoted(name.identifier)}", _NOT_FOUND
+            elif name.kind is IdKind.ID and int(name.identifier) <= _ID_MAX:
+                path, unknown = f"/schemas/ids/{name.identifier}", _UNKNOWN_ID
+            else:  # registries answer as they would to a wrong URL
+                return None
+            answer = await self._ask("GET", path, but=unknown)
+            return None if answer is None else await self._joined(answer)
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            raise SchemaRegistryError(f"{self.url}: no schema in the answer for {name}") from error
+
+    async def schemas_under(self, subject: str) -> dict[int, WriterSchema]:
+        """Return the latest schemas of a subject by id, the newest first. It only reads."""
+        path, schemas = f"/subjects/{_quoted(subject)}/versions", {}
+        try:
+            versions = await self._ask("GET", path, but=_UNKNOWN_SUBJECT) or ()
+            for version in sorted(versions, reverse=True)[:_VERSIONS_MAX]:
+                answer = await self._ask("GET", f"{path}/{version}")
+                if schema := await self._joined(answer):
+                    schemas[int(answer["id"])] = schema
+        except (AttributeError, KeyError, TypeError, ValueError) as error:
+            raise SchemaRegistryError(
+                f"{self.url}: no schema in the answer for {subject}"
+            ) from error
+        return schemas
+
+    async def _joined(self, answer: Mapping[str, Any]) -> WriterSchema | None:
+        """Fetch what a schema refers to; None if some of that is missing."""
+        if not isinstance(answer["schema"], str):
+            raise TypeError(answer["schema"])
+        schema_type = answer.get("schemaType") or Format.AVRO
+        texts: dict[str, str] = {}
+        asked: set[str] = set()
+
+        async def gather(referrer: Mapping[str, Any]) -> bool:
+            for one in referrer.get("references") or ():
+                path = f"/subjects/{_quoted(one['subject'])}/versions/{one['version']}?deleted=true"
+                if path not in asked and len(asked) < _REFERENCES_MAX:
+                    asked.add(path)
+                    referred = await self._ask("GET", path, but=_NOT_FOUND)
+                    if referred is None or not await gather(referred):
+                        return False
+                    texts[path] = referred["schema"]
+            return True
+
+        if schema_type == Format.AVRO and not await gather(answer):
+            return None
+        return WriterSchema.of(answer["schema"], texts.values(), schema_type)
+
+    async def _apicurio_schema(self, name: SchemaName) -> WriterSchema | None:
+        """Ask Apicurio's own API, which alone knows these ids."""
+        if not _APICURIO.search(self._addresses[0]) or int(name.identifier) > _LONG_ID_MAX:
+            return None
+        texts: dict[str, str] = {}
+        asked: set[str] = set()
+
+        async def gather(path: str) -> bool:
+            if path in asked or len(asked) > _REFERENCES_MAX:
+                return True
+            asked.add(path)
+            text = await self._ask("GET", path, but=_NOT_FOUND, api=_Api.APICURIO_TEXT)
+            if text is None:
+                return False
+            listing = f"{path.rstrip('/')}/references"  # unknown before its release 2.2
+            for one in await self._ask("GET", listing, but=_NOT_FOUND, api=_Api.APICURIO) or ():
+                group, artifact = (
+                    _quoted(one.get("groupId") or "default"),
+                    _quoted(one["artifactId"]),
+                )
+                if not await gather(
+                    f"/groups/{group}/artifacts/{artifact}/versions/{_quoted(one['version'])}"
+                ):
+                    return False
+            texts[path] = text
+            return True
+
+        end = "/" if name.kind is IdKind.CONTENT_ID else ""
+        if not await gather(f"/ids/{name.kind}s/{name.identifier}{end}"):
+            return None
+        *references, text = texts.values()
+        return WriterSchema.of(text, references)
+
+    @cached_property
+    def _addresses(self) -> deque[str]:
+        """The one in use comes first."""
+        return deque(address.rstrip("/") for address in registry_addresses(self.url))
 
     @property
     def _subject_context(self) -> str:
@@ -220,16 +328,36 @@ class Registry:
         return f"{context.removeprefix('.') or 'default'}.{name}"
 
     async def _ask(
-        self, method: str, path: str, body: Mapping[str, Any] | None = None, but: int = 0
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None = None,
+        but: int = 0,
+        api: _Api = _Api.CONFLUENT,
     ) -> Any:
         """Ask, and return the answer; None if it is the error with the code `but`."""
-        url = URL(self.url.rstrip("/") + path, encoded=True)
+        failures = []
+        for address in [*self._addresses]:
+            base = address if api is _Api.CONFLUENT else _APICURIO.sub("/apis/registry/v2", address)
+            try:
+                return await self._ask_at(method, base + path, body, but, api)
+            except _AddressError as error:
+                failures.append(str(error))
+                if self._addresses[0] == address:
+                    self._addresses.rotate(-1)
+        raise SchemaRegistryError("; ".join(failures))
+
+    async def _ask_at(
+        self, method: str, url: str, body: Mapping[str, Any] | None, but: int, api: _Api
+    ) -> Any:
         token = await self.tokens.token() if self.tokens else ""
         headers = {**self.headers, **({"Authorization": f"Bearer {token}"} if token else {})}
         try:
-            status, answer = await self._log_in_and_send(method, url, body, headers)
+            status, answer = await self._log_in_and_send(
+                method, URL(url, encoded=True), body, headers, api
+            )
         except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-            raise SchemaRegistryError(f"{url}: {type(error).__name__} {error}") from error
+            raise _AddressError(f"{url}: {type(error).__name__} {error}") from error
         if self.tokens and status == HTTPStatus.UNAUTHORIZED:
             self.tokens.forget(token)
         if status == HTTPStatus.OK:
@@ -239,10 +367,15 @@ class Registry:
         if but and but in (code, status):
             return None
         shown = str(text).replace(token, "***") if token else str(text)
-        raise SchemaRegistryError(f"{url}: {status} {' '.join(shown.split())[:TEXT_MAX]}")
+        raise _error_type(status, code)(f"{url}: {status} {' '.join(shown.split())[:TEXT_MAX]}")
 
     async def _log_in_and_send(
-        self, method: str, url: URL, body: Mapping[str, Any] | None, headers: Mapping[str, str]
+        self,
+        method: str,
+        url: URL,
+        body: Mapping[str, Any] | None,
+        headers: Mapping[str, str],
+        api: _Api,
     ) -> tuple[int, Any]:
         timeout = aiohttp.ClientTimeout(total=TIMEOUT_S)
         context = self.context() if self.context else True
@@ -252,6 +385,8 @@ class Registry:
                 aiohttp.ClientSession(headers={**headers, **login}, timeout=timeout) as session,
                 session.request(method, url, json=body, ssl=context) as response,
             ):
+                if api is _Api.APICURIO_TEXT and response.status == HTTPStatus.OK:
+                    return response.status, await response.text(errors="replace")
                 return response.status, await _answer_of(response)
 
         if self.auth is None:
@@ -265,13 +400,19 @@ class Registry:
 
 
 async def _answer_of(response: aiohttp.ClientResponse) -> Any:
-    """A gateway in front of a registry refuses a login with a page, not with JSON."""
+    """A gateway in front of a registry refuses a login or a path with a page, not with JSON."""
     try:
         return await response.json(content_type=None)
     except ValueError:
-        if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN):
+        if response.status not in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN, _NOT_FOUND):
             raise
         return {"message": response.reason}
+
+
+def _error_type(status: int, code: object) -> type[SchemaRegistryError]:
+    if status in (HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN) or code == _READ_ONLY:
+        return _DeniedError
+    return _AddressError if status >= HTTPStatus.INTERNAL_SERVER_ERROR else SchemaRegistryError
 
 
 def _body_of(

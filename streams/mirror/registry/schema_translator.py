@@ -14,7 +14,7 @@ import structlog
 from connectors.batches.decompression import OPEN_BYTES
 from connectors.errors import UnreadableBatchError
 from connectors.timing import now_s
-from schemas.errors import SchemaRegistryError
+from schemas.errors import DwcpError, SchemaRegistryError
 from schemas.registry import Record
 from streams.mirror.protocol.messages import request
 from streams.mirror.registry.client import Registry
@@ -27,6 +27,7 @@ log = structlog.get_logger(__name__)
 
 ANSWER_S: Final = 15.0
 FOLLOWER_S: Final = 1.0  # after which all nodes of a registry know what was registered at one
+CHECK_WAIT_S: Final = 1.0  # while a registry is silent, known ids are translated as before
 INLINE_BYTES: Final = 65_536  # more is opened in a thread
 
 LookedUp = dict[SchemaId, int | str]
@@ -74,6 +75,7 @@ class SchemaTranslator:
         self._known = known
         self._ask = ask
         self._learning: dict[tuple[str, SchemaId], asyncio.Task[int | str]] = {}
+        self._checking: dict[SourceId, tuple[asyncio.Task[None], float]] = {}  # with deadline
         self._answers: dict[tuple[str, SchemaId], list[asyncio.Future[Record]]] = {}
 
     def hear(self, answers: Sequence[Record]) -> None:
@@ -138,7 +140,10 @@ class SchemaTranslator:
     async def _target_id(
         self, rule: Rule, topic: str, schema: SchemaId, looked_up: LookedUp | None
     ) -> int | str:
-        known = self._known.get(SourceId(self._source, topic, schema), now_s())
+        source_id = SourceId(self._source, topic, schema)
+        if looked_up is None:
+            await self._check_if_due(rule, source_id)
+        known = self._known.get(source_id, now_s())
         if known is not None:
             return known
         if looked_up is not None:
@@ -149,6 +154,36 @@ class SchemaTranslator:
             self._learning[topic, schema] = learning
             learning.add_done_callback(lambda _: self._learning.pop((topic, schema)))
         return await learning
+
+    async def _check_if_due(self, rule: Rule, source_id: SourceId) -> None:
+        if source_id not in self._checking and self._known.begin_check(source_id, now_s()):
+            check = asyncio.create_task(self._check(rule, source_id))
+            self._checking[source_id] = (check, now_s() + CHECK_WAIT_S)
+            check.add_done_callback(lambda _: self._checking.pop(source_id))
+        if source_id in self._checking:
+            check, deadline_s = self._checking[source_id]
+            await asyncio.wait([check], timeout=max(0.0, deadline_s - now_s()))
+
+    async def _check(self, rule: Rule, source_id: SourceId) -> None:
+        """Translate an id anew. If the source no longer knows it, its producers still use it."""
+        assert self._registry is not None, "it has given the translation"
+        _, topic, schema = source_id
+        before, rename = self._known.get(source_id, now_s()), partial(target_name, rule)
+        try:
+            versions = await self._versions(topic, schema)
+            if not versions:
+                return
+            found = await self._registry.find(versions, rename)
+            if found is not None and (schema.guid or found == before):  # a GUID is a hash
+                return
+            write = self._registry.write_for_guid if schema.guid else self._registry.write
+            target_id: int | str = await write(versions, rename)
+        except DwcpError as error:
+            log.warning("schemas.unchecked", source=self._source, topic=topic, error=str(error))
+            return
+        if target_id != before:
+            log.warning("schemas.lost", source=self._source, topic=topic, was=before, now=target_id)
+        self._known.note_translated(source_id, target_id, now_s())
 
     async def _learn(
         self, rule: Rule, topic: str, schema: SchemaId, looked_up: LookedUp | None = None
@@ -171,7 +206,7 @@ class SchemaTranslator:
             return looked_up.setdefault(schema, found or -schema.number)
         write = self._registry.write_for_guid if schema.guid else self._registry.write
         target_id: int | str = await write(versions, rename)
-        self._known.note_translated(source_id, target_id)
+        self._known.note_translated(source_id, target_id, now_s())
         return target_id
 
     async def _versions(self, topic: str, schema: SchemaId) -> list[str] | None:

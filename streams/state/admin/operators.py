@@ -1,11 +1,12 @@
 """Carries out what operators decide about single records: replay a dead letter, skip a record."""
 
 from connectors.broker_clock import BrokerClock
-from connectors.log import Log, NewRecord
+from connectors.log import Log, LogRecord, NewRecord
 from schemas.errors import ConfigError, UnknownSchemaError
-from schemas.framing import is_framed
+from schemas.input_forms import Form, form_of
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
+from streams.state.admin.letter_contents import LetterContents
 from streams.state.admin.resending import Resender
 from streams.state.records.dead_letters import read_dead_letter
 
@@ -27,20 +28,27 @@ async def dead_letters(log_: Log) -> dict[str, Record]:
 
 
 async def replay_letter(
-    log_: Log, name: str, letter: Record, resender: Resender | None = None
+    log_: Log,
+    name: str,
+    letter: Record,
+    resender: Resender | None = None,
+    contents: LetterContents | None = None,
 ) -> int:
     """Write a letter's changes again and take it out; returns how many were not written before.
 
-    A `resender` that is shared by many letters reads the log only once.
+    A `resender` and `contents` that are shared by many letters read the log only once.
 
     Raises:
-        InvalidChangeError: It cannot be written again.
+        EventError, InvalidChangeError: It cannot be written again.
         LogError: Kafka did not do its part.
     """
     resender = resender or await Resender.of(log_)
-    now_ms = await BrokerClock(log_, letter["partition"] % resender.partition_count).mark()
-    count = await resender.add(name, letter, now_ms)
-    await resender.flush()
+    contents = contents or LetterContents(log_, resender.region)
+    count = 0
+    if plain := await contents.plain(letter):
+        now_ms = await BrokerClock(log_, letter["partition"] % resender.partition_count).mark()
+        count = await resender.add(name, plain, now_ms)
+        await resender.flush()
     await log_.append(topics.DEADLETTER, 0, [NewRecord(name.encode(), None)])
     return count
 
@@ -55,7 +63,7 @@ async def skip_record(log_: Log, partition: int, offset: int) -> None:
     found = await log_.read(topics.STATE, partition, offset, offset + 1)
     if not found.records:
         raise ConfigError("--offset", offset, f"{topics.STATE}/{partition} has no record there")
-    if not _can_pause(found.records[0].value or b""):
+    if not _can_pause(found.records[0]):
         raise ConfigError(
             "--offset", offset, "this version reads the record: upgrade the nodes that wait for it"
         )
@@ -63,11 +71,11 @@ async def skip_record(log_: Log, partition: int, offset: int) -> None:
     await log_.append(topics.STATE, partition, [NewRecord(None, skipped)])
 
 
-def _can_pause(value: bytes) -> bool:
-    if is_framed(value):
+def _can_pause(record: LogRecord) -> bool:
+    if form_of(record.value, record.headers) is Form.FRAMED:
         return True
     try:
-        decode_event(value)
+        decode_event(record.value or b"")
     except UnknownSchemaError:
         return True
     return False

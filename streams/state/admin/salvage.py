@@ -122,7 +122,7 @@ class Salvage:
         unconverted: list[int] = []
         async for record in _records(self._restored, topics.STATE, partition):
             original = original_offset(record)
-            if form_of(record.value):
+            if form_of(record.value, record.headers):
                 is_settled = record.offset < min(fork, held.converted_end)
                 unconverted += [] if is_settled else [record.offset]
                 continue

@@ -24,21 +24,31 @@ class Comparison:
     which is given up is freed.
     """
 
-    def __init__(self, state: PartitionState, topic_id: str, bounds: PartitionOffsets) -> None:
+    def __init__(
+        self,
+        state: PartitionState,
+        topic_id: str,
+        bounds: PartitionOffsets,
+        schema_id: int | None = None,
+    ) -> None:
         self.contents = TopicContents(bounds.start_offset, state.entities)
         self._partition = state.partition
         self._topic_id = topic_id
         self._bounds = bounds
+        self._schema_id = schema_id
         self._doubtful_ids = set(state.entities)
 
     def doubt(self, entity_id: str) -> None:
         """Note that an entity has changed."""
         self._doubtful_ids.add(entity_id)
 
-    def can_resume(self, topic_id: str, bounds: PartitionOffsets) -> bool:
-        """Tell whether the partition has only grown since it was read."""
+    def can_resume(
+        self, topic_id: str, bounds: PartitionOffsets, schema_id: int | None = None
+    ) -> bool:
+        """Tell whether the partition has only grown since it was read, with the same schema id."""
         return (
             topic_id == self._topic_id
+            and schema_id == self._schema_id
             and bounds.leader_epoch == self._bounds.leader_epoch
             and bounds.start_offset == self._bounds.start_offset
             and bounds.last_stable_offset >= self.contents.next_offset

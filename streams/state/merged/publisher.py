@@ -50,6 +50,7 @@ from schemas.errors import (
     DwcpError,
     LogError,
     LogUnavailableError,
+    SchemaRegistryError,
     WriterFencedError,
 )
 from schemas.safe_text import safe_text
@@ -75,6 +76,7 @@ from streams.state.merged.takeover import (
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
+from streams.state.records.own_schemas import OwnSchemas
 from streams.state.snapshots.format import MergedNote
 from streams.topics import MERGED
 
@@ -101,6 +103,7 @@ class Publishing:
 
     Attributes:
         reading: Held while a partition's contents are in memory.
+        framing: Has the schema id, if `encode` writes one.
         written: Records, since the start.
     """
 
@@ -111,6 +114,7 @@ class Publishing:
     transactions: SharedTransactions
     reading: asyncio.Semaphore
     encode: Encode
+    framing: OwnSchemas | None = None
     written: int = 0
 
 
@@ -151,6 +155,7 @@ class MergedPublisher:
         self._needs_task = asyncio.Event()
         self._version = 0  # the last one used
         self._topic_id = ""
+        self._schema_id: int | None = None  # with which the topic was compared
         self._offsets = range(0)  # that the partition had, as far as we know
         self._unchecked = range(0)  # since the last check, if nobody else has written
         self._uncommitted = range(0)  # at the last check
@@ -177,6 +182,8 @@ class MergedPublisher:
         return prepared
 
     async def _attempt(self) -> None:
+        if framing := self._shared.framing:
+            self._schema_id = await framing.confirmed_id()
         await prepare_topic(self._log, self._shared.spec, self._note)
         self._topic_id = (await self._log.topic_ids([MERGED]))[MERGED]
         if self._topic_id != self._note.topic_id:
@@ -260,7 +267,7 @@ class MergedPublisher:
         self._offsets = range(start, end)
         self._unchecked = range(end, end)
         comparison = self._take_prepared()
-        if comparison is None or not comparison.can_resume(self._topic_id, bounds):
+        if comparison is None or not comparison.can_resume(self._topic_id, bounds, self._schema_id):
             comparison = Comparison(self.owned.state, self._topic_id, bounds)
         await comparison.read(self._log, end)
         return comparison
@@ -322,7 +329,7 @@ class MergedPublisher:
         self._begin_round()
         must_wait = self._lacks_versions or owned.has_unsaved_merges or owned.lacks_verdicts
         try:
-            if not must_wait and (records := self._take_records()):
+            if not must_wait and self._is_schema_fresh and (records := self._take_records()):
                 self._appending = self._submit(writer, records)
         except Exception as error:  # noqa: BLE001 - our own task raises it, and the others go on
             self._appending = asyncio.get_running_loop().create_future()
@@ -363,6 +370,7 @@ class MergedPublisher:
 
     async def _check_topic(self, writer: AtomicWriter) -> None:
         """Notice what an idle writer would not: losses, foreign records, a raised size limit."""
+        await self._confirm_schema()
         check = await self._shared.rounds.check(self._partition)
         if check.topic_id != self._topic_id:
             raise LogUnavailableError(f"{MERGED} was recreated, and is filled again")
@@ -409,6 +417,7 @@ class MergedPublisher:
             if self._lacks_versions:
                 reserved = self._version + RESERVED_VERSIONS
                 await self.owned.note_merged(self._note._replace(reserved=reserved))
+            await self._confirm_schema()
             await self._save_repairs()
             if records := self._take_records():
                 await self.owned.store_verdicts()  # a successor might review differently
@@ -423,6 +432,18 @@ class MergedPublisher:
     @property
     def _lacks_versions(self) -> bool:
         return self._version + TRANSACTION_RECORDS > self._note.reserved
+
+    @property
+    def _is_schema_fresh(self) -> bool:
+        framing = self._shared.framing
+        return framing is None or (framing.is_fresh and framing.merged_id == self._schema_id)
+
+    async def _confirm_schema(self) -> None:
+        framing = self._shared.framing
+        if framing is not None and await framing.confirmed_id() != self._schema_id:
+            raise SchemaRegistryError(
+                f"the registry has lost its data, so {MERGED} is filled again"
+            )
 
     def _take_records(self) -> list[NewRecord]:
         began_s = time.thread_time()

@@ -16,9 +16,10 @@ from streams.ownership.assignment import MERGED_TOPIC, Assignment
 from streams.state.crdt.partition import PartitionState
 from streams.state.merged.comparison import Comparison
 from streams.state.merged.publisher import MergedPublisher, Publishing, id_prefix
-from streams.state.merged.records import Encode, encode_value
+from streams.state.merged.records import encode_value
 from streams.state.merged.rounds import Rounds
 from streams.state.partitions.manager import PartitionManager
+from streams.state.records.own_schemas import OwnSchemas
 from streams.topics import MERGED, STATE
 
 log = structlog.get_logger(__name__)
@@ -34,11 +35,12 @@ class MergedTopic:
         self,
         manager: PartitionManager,
         fail: Callable[[BaseException], None],
-        encode: Encode = encode_value,
+        framing: OwnSchemas | None = None,
     ) -> None:
         self._manager = manager
         self._log = manager.context.log
-        self._encode = encode
+        self._framing = framing
+        self._encode = framing.frame_merged if framing else encode_value
         self._fail = fail
         self._shared: Publishing | None = None
         self._rounds: asyncio.Task[None] | None = None
@@ -56,7 +58,7 @@ class MergedTopic:
         transactions = SharedTransactions(self._log, MERGED, spec.partition_count, prefix)
         rounds = Rounds(self._log, fetch_round_s)
         self._shared = Publishing(
-            view, self._log, spec, rounds, transactions, reading, self._encode
+            view, self._log, spec, rounds, transactions, reading, self._encode, self._framing
         )
         try:
             existing = await self._log.describe_topics([MERGED])
@@ -150,7 +152,10 @@ class MergedTopic:
         bounds = (await self._log.partition_offsets([tp]))[tp]
         if isinstance(bounds, LogError):
             raise bounds
-        comparison = Comparison(state, topic_ids[MERGED], bounds)
+        schema_id = self._framing.merged_id if self._framing else None
+        if self._framing and schema_id is None:
+            return
+        comparison = Comparison(state, topic_ids[MERGED], bounds, schema_id)
         state.listeners.append(comparison.doubt)
         self._prepared[state] = comparison
         await comparison.read(self._log, bounds.last_stable_offset)

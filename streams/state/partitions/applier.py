@@ -263,7 +263,11 @@ class RecordApplier:
             pause.look_at(origin, first)
             return 1
         is_new = first.offset >= self._state.vector.get(self._region, 0)
-        if is_new and form_of(first.value) and (pause := await self._convert(origin, first)):
+        if (
+            is_new
+            and form_of(first.value, first.headers)
+            and (pause := await self._convert(origin, first))
+        ):
             self._pause(STATE, pause)
             return 1
         if first.size_bytes > topics.SHIPPED_BYTES_MAX:
@@ -412,6 +416,8 @@ class RecordApplier:
     async def _write_dead_letters(
         self, topic: str, region: str, record: LogRecord, outcome: Outcome
     ) -> None:
+        if topic == STATE and form_of(record.value, record.headers):
+            return  # the converter has settled it; only its headers say that it is an original
         for change_index, error, event in outcome.rejected:
             place = Place(topic, self._partition, record.offset, change_index)
             rejected = record if event is None else record._replace(value=event)
@@ -470,4 +476,6 @@ def _consecutive(records: Sequence[LogRecord], start: int) -> Iterator[LogRecord
 
 def _is_ordinary(record: LogRecord) -> bool:
     """Tell whether a record of our log can be applied without asking Kafka first."""
-    return record.size_bytes <= topics.SHIPPED_BYTES_MAX and not form_of(record.value)
+    return record.size_bytes <= topics.SHIPPED_BYTES_MAX and not form_of(
+        record.value, record.headers
+    )

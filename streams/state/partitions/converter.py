@@ -25,21 +25,26 @@ from schemas.errors import (
     DwcpError,
     EventError,
     LogError,
-    MalformedEventError,
     OutcomeUnknownError,
     RecordTooLargeError,
     SchemaRegistryError,
     UnknownSchemaError,
 )
-from schemas.framing import schema_id_of
-from schemas.input_forms import Form, form_of, read_exact, read_faust, read_framed
+from schemas.framing import framings
+from schemas.input_forms import form_of
 from schemas.registry import Record
 from streams import topics
 from streams.state.partitions.context import PartitionContext
-from streams.state.records.conversion import Rewriter, original_offset, overtaken_offsets
+from streams.state.records.conversion import (
+    Rewriter,
+    is_left_by_older,
+    original_offset,
+    overtaken_offsets,
+)
 from streams.state.records.dead_letters import Place, read_dead_letter
 from streams.state.records.pauses import Pause, skipped_by
 from streams.state.records.replication import Origin
+from streams.state.records.schema_ids import read_original
 
 log = structlog.get_logger(__name__)
 
@@ -73,6 +78,7 @@ class Converter:
         self._rewriter = Rewriter(self._region)
         self._lock = asyncio.Lock()  # a replay and the consumer may apply at the same time
         self._settled_end = 0  # every original before this offset is settled
+        self._left_out: set[int] = set()  # except these, which an older owner has passed over
         self._fenced_end: int | None = None  # previous owners wrote nothing from here on
         self._is_surveyed = False
         self._is_in_doubt = False  # a round has failed or was cancelled
@@ -85,31 +91,39 @@ class Converter:
         async with self._lock:
             if self._is_in_doubt:
                 raise OutcomeUnknownError("a conversion was interrupted")
-            if original.offset < self._settled_end:
+            if self._is_settled(original):
                 return None
             if not self._is_surveyed and (wait := await self._survey(origin)):
                 return wait
             try:
-                if original.offset >= self._settled_end:
+                if original.offset in self._left_out:
+                    await self._settle_all([original])
+                elif not self._is_settled(original):
                     await self._settle_all(await self._read_ahead(original))
             except SchemaRegistryError as error:
-                if original.offset >= self._settled_end:
+                if not self._is_settled(original):
                     self._is_surveyed = False  # an operator may skip it meanwhile
                     return self._wait_for_registry(origin, original, error)
         return None
 
+    def _is_settled(self, original: LogRecord) -> bool:
+        return original.offset < self._settled_end and original.offset not in self._left_out
+
     def _wait_for_registry(
         self, origin: Origin, original: LogRecord, error: SchemaRegistryError
     ) -> Pause:
-        ids, schema_id = self._context.schema_ids, schema_id_of(original.value or b"")
+        ids, schema = (
+            self._context.schema_ids,
+            framings(original.value or b"", original.headers)[0].schema,
+        )
         assert ids is not None
         text = (
-            f"offset {origin.offset} waits for schema id {schema_id} from "
+            f"offset {origin.offset} waits for {schema} from "
             f"state.schema_registry.url ({error}). Bring the registry back; or drop the record: "
             f"dwcp state skip --partition {origin.partition} --offset {origin.offset}"
         )
         return _Wait(
-            origin, SchemaRegistryError(text), can_retry=lambda _: not ids.is_failing(schema_id)
+            origin, SchemaRegistryError(text), can_retry=lambda _: not ids.is_waiting(original)
         )
 
     async def _survey(self, origin: Origin) -> Pause | None:
@@ -128,16 +142,21 @@ class Converter:
             )
             return _Wait(origin, error, can_retry=lambda record: record.offset >= fenced_end)
         self._skipped.clear()
+        unconverted: set[int] = set()
         start, ends = {self._partition: origin.offset}, {self._partition: end}
         async for _, record in records_until(self._context.log, topics.STATE, start, ends):
             if (offset := original_offset(record)) is not None:
+                unconverted.discard(offset)
                 self._settled_end = max(self._settled_end, offset + 1)
                 self.converted_end = max(self.converted_end, record.offset + 1)
                 with contextlib.suppress(EventError):
                     self._rewriter.note_stored(record)
+            elif is_left_by_older(record):
+                unconverted.add(record.offset)
             elif record.key is None and (offset := skipped_by(record.value or b"")) is not None:
                 self._skipped.add(offset)
         self._refused = await self._read_refused(origin.offset)
+        self._left_out = {offset for offset in unconverted if offset < self._settled_end}
         self._is_surveyed = True
         return None
 
@@ -177,13 +196,13 @@ class Converter:
         conversions: list[tuple[LogRecord, NewRecord]] = []
         end, failure = records[-1].offset + 1, None
         for record in records:
-            form = form_of(record.value)
+            form = form_of(record.value, record.headers)
             # The applier itself refuses what links cannot carry.
             is_too_large = record.size_bytes > topics.SHIPPED_BYTES_MAX
             if not form or is_too_large or (record.offset, record.record_time_ms) in self._refused:
                 continue
             try:
-                name, event = await self._decode(record, form)
+                name, event = await self._decode(record)
             except EventError as error:
                 await self._refuse(record, error)
                 continue
@@ -196,24 +215,17 @@ class Converter:
         if conversions and (offsets := await self._append(conversions)):
             self._rewriter.note_appended(offsets[-1], end)
             self.converted_end = offsets[-1] + 1
-        self._settled_end, self._is_in_doubt = end, False
+        self._left_out.difference_update(r.offset for r in records if r.offset < end)
+        self._settled_end, self._is_in_doubt = max(end, self._settled_end), False
         if failure is not None:
             raise failure
 
-    async def _decode(self, original: LogRecord, form: Form) -> tuple[str, Record]:
-        value, ids = original.value or b"", self._context.schema_ids
+    async def _decode(self, original: LogRecord) -> tuple[str, Record]:
         if original.offset in self._skipped:
-            raise UnknownSchemaError("an operator skipped the record: produce the change again")
-        if form is Form.FAUST:
-            return read_faust(value, self._region)
-        if form is Form.EXACT:
-            return read_exact(value)
-        if ids is None:
-            raise MalformedEventError(
-                f"the record begins with schema id {schema_id_of(value)}, as in Confluent's wire "
-                "format: set state.schema_registry.url, and produce the change again"
+            raise UnknownSchemaError(
+                "an operator skipped the record: replay it when it can be read"
             )
-        return read_framed(value, await ids.header(schema_id_of(value)))
+        return await read_original(original, self._region, self._context.schema_ids)
 
     async def _append(self, conversions: list[tuple[LogRecord, NewRecord]]) -> list[int]:
         """Append the converted record of each original; refuse one that has outgrown the topic."""

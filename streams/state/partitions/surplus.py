@@ -12,9 +12,8 @@ import structlog
 from connectors.log import LogRecord
 from connectors.records import records_until
 from schemas.changes import StateChange
-from schemas.errors import EventError, MalformedEventError, WrongPartitionError
-from schemas.framing import schema_id_of
-from schemas.input_forms import Form, form_of, read_exact, read_faust, read_framed
+from schemas.errors import EventError, WrongPartitionError
+from schemas.input_forms import form_of
 from schemas.log_trouble import PartitionCountChangedError
 from schemas.registry import encode_event
 from schemas.state_records import changes_of
@@ -22,6 +21,7 @@ from streams.settings_topic import save_settings
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.records.dead_letters import read_dead_letter
+from streams.state.records.schema_ids import read_original
 from streams.topics import DEADLETTER, STATE
 
 log = structlog.get_logger(__name__)
@@ -104,16 +104,7 @@ class SurplusPartitions:
         return offsets
 
     async def _decode(self, record: LogRecord) -> tuple[str, Iterable[StateChange]]:
-        value = record.value
-        form, ids = form_of(value), self._context.schema_ids
-        if value is None or form is None:
-            return changes_of(value, self._region)
-        if form is Form.FAUST:
-            event = read_faust(value, self._region)
-        elif form is Form.EXACT:
-            event = read_exact(value)
-        elif ids is None:
-            raise MalformedEventError("set state.schema_registry.url, and produce the change again")
-        else:
-            event = read_framed(value, await ids.header(schema_id_of(value)))
+        if form_of(record.value, record.headers) is None:
+            return changes_of(record.value, self._region)
+        event = await read_original(record, self._region, self._context.schema_ids)
         return changes_of(encode_event(*event), self._region)

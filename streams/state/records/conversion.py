@@ -11,14 +11,19 @@ from typing import Any, Final
 from connectors.log import LogRecord, NewRecord, RecordRange
 from schemas.clocks import pack_stamp
 from schemas.field_writes import needs_seen
-from schemas.input_forms import form_of
+from schemas.framing import VALUE_ID_HEADERS, is_framed
+from schemas.input_forms import Form, form_of
 from schemas.registry import Record, encode_event
 from schemas.state_records import MARK, changes_of
 from schemas.time_marks import MarkKind, mark_kind_in
 from streams.state.records.previews import reviewed_end_of
 
 CONVERTED_HEADER: Final = "dwcp-converted-offset"
-"""Names the original. Originals are settled in order, so it also vouches for all before it."""
+"""Names the original. Originals are settled in order, so it also vouches for all before it.
+
+It does not vouch for an original that release 0.6.0 takes for garbage: see `is_left_by_older`.
+"""
+_OUTDATED_HEADERS: Final = frozenset({CONVERTED_HEADER, *VALUE_ID_HEADERS})
 _OFFSET_DIGITS_MAX: Final = 19
 _CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 
@@ -36,7 +41,7 @@ def kind_at_origin(mark: LogRecord) -> MarkKind | None:
 
 def _as_shipped(record: LogRecord) -> LogRecord:
     """Give every mark its kind, so that one without shows peers an owner of an older release."""
-    if form_of(record.value):
+    if form_of(record.value, record.headers):
         return record._replace(key=None, value=MARK, headers=(MarkKind.TIME_ONLY.header,))
     if record.headers and reviewed_end_of(record) is not None:
         kind = mark_kind_in(record.headers)
@@ -50,7 +55,14 @@ def original_offset(record: LogRecord) -> int | None:
     """Return the offset of the original that a record was written for, if any."""
     text = dict(record.headers).get(CONVERTED_HEADER, b"")
     is_offset = text.isdigit() and len(text) <= _OFFSET_DIGITS_MAX and int(text) < record.offset
-    return int(text) if is_offset and not form_of(record.value) else None
+    return int(text) if is_offset and not form_of(record.value, record.headers) else None
+
+
+def is_left_by_older(record: LogRecord) -> bool:
+    """Tell whether release 0.6.0 converts the originals behind this one, and refuses it later."""
+    return form_of(record.value, record.headers) is Form.FRAMED and not is_framed(
+        record.value or b""
+    )
 
 
 def overtaken_offsets(records: Sequence[LogRecord]) -> set[int]:
@@ -61,7 +73,7 @@ def overtaken_offsets(records: Sequence[LogRecord]) -> set[int]:
     later: set[tuple[bytes | None, int]] = set()
     offsets = set()
     for record in reversed(records):
-        if form_of(record.value):
+        if form_of(record.value, record.headers):
             if (record.key, record.record_time_ms) in later:
                 offsets.add(record.offset)
         elif record.key is not None and original_offset(record) is None:
@@ -96,7 +108,7 @@ class Rewriter:
             ):
                 change["seen"] = [*seen, {"region": self._region, "offset": original.offset}]
             self._note_inserts(change["entity_id"], change["deltas"], math.inf)
-        headers = [header for header in original.headers if header[0] != CONVERTED_HEADER]
+        headers = [header for header in original.headers if header[0] not in _OUTDATED_HEADERS]
         headers.append((CONVERTED_HEADER, b"%d" % original.offset))
         return NewRecord(original.key, encode_event(name, event), tuple(headers))
 

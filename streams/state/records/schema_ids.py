@@ -1,122 +1,183 @@
-"""The ids that a region's Schema Registry gives to the schemas of state."""
+"""Finds the schemas that records name in a region's Schema Registry.
+
+An id is asked for again every second while it is in use, because a registry that has lost its data
+gives it to another schema. While the registry is away, records with known ids go on.
+"""
 
 import contextlib
-from collections.abc import Sequence
-from typing import Final, Protocol, TypeVar
+import math
+from dataclasses import dataclass
+from functools import partial
+from typing import Final
 
-import structlog
-
+from connectors.log import LogRecord
 from connectors.retries import Retries
-from schemas.errors import SchemaRegistryError, UnknownSchemaError
-from schemas.framing import frame
-from schemas.input_forms import change_header, change_schemas
-from schemas.registry import FOLDER, Record, encode_event
-from streams import topics
-
-log = structlog.get_logger(__name__)
+from connectors.timing import now_s, wall_ms
+from schemas.errors import EventError, MalformedEventError, SchemaRegistryError, UnknownSchemaError
+from schemas.framing import IdKind, SchemaName, framings
+from schemas.input_forms import CHANGE_EVENTS, Form, form_of, read_record
+from schemas.registry import Record
+from streams.settings_topic import SettingsView
+from streams.state.records.known_schemas import BY_FILE, KnownSchemas
+from streams.state.records.own_schemas import FRESH_S, LAG_S, OwnSchemas, SchemaSource
 
 RETRY_S: Final = 2.0
 IDS_MAX: Final = 1_024
 
-Value = TypeVar("Value")
 
+@dataclass(slots=True)
+class _Lookup:
+    """What the registry has said of a name.
 
-class SchemaSource(Protocol):
-    """A Schema Registry. Both calls raise `SchemaRegistryError` if it gives no answer."""
+    Attributes:
+        answered_s: When it last answered.
+        missing_since_s: Since when it says that it has no such schema; None if it has one.
+        failure: Why the last question got no answer; empty if it got one.
+    """
 
-    async def schema_text(self, schema_id: int) -> str | None:
-        """Return the schema with an id; None if there is none."""
-        ...
+    answered_s: float = -math.inf
+    missing_since_s: float | None = None
+    failure: str = ""
 
-    async def publish(self, subject: str, schema_texts: Sequence[str]) -> int:
-        """Register Avro schemas under a subject of ours, and return the id of the last one."""
-        ...
+    @property
+    def may_lag(self) -> bool:
+        """Whether the schema may only not have reached the replica that answers."""
+        return self.missing_since_s is not None and self.answered_s < self.missing_since_s + LAG_S
 
 
 class SchemaIds:
-    """Registers our schemas and looks up those of writers.
+    """A node's dealings with the registry.
 
     Attributes:
-        trouble: Why our schemas are not registered; empty if they are, or before the first try.
+        own: The ids of our schemas.
     """
 
-    def __init__(self, source: SchemaSource) -> None:
-        self._merged_id: int | None = None
-        self.trouble = ""
+    def __init__(self, source: SchemaSource, settings: SettingsView) -> None:
         self._source = source
-        self._headers: dict[int, bytes | None] = {}
-        self._failures: dict[int, str] = {}
-        self._is_registered = False
+        self._known = KnownSchemas(settings)
+        self.own = OwnSchemas(source, self._known)
+        self._lookups: dict[SchemaName, _Lookup] = {}
+        self._misses_since_s = self._last_miss_s = -math.inf
 
     async def run(self) -> None:
-        """Register our schemas and repeat failed lookups, until cancelled."""
-        await Retries("registry.failed", on=Exception).repeat(self.retry, RETRY_S)
+        """Keep our schemas registered and repeat failed lookups, until cancelled."""
+        retries = Retries("registry.failed", on=Exception)
+        await retries.repeat(self.retry, RETRY_S, sleep=self.own.wait)
 
     async def retry(self) -> None:
         """Try once what is still undone."""
-        for schema_id in list(self._failures):
-            with contextlib.suppress(SchemaRegistryError, UnknownSchemaError):
-                await self._look_up(schema_id)
-        if not self._is_registered:
-            await self._register()
+        with contextlib.suppress(SchemaRegistryError):
+            await self.own.check()
+        for name in self._known.wanted():
+            if not (await self._look_up(name)).failure:
+                await self._known.note_answered(name)
+        for name, lookup in [*self._lookups.items()]:
+            is_due = lookup.failure or lookup.may_lag
+            if is_due and (await self._look_up(name)).failure:
+                self._lookups[name] = self._lookups.pop(name, lookup)  # others first, next time
+                break
 
-    def frame_merged(self, merged: Record) -> bytes:
-        """Return a `MergedEntity` in Confluent's wire format.
-
-        Raises:
-            SchemaRegistryError: Its schema is not registered yet.
-        """
-        if self._merged_id is None:
-            raise SchemaRegistryError(self.trouble or "its schema is being registered")
-        return frame(encode_event("MergedEntity", merged), self._merged_id)
-
-    def is_failing(self, schema_id: int) -> bool:
-        """Tell whether the last lookup of an id got no answer."""
-        return schema_id in self._failures
-
-    async def header(self, schema_id: int) -> bytes | None:
-        """Return `change_header` of the schema with an id.
-
-        Raises:
-            UnknownSchemaError: The registry has no such id.
-            SchemaRegistryError: It does not answer. Only `run` asks again, so that one timeout
-                after another does not hold up the other partitions.
-        """
-        if schema_id in self._failures:
-            raise SchemaRegistryError(self._failures[schema_id])
-        if schema_id not in self._headers:
-            await self._look_up(schema_id)
-        return self._headers[schema_id]
-
-    async def _look_up(self, schema_id: int) -> None:
+    async def read(self, record: LogRecord, region: str) -> tuple[str, Record]:
+        """Decode a record of the form `FRAMED`; raises as `read_original`."""
+        await self._known.load()
+        names = _names(record)
+        for name in names:
+            lookup = self._lookups.get(name, _Lookup())
+            # Only `run` asks again, so that one timeout after another holds up no other partition.
+            if not lookup.failure and now_s() >= lookup.answered_s + FRESH_S:
+                await self._look_up(name)
+        if failure := self._failure(names):
+            raise SchemaRegistryError(failure)
+        schemas_of = partial(self._known.schemas_at, record.record_time_ms)
         try:
-            text = await self._source.schema_text(schema_id)
-        except SchemaRegistryError as error:
-            _keep(self._failures, schema_id, str(error))
-            raise
-        self._failures.pop(schema_id, None)
-        if text is None:
-            raise UnknownSchemaError(
-                f"schema id {schema_id} is not in the registry of state.schema_registry.url: "
-                "point the serializer at that registry, and produce the change again"
-            )
-        _keep(self._headers, schema_id, change_header(text))
+            return read_record(record.value or b"", record.headers, region, schemas_of)
+        except EventError as error:
+            if self._may_lag(names, record):
+                raise SchemaRegistryError(
+                    f"it is not there yet, for up to {LAG_S:.0f} s"
+                ) from error
+            if any(name in self._known for name in names):
+                raise
+        raise UnknownSchemaError(
+            f"{names[0]} is not in the registry of state.schema_registry.url: point the serializer "
+            f"at that registry. Replay the record once the schema is there, or {BY_FILE}"
+        )
 
-    async def _register(self) -> None:
-        merged = (FOLDER / "dwcp.MergedEntity.avsc").read_text()
+    def is_waiting(self, record: LogRecord) -> bool:
+        """Tell whether `read` has no reason to do better than last time."""
+        names = _names(record)
+        return bool(self._failure(names)) or self._may_lag(names, record)
+
+    def _failure(self, names: list[SchemaName]) -> str:
+        """Return why a record cannot be read without the registry; empty if it can."""
+        is_any_known = any(name in self._known for name in names)
+        for name in names:
+            lookup = self._lookups.get(name, _Lookup())
+            is_known_missing = is_any_known and lookup.missing_since_s is not None
+            if lookup.failure and name not in self._known and not is_known_missing:
+                return lookup.failure
+        return ""
+
+    def _may_lag(self, names: list[SchemaName], record: LogRecord) -> bool:
+        """Old records share one wait, or each unknown id in a backlog would take its own."""
+        lookups = [self._lookups.get(name, _Lookup()) for name in names]
+        is_recent = wall_ms() - record.record_time_ms < LAG_S * 1_000
+        is_worth_waiting = is_recent or now_s() < self._misses_since_s + LAG_S
+        is_missing = all(one.missing_since_s is not None and not one.failure for one in lookups)
+        return is_worth_waiting and is_missing and any(one.may_lag for one in lookups)
+
+    async def _look_up(self, name: SchemaName) -> _Lookup:
+        lookup = self._lookups.setdefault(name, _Lookup())
+        if len(self._lookups) > IDS_MAX:
+            del self._lookups[next(iter(self._lookups))]
+        asked_s = now_s()
         try:
-            self._merged_id = await self._source.publish(f"{topics.MERGED}-value", [merged])
-            await self._source.publish(f"{topics.STATE}-value", change_schemas())
+            schema = await self._source.schema(name)
+            if schema is not None and not self._known.has(name, schema):
+                await self.own.check()  # a loss has to be noted before what follows it
+                await self._known.remember(name, schema)
         except SchemaRegistryError as error:
-            trouble = f"cannot register schemas at state.schema_registry.url: {error}"
-            if trouble != self.trouble:
-                log.warning("schemas.unregistered", error=str(error))
-            self.trouble = trouble
-        else:
-            self.trouble, self._is_registered = "", True
+            lookup.failure = str(error)
+            return lookup
+        lookup.answered_s, lookup.failure = asked_s, ""
+        if schema is not None:
+            lookup.missing_since_s = None
+        elif lookup.missing_since_s is None:
+            lookup.missing_since_s = asked_s
+            if asked_s > self._last_miss_s + 2 * LAG_S:
+                self._misses_since_s = asked_s
+            self._last_miss_s = asked_s
+        return lookup
 
 
-def _keep(by_id: dict[int, Value], schema_id: int, value: Value) -> None:
-    by_id[schema_id] = value
-    if len(by_id) > IDS_MAX:
-        del by_id[next(iter(by_id))]
+async def read_original(
+    record: LogRecord, region: str, ids: SchemaIds | None
+) -> tuple[str, Record]:
+    """Decode a record of a region's log that has one of the `Form`s, as a change or a batch.
+
+    Raises:
+        EventError: It is to be refused.
+        SchemaRegistryError: It has to wait for the registry.
+        LogError: Kafka did not do its part.
+    """
+    value = record.value or b""
+    if form_of(value, record.headers) is not Form.FRAMED:
+        return read_record(value, record.headers, region)
+    schema = _names(record)[0]
+    if schema.kind is IdKind.GLUE:
+        raise UnknownSchemaError(
+            "the record is in the format of AWS Glue's registry, which DWCP cannot ask: produce "
+            f"JSON, or use a registry with Confluent's API. Unless it is compressed, {BY_FILE}"
+        )
+    if ids is None:
+        raise MalformedEventError(
+            f"the record names {schema} of a registry: set state.schema_registry.url, and replay it"
+        )
+    name, event = await ids.read(record, region)
+    if name not in CHANGE_EVENTS:
+        raise MalformedEventError(f"{schema} is neither StateChange nor StateBatch, but {name}")
+    return name, event
+
+
+def _names(record: LogRecord) -> list[SchemaName]:
+    return [framing.schema for framing in framings(record.value or b"", record.headers)]

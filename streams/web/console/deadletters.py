@@ -12,6 +12,7 @@ from connectors.timing import wall_ms
 from schemas.errors import EventError
 from schemas.registry import Record, decode_event
 from streams import topics
+from streams.state.admin.letter_contents import LetterContents
 from streams.state.admin.operators import replay_letter
 from streams.state.records.dead_letters import read_dead_letter, replayed
 from streams.web.api import console as api
@@ -49,7 +50,8 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
         letter = _read(found)
         if call.is_dry_run:
             count = await state_partition_count(log)
-            changes = len(replayed(letter, region, count, wall_ms()))
+            plain = await LetterContents(log, region).plain(letter)
+            changes = len(replayed(plain, region, count, wall_ms())) if plain else 0
             return {"changes": changes, "is_dry_run": True}
         changes = await replay_letter(log, (found.key or b"").decode(), letter)
         return {"changes": changes}

@@ -1,0 +1,72 @@
+"""A Schema Registry in the test's process, for faults that a real one does not show on demand."""
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from uuid import UUID
+
+from aiohttp import web
+from aiohttp.test_utils import TestServer
+
+
+class StandInRegistry:
+    """It speaks the part of Confluent's API that state needs. A schema's GUID is its id.
+
+    Attributes:
+        hidden: Ids that the replica which answers does not know yet.
+        is_silent: It answers only after a client has given up.
+    """
+
+    def __init__(self):
+        self.url = ""
+        self.hidden = set()
+        self.is_read_only = self.is_silent = False
+        self.lose_data()
+
+    def lose_data(self):
+        self.schemas, self.subjects = [], defaultdict(list)
+
+    def register(self, subject, text, references=()):
+        """Return the id; `references` are subjects, of which the first version is meant."""
+        listed = [{"name": name, "subject": name, "version": 1} for name in references]
+        schema = {"schema": text, "references": listed}
+        if schema not in self.schemas:
+            self.schemas.append(schema)
+        number = self.schemas.index(schema) + 1
+        if number not in self.subjects[subject]:
+            self.subjects[subject].append(number)
+        return number
+
+    @contextlib.asynccontextmanager
+    async def serving(self):
+        app = web.Application()
+        app.router.add_route("*", "/{path:.*}", self._answer)
+        async with TestServer(app) as server:
+            self.url = str(server.make_url(""))
+            yield self
+
+    async def _answer(self, request):
+        if self.is_silent:
+            await asyncio.sleep(10)
+        match request.method, request.path.split("/")[1:]:
+            case "POST", _ if self.is_read_only:
+                return _error(40301)
+            case "POST", ["subjects", subject, "versions"]:
+                text = (await request.json())["schema"]
+                return web.json_response({"id": self.register(subject, text)})
+            case "GET", ["schemas", kind, name]:
+                return self._schema(int(name) if kind == "ids" else UUID(name).int)
+            case "GET", ["subjects", subject, "versions"] if self.subjects[subject]:
+                return web.json_response([*range(1, len(self.subjects[subject]) + 1)])
+            case "GET", ["subjects", subject, "versions", version] if self.subjects[subject]:
+                return self._schema(self.subjects[subject][int(version) - 1])
+        return _error(40401)
+
+    def _schema(self, number):
+        if number in self.hidden or not 0 < number <= len(self.schemas):
+            return _error(40403)
+        return web.json_response(self.schemas[number - 1] | {"id": number})
+
+
+def _error(code):
+    return web.json_response({"error_code": code, "message": "no"}, status=code // 100)

@@ -1,0 +1,222 @@
+"""A Schema Registry may lag, deny writes, have several addresses, or lose its data."""
+
+import asyncio
+import contextlib
+import json
+from uuid import UUID
+
+import pytest
+from fastavro import parse_schema
+
+from connectors.log import NewRecord
+from schemas.errors import EventError
+from schemas.framing import merged_entity, schema_id_of
+from schemas.registry import FOLDER, encode_with
+from schemas.writer_schemas import WriterSchema
+from streams import topics
+from streams.state.admin.letter_contents import LetterContents
+from streams.state.admin.operators import dead_letters, replay_letter
+from tests.harness.simulated.nodes.world import LEAN, Timers, World
+from tests.harness.stand_in_registry import StandInRegistry
+
+CHANGE = json.loads((FOLDER / "history" / "StateChange.2.avsc").read_text())
+SOURCE = {"name": "source", "type": "string", "default": ""}
+EXTENDED = CHANGE | {"fields": [*CHANGE["fields"], SOURCE]}
+CHANGE_ID, ENTITY_ID, ENTITY_TYPE, *OTHERS = EXTENDED["fields"]
+SWAPPED = CHANGE | {"fields": [CHANGE_ID, ENTITY_TYPE, ENTITY_ID, *OTHERS]}
+ADD = {
+    "change_id": "p/1",
+    "entity_id": "e",
+    "entity_type": "vm",
+    "operation": "patch",
+    "deltas": [{"path": "/n", "operation": "add", "value": 1}],
+    "origin_region": "ams",
+}
+
+
+class Site:
+    """A region of one node and one partition, with its registry."""
+
+    def __init__(self, world, registry):
+        self.world, self.region, self.registry = world, world["ams"], registry
+        self.log = self.region.open_log()
+
+    async def start(self, url=None):
+        state = {"partition_count": 1, "merged_topic": True, "merged_framing": "confluent"}
+        self.region.configure(state=state | {"schema_registry": {"url": url or self.registry.url}})
+        await self.region.start()
+        await asyncio.sleep(1)
+
+    def register(self, schema):
+        return self.registry.register("dwcp.state-value", json.dumps(schema))
+
+    def produce(self, schema_id, schema=EXTENDED, *, in_header=False):
+        name = b"\1" + UUID(int=schema_id).bytes if in_header else b"\0" + schema_id.to_bytes(4)
+        data = encode_with(parse_schema(schema), ADD)
+        headers = (("__value_schema_id", name),) if in_header else ()
+        record = NewRecord(b"e", data if in_header else name + data, headers)
+        self.region.cluster.append(topics.STATE, 0, record)
+
+    def merged_records(self):
+        start, end = self.region.cluster.offsets(topics.MERGED)[0]
+        return self.region.cluster.read(topics.MERGED, 0, start, end).records
+
+    def is_readable(self, record):
+        """Tell whether a stock consumer finds the right schema."""
+        schemas = dict(enumerate(self.registry.schemas, start=1))
+        return "MergedEntity" in schemas.get(schema_id_of(record.value), {}).get("schema", "")
+
+    def documents(self):
+        merged = [merged_entity(record.value) for record in self.merged_records()]
+        return {one["entity_id"]: json.loads(one["document"]) for one in merged}
+
+    async def counts(self, count, within_s=10):
+        await self.world.until(lambda: self.documents() == {"e": {"n": count}}, within_s, "n")
+
+    async def details(self):
+        return [letter["detail"] for letter in (await dead_letters(self.log)).values()]
+
+    async def replay(self, schema=None):
+        writer = schema and WriterSchema.of(json.dumps(schema))
+        contents = LetterContents(self.log, "ams", writer)
+        letters = await dead_letters(self.log)
+        return [await replay_letter(self.log, *one, None, contents) for one in letters.items()]
+
+
+@pytest.fixture
+async def site():
+    async with contextlib.AsyncExitStack() as stack:
+        world = World(["ams"], settings=LEAN, rare=Timers.BESIDE_STATE)
+        await stack.enter_async_context(world)
+        registry = await stack.enter_async_context(StandInRegistry().serving())
+        yield Site(world, registry)
+
+
+async def test_references_and_a_guid_in_a_header_behind_a_dead_address(site):
+    await site.start(f"http://127.0.0.1:1, {site.registry.url}")
+    for name, references in [
+        ("JsonValue", []),
+        ("FieldDelta", ["JsonValue"]),
+        ("OriginPosition", []),
+        ("StateChange", ["FieldDelta", "OriginPosition"]),
+    ]:
+        number = site.registry.register(
+            name, (FOLDER / f"dwcp.{name}.avsc").read_text(), references
+        )
+    site.produce(number, CHANGE)
+    site.produce(number, CHANGE, in_header=True)
+
+    await site.counts(2)
+    assert await site.details() == []
+
+
+async def test_a_short_lag_is_waited_for_and_a_long_one_is_replayed(site):
+    await site.start()
+    first, second = site.register(EXTENDED), site.register(SWAPPED)
+    site.registry.hidden = {first, second}
+    site.produce(first)
+    await asyncio.sleep(3)
+    site.registry.hidden = {second}
+    await site.counts(1)
+
+    site.produce(second, SWAPPED)
+    site.produce(second, SWAPPED, in_header=True)
+    site.produce(first)
+    await site.counts(2, within_s=25)
+    site.registry.hidden.clear()
+
+    assert await site.replay() == [1, 1]
+    await site.counts(4)
+
+
+async def test_an_account_that_may_only_read_looks_its_id_up(site):
+    site.registry.is_read_only = True
+    number = site.register(EXTENDED)
+    await site.start()
+    site.produce(number)
+    await asyncio.sleep(5)
+    assert "register dwcp.MergedEntity.avsc" in str(await site.region.node.read("/status"))
+
+    text = (FOLDER / "history" / "MergedEntity.1.avsc").read_text()
+    site.registry.register("dwcp.merged-value", text)
+    await site.counts(1)
+
+    assert all(map(site.is_readable, site.merged_records()))
+    assert (await site.region.node.read("/status"))["problems"] == []
+
+
+async def test_known_ids_go_on_while_the_registry_is_silent(site):
+    await site.start()
+    number = site.register(EXTENDED)
+    site.produce(number)
+    await site.counts(1)
+    site.registry.is_silent = True
+    await asyncio.sleep(2)
+    site.produce(number)
+    await site.counts(2)
+
+    site.produce(number)
+    await site.counts(3, within_s=1)
+    site.registry.is_silent = False
+
+
+async def test_after_a_loss_the_merged_topic_gets_the_new_id(site):
+    await site.start()
+    async with site.region.client() as dwcp:
+        await dwcp.put("old", {})
+        await asyncio.sleep(1.1)
+        site.registry.lose_data()
+        await asyncio.sleep(0)
+        site.registry.register("other", '"string"')
+        before = len(site.merged_records())
+        await asyncio.sleep(1)
+        await dwcp.put("new", {})
+    await asyncio.sleep(10)
+
+    written = site.merged_records()[before:]
+    assert {record.key for record in written} == {b"old", b"new"}
+    assert all(map(site.is_readable, written))
+
+
+async def test_after_a_loss_old_and_new_producers_share_an_id(site):
+    await site.start()
+    number = site.register(EXTENDED)
+    site.produce(number)
+    await site.counts(1)
+    site.registry.lose_data()
+    await asyncio.sleep(3)
+    shorter = CHANGE | {"fields": CHANGE["fields"][:-3] + CHANGE["fields"][-3:-1]}
+    assert site.register(shorter) == number
+
+    site.produce(number, shorter)
+    await site.counts(2)
+    await site.region.stop()
+    await site.start()
+    site.produce(number)
+
+    await site.counts(3)
+    assert await site.details() == []
+
+
+@pytest.mark.parametrize(("was_seen", "why"), [(True, "several schemas"), (False, "lost its data")])
+async def test_a_record_from_before_a_loss_is_not_read_with_another_schema(site, was_seen, why):
+    await site.start()
+    number = site.register(EXTENDED)
+    if was_seen:
+        site.produce(number)
+        await site.counts(1)
+    await site.region.stop()
+    site.produce(number)
+    await asyncio.sleep(1)
+    site.registry.lose_data()
+    for size in range(1, number):
+        site.registry.register("other", json.dumps({"type": "fixed", "name": "F", "size": size}))
+    assert site.register(SWAPPED) == number
+    await site.start()
+
+    (detail,) = await site.details()
+    assert why in detail
+    with pytest.raises(EventError, match=why):
+        await site.replay()
+    assert await site.replay(EXTENDED) == [1]
+    await site.counts(1 + was_seen)
