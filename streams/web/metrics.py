@@ -39,7 +39,7 @@ _LINK_COUNTERS = {
     "probe_bytes": "Bytes that probes sent, before TLS",
 }
 _LINK_GAUGES = {
-    "rtt_ms": ("rtt_milliseconds", "Round trip"),
+    "rtt_ms": ("rtt_milliseconds", "Round trip; prefer dwcp_link_rtt_seconds"),
     "rate_bytes_s": ("rate_bytes", "Peak bytes per second in the last minute"),
     "limited_share": ("limited_ratio", "Share of the last minute in which the link was saturated"),
     "repeated_share": ("repeated_ratio", "Share of the last minute's bytes that TCP retransmitted"),
@@ -170,6 +170,12 @@ def _reasons(base: type[DwcpError]) -> Iterator[str]:
 def _visible(visible: dict[str, Any]) -> Iterator[Metric]:
     text = "Time from produce in another region until visible here"
     quantiles = [("0.5", visible["p50"]), ("0.99", visible["p99"])]
+    summary = Metric("dwcp_visible_seconds", text, "summary")
+    for quantile, delay_ms in quantiles:
+        if delay_ms is not None:
+            summary.add_sample(summary.name, {"quantile": quantile}, delay_ms / 1_000)
+    yield summary
+    text += f"; prefer {summary.name}"
     yield gauge("dwcp_visible_milliseconds", text, ["quantile"], quantiles)
 
 
@@ -201,6 +207,9 @@ def _links(links: list[dict[str, Any]]) -> Iterator[Metric]:
     ]
     states = ((link["peer"], link["address"], link["state"] in ("up", "path")) for link in links)
     yield gauge("dwcp_link_up", "1 while the link is up", labels, states)
+    measured = (link for link in links if link.get("rtt_ms") is not None)
+    round_trips = ((link["peer"], link["address"], link["rtt_ms"] / 1_000) for link in measured)
+    yield gauge("dwcp_link_rtt_seconds", "Round trip", labels, round_trips)
     for key, (name, text) in _LINK_GAUGES.items():
         values = ((link["peer"], link["address"], link.get(key)) for link in links)
         yield gauge(f"dwcp_link_{name}", text, labels, values)

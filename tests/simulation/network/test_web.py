@@ -415,6 +415,8 @@ async def test_the_metrics_are_what_prometheus_reads(node_with_status) -> None:
         ("dwcp_lag_offsets", "us-east"): 9,
         ("dwcp_visible_milliseconds", "0.5"): 1,
         ("dwcp_visible_milliseconds", "0.99"): 2,
+        ("dwcp_visible_seconds", "0.5"): 0.001,
+        ("dwcp_visible_seconds", "0.99"): 0.002,
         ("dwcp_staleness_seconds", "us-east"): 1.5,
         ("dwcp_healthy",): 0,
         ("dwcp_problem", "link_down", "links", "degraded"): 1,
@@ -436,6 +438,7 @@ async def test_the_metrics_are_what_prometheus_reads(node_with_status) -> None:
         ("dwcp_link_up", "h:1", LINK["peer"]): 1,
         ("dwcp_link_up", "h:1", "ap"): 0,
         ("dwcp_link_rtt_milliseconds", "h:1", LINK["peer"]): 12.5,
+        ("dwcp_link_rtt_seconds", "h:1", LINK["peer"]): 0.0125,
         ("dwcp_link_rate_bytes", "h:1", LINK["peer"]): 5e6,
         ("dwcp_link_rate_bytes", "h:1", "ap"): 5e6,
         **{
