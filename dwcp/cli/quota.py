@@ -13,6 +13,7 @@ from schemas.errors import ConfigError
 _POLLS_MAX = 50
 _POLL_S = 0.1
 _MIB = 1 << 20
+_RATE_MIB_MAX = 1 << 43  # Kafka stores bytes a second in 64 bits
 
 
 @click.group(
@@ -56,8 +57,8 @@ def set_quota(
         raise ConfigError("--user", user, "give either --client or --user")
     if user == "" and not client_id:  # as from an unset shell variable
         raise ConfigError("--user", user, "name a user, or leave it out to limit all clients")
-    given = {PRODUCE: produce_mib, CONSUME: consume_mib}
-    rates = {name: mib * _MIB or None for name, mib in given.items() if mib is not None}
+    given = ((PRODUCE, "--produce-mib", produce_mib), (CONSUME, "--consume-mib", consume_mib))
+    rates = {name: _whole_bytes(flag, mib) for name, flag, mib in given if mib is not None}
     if not rates:
         raise ConfigError("--produce-mib", None, "set it, or --consume-mib")
     kind = "user" if user else "client-id"
@@ -71,6 +72,13 @@ def set_quota(
 def list_quotas(client: dict[str, Any], *, as_json: bool) -> None:
     """List all quotas."""
     _show(asyncio.run(_quotas(client)), as_json=as_json)
+
+
+def _whole_bytes(flag: str, mib: float) -> float | None:
+    """Return a rate as Kafka takes it, or None for no limit."""
+    if not mib <= _RATE_MIB_MAX:  # also NaN
+        raise ConfigError(flag, mib, f"give up to {_RATE_MIB_MAX:,}, or 0 for no limit")
+    return max(1, round(mib * _MIB)) if mib else None
 
 
 async def _quotas(
@@ -104,6 +112,6 @@ def _show(rows: list[dict[str, Any]], *, as_json: bool) -> None:
         table.add_column(name)
     for row in rows:
         rates = [row.get(name) for name in ("producer_byte_rate", "consumer_byte_rate")]
-        shown = ["no limit" if rate is None else f"{rate / _MIB:g}" for rate in rates]
+        shown = ["no limit" if rate is None else f"{round(rate / _MIB, 6):g}" for rate in rates]
         table.add_row(f"{row['kind']} {row['name'] or '(all others)'}", *shown)
     console.print(table)
