@@ -10,7 +10,7 @@ from aiohttp.test_utils import TestServer
 from tests.harness.repository import ROOT
 
 
-async def run_raft_tests(urls, isolate, **faults):
+async def run_raft_tests(urls, isolate, *go_flags, **faults):
     """`isolate` takes all regions that are cut off from now on; other faults a region or log."""
     isolated = set()
 
@@ -31,6 +31,7 @@ async def run_raft_tests(urls, isolate, **faults):
         variables = {f"{name.upper()}_URL": url for name, url in urls.items()}
         tests = await asyncio.create_subprocess_exec(
             *("go", "test", "-tags=live", "-count=1", "-parallel=8", "-failfast", "-v"),
+            *go_flags,
             cwd=ROOT / "clients" / "go" / "raft",
             env=os.environ | variables | {"FAULTS_URL": str(server.make_url(""))},
             process_group=0,

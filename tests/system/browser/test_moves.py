@@ -1,5 +1,7 @@
 """The overview shows missing rights, the last drill, a cutover's steps and a log at risk."""
 
+import pytest
+
 from connectors.log import TopicSpec
 from dwcp.client.http import post_json
 from tests.harness.acls import enforce
@@ -9,6 +11,7 @@ from tests.harness.console_nodes import Regions
 from tests.harness.simulated.nodes.seams import Timers
 
 
+@pytest.mark.long("test_console.py and simulation/network/test_console_mirror.py")
 async def test_from_a_failed_drill_to_a_finished_cutover(tmp_path):
     regions = Regions(Timers.ALL & ~Timers.CONSOLE)
     regions.east.create(TopicSpec("orders", 1))

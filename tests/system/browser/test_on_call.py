@@ -124,7 +124,7 @@ def values(first, end):
     return [b"%d" % number for number in range(first, end)]
 
 
-@pytest.mark.long("test_console.py and test_moves.py")
+@pytest.mark.long("test_console.py")
 async def test_a_mirror_is_added_stops_is_repaired_and_a_group_fails_over(tmp_path, monkeypatch):
     web = {}
     for right, token in TOKENS.items():

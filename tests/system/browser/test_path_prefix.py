@@ -65,6 +65,7 @@ async def test_the_console_loads_and_links_only_below_its_prefix(tmp_path):
             assert urljoin(str(answer.url), server["url"]) == f"{base}/"
 
 
+@pytest.mark.long("the test above, and web/test_web_access.py")
 async def test_regions_of_one_host_keep_their_own_logins(tmp_path, monkeypatch):
     """East is at the root, so its cookies also reach west."""
     async with web_world(TOKENS, Timers.FAUST, edges=[]) as world:

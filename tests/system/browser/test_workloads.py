@@ -4,6 +4,7 @@ import asyncio
 import select
 import socket
 
+import pytest
 from aiohttp import web
 
 from tests.harness.browser import chromium
@@ -20,6 +21,7 @@ async def readable(connection):
     await until(lambda: bool(poll.poll(0)), 3_600, "bytes for QEMU")
 
 
+@pytest.mark.long("test_console.py and simulation/network/test_console.py")
 async def test_what_a_sibling_does_is_shown_and_unknown_once_it_fails_to_answer(monkeypatch):
     monkeypatch.setattr(socket.socket, "readable", readable, raising=False)
     unreachable_urls = set()

@@ -13,7 +13,7 @@ from tests.harness.kafka_versions import OLD_KAFKA
 from tests.harness.regions import new_broker, running
 from tests.harness.waiting import until
 
-pytestmark = pytest.mark.long("the migration in mirror/test_other_kafkas.py")
+pytestmark = pytest.mark.long("unit/properties/test_old_formats.py")
 
 FORMAT = "message.format.version"
 VERSIONS = ("0.9.0", "0.10.2", "2.8")  # by format

@@ -55,9 +55,18 @@ pytestmark = pytest.mark.skipif(
     reason="a guest needs Debian's packages qemu-system-x86 and qemu-utils",
 )
 
-ANY_PEER = pytest.mark.parametrize("hosts", ["new", "old source", "old target"], indirect=True)
-AS_IN_0_4 = pytest.mark.parametrize("hosts", ["new", "both old"], indirect=True)
-AS_IN_0_5 = pytest.mark.parametrize("hosts", ["new", "both 0.5"], indirect=True)
+LONG = pytest.mark.long("the tests of this file that lack the mark")
+
+
+def between(*old_peers):
+    """Run a test between today's nodes, and in `make test-soak` also with those of a release."""
+    cases = ["new", *(pytest.param(peers, marks=LONG) for peers in old_peers)]
+    return pytest.mark.parametrize("hosts", cases, indirect=True)
+
+
+ANY_PEER = between("old source", "old target")
+AS_IN_0_4 = between("both old")
+AS_IN_0_5 = between("both 0.5")
 ANY_READING = pytest.mark.parametrize(
     ("image_format", "serves"), [("raw", False), ("qcow2", False), ("qcow2", True)]
 )
@@ -180,6 +189,7 @@ async def test_another_guest_s_disk_of_the_same_name_is_left_alone(hosts):
     assert resident.stat().st_mtime_ns == written_ns
 
 
+@LONG
 async def test_disks_are_paired_by_device(hosts):
     ours = [filled(hosts.here / name) for name in ("a.img", "b.img")]
     theirs = [blank(hosts.there / name) for name in ("b.img", "a.img")]
@@ -189,6 +199,7 @@ async def test_disks_are_paired_by_device(hosts):
 
 
 @pytest.mark.parametrize("use", ["hard link", "symlink", "backing file", "no locks", "unseen"])
+@LONG
 async def test_a_file_that_another_guest_uses_is_not_written(hosts, use, monkeypatch):
     await hosts.pair()
     disk = hosts.there / "web.img"
@@ -203,6 +214,7 @@ async def test_a_file_that_another_guest_uses_is_not_written(hosts, use, monkeyp
     await is_refused(hosts, "is in use")
 
 
+@LONG
 async def test_no_guest_can_open_a_disk_while_it_arrives(hosts, midway):
     async def start_another():
         other = await hosts.qemu(hosts.there / "other.qmp", *drive(hosts.there / "web.img"))
@@ -215,6 +227,7 @@ async def test_no_guest_can_open_a_disk_while_it_arrives(hosts, midway):
     assert states == ["ended"]
 
 
+@LONG
 async def test_a_disk_that_was_replaced_under_the_waiting_qemu_is_refused(hosts):
     await hosts.pair()
     blank(hosts.there / "new.img").replace(hosts.there / "web.img")
@@ -222,6 +235,7 @@ async def test_a_disk_that_was_replaced_under_the_waiting_qemu_is_refused(hosts)
 
 
 @ANY_PEER
+@LONG
 async def test_a_file_in_both_folders_is_not_written(hosts, midway):
     disk = filled(hosts.here / "web.img")
     os.link(disk, hosts.there / "web.img")
@@ -255,6 +269,7 @@ async def test_shared_storage_outside_the_folder_works(hosts):
 
 
 @pytest.mark.parametrize("passes_locks", [True, False])
+@LONG
 async def test_two_hosts_write_no_file_that_they_share(hosts, midway, monkeypatch, passes_locks):
     def as_other_host(ours, theirs):
         facts = theirs.disks[0].images[0].facts
@@ -279,6 +294,7 @@ async def test_two_hosts_write_no_file_that_they_share(hosts, midway, monkeypatc
 
 
 @pytest.mark.parametrize("is_written", [False, True])
+@LONG
 async def test_a_copy_outside_the_folder_serves_only_while_it_is_equal(hosts, midway, is_written):
     ours = filled(hosts.outside / "a.img")
     theirs = shutil.copy2(ours, hosts.outside / "b.img")
@@ -292,6 +308,7 @@ async def test_a_copy_outside_the_folder_serves_only_while_it_is_equal(hosts, mi
 
 
 @pytest.mark.parametrize("export", ["virtio0", "virtio1"])
+@LONG
 async def test_an_nbd_disk_must_be_the_same_export(hosts, export):
     disks = [*drive(filled(hosts.outside / "a.img"), "if=none,id=virtio0")]
     disks += drive(blank(hosts.outside / "b.img"), "if=none,id=virtio1")
@@ -307,6 +324,7 @@ async def test_an_nbd_disk_must_be_the_same_export(hosts, export):
 
 
 @ANY_PEER
+@LONG
 async def test_a_read_only_disk_does_not_arrive_empty(hosts):
     ours = filled(hosts.here / "cd.img")
     theirs = blank(hosts.there / "cd.img")
@@ -319,6 +337,7 @@ async def test_a_read_only_disk_does_not_arrive_empty(hosts):
 
 
 @ANY_PEER
+@LONG
 async def test_an_equal_read_only_disk_may_serve_other_guests(hosts):
     ours = filled(hosts.here / "cd.img")
     theirs = shutil.copy(ours, hosts.there)
@@ -332,6 +351,7 @@ async def test_an_equal_read_only_disk_may_serve_other_guests(hosts):
     [("new", False, DISK_BYTES), ("new", True, DISK_BYTES // 2), ("old target", True, DISK_BYTES)],
     indirect=["hosts"],
 )
+@LONG
 async def test_a_regenerated_seed_image_gets_a_warning(hosts, is_in_folder, size_bytes):
     ours = filled(hosts.here / "seed.img")
     theirs = filled((hosts.there if is_in_folder else hosts.outside) / "seed.img")
@@ -344,12 +364,14 @@ async def test_a_regenerated_seed_image_gets_a_warning(hosts, is_in_folder, size
 
 
 @pytest.mark.parametrize(("make", "name"), [(blank, "b.img"), (qcow2, "b.qcow2")])
+@LONG
 async def test_an_empty_read_only_disk_that_is_not_copied_is_refused(hosts, make, name):
     ours = filled(hosts.outside / "a.img")
     await hosts.pair(drive(ours, READ_ONLY), drive(make(hosts.outside / name), READ_ONLY))
     await is_refused(hosts, "shared")
 
 
+@LONG
 async def test_another_backing_file_is_refused(hosts):
     filled(hosts.here / "base.img")
     filled(hosts.there / "base.img")
@@ -358,6 +380,7 @@ async def test_another_backing_file_is_refused(hosts):
     await is_refused(hosts, "base.img")
 
 
+@LONG
 async def test_another_memory_size_is_refused(hosts):
     await hosts.pair(theirs=[*drive(blank(hosts.there / "web.img")), "-m", "32"])
     await hosts.guest.ask("stop")
@@ -375,6 +398,7 @@ async def test_a_paused_guest_is_not_started(hosts):
         await arrives(hosts, "paused")
 
 
+@LONG
 async def test_a_guest_paused_midway_stays_paused_holds_its_disk_and_moves_back(hosts, midway):
     await hosts.pair()
     midway["copied"] = lambda: hosts.guest.ask("stop")
@@ -392,6 +416,7 @@ async def test_a_guest_paused_midway_stays_paused_holds_its_disk_and_moves_back(
     await hosts.waiting.ask("cont")
 
 
+@LONG
 async def test_a_paused_guest_stays_paused_if_no_qemu_waits(hosts):
     await hosts.pair()
     await hosts.guest.ask("stop")
@@ -399,6 +424,7 @@ async def test_a_paused_guest_stays_paused_if_no_qemu_waits(hosts):
     await is_refused(hosts, "no QEMU listens")
 
 
+@LONG
 async def test_a_guest_that_qemu_has_migrated_is_not_started_again(hosts):
     await hosts.pair()
     await hosts.guest.ask("migrate", uri="exec:cat > /dev/null")
@@ -406,6 +432,7 @@ async def test_a_guest_that_qemu_has_migrated_is_not_started_again(hosts):
     await is_refused(hosts, "postmigrate")
 
 
+@LONG
 async def test_a_paused_guest_stays_paused_if_both_nodes_restart_at_the_handover(hosts):
     def send_but_go(link, move_id, kind, **fields):
         return 0 if kind == "go" else send(link, move_id, kind, **fields)
@@ -442,6 +469,7 @@ async def test_a_restart_undoes_the_move_in_a_released_note(hosts, before, after
 
 
 @pytest.mark.parametrize("state", ["running", "paused", "migrated by hand"])
+@LONG
 async def test_a_restart_during_the_pause_starts_only_a_guest_that_it_stopped(hosts, midway, state):
     async def crash():
         raise OSError("killed")
@@ -463,6 +491,7 @@ async def test_a_restart_during_the_pause_starts_only_a_guest_that_it_stopped(ho
     assert await hosts.guest.state() == ("running" if state == "running" else "postmigrate")
 
 
+@LONG
 async def test_a_restart_does_not_take_a_later_migration_for_one_that_broke_off(hosts):
     await hosts.pair()
     with (
@@ -498,6 +527,7 @@ def test_a_guest_that_the_target_cannot_load_continues():
         uvloop.run(move(Path(name)))  # as in a node: it has other errors for a closed socket
 
 
+@LONG
 async def test_a_paused_guest_that_the_target_cannot_load_is_not_started(hosts):
     await hosts.pair([*drive(filled(hosts.here / "web.img")), *EXTRA_DEVICE])
     await hosts.guest.ask("stop")
@@ -505,6 +535,7 @@ async def test_a_paused_guest_that_the_target_cannot_load_is_not_started(hosts):
     assert await hosts.guest.state() in ("paused", "postmigrate")
 
 
+@LONG
 async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, monkeypatch):
     async def unlink_and_ask(qemu, command, **arguments):
         if command == "migrate":
@@ -517,6 +548,7 @@ async def test_a_migration_that_cannot_connect_ends_with_qemu_s_reason(hosts, mo
     await fails(hosts, "Failed to connect")
 
 
+@LONG
 async def test_a_slow_node_reads_the_stream_that_blocks_qemu_s_monitor(hosts, monkeypatch):
     async def ask_and_lag(qemu, command, **arguments):
         answer = await ask(qemu, command, **arguments)
@@ -530,6 +562,7 @@ async def test_a_slow_node_reads_the_stream_that_blocks_qemu_s_monitor(hosts, mo
     await arrives(hosts)
 
 
+@LONG
 async def test_a_busy_monitor_ends_the_move(hosts, monkeypatch):
     await hosts.pair()
     async with qmp.monitor(hosts.here / "web.qmp"):
@@ -538,6 +571,7 @@ async def test_a_busy_monitor_ends_the_move(hosts, monkeypatch):
     assert "another program" in move.reason
 
 
+@LONG
 async def test_a_guest_is_resumed_once_its_monitor_answers_again(hosts, midway, monkeypatch):
     async def freeze_and_fail():
         monkeypatch.setattr(qmp, "ANSWER_S", 0.1)
@@ -567,6 +601,7 @@ async def test_an_image_does_not_replace_a_guest_s_disk(hosts, midway, when):
     assert disk.stat().st_blocks == 0
 
 
+@LONG
 async def test_an_image_s_missing_backing_file_and_its_writer_are_named(hosts):
     filled(hosts.here / "base.img")
     overlay = qcow2(hosts.here / "web.qcow2", "base.img")
@@ -631,6 +666,7 @@ async def test_a_guest_with_novacron_s_layout_arrives(hosts):
 
 
 @pytest.mark.parametrize("kind", ["raw", "backing file"])
+@LONG
 async def test_an_older_copy_saves_its_bytes(hosts, midway, monkeypatch, kind):
     monkeypatch.setattr("streams.move.link.tunnel._OVERFLOW_AFTER_S", WAIT_S)
     old = b"\5" * 4096 + os.urandom(DISK_BYTES - 4096)
@@ -716,6 +752,7 @@ async def test_an_interrupted_move_leaves_the_guest_as_it_was(hosts, midway, poi
 
 
 @pytest.mark.parametrize("slow_down", [False, True])
+@LONG
 async def test_a_guest_that_outruns_the_link_is_slowed_only_if_allowed(
     hosts, monkeypatch, slow_down
 ):
@@ -740,6 +777,7 @@ async def test_a_guest_that_outruns_the_link_is_slowed_only_if_allowed(
 @pytest.mark.parametrize(
     "limit", ["iops-read=500", "bps-total=90000,throttling.bps-total-max=99000"]
 )
+@LONG
 async def test_a_slowed_guest_gets_its_own_limits_back(hosts, limit):
     disk = drive(blank(hosts.here / "web.img"), f"throttling.{limit}")
     guest = await hosts.qemu(hosts.here / "web.qmp", *disk)
@@ -752,6 +790,7 @@ async def test_a_slowed_guest_gets_its_own_limits_back(hosts, limit):
     assert await guest.settings() == before
 
 
+@LONG
 async def test_a_guest_that_never_stops_writing_a_little_arrives(hosts, monkeypatch):
     async def write_and_be_overwritten(sender, offset, block):
         if hosts.source.to_json()[0]["phase"] == Phase.DISKS:
@@ -765,6 +804,7 @@ async def test_a_guest_that_never_stops_writing_a_little_arrives(hosts, monkeypa
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
 
+@LONG
 async def test_a_guest_whose_memory_outruns_the_link_stays(hosts, monkeypatch):
     async def send_slowly(route, block):
         await pause_s(0.1)
@@ -793,6 +833,7 @@ async def test_a_dry_run_checks_both_ends_and_changes_nothing(hosts):
     await arrives(hosts)
 
 
+@LONG
 async def test_a_move_that_its_source_forgot_does_not_keep_the_waiting_qemu(hosts):
     await hosts.pair()
     with mock.patch.object(Mover, "_withdraw"):
@@ -800,6 +841,7 @@ async def test_a_move_that_its_source_forgot_does_not_keep_the_waiting_qemu(host
     await arrives(hosts)
 
 
+@LONG
 async def test_a_format_that_qemu_cannot_migrate_is_refused_before_the_copy(hosts):
     await hosts.pair(drive(converted(filled(hosts.here / "web.img"), "vmdk"), "format=vmdk"))
     await is_refused(hosts, "vmdk")
@@ -857,6 +899,7 @@ async def test_a_late_handover_does_not_take_another_guest_for_its_own(hosts, re
     assert await hosts.guest.state() == "running"
 
 
+@LONG
 async def test_a_guest_that_ran_at_a_rebooted_target_does_not_resume_at_the_source(hosts):
     await hosts.pair()
     await cut_at_the_handover(hosts, is_started=True)
@@ -884,6 +927,7 @@ async def crash_target_at_cont(hosts, *, is_started):
     await restart_target(hosts)
 
 
+@LONG
 async def test_a_guest_that_outlived_its_target_s_node_does_not_resume_on_its_old_disk(hosts):
     await crash_target_at_cont(hosts, is_started=True)
     hosts.waiting.process.kill()
@@ -892,11 +936,13 @@ async def test_a_guest_that_outlived_its_target_s_node_does_not_resume_on_its_ol
     await hosts.guest.reaches("ended")
 
 
+@LONG
 async def test_a_target_that_ended_just_before_cont_starts_the_guest(hosts):
     await crash_target_at_cont(hosts, is_started=False)
     await arrives(hosts)
 
 
+@LONG
 async def test_a_guest_that_cannot_start_at_the_target_continues(hosts, monkeypatch):
     async def refuse_cont(qemu, command, **arguments):
         if command == "cont" and qemu.pid == hosts.waiting.process.pid:
@@ -909,6 +955,7 @@ async def test_a_guest_that_cannot_start_at_the_target_continues(hosts, monkeypa
     await fails(hosts, "no image lock")
 
 
+@LONG
 async def test_a_late_handover_does_not_end_another_qemu_at_the_source(hosts):
     await hosts.pair()
     await cut_at_the_handover(hosts, is_started=True)
@@ -920,6 +967,7 @@ async def test_a_late_handover_does_not_end_another_qemu_at_the_source(hosts):
 
 
 @pytest.mark.parametrize("restarts", [False, True])
+@LONG
 async def test_a_late_withdrawal_does_not_end_another_waiting_qemu(hosts, midway, restarts):
     await hosts.pair()
     midway["migrated"] = mock.AsyncMock(side_effect=OSError("a bad sector"))
@@ -935,6 +983,7 @@ async def test_a_late_withdrawal_does_not_end_another_waiting_qemu(hosts, midway
     assert not any((hosts.there / ".dwcp-arrivals").iterdir())
 
 
+@LONG
 async def test_a_shared_qcow2_without_locks_loses_no_write_after_a_failure(hosts, monkeypatch):
     async def finish_and_fail(route, qemu):
         await finish(route, qemu)
@@ -956,6 +1005,7 @@ async def test_a_shared_qcow2_without_locks_loses_no_write_after_a_failure(hosts
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
+@LONG
 async def test_a_qcow2_that_may_be_shared_arrives(hosts, monkeypatch, is_shared):
     monkeypatch.setattr("streams.move.model.disks._is_one_file", lambda *_: False)
     monkeypatch.setattr("streams.move.host.survey._is_local", lambda _: False)
@@ -972,6 +1022,7 @@ async def test_a_qcow2_that_may_be_shared_arrives(hosts, monkeypatch, is_shared)
     assert content(disks[0]) == content(disks[1])
 
 
+@LONG
 async def test_a_cut_while_memory_is_sent_does_not_stall_a_rebooting_guest(
     hosts, midway, monkeypatch
 ):
@@ -1003,6 +1054,7 @@ async def test_a_cut_while_memory_is_sent_does_not_stall_a_rebooting_guest(
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
 
+@LONG
 async def test_a_move_waits_its_turn_at_a_crowded_monitor(hosts, midway):
     async def look():
         async with qmp.monitor(hosts.here / "web.qmp"):
@@ -1054,6 +1106,7 @@ def volume(path, image_format):
 
 
 @pytest.mark.parametrize("options", [(), (READ_ONLY,)])
+@LONG
 async def test_an_empty_network_disk_of_the_same_name_is_refused(hosts, options):
     ours = blank(hosts.outside / "a.img")
     with ours.open("r+b") as file:
@@ -1079,6 +1132,7 @@ async def test_a_clone_that_lacks_the_last_write_is_refused(hosts, midway, image
     await hosts.guest.serve_nbd(hosts.outside / "own")
 
 
+@LONG
 async def test_a_cloned_file_that_no_node_may_read_is_refused(hosts, midway, monkeypatch):
     monkeypatch.setattr("streams.move.host.survey.examine", mock.Mock(side_effect=PermissionError))
     await hosts.pair(*(drive(blank(hosts.outside / name, b"equal")) for name in ("a.img", "b.img")))
@@ -1086,6 +1140,7 @@ async def test_a_cloned_file_that_no_node_may_read_is_refused(hosts, midway, mon
     await fails(hosts, "not shared")
 
 
+@LONG
 async def test_a_write_that_changes_nothing_proves_no_sharing(hosts, midway):
     disks = [blank(hosts.outside / name, b"\7" * DISK_BYTES) for name in ("a.img", "b.img")]
     await on_nbd(hosts, *disks)
@@ -1095,6 +1150,7 @@ async def test_a_write_that_changes_nothing_proves_no_sharing(hosts, midway):
 
 
 @ANY_READING
+@LONG
 async def test_a_busy_guest_proves_its_disk_shared(
     hosts, midway, monkeypatch, image_format, serves
 ):
@@ -1125,6 +1181,7 @@ async def test_a_busy_guest_proves_its_disk_shared(
 
 
 @pytest.mark.parametrize(("is_scsi", "is_shared"), [(False, False), (False, True), (True, True)])
+@LONG
 async def test_a_disk_in_an_io_thread_aborts_no_qemu(hosts, is_scsi, is_shared):
     async def has_written():
         return (await hosts.guest.ask("query-blockstats"))[0]["stats"]["wr_operations"] > 0
@@ -1141,6 +1198,7 @@ async def test_a_disk_in_an_io_thread_aborts_no_qemu(hosts, is_scsi, is_shared):
     await (arrives(hosts) if is_shared else fails(hosts, "not shared"))
 
 
+@LONG
 async def test_a_restart_removes_what_watched_a_shared_disk(hosts, midway):
     disk = filled(hosts.outside / "a.img")
     await on_nbd(hosts, disk, disk)
@@ -1157,6 +1215,7 @@ async def test_a_restart_removes_what_watched_a_shared_disk(hosts, midway):
 
 
 @pytest.mark.parametrize("obstacle", ["0.5.0", "own server", "dirty-bitmaps"])
+@LONG
 async def test_a_shared_disk_that_cannot_be_watched_gets_a_warning(hosts, sixth_mover, obstacle):
     disk = filled(hosts.outside / "a.img")
     await on_nbd(hosts, disk, disk)
@@ -1178,17 +1237,20 @@ async def test_a_guest_arrives_from_0_5(hosts, sixth_mover):
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
 
+@LONG
 async def test_a_poorer_cpu_is_refused(hosts):
     await hosts.pair(["-cpu", "qemu64,+popcnt"], ["-cpu", "qemu64,+aes"])
     assert "lacks popcnt:" in (await hosts.move_guest(dry_run=True)).reason
     await is_refused(hosts, "lacks popcnt:")
 
 
+@LONG
 async def test_a_richer_cpu_takes_the_guest(hosts):
     await hosts.pair(["-cpu", "qemu64"], ["-cpu", "qemu64,+popcnt"])
     assert (await arrives(hosts)).warnings == []
 
 
+@LONG
 async def test_persistent_bitmaps_that_stay_behind_are_named(hosts):
     await hosts.pair(*(drive(qcow2(end / "web.qcow2")) for end in (hosts.here, hosts.there)))
     await hosts.guest.ask("block-dirty-bitmap-add", node="virtio0", name="nightly", persistent=True)
@@ -1219,6 +1281,7 @@ async def leave_settings(qemu, names):
 @pytest.mark.parametrize(
     "names", [("multifd", "return-path"), ("postcopy-ram", "postcopy-preempt", "xbzrle")]
 )
+@LONG
 async def test_leftover_settings_do_not_stop_a_move(hosts, names):
     await hosts.pair()
     await leave_settings(hosts.guest, names)
@@ -1231,6 +1294,7 @@ async def test_leftover_settings_do_not_stop_a_move(hosts, names):
 
 
 @pytest.mark.parametrize("point", ["memory", "paused", "migrated"])
+@LONG
 async def test_leftover_settings_are_put_back_if_the_guest_stays(hosts, midway, point):
     await hosts.pair()
     await leave_settings(hosts.guest, ["multifd", "return-path"])
@@ -1241,12 +1305,14 @@ async def test_leftover_settings_are_put_back_if_the_guest_stays(hosts, midway, 
 
 
 @pytest.mark.parametrize("end", ["guest", "waiting"])
+@LONG
 async def test_a_dry_run_names_a_capability_that_both_ends_need(hosts, end):
     await hosts.pair()
     await leave_settings(getattr(hosts, end), ["x-ignore-shared"])
     assert "x-ignore-shared" in (await hosts.move_guest(dry_run=True)).reason
 
 
+@LONG
 async def test_a_dry_run_says_how_to_prepare_a_qemu_that_listens_already(hosts):
     await hosts.pair()
     await hosts.waiting.ask("migrate-incoming", uri=f"unix:{hosts.outside / 'in'}")
@@ -1254,6 +1320,7 @@ async def test_a_dry_run_says_how_to_prepare_a_qemu_that_listens_already(hosts):
 
 
 @pytest.mark.parametrize("end", ["guest", "waiting"])
+@LONG
 async def test_a_dry_run_says_how_to_prepare_a_stopped_process(hosts, monkeypatch, end):
     async def explains(words):
         return words in (await hosts.move_guest(dry_run=True)).reason
@@ -1268,6 +1335,7 @@ async def test_a_dry_run_says_how_to_prepare_a_stopped_process(hosts, monkeypatc
     await until(lambda: explains("if it is under SIGSTOP"), WAIT_S, "that for a full backlog")
 
 
+@LONG
 async def test_a_qcow2_behind_another_nbd_server_is_refused_before_the_copy(hosts):
     await hosts.pair(theirs=drive(qcow2(hosts.there / "web.qcow2")))
     await hosts.waiting.serve_nbd(hosts.outside / "own")
@@ -1302,6 +1370,7 @@ async def test_a_guest_and_the_copies_of_its_disk_move_in_order(hosts):
     assert are_equal(hosts.there / "after.img", hosts.there / "web.img")
 
 
+@LONG
 async def test_a_namesake_that_connects_midway_does_not_get_the_handover(hosts, midway):
     async def connect():
         hosts.source.open_link("iad", "iad-1~b", lambda _: None)
@@ -1313,6 +1382,7 @@ async def test_a_namesake_that_connects_midway_does_not_get_the_handover(hosts, 
 
 
 @pytest.mark.parametrize("restarts", [False, True])
+@LONG
 async def test_the_handover_finds_a_target_that_a_namesake_renamed(hosts, restarts):
     await hosts.pair()
     await cut_at_the_handover(hosts, is_started=False)
@@ -1337,6 +1407,7 @@ async def stays_paused_for(hosts, stranger):
     ("bound", "name", "is_old"),
     [("iad-1", "iad-1", False), ("iad-1", "iad-1", True), ("iad-1~a", "iad-1~b", True)],
 )
+@LONG
 async def test_a_stranger_cannot_refuse_the_handover(hosts, sixth_mover, bound, name, is_old):
     hosts.iad.identity = replace(hosts.iad.identity, node=bound)
     await hosts.pair()
@@ -1345,6 +1416,7 @@ async def test_a_stranger_cannot_refuse_the_handover(hosts, sixth_mover, bound, 
     await arrives(hosts)
 
 
+@LONG
 async def test_only_its_own_host_reports_a_dead_qemu_in_a_shared_folder(hosts, monkeypatch):
     monkeypatch.setattr("streams.move.host.survey._is_local", lambda path: path.suffix == ".img")
     await hosts.pair()
@@ -1358,6 +1430,7 @@ async def test_only_its_own_host_reports_a_dead_qemu_in_a_shared_folder(hosts, m
     await fails(hosts, "keeps running here")
 
 
+@LONG
 async def test_a_target_that_ended_amid_the_handover_still_has_the_move(hosts):
     await hosts.pair()
     await cut_at_the_handover(hosts, is_started=False)
@@ -1368,6 +1441,7 @@ async def test_a_target_that_ended_amid_the_handover_still_has_the_move(hosts):
 
 
 @pytest.mark.parametrize("image_format", ["raw", "qcow2"])
+@LONG
 async def test_a_source_with_its_own_server_refuses_an_empty_disk(hosts, image_format):
     empty = blank(hosts.outside / "b.img")
     ours = volume(hosts.outside / "a.img", image_format)
@@ -1381,6 +1455,7 @@ async def test_a_source_with_its_own_server_refuses_an_empty_disk(hosts, image_f
     assert content(ours)[UNSAMPLED] == 7
 
 
+@LONG
 async def test_an_interrupted_read_by_jobs_is_undone(hosts, monkeypatch):
     async def fail_once(_reader):
         monkeypatch.setattr(JobReader, "_finish_job", finish)
@@ -1397,6 +1472,7 @@ async def test_an_interrupted_read_by_jobs_is_undone(hosts, monkeypatch):
     assert await hosts.guest.settings() == before
 
 
+@LONG
 async def test_an_unused_io_thread_hides_no_empty_disk(hosts):
     disks = [filled(hosts.outside / "a.img"), blank(hosts.outside / "b.img")]
     await on_nbd(hosts, *disks, "if=ide", machine=["-object", "iothread,id=io"])
@@ -1413,6 +1489,7 @@ async def test_an_unused_io_thread_hides_no_empty_disk(hosts):
         ("equal", True, False, False),
     ],
 )
+@LONG
 async def test_a_read_only_qcow2_is_judged_by_its_content(hosts, other, is_base, serves, is_wrong):
     ours = volume(hosts.outside / "a.img", "qcow2")
     start = {"empty": b"", "foreign": b"other data", "equal": content(ours)}[other]
@@ -1430,6 +1507,7 @@ async def test_a_read_only_qcow2_is_judged_by_its_content(hosts, other, is_base,
         assert KEEP in warning
 
 
+@LONG
 async def test_a_write_is_remembered_when_tracking_must_end(hosts, midway):
     ours = filled(hosts.outside / "a.img")
     await on_nbd(hosts, ours, shutil.copy(ours, ours.with_stem("b")))
@@ -1441,6 +1519,7 @@ async def test_a_write_is_remembered_when_tracking_must_end(hosts, midway):
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
+@LONG
 async def test_a_restored_block_is_proof_only_if_the_target_saw_it_change(hosts, midway, is_shared):
     ours = filled(hosts.outside / "a.img")
     for end in (hosts.here, hosts.there):  # a copy is open while the target is read
@@ -1466,6 +1545,7 @@ async def test_a_restored_block_is_proof_only_if_the_target_saw_it_change(hosts,
     ],
     indirect=["hosts"],
 )
+@LONG
 async def test_a_backing_image_may_differ_only_under_its_overlay(hosts, reading, is_hidden):
     ours = blank(hosts.outside / "a.img", b"\7" * (1 << 20))
     theirs = blank(hosts.outside / "b.img", b"other".ljust(1 << 20, b"\7"))
@@ -1487,6 +1567,7 @@ async def test_a_guest_leaves_a_read_only_disk_whose_server_has_ended(hosts):
     await arrives(hosts)
 
 
+@LONG
 async def test_a_silent_disk_does_not_freeze_the_guest(hosts, monkeypatch):
     async def note_undo(*arguments):
         try:
@@ -1509,6 +1590,7 @@ async def test_a_silent_disk_does_not_freeze_the_guest(hosts, monkeypatch):
     assert await hosts.guest.settings() == before
 
 
+@LONG
 async def test_a_qemu_without_exports_moves_its_shared_disk(hosts, monkeypatch):
     async def ask_as_4_2(qemu, command, **arguments):
         if command == "query-version":
@@ -1576,6 +1658,7 @@ async def test_a_scsi_disk_in_an_io_thread_is_copied(hosts):
     assert are_equal(*disks)
 
 
+@LONG
 async def test_a_slow_read_compares_more_than_the_header(hosts, monkeypatch):
     monkeypatch.setattr("streams.move.host.blocks._BUDGET_S", 0)
     ours = volume(hosts.outside / "a.img", "qcow2")

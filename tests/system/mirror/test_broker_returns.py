@@ -20,7 +20,10 @@ from tests.harness.servers import call
 from tests.harness.stock import TIMEOUT_S, StockKafka
 from tests.soak.mirror_faults.cases import carry, mirrored, moved, numbered
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [
+    pytest.mark.timeout(600),
+    pytest.mark.long("kafka/test_kafka_protocol.py and simulation/test_lost_markers.py"),
+]
 
 SCRAM = {
     "listener.security.protocol.map": "FRONT:SASL_PLAINTEXT",

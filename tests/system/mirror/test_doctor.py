@@ -44,6 +44,7 @@ def test_it_changes_nothing_and_its_rights_and_plan_are_those_of_run(secured):
     assert (counts(report), report["changes"]) == ({"orders": (0, 0), "billing": (0, 0)}, [])
 
 
+@pytest.mark.long("the test above, and simulation/test_mirror_doctor.py")
 async def test_a_reader_finds_planted_faults(secured):
     a, b, lines = secured.a, secured.b, f"{SYNCED}topics = payments"
     a.create("payments")
@@ -67,6 +68,7 @@ async def test_a_reader_finds_planted_faults(secured):
     )
 
 
+@pytest.mark.long("the first test, and simulation/test_mirror_doctor.py")
 def test_a_silent_cluster_and_flows_that_cannot_work_are_findings(secured):
     secured.a.create("shared")
     path = secured.properties(f"""

@@ -26,6 +26,10 @@ from tests.harness.secured_kafka import NODE, NODE_PASSWORD, secured_kafka
 from tests.harness.servers import call
 from tests.harness.stock import StockKafka
 
+pytestmark = pytest.mark.long(
+    "test_fences.py, state/test_two_tokens.py and simulation/test_cutover_safety.py"
+)
+
 APPLICATIONS = acls(
     "shop WRITE topic orders",
     "shop WRITE transactional-id shop-*",
@@ -295,7 +299,6 @@ def check_a_group_with_another_home_is_not_ready(clusters, run):
     run.post("/mirror/groups/remove", {"group": "app-*"})
 
 
-@pytest.mark.long("the test above, test_fences.py and simulation/test_added_acls.py")
 def test_grants_and_fences_hit_only_the_applications_and_are_missed_when_they_vanish(clusters):
     a, b = clusters.secured.values()
     like_a_node = acls("shop WRITE topic dwcp.*", "deny shop ALL transactional-id dwcp-*")

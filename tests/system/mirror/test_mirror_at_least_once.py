@@ -19,7 +19,7 @@ A_TO_B = ("--from", "A", "--to", "B")
 LEAN = api_versions.changed(api_versions.NO_TRANSACTIONS, PRODUCE=7, INIT_PRODUCER_ID=0)
 
 
-@pytest.mark.long("test_other_kafkas.py and simulation/test_at_least_once.py")
+@pytest.mark.long("simulation/test_at_least_once.py")
 def test_a_kill_before_the_position_repeats_nothing_and_the_topic_moves(tmp_path):
     source, target = new_broker(tmp_path / "a"), FrontedBroker(tmp_path / "b")
     with running(source, target):

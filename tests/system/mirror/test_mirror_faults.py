@@ -10,7 +10,10 @@ from tests.harness.regions import running_regions
 from tests.soak.mirror_faults.cases import CASES, make_broker
 from tests.soak.mirror_faults.run import submit_all
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = [
+    pytest.mark.timeout(900),
+    pytest.mark.long("test_mirror.py and simulation/test_mirror_transitions.py"),
+]
 
 SEEDS = (5, 10)  # one moves its topic in every way, the other damages both ends
 AT_ONCE = 8  # with more, a busy machine misses the nodes' own time-outs

@@ -203,6 +203,7 @@ def test_workers_share_the_work_and_survive_a_kill(two_clusters):
 
 
 @pytest.mark.skipif(not shutil.which("javac"), reason="needs javac")
+@pytest.mark.long("simulation/test_mirrormaker_topics.py")
 def test_kafkas_own_client_reads_heartbeats_and_checkpoints(two_clusters):
     a, b, dwcp = two_clusters.a, two_clusters.b, two_clusters.dwcp
     a.create("ledger", 2)

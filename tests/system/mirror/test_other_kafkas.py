@@ -10,7 +10,10 @@ from tests.harness.other_kafkas import WITHOUT_TRANSACTIONS, migrate, numbered, 
 from tests.harness.polling import eventually
 
 __all__ = ["site"]
-pytestmark = pytest.mark.timeout(400)
+pytestmark = [
+    pytest.mark.timeout(400),
+    pytest.mark.long("kafka/test_request_versions.py and simulation/test_without_topic_ids.py"),
+]
 
 CODECS = ("none", "gzip", "snappy", "lz4")
 FORMATS = {0: "0.9.0", 1: "0.10.2", 2: "0.11.0"}  # a magic byte's `message.format.version`
@@ -103,7 +106,6 @@ def test_a_migration_from_zookeeper_with_old_formats_aborted_records_and_a_group
     assert consume(b, "billing", "A.payments", 4) == [b"early-True-2", *numbered("late-True-", 3)]
 
 
-@pytest.mark.long("simulation/test_without_topic_ids.py")
 def test_a_recreated_topic_without_an_id_is_stopped(site):
     b, c = site.b, site.c
     # The old topics have 5 records; the new ones fewer, as many, or more.
@@ -145,7 +147,6 @@ def test_a_recreated_topic_without_an_id_is_stopped(site):
         ("EVENT_HUBS", ["has no DescribeAcls request", "b: it has no leader epochs"]),
     ],
 )
-@pytest.mark.long("the same profiles as targets, and simulation/test_without_topic_ids.py")
 def test_a_service_is_mirrored_to_kafka_2_8(site, profile, warnings):
     with site.b_as(profile):
         said = migrate(site, "B", "A")

@@ -18,6 +18,7 @@ def warning(run):
     return " ".join(row["cause"] for row in problems if row["kind"] == "foreign_cluster")
 
 
+@pytest.mark.long("kafka/test_moved_name.py and simulation/test_foreign_clusters.py")
 def test_only_resume_accepts_a_rebuilt_source_and_never_the_target(tmp_path, broker_pool):
     first, rebuilt, target = (broker_pool.lend() for _ in range(3))
     name = MovableName(first, is_advertised=True)

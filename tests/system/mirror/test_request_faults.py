@@ -26,7 +26,10 @@ from tests.soak.mirror_faults.cases import (
     refused_record_is_skipped_on_request,
 )
 
-pytestmark = pytest.mark.timeout(600)
+pytestmark = [
+    pytest.mark.timeout(600),
+    pytest.mark.long("kafka/test_kafka_protocol.py and simulation/test_log_trouble.py"),
+]
 
 STATE = "dwcp.state"
 NODE_CLIENTS = ("aiokafka", "faust")  # in their client ids

@@ -52,6 +52,7 @@ GUIDES = [
     for path in sorted({*ROOT.glob("docs/**/*.md")} - {TUTORIAL})
     if transcript(path.read_text())
 ]
+LONG = pytest.mark.long("the quick start, and repository/test_documents.py")
 
 
 class Stranger:
@@ -192,6 +193,7 @@ def test_the_readme_s_faust_agent_prints_a_write_of_the_other_region(stranger, r
 
 
 @pytest.mark.usefixtures("python_client")
+@LONG
 def test_the_tutorial_works_as_written(stranger, regions):
     """Its test with regions of its own runs in `tests.harness.plugin`, and its end below."""
     text, _ = with_addresses(TUTORIAL, regions).split(OWN_KAFKA)
@@ -227,6 +229,7 @@ def test_the_benchmarks_of_the_first_release_run(stranger):
 
 
 @pytest.mark.parametrize("guide", GUIDES, ids=lambda path: path.name)
+@LONG
 def test_a_guide_works_as_written(stranger, regions, guide):
     stranger.follows(transcript(with_addresses(guide, regions)))
 
@@ -250,6 +253,7 @@ def stop_processes_in(folder):
 
 
 @pytest.mark.usefixtures("python_client")
+@LONG
 def test_the_tutorial_ends_on_the_reader_s_own_kafka(stranger, tmp_path):
     """The last test, because it stops the regions of `dwcp up`, as the reader has by then."""
     program = nginx_program()

@@ -14,6 +14,8 @@ from benchmarks.hde.blobs import made_pairs
 from dwcp.inputs.documents import read_jsonl
 from schemas.errors import BadUnitError
 
+pytestmark = pytest.mark.long("the tests of `dwcp hde bench` in upgrade/test_first_release.py")
+
 KEYS = {
     "level",
     "batch",

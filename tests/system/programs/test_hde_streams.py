@@ -13,10 +13,12 @@ from schemas.errors import ConfigError
 
 ROOT = Path(__file__).parents[3]
 DATA = Path(os.environ.get("DWCP_DATA", ROOT / "../shared/data"))
+LONG = pytest.mark.long("the synthetic streams")
 SYNTHETIC = ["synthetic-vm", "synthetic-node", "synthetic-pod"]
 REAL = [
     pytest.param(
-        name, marks=pytest.mark.skipif(not DATA.is_dir(), reason="no test data: set DWCP_DATA")
+        name,
+        marks=[LONG, pytest.mark.skipif(not DATA.is_dir(), reason="no test data: set DWCP_DATA")],
     )
     for name in ("vm", "node", "pod")
 ]

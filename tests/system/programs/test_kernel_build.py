@@ -12,6 +12,7 @@ from tests.harness.kernels import needs_compiler
 from tests.harness.repository import ROOT
 
 SHOW = ("-c", "from schemas.kernels import kernel_name; print(kernel_name())")
+LONG = pytest.mark.long("the first parameter, and the unit tests of each kernel")
 
 
 def python(folder, *words, **variables):
@@ -67,6 +68,7 @@ def test_an_unknown_kernel_is_refused(clone):
     assert "DWCP_KERNEL is 'c': set it to" in python(clone, *SHOW, DWCP_KERNEL="c").stderr
 
 
+@pytest.mark.long("test_a_library_of_another_platform_is_passed_over")
 def test_without_a_compiler_the_wheel_is_pure_and_the_build_says_so(tmp_path):
     done = python(ROOT, "-m", "build", "--wheel", "--outdir", tmp_path, CC=str(tmp_path / "none"))
 
@@ -76,7 +78,15 @@ def test_without_a_compiler_the_wheel_is_pure_and_the_build_says_so(tmp_path):
 
 @needs_compiler
 @pytest.mark.skipif(sys.platform != "linux", reason="the sanitizer is loaded by LD_PRELOAD")
-@pytest.mark.parametrize("options", ["batches", "batches --crc-by-tables", "events", "keyed"])
+@pytest.mark.parametrize(
+    "options",
+    [
+        "batches",
+        pytest.param("batches --crc-by-tables", marks=LONG),
+        pytest.param("events", marks=LONG),
+        pytest.param("keyed", marks=LONG),
+    ],
+)
 def test_the_sanitizers_find_nothing(options):
     words = f"-m tests.soak.fuzz.kernel --count 200 --kernel {options}".split()
     done = python(ROOT, *words)

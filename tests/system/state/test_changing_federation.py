@@ -12,6 +12,7 @@ import os
 from asyncio import to_thread
 from collections import Counter
 
+import pytest
 from click.testing import CliRunner
 from confluent_kafka import Producer
 from confluent_kafka.admin import OffsetSpec
@@ -318,6 +319,7 @@ def topics_that_name(kafka, text):
     }
 
 
+@pytest.mark.long("test_node.py, test_nodes_share.py and simulation/test_one_address.py")
 async def test_a_region_scales_and_moves_and_another_comes_and_goes(
     tmp_path, broker_pool, monkeypatch
 ):

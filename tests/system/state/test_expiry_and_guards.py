@@ -18,6 +18,8 @@ from tests.harness.regions import running_regions
 from tests.harness.servers import call
 from tests.harness.waiting import pause_s
 
+pytestmark = pytest.mark.long("test_service_calls.py and simulation/network/test_lifetimes.py")
+
 CONFIG = {"state": {"merge_rules": 2, "merged_topic": True, "indexes": ["/rack"]}}
 RACK = {"where": ["/rack=7"]}
 

@@ -62,7 +62,7 @@ def fleet(tmp_path):
         print(fleet.log())  # noqa: T201 - shown after a failure
 
 
-@pytest.mark.long("test_expiry_and_guards.py and test_service_calls.py")
+@pytest.mark.long("test_service_calls.py and simulation/network/test_lifetimes.py")
 async def test_only_a_dead_host_loses_its_vms_through_a_cut_and_a_killed_node(fleet):
     await fleet.cluster.wait_for_rules()
     for host, region in HOSTS.items():

@@ -25,6 +25,10 @@ from tests.harness.servers import call
 from tests.harness.stock import StockKafka
 from tests.soak.kills import counts
 
+pytestmark = pytest.mark.long(
+    "`make demo`, simulation/test_gossip.py and simulation/test_merged_topic.py"
+)
+
 
 @pytest.fixture(scope="module")
 def line(tmp_path_factory, broker_pool):
@@ -128,7 +132,6 @@ async def test_a_region_says_that_the_far_end_is_cut_off(line):
     assert (code, "c" in json.loads(output)["waiting"]) == (1, True)
 
 
-@pytest.mark.long("test_kills.py and simulation/test_merged_topic.py")
 async def test_a_stock_consumer_s_table_equals_http_in_each_region(line):
     strikes = [
         Strike(0, 0.0, "cut links", "c", 2.0),
@@ -155,7 +158,6 @@ async def take_out(client, url):
     await shown(url, "/status", lambda status: status["origins"][-1]["state"] == "left")
 
 
-@pytest.mark.long("test_node.py and simulation/test_gossip.py")
 async def test_a_distant_region_rejoins_from_every_client(line):
     url = line.urls["a"]
     async with Client(url) as client:

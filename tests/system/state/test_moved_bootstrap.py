@@ -90,11 +90,8 @@ def foreign_clusters(region):
     return " ".join(row["cause"] for row in problems if row["kind"] == "foreign_cluster")
 
 
-@pytest.mark.parametrize(
-    "is_advertised",
-    [False, pytest.param(True, marks=pytest.mark.long("kafka/test_moved_name.py"))],
-    ids=["name", "reused address"],
-)
+@pytest.mark.long("kafka/test_moved_name.py and simulation/test_foreign_clusters.py")
+@pytest.mark.parametrize("is_advertised", [False, True], ids=["name", "reused address"])
 def test_nothing_is_lost_or_lands_in_the_other_region(tmp_path, broker_pool, is_advertised):
     own = new_broker(tmp_path / "kafka")
     brokers = {"east": MovableName(own, is_advertised=is_advertised), "west": broker_pool.lend()}

@@ -211,6 +211,7 @@ def fleet_hosts(regions, tmp_path):
 
 
 @pytest.mark.skipif(why_missing() is not None, reason=str(why_missing()))
+@pytest.mark.long("the test above, and link/test_move_guest.py")
 async def test_go_fleet_moves_a_supervised_guest_while_its_service_is_dead(regions, fleet_hosts):
     async def reaches(*wanted):
         def is_reached(row):

@@ -16,6 +16,7 @@ from tests.harness.releases import CURRENT, FIFTH, SIXTH, cached_release, unpack
 from tests.harness.repository import ROOT
 
 GO_TESTS = "clients/go/earlier_test.go"
+LONG = pytest.mark.long("the same tests on today's code; a release's code does not change")
 
 
 def assert_passes(command, folder, env):
@@ -26,6 +27,7 @@ def assert_passes(command, folder, env):
 @pytest.mark.parametrize(
     ("commit", "name"), [(FIFTH, "test_earlier_programs.py"), (SIXTH, "test_programs_of_0_5.py")]
 )
+@LONG
 def test_the_release_behaves_as_its_tests_claim(tmp_path, commit, name):
     release, tests = unpack_release(commit, tmp_path), f"tests/simulation/network/{name}"
     shutil.copy(ROOT / tests, release.root / tests)
@@ -35,6 +37,7 @@ def test_the_release_behaves_as_its_tests_claim(tmp_path, commit, name):
 
 
 @pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
+@LONG
 def test_the_go_client_of_0_5_behaves_as_its_tests_claim(tmp_path):
     folder = shutil.copytree(cached_release(SIXTH).root / "clients/go", tmp_path / "go")
     shutil.copy(ROOT / GO_TESTS, folder)

@@ -11,6 +11,8 @@ from tests.harness.regions import running_regions
 from tests.harness.releases import FOURTH
 from tests.harness.repository import ROOT
 
+pytestmark = pytest.mark.long("web/test_client_contract.py, at a node of today")
+
 
 @pytest.fixture(scope="module")
 def url(tmp_path_factory, broker_pool):
