@@ -43,5 +43,5 @@ class ResidencyConfig(Section):
         return key_space_warnings("residency.key_spaces", self.key_spaces)
 
     def rules(self, clear_text: tuple[str, ...] = (), *, is_replicated: bool = True) -> Residency:
-        """Return what to ask before something is sent."""
+        """Return these rules to programs. Nodes use `RegionConfig.restrictions`, which has all."""
         return Residency(self.topics, self.key_spaces, clear_text, is_replicated=is_replicated)

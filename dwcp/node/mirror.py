@@ -13,7 +13,9 @@ from dwcp.node.registry_login import registry_of
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import publish_switch
 from streams.ownership.assignment import MIRROR
+from streams.security.io.lease import Lease
 from streams.security.io.region_restrictions import RegionRestrictions
+from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
 from streams.worker.app import nodes
 
@@ -28,16 +30,13 @@ def make_mirror(
     regions = ChainMap(peers, dict.fromkeys(config.mirror.sources))
     settings = replace(
         config.mirror.settings(config.region, regions, config.state.partition_count),
-        residency=config.residency.rules(
-            config.encryption.withheld, is_replicated=config.state.replicated
-        ),
+        residency=restrictions.residency if restrictions else Residency.of(config.restrictions),
+        lease=restrictions.lease if restrictions else Lease(),
         always=(KEYS_TOPIC,) if config.encryption.keys else (),
         registry=registry_of(config.mirror.schema_registry),
         node=config.node_name,
         group_id=config.group.id,
     )
-    if restrictions is not None:
-        settings = replace(settings, residency=restrictions.residency, lease=restrictions.lease)
     rules = config.mirror.rules(config.region)
     return Mirror(settings, view.log, rules, config.mirror.homes(), view)
 

@@ -4,6 +4,7 @@ An announcement binds the whole region until it is deleted. Its node's absence d
 only a successor that has joined the group, or an operator.
 """
 
+import contextlib
 import hashlib
 import json
 from collections import defaultdict
@@ -11,8 +12,9 @@ from collections.abc import Collection, Iterable
 from functools import cached_property, lru_cache, reduce
 from typing import Final, Self
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, ValidationError
 
+from connectors.encryption import KEYS_TOPIC
 from streams.ownership.assignment import Member, Owner
 from streams.security.gate import Restrictions
 
@@ -82,6 +84,33 @@ class Announcement(BaseModel):
         return any(self.owner == (one.node, one.url) and role in one.roles for one in members)
 
 
+class Unreadable(Announcement):
+    """Stands for a damaged record. That may have held any rule, so nothing may leave."""
+
+    stored_key: str
+    group: str = ""
+    host: str = ""
+    url: str = ""
+    topics: dict[str, tuple[str, ...]] = {"*": (), KEYS_TOPIC: ()}
+    is_replicated: bool = False
+
+    @property
+    def key(self) -> str:
+        """See `Announcement`."""
+        return self.stored_key
+
+
+def read_announcement(key: str, value: bytes | None) -> Announcement | None:
+    """Return what a record announces; None if it ends an announcement. `key` lacks `PREFIX`."""
+    if value in (None, b"null"):
+        return None
+    with contextlib.suppress(ValidationError):
+        announcement = Announcement.model_validate_json(value or b"")
+        if announcement.key == key:  # its digest finds damage that is still valid JSON
+            return announcement
+    return Unreadable(node=key.rpartition("/")[0] or key, stored_key=key)
+
+
 @lru_cache
 def role_of(restrictions: Restrictions) -> str:
     """Return the role by which a node tells its consumer group what its file restricts."""
@@ -101,12 +130,6 @@ def files_of(
     each = {Restrictions(), *(announcement.restrictions for announcement in announcements)}
     by_role = {role_of(restrictions): restrictions for restrictions in each}
     return [(one.node, by_role[role]) for one in members for role in one.roles & by_role.keys()]
-
-
-def knows_files(announcements: Iterable[Announcement], members: Collection[Member]) -> bool:
-    """Tell whether these announcements include all that a group's members have made."""
-    announcing = [member for member in members if not is_older(member)]
-    return bool(members) and len(files_of(announcements, announcing)) == len(announcing)
 
 
 def strictest_of(announcements: Iterable[Announcement]) -> Restrictions:

@@ -6,7 +6,7 @@ keep their place in the log. Pure.
 
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
-from typing import Final
+from typing import Final, Self
 
 from connectors.ciphertext.clear_text import is_clear_change, may_name
 from connectors.log import LogRecord, RecordRange
@@ -58,6 +58,13 @@ class Residency:
         self.federation: Callable[[], Mapping[str, Residency | None]] = dict
         self.copy_refusal: Callable[[str, str], str] = lambda _topic, _target: ""
         self._set(Restrictions(topics or {}, key_spaces or {}, clear_text, is_replicated))
+
+    @classmethod
+    def of(cls, restrictions: Restrictions) -> Self:
+        """Return one that begins with these restrictions."""
+        residency = cls()
+        residency.bind(restrictions)
+        return residency
 
     @property
     def topics(self) -> Rules:

@@ -12,13 +12,15 @@ from connectors.log import NewRecord, TopicSpec
 from dwcp.cli import main
 from dwcp.node.modules.restrictions import RestrictionsModule
 from streams import topics
-from streams.security.announcements import ROLE
+from streams.security.announcements import PREFIX, ROLE
+from streams.security.gate import Restrictions
 from streams.security.io.lease import LEASE_S, NOTICE_S
 from tests.harness.simulated.nodes.world import LEAN, OFF, Timers, World, merged
 
 STRICT = {"residency": {"key_spaces": {"patients": []}}}
 PRIVATE = {"state": {"replicated": False}}
 PAYMENTS = {"residency": {"topics": {"payments": []}}}
+ON = {"enabled": True}
 SMALL = merged(LEAN, {"state": {"partition_count": 2}})
 
 
@@ -296,10 +298,9 @@ async def test_health_names_an_older_node(world, monkeypatch, file, severity, te
     assert text in row["cause"]
 
 
-@pytest.mark.parametrize("file", [{}, STRICT], ids=["unrestricted", "restricted"])
-async def test_changes_flow_while_no_broker_leads_the_settings(world, file):
+async def test_changes_flow_while_no_broker_leads_the_settings(world):
     a, b = world
-    await asyncio.gather(add_node(a, **file), b.start())
+    await asyncio.gather(add_node(a, **STRICT), b.start())
     await asyncio.sleep(1)
     a.cluster.leaderless.add((topics.SETTINGS, 0))
     await asyncio.sleep(LEASE_S)
@@ -308,13 +309,71 @@ async def test_changes_flow_while_no_broker_leads_the_settings(world, file):
     assert await served(b) == ids("orders")
 
 
-async def test_a_rule_that_was_announced_before_the_settings_lost_their_leader_holds(world):
+def close_settings(region, *, is_deleted):
+    if is_deleted:
+        region.cluster.delete(topics.SETTINGS)
+    else:
+        region.cluster.leaderless.add((topics.SETTINGS, 0))
+
+
+@pytest.mark.parametrize("is_deleted", [False, True], ids=["leaderless", "deleted"])
+async def test_a_node_that_missed_a_rule_sends_nothing_while_the_settings_are_closed(
+    world, is_deleted
+):
+    """The announcer is in another group, so that no rebalance tells of it either."""
     a, b = world
     await world.start()
     released = hold_settings(a.node)
-    strict = await add_node(a, **STRICT)
-    await write(strict, "patients")
-    a.cluster.leaderless.add((topics.SETTINGS, 0))
+    alone = {"group": {"id": "dwcp-a-mirror"}, "state": OFF, "link": OFF, "mirror": ON}
+    await add_node(a, **STRICT, **alone)
+    await write(a.node, "patients")
+    close_settings(a, is_deleted=is_deleted)
     released.set()
-    await asyncio.sleep(12)
+    await asyncio.sleep(9)
     assert await served(b) == set()
+
+
+async def test_a_retired_rule_does_not_stop_changes_while_no_broker_leads_the_settings(world):
+    a, b = world
+    await (await add_node(a, **STRICT)).stop()
+    await world.start()
+    close_settings(a, is_deleted=False)
+    await asyncio.sleep(LEASE_S)
+    await write(a.node, "patients")
+    await asyncio.sleep(10)  # one request for the topic's end has to fail
+    assert await served(b) == ids("patients")
+
+
+async def damage_announcement(region, change):
+    log = region.open_log()
+    stored = region.cluster.read_uncommitted((topics.SETTINGS, 0))
+    *_, last = (record for record in stored if record.key.startswith(PREFIX.encode()))
+    await log.append(topics.SETTINGS, 0, [NewRecord(last.key, change(last.value))])
+    region.cluster.compact((topics.SETTINGS, 0))
+
+
+async def test_an_unreadable_announcement_stops_everything_until_it_is_retired(world):
+    a, b = world
+    await (await add_node(a, 1, **STRICT)).stop()
+    await damage_announcement(a, lambda value: value[:-1])
+    await world.start()
+    await write(a.node, "patients", "orders")
+    assert await served(b) == set()
+    (row,) = problems(a.node)[:1]
+    assert (row["kind"], row["severity"]) == ("restrictions_unshared", "degraded")
+    assert "`dwcp federation leave --node a-1`" in row["remedy"]
+
+    assert (await a.node.post("/federation/retire", {"nodes": ["a-1"]}))[0] == 200
+    assert await served(b) == ids("patients", "orders")
+    assert problems(a.node) == []
+
+
+async def test_a_running_node_mends_an_announcement_that_has_become_unreadable(world):
+    a = world["a"]
+    loose, strict = await asyncio.gather(add_node(a), add_node(a, **STRICT))
+    await strict.stop()
+    await damage_announcement(a, lambda value: value.replace(b"key_spaces", b"key_space"))
+    await asyncio.sleep(1)
+    await loose.stop()
+    restrictions = (await add_node(a)).exchange.settings.residency.restrictions
+    assert restrictions == Restrictions(key_spaces={"patients": ()})

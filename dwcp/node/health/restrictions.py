@@ -7,9 +7,10 @@ from typing import Final
 
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import Member, Owner
-from streams.security.announcements import Announcement, files_of
+from streams.security.announcements import Announcement, Unreadable, files_of
 from streams.security.gate import Restrictions
 from streams.security.rule_checks import Rule, added_rules, differing_rules, unknown_regions
+from streams.topics import SETTINGS
 
 SHOWN_MAX: Final = 5
 
@@ -18,6 +19,9 @@ def binding_problems(
     announcements: Collection[Announcement], members: Collection[Member]
 ) -> Iterator[Problem]:
     """Name the nodes that bind members more strictly than those members' files do."""
+    if damaged := [one.node for one in announcements if isinstance(one, Unreadable)]:
+        yield _unreadable(damaged)
+        return
     files = files_of(announcements, members)
     binders = defaultdict[tuple[Restrictions, bool], list[str]](list)
     for one in announcements:
@@ -75,12 +79,27 @@ def _running_binder(cause: str) -> Problem:
 
 
 def _absent_binder(cause: str, nodes: Iterable[str]) -> Problem:
-    options = " ".join(f"--node {shlex.quote(node)}" for node in sorted(set(nodes)))
     return _differing(
         f"{cause}, although no node in the group has them now",
-        "restart each such node with the new file; if it is gone for good, run "
-        f"`dwcp federation leave {options}` in this region",
+        f"restart each such node with the new file; if it is gone for good, {_retiring(nodes)}",
     )
+
+
+def _unreadable(nodes: Collection[str]) -> Problem:
+    cause = (
+        f"the restrictions that {_some(nodes)} stored in {SETTINGS} are damaged, so no state and "
+        "no topic leaves this region"
+    )
+    remedy = (
+        "start each such node with its file; or give the running nodes all restrictions that are "
+        f"to hold, and {_retiring(nodes)}"
+    )
+    return Problem(NODE, ProblemKind.RESTRICTIONS_UNSHARED, Severity.DEGRADED, cause, remedy)
+
+
+def _retiring(nodes: Iterable[str]) -> str:
+    options = " ".join(f"--node {shlex.quote(node)}" for node in sorted(set(nodes)))
+    return f"run `dwcp federation leave {options}` in this region"
 
 
 def _differing(cause: str, remedy: str) -> Problem:

@@ -36,7 +36,7 @@ class OriginStore:
         view.subscribe_records(ORIGINS, self._on_key, self.rules.doubt)
         view.subscribe(ORIGINS, self.rules.load)
         view.subscribe(INHERITED, self.rules.load_service_log)
-        view.subscribe(announcements.PREFIX, self._on_announcement, self._on_reset)
+        view.subscribe_records(announcements.PREFIX, self._on_announcement, self._on_reset)
 
     def announced(self) -> Restrictions | None:
         """Return what the cluster's own nodes restrict; None if its settings cannot be read."""
@@ -104,12 +104,13 @@ class OriginStore:
         self._announced = None
         self._announcements.clear()
 
-    def _on_announcement(self, key: str, value: Any) -> None:
+    def _on_announcement(self, record: LogRecord) -> None:
         self._announced = None
-        if value is None:
-            self._announcements.pop(key, None)
+        key = key_of(record).removeprefix(announcements.PREFIX)
+        if announcement := announcements.read_announcement(key, record.value):
+            self._announcements[key] = announcement
         else:
-            self._announcements[key] = announcements.Announcement.model_validate(value)
+            self._announcements.pop(key, None)
 
     def _settings(self, rules: Mapping[OriginKey, OriginRule]) -> dict[str, Any]:
         return {

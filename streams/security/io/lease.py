@@ -4,7 +4,7 @@ A sender reads its content first, and then confirms that the node has been at th
 `dwcp.settings` within the last `LEASE_S`. A node that announces a stricter rule takes no write and
 is not ready until `NOTICE_S` later. So whoever has read such a write has also read the rule before
 it sends, even after a pause or a cut from Kafka. Nobody waits for a dead node, and a busy one asks
-Kafka once in `LEASE_S`.
+Kafka once in `LEASE_S`. While the topic has no leader, `notices` stand in for its end.
 
 The nodes' clocks need not agree. Each has to measure durations to within a fifth.
 """

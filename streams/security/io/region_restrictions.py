@@ -4,12 +4,12 @@ They are stored in `dwcp.settings`. A node whose file restricts nothing stores n
 """
 
 import asyncio
-from collections.abc import Collection, Iterable
-from typing import Any, NoReturn
+from collections.abc import Collection
+from typing import NoReturn
 
 import structlog
 
-from connectors.log import TopicDescription
+from connectors.log import LogRecord, TopicDescription
 from connectors.retries import Retries
 from connectors.timing import now_s
 from schemas.errors import LogError, UnknownPartitionError
@@ -17,15 +17,17 @@ from streams.ownership.assignment import Member
 from streams.security.announcements import (
     PREFIX,
     Announcement,
+    Unreadable,
     covers,
-    knows_files,
+    read_announcement,
     strictest_of,
     surplus,
 )
 from streams.security.gate import Restrictions
 from streams.security.io.lease import NOTICE_S, Lease
+from streams.security.io.notices import has_other_notices, post_notices, withdraw_notices
 from streams.security.residency import Residency
-from streams.settings_topic import SettingsView
+from streams.settings_topic import SettingsView, key_of
 from streams.topics import SETTINGS
 
 log = structlog.get_logger(__name__)
@@ -43,13 +45,13 @@ class RegionRestrictions:
 
     def __init__(self, own: Announcement, view: SettingsView) -> None:
         self.own = own
-        self.residency = Residency()
-        self.residency.bind(own.restrictions)
+        self.residency = Residency.of(own.restrictions)
         self.lease = Lease(self.residency, self._read)
         self.members: Collection[Member] = ()
         self._view = view
         self._stored: dict[str, Announcement] = {}
-        self._lost: dict[str, Announcement] = {}  # gone from the topic without a tombstone
+        self._lost: dict[str, Announcement] = {}  # damaged, or gone without a tombstone
+        self._unreadable: dict[str, Unreadable] = {}  # damaged before this node read them
         self._earlier: list[Announcement] = []  # found at the start; some may be replaced
         self._heard_s = 0.0
         self._is_outdated = False
@@ -57,13 +59,13 @@ class RegionRestrictions:
         self._settled = asyncio.Event()
         self._settled.set()
         self._changed = asyncio.Event()
-        view.subscribe(PREFIX, self._on_setting, self._on_reset)
+        view.subscribe_records(PREFIX, self._on_record, self._on_reset)
         view.listeners.append(self._on_told)
 
     @property
     def announcements(self) -> list[Announcement]:
         """All that bind the region, the oldest first."""
-        announced = self._lost | self._stored
+        announced = {**self._unreadable, **self._lost, **self._stored}
         if self._restricts:
             announced.setdefault(self.own.key, self.own)
         return [*announced.values()]
@@ -111,6 +113,7 @@ class RegionRestrictions:
 
     async def retire(self, announcements: Collection[Announcement]) -> None:
         """End these announcements; raises LogError. A node that still runs repeats its own."""
+        await withdraw_notices(self._view.log, announcements)
         await self._view.delete([PREFIX + announcement.key for announcement in announcements])
         for announcement in announcements:
             log.info("residency.retired", node=announcement.node, url=announcement.url)
@@ -124,24 +127,24 @@ class RegionRestrictions:
 
     async def _read(self) -> None:
         await self._settled.wait()
-        # Nobody can announce anything in a closed topic, and a read of it takes long to fail.
-        if self._is_topic_closed and await self._finds_topic_closed():
+        # A read of a closed topic takes long to fail.
+        if self._is_topic_closed and await self._is_informed_without_topic():
             return
         try:
             await self._view.catch_up()
         except LogError:
-            if not await self._finds_topic_closed():
+            if not await self._is_informed_without_topic():
                 raise
 
-    async def _finds_topic_closed(self) -> bool:
-        """Tell whether it is deleted, or has no leader and no news from a node of our group."""
-        topic = (await self._view.log.inspect_topics([SETTINGS])).get(SETTINGS)
+    async def _is_informed_without_topic(self) -> bool:
+        """Tell whether it is deleted or has no leader, and we have missed no announcement."""
+        kafka = self._view.log
+        topic = (await kafka.inspect_topics([SETTINGS])).get(SETTINGS)
         if isinstance(topic, TopicDescription):
-            is_informed = knows_files(self.announcements, self.members)
-            self._is_topic_closed = bool(topic.leaderless) and is_informed
+            self._is_topic_closed = bool(topic.leaderless)
         else:
             self._is_topic_closed = topic is None or isinstance(topic, UnknownPartitionError)
-        return self._is_topic_closed
+        return self._is_topic_closed and not await has_other_notices(kafka, self.announcements)
 
     async def _reconcile(self) -> None:
         namesakes = [member for member in self.members if member.node == self.own.node]
@@ -156,10 +159,11 @@ class RegionRestrictions:
             self._settled.set()
 
     async def _store_missing(self) -> None:
-        missing: Iterable[Announcement] = self._lost.values()
+        missing = [*self._lost.values()]
         stored = self._stored.get(self.own.key)
         if self._restricts and (stored is None or stored.is_heard < self.own.is_heard):
-            missing = [*missing, self.own]
+            missing.append(self.own)
+        await post_notices(self._view.log, [one for one in missing if one.key not in self._stored])
         await self._view.save({PREFIX + one.key: one.model_dump(mode="json") for one in missing})
 
     def _on_reset(self) -> None:
@@ -167,12 +171,19 @@ class RegionRestrictions:
         self._stored = {}
         self._is_outdated = True
 
-    def _on_setting(self, key: str, value: Any) -> None:
-        if value is None:
+    def _on_record(self, record: LogRecord) -> None:
+        key = key_of(record).removeprefix(PREFIX)
+        announcement = read_announcement(key, record.value)
+        lost = self._lost.pop(key, None)
+        self._unreadable.pop(key, None)
+        if announcement is None:
             self._stored.pop(key, None)
-        else:
-            self._stored[key] = Announcement.model_validate(value)
-        self._lost.pop(key, None)
+        elif not isinstance(announcement, Unreadable):
+            self._stored[key] = announcement
+        elif intact := self._stored.pop(key, lost):  # a key stands for one content
+            self._lost[key] = intact
+        elif key != self.own.key:
+            self._unreadable[key] = announcement
         self._is_outdated = True
 
     def _on_told(self) -> None:
