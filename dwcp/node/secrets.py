@@ -6,7 +6,6 @@ from pathlib import Path
 
 from connectors.kafka.auth.credentials import Password
 from dwcp.config.access import SecretConfig, check_token
-from schemas.errors import ConfigError
 from transport.aio.reloaded import Reloaded
 
 
@@ -22,19 +21,10 @@ def load_token(name: str, secret: SecretConfig, load: Callable[[], str]) -> Call
     return Reloaded(name, files, load, check=partial(check_token, name), variables=variables).get
 
 
-def load_once(name: str, secret: SecretConfig) -> str:
-    """Return a secret that only a restart replaces; health shows a change. Raises ConfigError."""
-
-    def read() -> str:
-        # The other holders of a shared key may run a release that does not strip variables.
-        return secret.spellings(name)[0]
-
-    def check_unchanged(current: str) -> None:
-        if current != first:
-            raise ConfigError(name, str(secret.file), "it has changed: restart all who share it")
-
-    first = read()
-    return Reloaded(name, files_of([secret]), read, check=check_unchanged).get()
+def load_shared_key(name: str, secret: SecretConfig) -> Callable[[], str]:
+    """Return a function that gives a secret that several nodes share. Raises ConfigError."""
+    # The other holders may run a release that does not strip variables.
+    return Reloaded(name, files_of([secret]), lambda: secret.spellings(name)[0]).get
 
 
 def files_of(inputs: Iterable[Path | SecretConfig | None]) -> list[Path]:

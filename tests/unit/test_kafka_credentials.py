@@ -15,7 +15,7 @@ from dwcp.config.access import SecretConfig
 from dwcp.config.region import parse_config
 from dwcp.node.access import kafka_client
 from dwcp.node.health.credentials import credential_problems
-from dwcp.node.secrets import load_once
+from dwcp.node.secrets import load_shared_key
 from schemas.errors import ConfigError
 from streams.worker.faust_credentials import use_credentials
 from tests.harness.certs import Certificates
@@ -135,15 +135,11 @@ def test_half_a_bundle_of_authorities_does_not_replace_a_whole_one(tmp_path, set
     assert str(path) in problem.cause
 
 
-def test_a_shared_key_keeps_its_variable_s_exact_text_and_a_changed_file_shows(
-    tmp_path, monkeypatch
-):
+def test_a_shared_key_keeps_its_variable_s_exact_text_and_follows_its_file(tmp_path, monkeypatch):
     monkeypatch.setenv("SHARED", "s3cret\n")
-    assert load_once("password", SecretConfig(env="SHARED")) == "s3cret\n"
+    assert load_shared_key("password", SecretConfig(env="SHARED"))() == "s3cret\n"
 
     (path := tmp_path / "shared").write_text("first")
-    with collecting(credentials := {}):
-        load_once("password", SecretConfig(file=path))
-    path.write_text("the second")
-    (problem,) = credential_problems(credentials.values())
-    assert "restart" in problem.cause
+    current = load_shared_key("password", SecretConfig(file=path))
+    path.write_text("the second\n")
+    assert current() == "the second"

@@ -2,13 +2,14 @@
 
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
+from functools import partial
 from typing import Final
 
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import running
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
-from dwcp.node.secrets import load_once
+from dwcp.node.secrets import load_shared_key
 from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.consensus.io.region_keys import RegionKeys
@@ -60,10 +61,13 @@ class ConsensusModule(Module):
         if local.listen is not None:
             from streams.consensus.io.raft import RaftLog  # noqa: PLC0415 - it imports pysyncobj
 
-            secret = local.password
-            password = load_once("consensus.local.password", secret) if secret.is_given else None
+            name, secret = "consensus.local.password", local.password
+            current = load_shared_key(name, secret) if secret.is_given else None
+            password = current() if current else None
             raft = RaftLog(local.listen, local.peers, config.data_dir / "raft", password)
             stack.push_async_callback(raft.close)
+            if current:
+                await stack.enter_async_context(running([partial(raft.follow_password, current)]))
             self._groups[Scope.LOCAL] = [GroupAgent("local", raft, *own)]
         for agents in self._groups.values():
             for agent in agents:

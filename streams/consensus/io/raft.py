@@ -11,10 +11,11 @@ import socket
 import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import structlog
 from pysyncobj import FAIL_REASON, SyncObj, SyncObjConf, SyncObjConsumer, replicated
+from pysyncobj.encryptor import getEncryptor
 from pysyncobj.transport import TCPTransport
 
 from schemas.addresses import split_address
@@ -28,6 +29,7 @@ socket.inet_ntop = _socket.inet_ntop
 
 APPEND_S: Final = 3.0
 TICK_S: Final = 0.005
+PASSWORD_POLL_S: Final = 1.0
 RECORDS_MAX: Final = 1_000
 """Of one step of a tail."""
 _REASONS: Final = {code: name for name, code in vars(FAIL_REASON).items() if name.isupper()}
@@ -73,8 +75,14 @@ class RaftLog:
             useFork=False,  # a node has threads
         )
         self._records = _Records(wake)
-        self._raft = SyncObj(
-            listen, peers, settings, consumers=[self._records], transportClass=open_transport
+        self._cipher = None if password is None else _Cipher(password)
+        self._raft = _Raft(
+            self._cipher,
+            listen,
+            peers,
+            settings,
+            consumers=[self._records],
+            transportClass=open_transport,
         )
         if not self._transport.ready:  # PySyncObj keeps trying, silently
             log.error("consensus.unbound", error=self._unbound)
@@ -110,6 +118,14 @@ class RaftLog:
         """See `GroupLog`."""
         await self._call(self._records.keep, data, offset)
 
+    async def follow_password(self, current: Callable[[], str]) -> NoReturn:
+        """Use each new password at once, so that the former one lets nobody in any more."""
+        assert self._cipher is not None, "a group without a password gets none while it runs"
+        while True:
+            await asyncio.sleep(PASSWORD_POLL_S)
+            if (password := current()) != self._cipher.password:
+                await asyncio.to_thread(self._cipher.use, password)
+
     async def close(self) -> None:
         """Stop taking part."""
         await asyncio.to_thread(self._raft.destroy_synchronous)
@@ -140,6 +156,34 @@ def _without_brackets(address: str) -> str:
 
 def _is_loopback(address: str) -> bool:
     return ipaddress.ip_address(split_address(address)[0]).is_loopback
+
+
+class _Cipher:
+    """Encrypts messages under a password that can change. Connections keep this object."""
+
+    def __init__(self, password: str) -> None:
+        self.use(password)
+
+    def use(self, password: str) -> None:
+        """Derive the key, which takes tens of milliseconds."""
+        self._fernet = getEncryptor(password)
+        self.password = password
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._fernet, name)
+
+
+class _Raft(SyncObj):  # type: ignore[misc] # PySyncObj has no types
+    """Its transport encrypts with our cipher."""
+
+    def __init__(self, cipher: _Cipher | None, *arguments: Any, **options: Any) -> None:
+        self._cipher = cipher
+        super().__init__(*arguments, **options)
+
+    @property
+    def encryptor(self) -> _Cipher | None:
+        """See `SyncObj`."""
+        return self._cipher
 
 
 class _Records(SyncObjConsumer):  # type: ignore[misc] # PySyncObj has no types

@@ -255,3 +255,37 @@ async def test_raft_says_that_its_port_is_taken_and_waits_for_it(tmp_path):
             with pytest.raises(OutcomeUnknownError, match=f"cannot listen on {LOOPBACK}:{port}"):
                 await log.append(b"entry")
         await until(lambda: listening_hosts(port), ANSWER_S, "the port to be bound")
+
+
+@pytest.mark.filterwarnings("ignore::ResourceWarning")  # PySyncObj drops a socket at each try
+async def test_raft_follows_a_changed_password_and_refuses_the_former_one(tmp_path, monkeypatch):
+    monkeypatch.setattr("streams.consensus.io.raft.PASSWORD_POLL_S", 0.05)
+    addresses = [f"{LOOPBACK}:{free_port()}" for _ in range(3)]
+    passwords = ["former"]
+    async with contextlib.AsyncExitStack() as stack:
+
+        def start(number, password):
+            peers = addresses[:number] + addresses[number + 1 :]
+            log = RaftLog(addresses[number], peers, tmp_path / str(number), password)
+            stack.push_async_callback(log.close)
+            return log
+
+        async def is_stored(log):
+            with contextlib.suppress(OutcomeUnknownError):
+                await log.append(b"entry")
+                return True
+            return False
+
+        following, left_behind = start(0, "former"), start(1, "former")
+        follow = asyncio.ensure_future(following.follow_password(lambda: passwords[-1]))
+        stack.callback(follow.cancel)
+        while not await is_stored(following):
+            pass
+        passwords.append("later")
+        newcomer = start(2, "later")
+        async with asyncio.timeout(60):
+            while not await is_stored(newcomer):
+                pass
+
+        await newcomer.append(b"last")
+        assert await left_behind.end_offset() < await newcomer.end_offset() - 1
