@@ -8,8 +8,9 @@ import pytest
 from connectors.memory import MemoryLog
 from streams.settings_topic import save_setting
 from streams.state.crdt.partition import bucket_of
+from streams.state.gossip import leftovers
 from streams.state.gossip.directory import Directory, RegionEntry
-from streams.state.gossip.gaps import gaps_by_rules, published_gaps
+from streams.state.gossip.gaps import gaps_by_rules, missed_on, published_gaps
 from streams.state.repair import inventory, refiller
 from streams.state.repair.refill import Refill
 from streams.state.repair.rulebook import Gaps
@@ -21,6 +22,7 @@ from tests.harness.web_node import encrypted
 from transport.messages import REFILLS
 
 ANN = "patients/ann"
+BOB = "patients/bob"
 MESH = ["ab", "ac", "bc"]
 
 
@@ -56,7 +58,7 @@ def held(region):
     return causes(region, "restricted_data_held")
 
 
-@pytest.mark.parametrize("origin_rules", [{"cards": []}, {"patients": ["c"]}])
+@pytest.mark.parametrize("origin_rules", [{"cards": []}, also({"patients": ["c"]})])
 @simulated
 async def test_a_stricter_forwarder_stops_at_a_change_that_the_origin_s_link_can_bring(
     origin_rules,
@@ -94,11 +96,11 @@ async def test_what_an_older_forwarder_drops_is_reported(monkeypatch):
     world = await ruled(MESH, b={"patients": []})
     world.cut("a", "c")
     await world.write("a", 1, "patients")
-    await world.sleep(10)
 
-    assert "changes of a to patients" in incomplete(world["c"])
+    await world.until(lambda: "of a to patients" in incomplete(world["c"]), 10, "the warning")
 
 
+@pytest.mark.long("test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap")
 @simulated
 async def test_a_region_that_a_rule_names_too_late_says_so_and_so_does_one_behind_it(monkeypatch):
     monkeypatch.setattr(refiller, "LEAD_S", 1_000)
@@ -144,7 +146,7 @@ async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
     await put(world, "a")
     await rule(world, "a", patients=["a", "b", "n"], cards=[], settle_s=1)
     world.cut("a", "b")
-    await rule(world, "bn", patients=["a", "b", "n"], cards=[], settle_s=10)
+    await rule(world, "bn", patients=["a", "b", "n"], cards=[], settle_s=5)
     assert "changes of a to patients" in incomplete(world["n"])
 
     world.heal()
@@ -154,6 +156,36 @@ async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
     await restart(world["n"])
     await world.sleep(3)
     assert not incomplete(world["n"])
+
+
+@simulated
+async def test_a_gap_behind_a_forwarder_that_publishes_none_is_reported(monkeypatch):
+    monkeypatch.setattr("streams.state.gossip.directory_store.published_gaps", lambda *_: {})
+    world = await enter(Aged(["ab", "bn"], {name: {"patients": [], "cards": []} for name in "ab"}))
+    await world.start("a")
+    world["b"].launch().lacking = {REFILLS}
+    await world.sleep(3)
+    await put(world, "a")
+    await world["b"].stop()
+    for name in "abn":
+        world[name].configure(residency={"key_spaces": {"patients": ["a", "b", "n"], "cards": []}})
+    await restart(world["a"])
+    world["b"].launch().lacking = {REFILLS}
+    await world["n"].start()
+    await world.sleep(6)
+    assert "changes of a to patients" in incomplete(world["n"])
+
+    await restart(world["b"])
+    await ends_with(world, "n", {"by": "a"})
+
+
+def test_a_gap_that_the_present_rules_explain_raises_no_suspicion_behind_an_older_forwarder():
+    directory = Directory()
+    for name in "ab":
+        directory.announce(name, RegionEntry(key_spaces={"patients": ("b", "n"), "cards": ()}), 100)
+
+    assert missed_on(directory, "abn", 100, None) == {"patients"}
+    assert missed_on(directory, "abn", 101, None) == set()
 
 
 async def replaced(*, has_expired):
@@ -166,7 +198,7 @@ async def replaced(*, has_expired):
     if has_expired:
         await world.expire_logs()
     await rule(world, "bn", patients=["b", "n"])
-    await world.sleep(20)
+    await world.sleep(8)
     return world
 
 
@@ -207,7 +239,7 @@ async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(rem
     await put(world, "a")
     await world.expire_logs()
     await world["n"].start()
-    await world.sleep(30)
+    await world.sleep(10)
     assert ANN not in world.documents("n")
     assert "changes of b to patients" in incomplete(world["n"])
 
@@ -233,19 +265,20 @@ async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rul
     await world.produce("a", {"entity": "patients/gone", "document": None})
     await world.sleep(1)
     await rule(world, "a", settle_s=0, patients=["b"])
-    for _ in range(20):
+    for _ in range(10):
         for name in "ab":
             await world.produce(name, {"entity": ANN, "add": {"/n": 100}})
         await world.sleep(0.5)
 
-    await ends_with(world, "b", {"n": 4_011, "tags": ["y"]})
+    await ends_with(world, "b", {"n": 2_011, "tags": ["y"]})
     world.kill("b")
     await world["b"].start()
     await world.sleep(3)
-    assert world.documents("b") == world.documents("a") == {ANN: {"n": 4_011, "tags": ["y"]}}
+    assert world.documents("b") == world.documents("a") == {ANN: {"n": 2_011, "tags": ["y"]}}
     assert not incomplete(world["b"])
 
 
+@pytest.mark.long("test_anti_entropy_revives_nothing_after_a_rule_is_removed")
 @simulated
 async def test_after_a_removed_rule_no_repair_undoes_the_changes_that_it_withheld():
     world = await enter(Aged(["ab"], {}))
@@ -275,7 +308,7 @@ async def test_a_refill_restores_no_member_that_was_discarded_unheard():
     await rule(world, "ab", patients=[])
     async with world["a"].client() as dwcp:
         await dwcp.discard(ANN, {"/tags": ["x"]})
-    await rule(world, "ab", settle_s=20, patients=["a", "b"])
+    await rule(world, "ab", settle_s=8, patients=["a", "b"])
     assert world.documents("a") == {ANN: {"tags": ["y"]}}
     assert incomplete(world["b"])
 
@@ -313,6 +346,7 @@ async def test_a_region_s_own_rule_withholds_nothing_that_it_reads_from_a_peer_s
     await ends_with(world, "b", {"by": "a"})
 
 
+@pytest.mark.long("test_gaps_that_an_earlier_release_stored_revive_nothing")
 @simulated
 async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
@@ -336,7 +370,8 @@ async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
     await ends_with(world, "b", {"by": "a"})
 
 
-@pytest.mark.parametrize("seed", [0, also(1), also(21)])
+@pytest.mark.long("the other tests of this file")
+@pytest.mark.parametrize("seed", [0, 1, 21])
 async def test_no_region_lacks_a_change_silently(seed):
     await random_schedule(seed)
 
@@ -360,12 +395,13 @@ async def test_a_region_names_what_it_may_no_longer_hold_until_it_drops_that():
     assert not held(world["a"])
 
     await restart(b, state={"drop_excluded": ["patients"]})
-    await world.sleep(40)
+    await world.sleep(8)
+    await b.node.snapshot()
     published = {record.key.decode(): record.value for record in b.records(MERGED) if record.key}
     assert all(published[entity_id] is None for entity_id in theirs)
     world.kill("b")
     await restart(b, state={"drop_excluded": []})
-    await world.sleep(8)
+    await world.sleep(4)
     assert b.entities() == {*own, ANN}
     assert world.documents("b")[ANN] == {"b": 1}
     assert not held(b)
@@ -424,7 +460,7 @@ async def test_a_neighbour_passes_nothing_on_of_a_region_that_has_stopped_replic
     if has_expired:
         await world.expire_logs()
     await n.start()
-    await world.sleep(15)
+    await world.sleep(8)
 
     assert world.documents("n") == {"vm/b": {}} | ({} if has_expired else {ANN: {"by": "b"}})
     assert b"secret" not in repr(n.records(REPLICA)).encode()
@@ -441,6 +477,7 @@ async def test_a_neighbour_passes_nothing_on_of_a_region_that_has_stopped_replic
     assert not any(region.node.digests.contradictions for region in world)
 
 
+@pytest.mark.long("the test of a region that has stopped replicating")
 @simulated
 async def test_a_private_region_that_never_wrote_holds_nothing_back():
     world = await withdrawn(has_written=False)
@@ -499,6 +536,7 @@ async def test_dropping_excluded_values_restores_nothing_that_their_writer_remov
     assert not held(world["b"])
 
 
+@pytest.mark.long("test_anti_entropy_revives_nothing_after_a_rule_is_removed")
 @simulated
 async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypatch):
     world = await enter(Aged(["ab"], {}))
@@ -524,7 +562,8 @@ async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypa
     await ends_with(world, "b", None)
 
 
-@pytest.mark.parametrize("is_collected", [False, also(value=True)])
+@pytest.mark.long("test_anti_entropy_revives_nothing_after_a_rule_is_removed")
+@pytest.mark.parametrize("is_collected", [False, True])
 @simulated
 async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collected):
     world = await enter(Aged(["ab"], {}, 2))
@@ -563,15 +602,16 @@ async def test_a_refill_brings_the_delete_of_an_entity_with_a_lifetime():
     for name in "ab":  # as an erasure does
         await world.produce(name, {"entity": "patients/bob", "document": None})
     await world.sleep(2)
-    await rule(world, "ab", settle_s=20, patients=["a", "b"])
+    await rule(world, "ab", settle_s=8, patients=["a", "b"])
 
     assert world.documents("a") == world.documents("b") == {}
     assert [incomplete(region) for region in world] == ["", ""]
 
 
-@pytest.mark.parametrize(("first", "later"), [(["n"], ["n"]), ([], ["b", "n"])])
+@pytest.mark.parametrize("rules", [([], ["b", "n"]), also((["n"], ["n"]))])
 @simulated
-async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(first, later):
+async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(rules):
+    first, later = rules
     world = await enter(Aged(["ab", "bn"], {name: {"patients": first} for name in "ab"}))
     await world.start(*"ab")
     await world.sleep(3)
@@ -580,7 +620,7 @@ async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(first,
     world.kill("a")
     await world["b"].change_peer("evict", "a")
     await world.expire_logs()
-    await rule(world, "bn", settle_s=15, patients=later)
+    await rule(world, "bn", settle_s=8, patients=later)
 
     assert world["n"].entities() == world["b"].entities() != set()
     assert [incomplete(world[name]) for name in "bn"] == ["", ""]
@@ -621,3 +661,87 @@ async def test_a_refill_lets_other_work_run_between_buckets(monkeypatch):
     await ends_with(world, "b", {"by": "a"})
 
     assert max(sizes) == 1
+
+
+async def removed_unheard(monkeypatch, rule_regions="ab", edges=("ab",)):
+    """Return a world in which b has removed an entity and a member, and has no trace of either."""
+    world = await enter(Aged(edges, {}, 2))
+    await world.start(*"ab")
+    await world.sleep(2)
+    await put(world, "a")
+    await world.produce("a", {"entity": BOB, "insert": {"/tags": ["x"]}})
+    await world.sleep(0.5)
+    await rule(world, rule_regions, settle_s=1, patients=[])
+    for entity_id, document in ((ANN, None), (BOB, None), (BOB, {})):
+        await world.produce("b", {"entity": entity_id, "document": document})
+        await world.sleep(0.2)
+    monkeypatch.setattr("streams.state.crdt.partition.AGE_MS_MAX", 500)
+    await world.sleep(3)
+    partition = world["b"].node.manager.active[0]
+    for entity_id in (ANN, BOB):
+        partition.state.collect(bucket_of(entity_id), "ab")
+    assert ANN not in partition.state.entities
+    await partition.snapshot()
+    return world
+
+
+@pytest.mark.parametrize("rule_regions", ["ab", also("b")])
+@simulated
+async def test_anti_entropy_revives_nothing_after_a_rule_is_removed(monkeypatch, rule_regions):
+    monkeypatch.setattr(leftovers, "PATIENCE_S", 1)
+    world = await removed_unheard(monkeypatch, rule_regions)
+    await world.write("a")
+    for name in "ab":
+        world[name].settings["residency"] = {}
+        await restart(world[name])
+    await world.sleep(7)
+    for name in "ab":
+        (verdict,) = await world[name].node.module("links")._verifier.verify()
+        assert (verdict["partitions"], verdict["repaired"]) == ([0], 0)
+
+    assert world.documents("b").keys() == {BOB, *world.written}
+    assert world.documents("b")[BOB] == {}
+    assert "changes of b to patients" in incomplete(world["a"])
+    assert [causes(world[name], "state_differed") for name in "ab"] == ["", ""]
+
+    for entity_id in (ANN, BOB):
+        await world.produce("a", {"entity": entity_id, "document": None})
+    for name in "ab":
+        await ends_with(world, name, None)
+
+
+@pytest.mark.parametrize(
+    "stored_gaps", [{"key_spaces": ["patients"], "missed": ["patients"]}, also(None)]
+)
+@simulated
+async def test_gaps_that_an_earlier_release_stored_revive_nothing(monkeypatch, stored_gaps):
+    world = await removed_unheard(monkeypatch)
+    for name, other in ("ab", "ba"):
+        _, stamp, entry = world[name].node.exchange.directory.updates[other]
+        await world[name].stop()
+        cluster = world[name].cluster
+        cluster.truncate(SETTINGS, 0, cluster.offsets(SETTINGS)[0][1])
+        stored = {"stamp": stamp, "entry": entry} | ({"gaps": stored_gaps} if stored_gaps else {})
+        await save_setting(MemoryLog(cluster), f"directory/{other}", stored)
+    await world.produce("a", {"entity": "patients/new", "insert": {"/tags": ["y"]}})
+    await world.start(*"ab")
+    await world.sleep(2)
+    await rule(world, "ab", settle_s=7, patients=["a", "b"])
+
+    assert world.documents("b") == {BOB: {}, "patients/new": {"tags": ["y"]}}
+    assert incomplete(world["a"])
+
+
+@pytest.mark.long("test_anti_entropy_revives_nothing_after_a_rule_is_removed")
+@simulated
+async def test_a_region_that_took_its_state_from_one_with_gaps_revives_no_entity(monkeypatch):
+    world = await removed_unheard(monkeypatch, edges=["ab", "an", "bn"])
+    await world.expire_logs()
+    await world["a"].stop()
+    await rule(world, "bn", settle_s=0, patients=["a", "b", "n"])
+    await world.until(lambda: BOB in world.documents("n"), 20, "the transfer")
+    world.cut("a", "b")
+    await rule(world, "a", settle_s=10, patients=["a", "b", "n"])
+
+    assert ANN not in world.documents("n")
+    assert "changes of a to patients" in incomplete(world["n"])

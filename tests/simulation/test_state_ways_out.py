@@ -1,6 +1,7 @@
 """The rarer ways by which state could leave a region."""
 
 from streams import topics
+from streams.state.repair.verifier import FIRST_S
 from tests.harness.simulated.topology import federate, simulated
 
 KEPT_AT_HOME = {"key_spaces": {"patients": ()}}
@@ -17,7 +18,7 @@ async def test_a_relay_for_an_older_node_withholds_as_the_origin_does():
     await mesh.start()
     await mesh.write("a", 4, "patients")
     public = await mesh.write("a", 4)
-    await mesh.sleep(15)
+    await mesh.until(lambda: public <= mesh["c"].entities(), 15, "the relayed changes")
 
     assert mesh["b"].entities() == mesh.written
     assert mesh["c"].entities() == public
@@ -31,7 +32,7 @@ async def test_anti_entropy_brings_no_restricted_entity():
     await pair.start()
     await pair.write("a", 4, "patients")
     public = await pair.write("a", 4)
-    await pair.sleep(30)
+    await pair.sleep(FIRST_S + 3)
 
     assert pair["b"].entities() == public
     assert not pair["b"].node.digests.contradictions

@@ -125,6 +125,7 @@ class LinksModule(Module):
         view.progress.explain_with(partial(obstacle, exchange, state.transactions))
         self._gossip.is_refilling = exchange.leftovers.is_refilling
         self._verifier.has_other_history = exchange.must_not_compare
+        self._verifier.unrefilled = exchange.leftovers.unrefilled
         self._verifier.is_shared = lambda: exchange.settings.is_replicated
         self._verifier.lease = exchange.tunnels.lease = exchange.settings.lease
         state.on_moved = partial(exchange.restart, "partitions moved")

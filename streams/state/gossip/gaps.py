@@ -6,6 +6,7 @@ region suspects every key-space that a rule may have withheld, until a refill pr
 
 from collections.abc import Iterator, Mapping, Sequence
 
+from schemas.clocks import stamp_wall_ms
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.security.gate import Setting
 from streams.state.gossip.directory import Directory, RegionEntry
@@ -20,7 +21,8 @@ def gaps_by_rules(
     kept = tuple(entry.residency.kept_from(region))
     allowed_in_clear = set(noted.clear_text).difference(entry.clear_text)
     changed = set(kept)
-    begun = [] if earlier is None else [name for name in kept if noted.is_mended(name)]
+    is_first_contact = earlier is None and noted.is_exhaustive
+    begun = [] if is_first_contact else [name for name in kept if noted.is_mended(name)]
     if earlier is not None:
         changed.update(
             earlier.residency.kept_from(region), {*earlier.clear_text} & allowed_in_clear
@@ -35,12 +37,17 @@ def gaps_by_rules(
 
 
 def with_times(stored: Gaps, time_ms: int) -> Gaps:
-    """Complete the gaps that an earlier release has stored with an entry of some time."""
+    """Complete the gaps that an earlier release has stored with an entry of some time.
+
+    It did not note when a rule began, so any earlier write may have arrived and been removed.
+    """
     if stored.until_ms:
         return stored
     replaced = tuple(name for name in stored.thinned if name not in stored.clear_text)
     names = (*stored.key_spaces, *stored.clear_text, *stored.missed, *replaced)
-    return stored.join(Gaps(missed=replaced, until_ms=dict.fromkeys(names, time_ms)))
+    since_ms = dict.fromkeys(stored.missed, time_ms)
+    until_ms = dict.fromkeys(names, time_ms)
+    return stored.join(Gaps(missed=replaced, since_ms=since_ms, until_ms=until_ms))
 
 
 def published_gaps(region: str, directory: Directory, gaps: Mapping[str, Gaps]) -> dict[str, int]:
@@ -83,12 +90,23 @@ def missed_on(
         withheld = {name for name in withheld if not directory.has_path(name, origin, region)}
     elif not withheld and forwarder_gaps is None:  # an earlier rule kept them from a forwarder
         withheld = set(entry.key_spaces)
-    if forwarder_gaps is None or (through := directory.entries.get(forwarder)) is None:
+    if forwarder_gaps is None:
+        return withheld | _kept_by_earlier_rules(directory, path, time_ms)
+    if (through := directory.entries.get(forwarder)) is None:
         return withheld
     # Its rules may have been stricter when it sent the record.
     loosened = forwarder_gaps.until_ms.keys() - through.residency.kept_from(region)
     withheld.update(name for name in loosened if time_ms <= forwarder_gaps.until_ms[name])
     return withheld | {name for name, end_ms in through.gaps_until_ms.items() if time_ms <= end_ms}
+
+
+def _kept_by_earlier_rules(directory: Directory, path: Sequence[str], time_ms: int) -> set[str]:
+    """Return all that a record may lack if it is older than the present rules on its path."""
+    updates = [directory.updates[region] for region in path[:-1] if region in directory.updates]
+    if all(stamp_wall_ms(update.stamp) < time_ms for update in updates):
+        return set()
+    named = {name for entry in directory.entries.values() for name in entry.key_spaces}
+    return named.difference(directory.entries[path[0]].residency.kept_from(path[-1]))
 
 
 def gap_problems(book: Rulebook, partition_count: int) -> Iterator[Problem]:

@@ -19,7 +19,7 @@ from streams.state.repair.transfer import StateTransfers
 log = structlog.get_logger(__name__)
 
 STEP_S: Final = 0.4
-PATIENCE_S: Final = 120.0  # for a refill after a rule was removed; then anti-entropy takes over
+PATIENCE_S: Final = 120.0  # for a refill after a rule was removed; then anti-entropy goes on
 
 
 class Leftovers:
@@ -65,18 +65,30 @@ class Leftovers:
             yield from gap_problems(book, store.partition_count)
         yield from holding_problems(store.region, self._scan.counts(store.partitions.keys()))
 
-    def is_refilling(self, partition: int) -> bool:
-        """Tell whether anti-entropy has to wait.
+    def unrefilled(self, partition: int) -> set[str]:
+        """Return the key-spaces of a partition that anti-entropy must leave to the refill.
 
-        It takes a gap for damage, and could undo a withheld discard or add at its origin.
+        It takes a gap for damage, and would undo a withheld delete, discard or add at its origin.
         """
         if not (lifted := self.lifted()):
-            return False
+            return set()
         book = self._transfers.rulebook()._replace(restricted=lifted)
-        return any(book.missing(origin, [partition]) for origin in book.gaps)
+        return {name for origin in book.gaps for name in book.missing(origin, [partition])}
+
+    def is_refilling(self, partition: int) -> bool:
+        """Tell whether a partition's fingerprint is expected to differ from other regions'."""
+        return bool(self.unrefilled(partition))
+
+    def is_busy(self, partition: int) -> bool:
+        """Tell whether a refill is under way, whose every entity a comparison would find."""
+        now_s, progressed_s = time.monotonic(), self.open_gaps.progressed_s
+        return any(
+            now_s - max(self._lifted_s[name], progressed_s.get(name, 0.0)) < PATIENCE_S
+            for name in self.unrefilled(partition)
+        )
 
     def lifted(self) -> set[str]:
-        """Return the key-spaces with gaps that no rule names any more, while a refill may come."""
+        """Return the key-spaces with gaps that no rule names any more."""
         store, now_s = self._view.store, time.monotonic()
         names = {
             name
@@ -86,12 +98,7 @@ class Leftovers:
             if not all(gaps.is_refilled(name, number) for number in range(store.partition_count))
         }
         self._lifted_s = {name: self._lifted_s.get(name, now_s) for name in names}
-        progressed_s = self.open_gaps.progressed_s
-        return {
-            name
-            for name, since_s in self._lifted_s.items()
-            if now_s - max(since_s, progressed_s.get(name, since_s)) < PATIENCE_S
-        }
+        return names
 
     def _with_lifted(self, book: Rulebook) -> Rulebook:
         return book._replace(restricted={*book.restricted, *self.lifted()})

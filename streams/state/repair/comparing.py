@@ -13,11 +13,12 @@ Both ends are generators. They yield a request (`VerifyRequest`) to get the answ
 after which they want to go on.
 """
 
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Collection, Generator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
 
 from schemas.errors import MalformedMessageError
+from schemas.partitioning import key_space_of
 from schemas.registry import Record
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import positions, vector_of
@@ -68,7 +69,7 @@ class Verdict:
         partitions: That were compared.
         findings: What was repaired.
         unsettled: Entities of which nothing is known yet: they changed all the time, or one region
-            is behind. The next comparison looks at them again.
+            is behind or has gaps. The next comparison looks at them again.
     """
 
     partitions: list[int] = field(default_factory=list)
@@ -84,6 +85,8 @@ class Comparing:
         on_repaired: Told of each entity that was repaired here.
         is_forked: Tells whether the peer has other writes than we at the same offsets of a
             partition. A repair would mix the two histories.
+        unrefilled: Returns the key-spaces of a partition in which we lack withheld changes. A join
+            would bring back what those have removed.
     """
 
     def __init__(
@@ -91,10 +94,12 @@ class Comparing:
         store: StateStore,
         on_repaired: Callable[[Entity], None],
         is_forked: Callable[[int], bool] = lambda _: False,
+        unrefilled: Callable[[int], Collection[str]] = lambda _: (),
     ) -> None:
         self._store = store
         self._on_repaired = on_repaired
         self._is_forked = is_forked
+        self._unrefilled = unrefilled
         self._inventory = Inventory()  # of the partition that a peer asks about
 
     def compare(self, partitions: Sequence[int]) -> Steps[Verdict]:
@@ -158,7 +163,7 @@ class Comparing:
                     verdict.unsettled += 1
                     continue
                 copy = copy_record(find(state, [key]).get(key))
-                if copy_bytes(copy) > COPY_BYTES_MAX:
+                if copy_bytes(copy) > COPY_BYTES_MAX or self._has_gaps(state, copy):
                     verdict.unsettled += 1
                     continue
                 size_bytes += 100 + copy_bytes(copy)
@@ -169,7 +174,8 @@ class Comparing:
             for repair, copy in zip(repairs, answer["copies"], strict=True):
                 yield 0.0
                 key = int.from_bytes(repair["key"], "little")
-                if copy is None or hashes(state, [key])[key] != certain[key][0]:
+                is_refused = copy is None or self._has_gaps(state, copy)
+                if is_refused or hashes(state, [key])[key] != certain[key][0]:
                     verdict.unsettled += 1
                     continue
                 joined = join_copies(key, repair["copy"], copy)
@@ -183,11 +189,18 @@ class Comparing:
         if hashes(state, [key])[key] != expected:
             return None
         ours = copy_record(find(state, [key]).get(key))
+        if self._has_gaps(state, ours) or self._has_gaps(state, repair["copy"]):
+            return None
         joined = join_copies(key, ours, repair["copy"]).entity
         if copy_bytes(ours) > COPY_BYTES_MAX or state.is_resident(joined):
             return None
         self._on_repaired(state.replace(joined))
         return ours
+
+    def _has_gaps(self, state: PartitionState, copy: Record) -> bool:
+        if (entity := copy["entity"]) is None:
+            return False
+        return key_space_of(entity["entity_id"]) in self._unrefilled(state.partition)
 
 
 def _take_inventory(state: PartitionState) -> Steps[Inventory]:

@@ -98,7 +98,7 @@ def _settled(
     shares = [(other, other.share(book, Selection())) for other in lost]
 
     def is_settled(name: str, origin: str) -> bool:
-        if name not in book.restricted:  # anti-entropy fills the gaps of a rule that was lifted
+        if name not in book.restricted:  # a refill mends the gaps of a rule that was lifted
             return True
         if origin not in book.evicted:
             return False

@@ -190,7 +190,7 @@ class Rulebook(NamedTuple):
     def missing(self, origin: str, partitions: Iterable[int]) -> list[str]:
         """Return the key-spaces that we may hold, and in which we may lack an origin's writes.
 
-        Only those in `restricted` count: anti-entropy fills the others.
+        Only those in `restricted` count.
         """
         gaps, numbers = self.gaps[origin], list(partitions)
         if self.is_private(origin) or self.is_given_up(origin):

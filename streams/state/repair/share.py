@@ -177,9 +177,13 @@ class Share:
         if not self.key_spaces:
             return lacked
         note(self._giver, Gaps(thinned=label.thinned))
-        for gaps in self._terms.gaps.values():  # these hold for a key-space, whoever wrote to it
+        for origin, gaps in self._terms.gaps.items():
+            # These hold for a key-space, whoever wrote to it.
             shared = gaps.model_dump(include={"clear_text", "thinned", "is_exhaustive"})
             note(self._giver, Gaps(**shared))
+            # What the giver has removed without a trace is now removed at the taker, too.
+            if begun := sorted(gaps.since_ms.keys() & gaps.missed):
+                note(origin, Gaps(since_ms={name: gaps.since_ms[name] for name in begun}))
         coverages = list(held)
         for name, origins in self.key_spaces.items():
             settled = self._selection.settled.get(name, ())

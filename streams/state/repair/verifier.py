@@ -8,7 +8,7 @@ first by name asks by itself.
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -129,6 +129,7 @@ class Verifier:
     Attributes:
         repaired: Entities that were repaired here since the start.
         has_other_history: Given a peer and a partition, tells whether they must not be compared.
+        unrefilled: See `Comparing`.
         is_shared: Tells whether other regions get our state: without, nothing can be compared.
         lease: Keeps the region's restrictions recent enough to send by.
     """
@@ -136,6 +137,7 @@ class Verifier:
     def __init__(self, view: StateView, interval_s: float) -> None:
         self.repaired = 0
         self.has_other_history: Callable[[str, int], bool] = lambda _peer, _partition: False
+        self.unrefilled: Callable[[int], Collection[str]] = lambda _partition: ()
         self.is_shared: Callable[[], bool] = lambda: True
         self.lease = Lease()
         self._view = view
@@ -191,7 +193,8 @@ class Verifier:
 
     def _comparing(self, peer: str) -> Comparing:
         store = self._view.store if self.is_shared() else StateStore(self._view.region, 0, {})
-        return Comparing(store, self._on_repaired, partial(self.has_other_history, peer))
+        is_forked = partial(self.has_other_history, peer)
+        return Comparing(store, self._on_repaired, is_forked, self.unrefilled)
 
     def _on_repaired(self, entity: Entity) -> None:
         self.repaired += 1
