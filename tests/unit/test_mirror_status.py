@@ -60,6 +60,11 @@ def test_other_rules_that_undo_a_command_are_named():
     assert removal_warnings(RULE, [PATTERN]) == ["t is still covered by *: pause it instead"]
 
 
+@pytest.mark.parametrize("topic", ["north.t", "dwcp.merged", "south.dwcp.log", "__other"])
+def test_a_removal_names_no_pattern_that_leaves_the_topic_out(topic):
+    assert removal_warnings(Rule("east", topic), [PATTERN], ["north"]) == []
+
+
 @pytest.mark.parametrize(("pattern", "hints"), [(".*", 1), ("orders-.*", 1), ("payments.*", 0)])
 def test_adding_a_regular_expression_gives_a_hint(pattern, hints):
     assert len(plan_add(Rule("east", pattern)).warnings) == hints

@@ -49,8 +49,9 @@ async def remove_rule(region: MirrorRegion, source: str, topic: str) -> RuleChan
     rules = region.mirror.rules
     rule = rules.get(source, topic)
     await region.mirror.rule_store.remove(source, topic)
-    warnings = [*removal_warnings(rule, rules.of(source)), *await _stop(region, source)]
-    return _changed(rule, region.name, warnings)
+    origins = {*region.mirror.regions, *region.mirror.federation()} - {source}
+    warnings = removal_warnings(rule, rules.of(source), origins)
+    return _changed(rule, region.name, [*warnings, *await _stop(region, source)])
 
 
 async def remove_override(region: MirrorRegion, source: str, topic: str) -> RuleChanged:

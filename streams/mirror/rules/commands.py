@@ -1,7 +1,7 @@
 """What an operator's commands change, so that none claims an effect it does not have. Pure."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from textwrap import shorten
 from typing import Final, NamedTuple
@@ -11,7 +11,7 @@ from streams.mirror.model import copy_status as status
 from streams.mirror.model.problems import BAD_RECORD, POSITION_LOST, STORED_WARNINGS
 from streams.mirror.model.topic_rows import TopicRow, warnings_of
 from streams.mirror.rules.fields import start_time_ms
-from streams.mirror.rules.naming import target_name
+from streams.mirror.rules.naming import is_hidden, target_name
 from streams.mirror.rules.rule import AT_EARLIEST, AT_LATEST, Rule
 from streams.mirror.rules.rules import match_rules, rule_for
 
@@ -118,13 +118,17 @@ def _promoted(rule: Rule) -> InvalidChangeError:
     return InvalidChangeError("topic", rule.topic, remedy)
 
 
-def removal_warnings(rule: Rule, rules: Sequence[Rule]) -> list[str]:
-    """Name what other rules of the source region go on copying after this one is removed."""
+def removal_warnings(rule: Rule, rules: Sequence[Rule], regions: Iterable[str] = ()) -> list[str]:
+    """Name what other rules of the source region go on copying after this one is removed.
+
+    Patterns leave out the source's copies of topics of `regions`.
+    """
     others = [other for other in rules if other.topic != rule.topic]
     warnings = [
         f"{other.topic} has a rule of its own, which stays" for other in _narrower(rule, others)
     ]
-    if not rule.regex and (wider := rule_for(others, rule.topic)):
+    is_coverable = not rule.regex and not is_hidden(rule.topic, regions)
+    if is_coverable and (wider := rule_for(others, rule.topic)):
         warnings.append(f"{rule.topic} is still covered by {wider.topic}: pause it instead")
     return warnings
 

@@ -1,5 +1,6 @@
 """What mirror topics are called, and which names are Kafka's or DWCP's own. Pure."""
 
+from collections.abc import Iterable
 from typing import Final
 
 from connectors.encryption import KEYS_TOPIC
@@ -35,6 +36,12 @@ def is_control(topic: str) -> bool:
     if SAVED_TAIL in topic:  # the residency rule of its log does not match its name
         return False
     return topic in CONTROL_TOPICS or (topic.startswith(SERVICE_LOGS) and not is_pattern(topic))
+
+
+def is_hidden(topic: str, regions: Iterable[str]) -> bool:
+    """Tell whether patterns leave a topic out: it is reserved, or a copy from one of `regions`."""
+    prefixes = (*RESERVED, *(f"{region}." for region in regions))
+    return topic.startswith(prefixes) or topic.endswith(CONTROL_COPIES)
 
 
 def is_internal(topic: str) -> bool:

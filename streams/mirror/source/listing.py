@@ -2,14 +2,14 @@
 
 from collections.abc import Collection, Iterable
 
-from streams.mirror.rules.naming import CONTROL_COPIES, RESERVED
+from streams.mirror.rules.naming import CONTROL_COPIES, is_hidden
 from streams.mirror.rules.patterns import PatternIndex, is_pattern, parse
 from streams.mirror.rules.rules import Rules, match_rules
 from streams.topics import is_own
 
 
 def wanted_topics(
-    patterns: Iterable[str], existing: Iterable[str], regions: Iterable[str]
+    patterns: Iterable[str], existing: Iterable[str], regions: Collection[str]
 ) -> list[str]:
     """Return which of the source's topics are meant.
 
@@ -18,16 +18,10 @@ def wanted_topics(
     """
     named = {*patterns}
     wildcards = PatternIndex(parse(pattern) for pattern in named if is_pattern(pattern))
-    hidden = (*RESERVED, *(f"{region}." for region in regions))
     return sorted(
         topic
         for topic in existing
-        if topic in named
-        or (
-            not topic.startswith(hidden)
-            and not topic.endswith(CONTROL_COPIES)
-            and wildcards.matching(topic)
-        )
+        if topic in named or (wildcards.matching(topic) and not is_hidden(topic, regions))
     )
 
 
