@@ -68,8 +68,6 @@ class StateModule(Module):
         )
         self.view = manager.view
         self._handover = Handover(manager)
-        resident = {*config.residency.key_spaces, *config.encryption.withheld}
-        self.view.store.set_resident(frozenset(resident))
         self._clear_text = ClearTextMonitor(self.view, config.encryption.key_spaces)
         is_framed = config.state.merged_framing == "confluent"
         self._merged = MergedTopic(manager, node.fail, ids.own if ids and is_framed else None)

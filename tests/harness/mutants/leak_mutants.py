@@ -1,46 +1,23 @@
 """Ways out of a region without their gate. The simulation of marks has to find what leaks."""
 
+from dataclasses import replace
 from typing import Final
 
+from tests.harness.mutants.gate_mutants import UNGATED
 from tests.harness.mutants.planting import Mutant
 
+_GATES: Final = {mutant.name: mutant for mutant in UNGATED}
+_GATE_BY_LEAK: Final = {
+    "leak: the own log is sent whole": "gate: the own log",
+    "leak: a forwarder passes on all that it has": "gate: a forwarded log",
+    "leak: a state transfer gives entities whole": "gate: a state transfer",
+    "leak: a baseline is trained on any record": "gate: a baseline",
+    "leak: the mirror's source sends any topic": "gate: fetch on a link or tunnel",
+    "leak: another region's request is answered unchecked": "gate: an answer over HTTP",
+}
+
 LEAKING: Final = (
-    Mutant(
-        "leak: the own log is sent whole",
-        "streams.state.gossip.sending.sender:StateSender._read_own",
-        "readable, self._port.peer\n",
-        "readable, self._port.peer\n) if False else (readable, 0\n",
-    ),
-    Mutant(
-        "leak: a forwarder passes on all that it has",
-        "streams.state.gossip.sending.forwarder:Forwarder._forward",
-        "policy.residency.withhold([taken], peer)",
-        "[taken], 0",
-    ),
-    Mutant(
-        "leak: a state transfer gives entities whole",
-        "streams.state.repair.share:Share.filter",
-        "filtered(record, origins.given, origins.encrypted, is_private=origins.is_private)",
-        "record",
-    ),
-    Mutant(
-        "leak: a baseline is trained on any record",
-        "streams.links.io.baselines:Baselines._sample",
-        " and self._residency.is_free(record)",
-        "",
-    ),
-    Mutant(
-        "leak: the mirror's source sends any topic",
-        "streams.mirror.source.session:MirrorSource._refusal",
-        "gate.refusal(topic, self._target, Use.MIRROR)",
-        '""',
-    ),
-    Mutant(
-        "leak: another region's request is answered unchecked",
-        "streams.web.server.residency:check_residency",
-        "_contents(call)",
-        "()",
-    ),
+    *(replace(_GATES[gate], name=leak) for leak, gate in _GATE_BY_LEAK.items()),
     Mutant(
         "leak: only one node's file binds a region",
         "streams.security.announcements:strictest_of",
