@@ -5,6 +5,9 @@ too. Its keys stand in the compacted topic `dwcp.keys`, each encrypted by the ne
 mirror copies that topic between regions. `DESTROYED` in place of a key, in any region's topic,
 destroys it in all. Ids, paths of fields and times stay readable.
 
+A key's id ends with a tag of the region that has made it. `rewrap` of any release copies other
+regions' keys into its own topic, and keeps nothing but their ids and content.
+
 A record that a topic has lost is no erasure, and undoes none. Lost erasures are written again at
 once. Lost keys still decrypt, but only `rewrap` stores them again: their erasure may have been lost
 before it was read here.
@@ -17,6 +20,7 @@ Example:
 
 import asyncio
 import base64
+import contextlib
 import hashlib
 import json
 import os
@@ -36,6 +40,7 @@ from connectors.ciphertext.key_topics import KeyTopics
 from connectors.follower import Follower, Update
 from connectors.log import Log, LogRecord, NewRecord
 from connectors.records import records_until
+from connectors.regions import REGION_TOPIC, region_of
 from connectors.retries import PAUSE_MAX_S, Retries
 from schemas.access_errors import KafkaAccessError
 from schemas.changes import dump_text
@@ -54,6 +59,8 @@ LOOK_S: Final = 5.0  # between looks for other regions' keys
 # lost, whose ids the eraser may not know. Older releases take it for the erasure of an unknown key.
 _ERASED_SUBJECT: Final = "subject/"
 _LOSS_NOTICED_S: Final = 30.0  # such a record may be read before the loss is noticed
+_RANDOM_ID_BYTES: Final = 8
+_TAG_CHARS: Final = 8
 _ENCRYPTED: Final = f'{{"{DOCUMENT}":"{START}'
 
 
@@ -99,6 +106,7 @@ class Encryption:
         self._master_keys = master_keys
         self._key_spaces = frozenset(key_spaces)
         self._rotate_s = rotate_s
+        self._region = ""  # also for a client that may not read its name
         self._keys: dict[str, _SubjectKey] = {}
         self._by_subject: dict[str, list[_SubjectKey]] = {}  # the newest last
         self._unread: dict[str, str] = {}  # records that need a master key which is not here
@@ -116,6 +124,9 @@ class Encryption:
 
     async def __aenter__(self) -> Self:
         """Learn all keys that there are, and follow new ones."""
+        with contextlib.suppress(KafkaAccessError):
+            if REGION_TOPIC in await self._log.list_topics():
+                self._region = await region_of(self._log)
         for topic in (topics := await self._topics()):
             await self._read_once(topic)
         self._erased_if_lost.clear()  # those erasures may be older than the keys
@@ -243,10 +254,22 @@ class Encryption:
         """Return each `hashed_subject` that has keys."""
         return [name for name, keys in self._by_subject.items() if keys]
 
-    def own_keys(self, subject_hash: str, end: int) -> set[str]:
-        """Return the ids of a subject's keys that our own topic had before an offset."""
-        kids = (one.key.kid for one in self._by_subject.get(subject_hash, ()))
-        return {kid for kid in kids if self._is_own_before(kid, end)}
+    def own_keys(self, subject_hash: str, end: int, end_s: float = 0.0) -> set[str]:
+        """Return the ids of a subject's keys that our own topic had before an offset.
+
+        `end_s` is the time of that offset. It finds the keys whose first record has been compacted.
+        """
+        return {
+            kid
+            for one in self._by_subject.get(subject_hash, ())
+            if self._is_own_before(kid := one.key.kid, end)
+            or (kid in self._own_offsets and one.created_s < end_s)
+        }
+
+    def has_original(self, kid: str, region: str) -> bool:
+        """Tell whether a region has made a key, and its topic still has it."""
+        topic = KEYS_TOPIC if region == self._region else f"{region}.{KEYS_TOPIC}"
+        return _is_made_in(kid, region) and kid in self._stored.keys_in(topic)
 
     def copied_keys(self, subject_hash: str, region: str) -> set[str]:
         """Return the ids of a subject's keys in the copy of a region's topic."""
@@ -352,7 +375,8 @@ class Encryption:
         known = self._by_subject.get(name, [])
         newest = next((one for one in reversed(known) if self._is_usable(one.key.kid)), None)
         if newest is None or now_s - newest.created_s > self._rotate_s:
-            newest = _SubjectKey(Key(os.urandom(8).hex(), os.urandom(32)), name, now_s)
+            kid = os.urandom(_RANDOM_ID_BYTES).hex() + _tag(self._region)
+            newest = _SubjectKey(Key(kid, os.urandom(32)), name, now_s)
             self._add(newest)
             self._made.add(newest.key.kid)
             self._unstored.append(newest)
@@ -360,8 +384,8 @@ class Encryption:
 
     def _is_usable(self, kid: str) -> bool:
         """Another region's key is not: that region may have yet to carry out an erasure."""
-        is_own = kid in self._own_offsets or kid in self._made
-        return is_own and kid not in self._stored.lost_keys
+        is_here = kid in self._own_offsets or kid in self._made
+        return is_here and _is_made_in(kid, self._region) and kid not in self._stored.lost_keys
 
     def _is_own_before(self, kid: str, end: int) -> bool:
         if kid in self._stored.lost_keys:  # offsets may have begun anew
@@ -513,6 +537,14 @@ def subject_of(entity_id: str) -> str:
 def hashed_subject(subject: str) -> str:
     """Return a subject as its keys name it."""
     return hashlib.sha256(subject.encode()).hexdigest()[:32]
+
+
+def _tag(region: str) -> str:
+    return hashlib.sha256(region.encode()).hexdigest()[:_TAG_CHARS] if region else ""
+
+
+def _is_made_in(kid: str, region: str) -> bool:
+    return kid[2 * _RANDOM_ID_BYTES :] == _tag(region)
 
 
 def _is_encrypted(document: str) -> bool:

@@ -49,6 +49,7 @@ type activeKey struct {
 type keyring struct {
 	sender     *sender
 	connect    func() (*kgo.Client, error)
+	region     string
 	masterFile string
 	rotate     time.Duration
 
@@ -66,6 +67,12 @@ func subjectHash(entity string) string {
 	parts := strings.SplitN(entity, "/", 3)
 	sum := sha256.Sum256([]byte(strings.Join(parts[:min(2, len(parts))], "/")))
 	return hex.EncodeToString(sum[:16])
+}
+
+// regionTag ends a key's id, so that an erasure in another region leaves the key to its maker.
+func regionTag(region string) string {
+	sum := sha256.Sum256([]byte(region))
+	return hex.EncodeToString(sum[:4])
 }
 
 // follow runs until close is called.
@@ -198,7 +205,7 @@ func (r *keyring) create(ctx context.Context, subject string) (key, error) {
 	if err != nil {
 		return key{}, err
 	}
-	id, secret := hex.EncodeToString(randomBytes(8)), randomBytes(keyBytes)
+	id, secret := hex.EncodeToString(randomBytes(8))+regionTag(r.region), randomBytes(keyBytes)
 	content, _ := json.Marshal(storedKey{subject, secret, float64(time.Now().UnixMilli()) / 1000})
 	record := &kgo.Record{Topic: keysTopic, Key: []byte(id), Value: []byte(masters[0].encrypt(content))}
 	client := r.client()

@@ -82,6 +82,7 @@ func NewProducer(ctx context.Context, config ProducerConfig) (*Producer, error) 
 		kafka:      keysClient,
 		connect:    connect,
 		stored:     map[string]bool{},
+		region:     region,
 		masterFile: config.MasterKeyFile,
 		rotate:     cmp.Or(config.RotateAfter, 24*time.Hour),
 		active:     map[string]activeKey{},
