@@ -5,6 +5,7 @@ import json
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
+from http import HTTPStatus
 from typing import Any, Final
 
 import click
@@ -116,15 +117,22 @@ def _print_remains(report: dict[str, Any]) -> None:
             console.print("dwcp.merged and its copies forget them only while they are written:")
             console.print("delete those that no longer are")
         if any(topics.LOG in row["topic"] for row in report["readable"]):
-            console.print("dwcp.log has no expiry: it forgets them after 1 GiB of later entries")
+            console.print("dwcp.log forgets them after 1 GiB of later entries, within two months:")
+            console.print("to delete them sooner, see docs/rare-cases/operations.md")
     elif not report["unsearched"]:
         console.print("nothing readable in state topics, or under its key in mirrored topics")
 
 
 async def _request(subject: str, url: str, access: NodeAccess) -> dict[str, Any]:
     """Store the request. Where some node cannot carry it out, also send ordinary deletes."""
-    entities = await _entities(subject, {"expired": "true"}, url, access)
-    answer = await post_json(url, "/keys/destroy", {"subject": subject, "erase": True}, access)
+    send = partial(post_json, url, "/keys/destroy", {"subject": subject, "erase": True}, access)
+    try:
+        entities = await _entities(subject, {"expired": "true"}, url, access)
+    except NodeError as error:
+        if error.status == HTTPStatus.UNAUTHORIZED:
+            await send()  # the audit log records no refused read, but it does this refusal
+        raise
+    answer = await send()
     found = {"request": None, "too_old": [], **answer, "entities": len(entities), "token": ""}
     is_stored = found["request"] is not None
     if is_stored and not found["too_old"]:

@@ -5,6 +5,7 @@ import json
 import os
 import tempfile
 from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -100,13 +101,9 @@ async def _accept(
             check_owner(region, owner)  # another name would not fence the partition's owner
         has_settings = SETTINGS in await log.list_topics()
         ledger = Ledger(region, SettingsView(log))
-
-        async def lower_cuts(end: int) -> None:
-            if has_settings:
-                await ledger.lower_cuts(partition, skip | {region: end})
-
+        note_loss = partial(ledger.note_loss, partition) if has_settings else None
         return await offset_reset.accept(
-            log, region, partition, skip, has_peers=has_peers, before_rewinding=lower_cuts
+            log, region, partition, skip, has_peers=has_peers, before_rewinding=note_loss
         )
 
 

@@ -12,21 +12,21 @@ covers all. These invariants make that true:
 3. A cut is stored only after the deletes that go with it are durable, and once all earlier records
    are decided, converted and amended. Otherwise a crash or an open transaction leaves stale data
    behind a confirmation. `PartitionSweeper`
-4. Only offsets tell stale from fresh. Each region removes what is stale by itself, whoever wrote
-   it, because residency may withhold the writer's deletes. `Judge`
+4. A write is removed only if its region's cut shows it to be stale, or the request's region had it
+   before the request, or its region is evicted without a cut. Otherwise a fresh add is lost for
+   good. Each region removes it by itself, because residency may withhold the deletes. `Judge`
 5. Stale data is removed by ordinary records, which mean the same in every release. Only where no
    record may name the entity, and regions do not compare it, is it dropped in place. `scrubbing`
 6. A stale write, or the delete that removes it, may be later by the clock than a fresh one. So the
-   fresh values are written again before such a record is stored here. Otherwise the merge rules
-   drop them for good. Where residency keeps such a record from us, its region's report tells
-   its time. `FreshGuard`, `Report.late_ms`
-7. A region encrypts only under its own keys, and only it tells which of them are stale. Otherwise
-   a fresh write loses its key. `Encryption._encrypt`, `KeySweeper`
+   fresh values are written again, in their first order, before such a record is stored here.
+   Otherwise the merge rules drop them for good. Where residency keeps such a record from us, its
+   region's report tells its time. `FreshGuard`, `stamps`, `Report.late_ms`
+7. A region encrypts only under keys that it has made, and only it tells which of them are stale.
+   Otherwise a fresh write loses its key. `Encryption._encrypt`, `KeySweeper`
 8. A request is forgotten only after every region has seen it finished. Otherwise a copy without our
    confirmation could come back, and look new. `Entry.settled_ms`
 9. A request names its subject only by a salted hash. `Fingerprint`
 
-A region's first sweep must not wait for a region that is away. So it takes the writes of a region
-for stale if nobody has told that region's cut, and the region does not answer. Should one have been
-fresh, invariant 6 restores its values, but not its adds and inserts.
+Where a log has lost records and uses their offsets again, its broker's times stand in for them, and
+its region sweeps the partition once more. `Entry.after_loss`
 """

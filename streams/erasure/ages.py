@@ -4,6 +4,7 @@ import enum
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import NamedTuple
 
 from streams.erasure.entries import Entry
 
@@ -20,6 +21,18 @@ AgeOf = Callable[[str, int], Age]
 """Given a write's region and offset."""
 
 
+class History(NamedTuple):
+    """What judges an entity's writes where a log was truncated or recreated.
+
+    Attributes:
+        ends: By region, the end of a log that no longer reaches one of the writes.
+        times_ms: By region and offset, the time of a write or a later one of its log, if known.
+    """
+
+    ends: Mapping[str, int] = {}
+    times_ms: Mapping[tuple[str, int], int] = {}
+
+
 @dataclass(frozen=True, slots=True)
 class Judge:
     """Judges the writes of one subject in one partition.
@@ -27,27 +40,32 @@ class Judge:
     Attributes:
         entries: All requests for the subject.
         evicted: Regions that will never report a cut.
-        presuming: The requests for which every write without a known cut is stale.
-        ends: Of logs that were truncated or recreated. A later write is from before that.
+        cutting: By region, the requests for which it is about to cut its log behind all writes.
     """
 
     entries: Sequence[Entry]
     partition: int
     evicted: Collection[str] = ()
-    presuming: Collection[str] = ()
-    ends: Mapping[str, int] = field(default_factory=dict)
+    cutting: Mapping[str, Collection[str]] = field(default_factory=dict)
+    history: History = field(default_factory=History)
 
     def age(self, region: str, offset: int) -> Age:
         """See `AgeOf`."""
-        age, is_of_lost_log = Age.FRESH, offset >= self.ends.get(region, math.inf)
-        for entry in self.entries:
-            cut = entry.report(region).cuts.get(self.partition)
-            if cut is not None:
-                # What a finished request has spared stays spared.
-                if offset < cut or (is_of_lost_log and not entry.was_finished):
-                    return Age.STALE
-            elif region in self.evicted or entry.id in self.presuming:
+        ages = {self._age_for(entry, region, offset) for entry in self.entries}
+        return next((age for age in (Age.STALE, Age.UNKNOWN) if age in ages), Age.FRESH)
+
+    def _age_for(self, entry: Entry, region: str, offset: int) -> Age:
+        report = entry.report(region)
+        is_reused = offset >= entry.rewinds.get(region, {}).get(self.partition, math.inf)
+        if (cut := report.cuts.get(self.partition)) is None:
+            if region in self.evicted or entry.id in self.cutting.get(region, ()):
                 return Age.STALE
-            else:
-                age = Age.UNKNOWN
-        return age
+            was_seen = offset < entry.request.seen.get(region, {}).get(self.partition, 0)
+            return Age.STALE if was_seen and not is_reused else Age.UNKNOWN
+        is_lost = offset >= self.history.ends.get(region, math.inf)
+        time_ms = self.history.times_ms.get((region, offset))
+        if (is_reused or is_lost) and report.cut_ms and time_ms is not None:
+            is_stale = time_ms <= max(report.cut_ms, report.late_ms)
+        else:
+            is_stale = is_lost and not entry.was_finished  # what it has spared stays spared
+        return Age.STALE if is_stale or offset < cut else Age.FRESH

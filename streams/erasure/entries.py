@@ -14,6 +14,9 @@ from streams.erasure.subjects import Fingerprint, Hex
 KEY_STORE: Final = -1
 """Stands for the encryption keys, where the other stores are partitions."""
 
+Offsets = Mapping[str, Mapping[int, int]]
+"""By region and partition."""
+
 _K = TypeVar("_K")
 _V = TypeVar("_V")
 
@@ -28,12 +31,14 @@ class Request(_Value):
     Attributes:
         region: Where it was made.
         made_ms: When, by that node's clock. It never tells stale writes from fresh ones.
+        seen: How far that region had applied the logs before. No cut can be earlier.
     """
 
     id: Hex
     subject: Fingerprint
     region: str
     made_ms: int
+    seen: Offsets = {}
 
 
 class Report(_Value):
@@ -41,7 +46,9 @@ class Report(_Value):
 
     Attributes:
         cuts: By partition, the offset from which its writes are fresh.
-        key_cut: Likewise for its `dwcp.keys`.
+        cut_ms: The time of its last cut, by the broker that stamps its writes.
+        key_cut: As `cuts`, for its `dwcp.keys`.
+        key_cut_ms: The time of that cut.
         late_ms: The time of its last stale write or scrub, if that is after the request; else 0.
         key_ids: The encryption keys that it has found to be stale.
         has_all_keys: They include all of its own.
@@ -52,7 +59,9 @@ class Report(_Value):
     """
 
     cuts: Mapping[int, int] = {}
+    cut_ms: int = 0
     key_cut: int | None = None
+    key_cut_ms: int = 0
     late_ms: int = 0
     key_ids: frozenset[str] = frozenset()
     has_all_keys: bool = False
@@ -68,7 +77,9 @@ class Report(_Value):
         key_cuts = [cut for cut in (self.key_cut, other.key_cut) if cut is not None]
         return Report(
             cuts=_joined(self.cuts, other.cuts, min),
+            cut_ms=max(self.cut_ms, other.cut_ms),
             key_cut=min(key_cuts, default=None),
+            key_cut_ms=min(filter(None, (self.key_cut_ms, other.key_cut_ms)), default=0),
             late_ms=max(self.late_ms, other.late_ms),
             key_ids=self.key_ids | other.key_ids,
             has_all_keys=self.has_all_keys or other.has_all_keys,
@@ -85,10 +96,19 @@ class Work(_Value):
     Attributes:
         swept: By region, the stores that hold nothing stale of it.
         nodes: Those whose consensus groups are all done.
+        losses: By partition, how often our log has lost records, and so perhaps scrubs.
+        mended_losses: Likewise, how many of those a sweep has followed.
     """
 
     swept: Mapping[str, frozenset[int]] = {}
     nodes: frozenset[str] = frozenset()
+    losses: Mapping[int, int] = {}
+    mended_losses: Mapping[int, int] = {}
+
+    @property
+    def damaged(self) -> set[int]:
+        """The partitions that have to be swept again."""
+        return {n for n, count in self.losses.items() if count > self.mended_losses.get(n, 0)}
 
     def join(self, other: "Work", report: Report) -> "Work":
         """Return what both know, and our report does not say yet."""
@@ -96,6 +116,8 @@ class Work(_Value):
         return Work(
             swept={region: swept[region] for region in swept.keys() - report.covers},
             nodes=frozenset() if report.is_carried_out else self.nodes | other.nodes,
+            losses=_joined(self.losses, other.losses, max),
+            mended_losses=_joined(self.mended_losses, other.mended_losses, max),
         )
 
 
@@ -105,13 +127,16 @@ class Swept(NamedTuple):
     Attributes:
         cut: None unless it was the first.
         regions: Those of which the partition now holds nothing stale.
-        late_ms: See `Report`.
+        cut_ms: See `Report`; `late_ms` too.
+        loss_count: That of `Work.losses` when it began.
     """
 
     partition: int
     cut: int | None
     regions: Collection[str]
+    cut_ms: int = 0
     late_ms: int = 0
+    loss_count: int = 0
 
 
 _NO_REPORT: Final = Report.model_construct()
@@ -119,10 +144,15 @@ _NO_WORK: Final = Work.model_construct()
 
 
 class Entry(_Value):
-    """A request, with the reports of the regions that have begun on it."""
+    """A request, with the reports of the regions that have begun on it.
+
+    Attributes:
+        rewinds: From where logs that have lost records since the request use their offsets again.
+    """
 
     request: Request
     reports: Mapping[str, Report] = {}
+    rewinds: Offsets = {}
     work: Work = _NO_WORK
 
     @property
@@ -143,7 +173,8 @@ class Entry(_Value):
         """Return what both copies know."""
         reports = _joined(self.reports, other.reports, Report.join)
         work = self.work.join(other.work, reports.get(own_region, _NO_REPORT))
-        return Entry(request=self.request, reports=reports, work=work)
+        rewinds = _joined(self.rewinds, other.rewinds, lambda a, b: _joined(a, b, min))
+        return Entry(request=self.request, reports=reports, rewinds=rewinds, work=work)
 
     def reporting(self, region: str, report: Report, work: Work = _NO_WORK) -> "Entry":
         """Return news about this request, to be joined with what is known."""
@@ -156,11 +187,30 @@ class Entry(_Value):
             region: frozenset(sweep.partition for sweep in sweeps if region in sweep.regions)
             for region in {region for sweep in sweeps for region in sweep.regions}
         }
-        late_ms = max((sweep.late_ms for sweep in sweeps), default=0)
-        return self.reporting(own_region, Report(cuts=cuts, late_ms=late_ms), Work(swept=swept))
+        report = Report(
+            cuts=cuts,
+            cut_ms=max((sweep.cut_ms for sweep in sweeps), default=0),
+            late_ms=max((sweep.late_ms for sweep in sweeps), default=0),
+        )
+        mended = {sweep.partition: sweep.loss_count for sweep in sweeps if sweep.loss_count}
+        return self.reporting(own_region, report, Work(swept=swept, mended_losses=mended))
+
+    def after_loss(self, own_region: str, partition: int, ends: Mapping[str, int]) -> "Entry":
+        """Return the news that some regions' logs go on from these offsets, with other records."""
+        reports = {
+            region: Report(cuts={partition: end})
+            for region, end in ends.items()
+            if self.report(region).cuts.get(partition, 0) > end
+        }
+        rewinds = {region: {partition: end} for region, end in ends.items()}
+        loss_count = self.work.losses.get(partition, 0) + 1
+        work = Work(losses={partition: loss_count}) if own_region in ends else _NO_WORK
+        return Entry(request=self.request, reports=reports, rewinds=rewinds, work=work)
 
     def has_swept(self, own_region: str, store: int, region: str) -> bool:
         """Tell whether one of our stores holds nothing stale of a region."""
+        if store in self.work.damaged:
+            return False
         return region in self.report(own_region).covers or store in self.work.swept.get(region, ())
 
     def is_finished(self, regions: Collection[str]) -> bool:
@@ -186,7 +236,8 @@ class Entry(_Value):
     @classmethod
     def from_shared_json(cls, shared: Mapping[str, Any]) -> Self:
         """Read another region's copy; raises `ValueError` or `LookupError`."""
-        return cls(request=shared["request"], reports=shared.get("reports", {}))
+        reports, rewinds = shared.get("reports", {}), shared.get("rewinds", {})
+        return cls(request=shared["request"], reports=reports, rewinds=rewinds)
 
 
 def _joined(

@@ -2,10 +2,9 @@
 
 A put or delete removes all older values, so one that is stamped just above the stale writes leaves
 every later write alone, also one that has not arrived. The count in its stamp tells it from a
-user's write, in a log and in a state transfer alike: see `Rank`.
+user's write, in a log and in a state transfer alike: see `stamps`.
 """
 
-import enum
 import json
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
@@ -21,9 +20,18 @@ from schemas.changes import (
     field_delta,
     seen_positions,
 )
-from schemas.clocks import COUNT_MAX
-from streams.erasure.ages import Age, AgeOf
-from streams.state.crdt.bases import SCRUB_COUNT
+from schemas.clocks import stamp_wall_ms
+from schemas.ids import Version
+from streams.erasure.ages import Age, AgeOf, History
+from streams.erasure.stamps import (
+    is_author_s,
+    is_below,
+    is_rescue,
+    is_scrub,
+    rescue_stamp,
+    safe_level_ms,
+    scrub_stamp,
+)
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import CausalField, Field, FieldKey, Register, SlotKey
 from streams.state.crdt.fields import LIFETIME, Fields
@@ -35,28 +43,30 @@ from streams.state.rules.steps import Draft, resets
 PRODUCER: Final = "dwcp.erasure"
 _EMPTY: Final = "{}"
 _NULL: Final = "null"  # all that merge rules 1 can leave in a concurrent field
+_ANSWERED_WITHIN_MS: Final = 3_600_000  # another region's rescue follows ours
 
 
-class Rank(enum.IntEnum):
-    """The count in the stamp of an erasure's write, which lets the region win that knows most."""
+class Put(NamedTuple):
+    """Writes a document; None deletes."""
 
-    SCRUB = SCRUB_COUNT
-    RESCUE = COUNT_MAX - 1
-    AUTHOR_S_RESCUE = COUNT_MAX
-    """By the region that has made the last fresh write."""
-
-
-class Rewrite(NamedTuple):
-    """A put or delete, and the values that follow it, oldest first."""
-
+    stamp: int
     document: str | None
-    values: Sequence[tuple[str, Register]] = ()
+
+
+class Patch(NamedTuple):
+    """Writes a value again."""
+
+    stamp: int
+    path: str
+    value: Register
 
 
 class Scrub(NamedTuple):
     """What to write for one entity.
 
     Attributes:
+        stamp: For what empties the stale fields under merge rules 2.
+        writes: Rescues, oldest first, and then the delete that removes the stale values.
         stale: The contributions to counters, sets and the like that have to go.
         lowest_stamp: For the changes that empty those, which have no value to outrank.
     """
@@ -64,14 +74,9 @@ class Scrub(NamedTuple):
     entity: Entity
     age: AgeOf
     stamp: int
-    rewrite: Rewrite | None
+    writes: Sequence[Put | Patch]
     stale: Mapping[FieldKey, Collection[SlotKey]] = {}
     lowest_stamp: int = 0
-
-
-def is_erasing(stamp: int) -> bool:
-    """Tell whether a stamp is that of an erasure's write which a rescue can outrank."""
-    return stamp & COUNT_MAX in (Rank.SCRUB, Rank.RESCUE)
 
 
 def stale_origins(entity: Entity, age: AgeOf) -> set[str]:
@@ -81,20 +86,26 @@ def stale_origins(entity: Entity, age: AgeOf) -> set[str]:
     return {region for region, _ in _stale_values(entity, age)} | {key[1] for key in slot_keys}
 
 
-def shortened_logs(state: PartitionState, entity_id: str) -> dict[str, int]:
-    """Return the ends of the logs that no longer reach a write which an entity holds."""
-    if (entity := state.entities.get(entity_id)) is None:
-        return {}
-    ends = state.entity_vector(entity_id)
+def history(state: PartitionState, entity_id: str) -> History:
+    """Return what is known of an entity's writes beside their offsets."""
+    if (stored := state.entities.get(entity_id)) is None:
+        return History()
+    entity, vector = stored.unpacked(), state.entity_vector(entity_id)
 
     def age(region: str, offset: int) -> Age:
-        return Age.STALE if offset >= ends.get(region, 0) else Age.FRESH
+        return Age.STALE if offset >= vector.get(region, 0) else Age.FRESH
 
-    return {region: ends.get(region, 0) for region in stale_origins(entity.unpacked(), age)}
+    ends = {region: vector.get(region, 0) for region in stale_origins(entity, age)}
+    times_ms = {
+        (region, offset): stamp_wall_ms(stamp)
+        for region, offset, stamp in sorted(_stamped_writes(entity))
+        if not is_rescue(stamp)
+    }
+    return History(ends, times_ms)
 
 
 def scrub(
-    entity: Entity, age: AgeOf, lowest_stamp: int, base_stamps: Collection[int] = ()
+    entity: Entity, age: AgeOf, region: str, lowest_stamp: int, base_stamps: Collection[int] = ()
 ) -> Scrub | None:
     """Return what removes the stale writes, and our bases with these stamps; None if needless."""
     stamps = [*base_stamps, *(stamp for _, stamp in _stale_values(entity, age))]
@@ -103,45 +114,33 @@ def scrub(
         return None
     # Without a tombstone, emptied fields would still make an entity.
     is_hollow = entity.version is None and not _has_fresh_content(entity, age)
-    needs_rewrite = bool(stamps) or is_hollow
-    stamp = _scrub_stamp(max([lowest_stamp, *stamps]))
-    rewrite = _rewrite(entity, age, stamp) if needs_rewrite else None
-    return Scrub(entity, age, stamp, rewrite, stale, lowest_stamp)
+    stamp = scrub_stamp(max([lowest_stamp, *stamps]))
+    writes: list[Put | Patch] = []
+    if stamps or is_hollow:
+        writes = [*_rescues(entity, age, region, safe_level_ms(stamp)), Put(stamp, None)]
+    return Scrub(entity, age, stamp, writes, stale, lowest_stamp)
 
 
 def rescue(
-    entity: Entity, age: AgeOf, region: str, threat_stamp: int, lowest_stamp: int
+    entity: Entity, age: AgeOf, region: str, level_ms: int, lowest_stamp: int
 ) -> Scrub | None:
-    """Return how a region keeps the fresh values from another's write; None if they are safe."""
-    version, is_author = entity.version, _is_author(entity, age, region)
-    is_fresh = version is not None and age(version.region, version.offset) is Age.FRESH
-    is_deleted_anew = is_fresh and is_author and entity.document is None
-    if not is_deleted_anew and not _has_fresh_content(entity, age):
-        return None
-    rank = Rank.AUTHOR_S_RESCUE if is_author else Rank.RESCUE
-    # It outranks the scrub of its threat too, so that it is needed only once.
-    above = threat_stamp if is_erasing(threat_stamp) else _scrub_stamp(threat_stamp)
-    needed = above - (above & COUNT_MAX) + rank
-    if needed <= threat_stamp or (version is not None and is_fresh and version.stamp >= needed):
-        return None
-    stamps = [stamp for _, stamp in _stale_values(entity, age)]
-    highest = max([lowest_stamp, version.stamp if version else 0, *stamps])
-    stamp = needed if needed > highest else _scrub_stamp(highest) - Rank.SCRUB + rank
-    return Scrub(entity, age, stamp, _rewrite(entity, age, stamp))
+    """Return how a region lifts the fresh writes to a level; None if they are safe."""
+    writes = _rescues(entity, age, region, level_ms)
+    if writes and level_ms <= (oldest_ms := stamp_wall_ms(lowest_stamp)):
+        # The others must be able to use our level, or each would go on outbidding the last.
+        writes = _rescues(entity, age, region, oldest_ms + _ANSWERED_WITHIN_MS)
+    return Scrub(entity, age, writes[-1].stamp, writes) if writes else None
 
 
 def as_amendments(plan: Scrub, region: str) -> list[Draft]:
     """Return a plan as a region writes it under merge rules 2."""
-    steps: list[Step] = []
-    if rewrite := plan.rewrite:
-        document = rewrite.document
-        steps.append(step("delete", "") if document is None else step("put", "", document))
-        for path, value in rewrite.values:
-            steps.append(step("remove" if value.is_removed else "set", path, value.value))
+    steps: dict[int, list[Step]] = {}  # by stamp
+    for write in plan.writes:
+        steps.setdefault(write.stamp, []).append(_as_step(write))
     retirements = []
     for key, slot_keys in sorted(plan.stale.items()):
         field = plan.entity.fields[key]
-        steps += resets(key, field, slot_keys.__contains__)
+        steps.setdefault(plan.stamp, []).extend(resets(key, field, slot_keys.__contains__))
         is_wholly_stale = len(slot_keys) == len(_filled(field))
         # Nothing else takes our own adds out of a counter of merge rules 1.
         has_own_adds = isinstance(field, Counter) and ("", region) in slot_keys
@@ -149,7 +148,7 @@ def as_amendments(plan: Scrub, region: str) -> list[Draft]:
         if is_shown and (is_wholly_stale or has_own_adds):
             stamp = max(plan.stamp, field.version.stamp)
             retirements.append(Draft(stamp, [step("retire", key[0])]))
-    return [Draft(plan.stamp, steps), *retirements] if steps else retirements
+    return [*(Draft(stamp, some) for stamp, some in steps.items() if some), *retirements]
 
 
 def as_changes(plan: Scrub, region: str, orphans: Collection[str] = ()) -> list[StateChange]:
@@ -159,7 +158,9 @@ def as_changes(plan: Scrub, region: str, orphans: Collection[str] = ()) -> list[
     the `orphans`, whose changes no longer arrive.
     """
 
-    def change(operation: Operation, document: str | None, *deltas: FieldDelta) -> StateChange:
+    def change(
+        stamp: int, operation: Operation, document: str | None, *deltas: FieldDelta
+    ) -> StateChange:
         return StateChange(
             change_id=f"{PRODUCER}/0{LATE}",
             entity_id=plan.entity.entity_id,
@@ -167,7 +168,7 @@ def as_changes(plan: Scrub, region: str, orphans: Collection[str] = ()) -> list[
             operation=operation,
             document=document,
             deltas=list(deltas),
-            hybrid_timestamp=plan.stamp,
+            hybrid_timestamp=stamp,
             origin_region=region,
         )
 
@@ -179,15 +180,16 @@ def as_changes(plan: Scrub, region: str, orphans: Collection[str] = ()) -> list[
         for slot_key in slot_keys:
             seen[slot_key[1]] = max(seen.get(slot_key[1], 0), field.slots[slot_key].offset + 1)
         for delta in _emptying(key[0], field, plan.age, {region, *orphans}):
-            changes.append(change("patch", None, delta))
+            changes.append(change(plan.lowest_stamp, "patch", None, delta))
             changes[-1]["seen"] = seen_positions(seen)
-            changes[-1]["hybrid_timestamp"] = plan.lowest_stamp
-    if rewrite := plan.rewrite:
-        changes.append(change("delete" if rewrite.document is None else "put", rewrite.document))
-        for path, value in rewrite.values:
-            operation: FieldOperation = "remove" if value.is_removed else "set"
-            delta = FieldDelta(path=path, operation=operation, value=value.value)
-            changes.append(change("patch", None, delta))
+    for write in plan.writes:
+        if isinstance(write, Put):
+            kind: Operation = "delete" if write.document is None else "put"
+            changes.append(change(write.stamp, kind, write.document))
+        else:
+            operation: FieldOperation = "remove" if write.value.is_removed else "set"
+            delta = FieldDelta(path=write.path, operation=operation, value=write.value.value)
+            changes.append(change(write.stamp, "patch", None, delta))
     return changes
 
 
@@ -221,10 +223,25 @@ def without(
     return twin
 
 
-def _scrub_stamp(stamp: int) -> int:
-    """Return the lowest stamp of a scrub that is above another."""
-    same_ms = stamp - (stamp & COUNT_MAX) + Rank.SCRUB
-    return same_ms if same_ms > stamp else same_ms + COUNT_MAX + 1
+def _as_step(write: Put | Patch) -> Step:
+    if isinstance(write, Patch):
+        return step("remove" if write.value.is_removed else "set", write.path, write.value.value)
+    return step("delete", "") if write.document is None else step("put", "", write.document)
+
+
+def _stamped_writes(entity: Entity) -> Iterator[tuple[str, int, int]]:
+    """Yield region, offset and stamp. A field of merge rules 1 knows only its last stamp."""
+    for version in filter(None, [entity.version, *(value.version for _, value in _values(entity))]):
+        yield version.region, version.offset, version.stamp
+    for field in entity.fields.values():
+        if isinstance(field, CausalField):
+            last = field.version
+            for key in _filled(field):
+                region, offset = key[1], field.slots[key].offset
+                if isinstance(field, Contributions):
+                    yield region, offset, field.stamp_of(key)
+                elif last.region == region and last.offset >= offset:
+                    yield region, offset, last.stamp
 
 
 def _values(entity: Entity) -> Iterator[tuple[str, Register]]:
@@ -282,27 +299,32 @@ def _has_fresh_content(entity: Entity, age: AgeOf) -> bool:
     return _has_fresh_document(entity, age) or any(is_fresh(*item) for item in entity.shown())
 
 
-def _is_author(entity: Entity, age: AgeOf, region: str) -> bool:
-    """Tell whether the last fresh document, delete or value is a region's own."""
-    versions = [entity.version, *(value.version for _, value in _values(entity))]
-    fresh = [v for v in versions if v is not None and age(v.region, v.offset) is Age.FRESH]
-    last = max(fresh, default=None)
-    return last is not None and last.region == region and not is_erasing(last.stamp)
+def _rescues(entity: Entity, age: AgeOf, region: str, level_ms: int) -> list[Put | Patch]:
+    """Return the fresh writes from below a level, as a region repeats them at that level."""
 
+    def is_fresh(version: Version) -> bool:
+        return age(version.region, version.offset) is Age.FRESH
 
-def _rewrite(entity: Entity, age: AgeOf, stamp: int) -> Rewrite:
-    """Return the fresh document, and the fresh values that a put with this stamp would remove."""
-    if not _has_fresh_content(entity, age):
-        return Rewrite(None)
-    values = [
-        (path, value)
-        for path, value in _values(entity)
-        if value.version.stamp <= stamp
-        and not value.is_void
-        and age(value.version.region, value.version.offset) is Age.FRESH
-    ]
-    values.sort(key=lambda item: (item[1].version, item[0]))
-    return Rewrite(entity.document if _has_fresh_document(entity, age) else _EMPTY, values)
+    def lifted(version: Version, *, is_value: bool) -> int:
+        is_author = version.region == region and is_author_s(version.stamp)
+        return rescue_stamp(version.stamp, level_ms, is_author=is_author, is_value=is_value)
+
+    version, has_content = entity.version, _has_fresh_content(entity, age)
+    is_scrubbed = version is not None and entity.document is None and is_scrub(version.stamp)
+    writes: list[Put | Patch] = []
+    if version is None or is_below(version.stamp, level_ms):
+        if version is not None and is_fresh(version) and not is_scrubbed:
+            document = (entity.document or _EMPTY) if has_content else None
+            writes.append(Put(lifted(version, is_value=False), document))
+        elif has_content:  # a tombstone would hide it; any fresh document is to win over this
+            writes.append(Put(rescue_stamp(0, level_ms, is_author=False, is_value=False), _EMPTY))
+    values = sorted(_values(entity), key=lambda item: (item[1].version, item[0]))
+    for path, value in values if has_content else ():
+        if is_below(value.version.stamp, level_ms) and is_fresh(value.version):
+            # Within one step, an author's older write would outrank a copy of a later one.
+            stamp = max(lifted(value.version, is_value=True), writes[-1].stamp if writes else 0)
+            writes += [] if value.is_void else [Patch(stamp, path, value)]
+    return writes
 
 
 def _emptying(

@@ -5,6 +5,7 @@ nothing of offsets or stamps. Every other write has a value that no region may h
 """
 
 import asyncio
+import contextlib
 import itertools
 import os
 from functools import partial
@@ -13,10 +14,6 @@ from types import SimpleNamespace
 
 import pytest
 
-from connectors.ciphertext.jwe import Key
-from connectors.encryption import KEYS_TOPIC, Encryption
-from connectors.log import NewRecord, TopicSpec
-from connectors.memory import MemoryLog
 from streams.erasure.entries import Entry, Request
 from streams.erasure.io.guard import FreshGuard
 from streams.erasure.io.ledger import Ledger
@@ -25,14 +22,17 @@ from streams.erasure.subjects import Fingerprint
 from streams.settings_topic import SettingsView
 from streams.state.reads.documents import merged_json
 from tests.harness.clocks import DAY_MS
-from tests.harness.memory_region import new_cluster
 from tests.harness.stepped_sites import Site
 
 NAMES = ("ams", "iad", "sin")
 ANN = "patients/17"
 REQUEST = Request(id="1" * 32, subject=Fingerprint.of(ANN, "2" * 32), region="ams", made_ms=0)
 STALE_AMOUNT = 1_000_000
-SEEDS = range(int(os.environ.get("ERASURE_SEEDS", "6")))
+LONG = pytest.mark.long("the first seeds")
+SEEDS = [
+    pytest.param(seed, marks=[LONG] if seed >= 3 else [])
+    for seed in range(int(os.environ.get("ERASURE_SEEDS", "30")))
+]
 
 
 class ErasingSite(Site):
@@ -40,6 +40,7 @@ class ErasingSite(Site):
         super().__init__(name)
         self.sites = sites
         self.has_carried_out = False
+        self.is_answering = True
         self.regions = SimpleNamespace(
             own=name,
             evicted=frozenset,
@@ -61,7 +62,14 @@ class ErasingSite(Site):
         return self
 
     async def ask(self, name, _entries):
-        await self.hear(self.sites[name])
+        if self.sites[name].is_answering:
+            await self.hear(self.sites[name])
+
+    async def request(self):
+        seen = self.manager.view.store.digest().vector
+        request = REQUEST.model_copy(update={"made_ms": self.clock(), "seen": seen})
+        await self.ledger.save([Entry(request=request)])
+        await self.sweep()
 
     async def hear(self, other):
         shared = (entry.to_shared_json() for entry in other.ledger.entries.values())
@@ -70,7 +78,7 @@ class ErasingSite(Site):
     async def sweep(self):
         if entries := list(self.ledger.entries.values()):
             view = self.manager.view
-            sweeper = PartitionSweeper(self.partition, view, self.ledger, self.regions, self)
+            sweeper = PartitionSweeper(self.partition, view, self.ledger, self.regions)
             sweeps = (await sweeper.sweep(entries)).values()
             await self.ledger.save([entries[0].after(self.name, sweeps)])
             self.has_carried_out = True
@@ -86,6 +94,39 @@ class ErasingSite(Site):
         await self.produce(change, ANN, hybrid_timestamp=None, seen=seen)
         await self.settle()
         self.partition.note_progress()  # or a successor would review it again, by the clock
+
+
+@contextlib.asynccontextmanager
+async def erasing_sites(rules):
+    sites = {}
+    for name, merge_rules in zip(NAMES, rules, strict=True):
+        site = sites[name] = await ErasingSite(name, sites).restart()
+        if merge_rules == 2:
+            await site.partition.switch_rules()
+    try:
+        yield list(sites.values())
+    finally:
+        for site in sites.values():
+            await site.manager.release(0)
+
+
+async def exchange_all(sites):
+    for site, other in 4 * list(itertools.permutations(sites, 2)):
+        await site.hear(other)
+        await site.sweep()
+        await site.fetch(other)
+
+
+async def pass_time(sites, time_ms):
+    for site in sites:
+        site.clock.ahead_ms += time_ms
+        await site.partition.mark()
+
+
+async def write_in_turn(sites, *writes):
+    for site, change in writes:
+        await pass_time(sites, 1_000)
+        await site.write(change)
 
 
 def stale_change(dice, number):
@@ -133,32 +174,20 @@ def without_emptied(document):
 class Run:
     """Random steps of three regions. `model` is the document that they have to end with."""
 
-    def __init__(self, seed, rules):
+    def __init__(self, seed, rules, sites):
         self.dice, self.rules = Random(seed), rules
-        self.sites, self.writers, self.model = {}, set(), None
+        self.sites, self.writers, self.model = {site.name: site for site in sites}, set(), None
 
     async def play(self):
-        for name, merge_rules in zip(NAMES, self.rules, strict=True):
-            site = self.sites[name] = await ErasingSite(name, self.sites).restart()
-            if merge_rules == 2:
-                await site.partition.switch_rules()
         asked_at = self.dice.randrange(8)
         for number in range(45):
             await asyncio.sleep(0.01)
-            await (self.request() if number == asked_at else self.step(number))
-        for site, other in 4 * list(itertools.permutations(self.sites.values(), 2)):
-            await site.hear(other)
-            await site.sweep()
-            await site.fetch(other)
-
-    async def request(self):
-        site = self.sites[REQUEST.region]
-        request = REQUEST.model_copy(update={"made_ms": site.clock()})
-        await site.ledger.save([Entry(request=request)])
-        await site.sweep()
+            await (self.sites[NAMES[0]].request() if number == asked_at else self.step(number))
+        await exchange_all(self.sites.values())
 
     async def step(self, number):
         site, other = self.dice.sample(list(self.sites.values()), 2)
+        site.is_answering = self.dice.random() < 0.5
         write = partial(
             self.write_fresh if site.has_carried_out else self.write_stale, site, number
         )
@@ -191,44 +220,125 @@ class Run:
 
     async def pass_days(self):
         """More than merge rules 1 let a stamp be old."""
-        for site in self.sites.values():
-            site.clock.ahead_ms += 9 * DAY_MS
-            await site.partition.mark()
+        await pass_time(self.sites.values(), 9 * DAY_MS)
+
+
+class ConcurrentRun(Run):
+    """Fresh writers see each other only by chance, so the later put or patch wins."""
+
+    async def play(self):
+        """Two regions carry the request out at once, and the third when all writes are made."""
+        ams, iad, late = sites = list(self.sites.values())
+        await ams.request()
+        await iad.hear(ams)
+        await iad.sweep()
+        for number in range(20):
+            site, other = self.dice.sample(sites, 2)
+            write = partial(self.write_stale if site is late else self.write_fresh, site, number)
+            fetch, hear = partial(site.fetch, other), partial(site.hear, other)
+            await pass_time(sites, 1_000)
+            await self.dice.choice([write] * 4 + [fetch] * 3 + [hear])()
+        await write_in_turn(sites, (late, stale_change(self.dice, 20)), (late, {"document": None}))
+        for site in (ams, iad):
+            await site.fetch(late)
+        await exchange_all(sites)
+
+    async def write_fresh(self, site, number):
+        text, field = f"fresh {number}", self.dice.choice(["name", "ward", "bed"])
+        if site.shown(ANN) is None or self.dice.random() < 0.3:
+            change, self.model = {"document": {"name": text}}, {"name": text}
+        else:
+            change, self.model = {"patch": {f"/{field}": text}}, (self.model or {}) | {field: text}
+        await site.write(change)
 
 
 @pytest.mark.parametrize("rules", [(1, 1, 1), (2, 2, 2), (2, 1, 1)])
+@pytest.mark.parametrize("run_type", [Run, ConcurrentRun])
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_only_the_fresh_writes_are_left(seed, rules):
-    run = Run(seed, rules)
-    await run.play()
-    sites, model = run.sites.values(), run.model
-    try:
+async def test_only_the_fresh_writes_are_left(seed, run_type, rules):
+    async with erasing_sites(rules) as sites:
+        run = run_type(seed, rules, sites)
+        await run.play()
         for site in sites:
             entity = site.partition.entity(ANN)
             held = f"{entity.document} {merged_json(entity)} {site.shown(ANN)}"
             assert "stale" not in held
-            assert without_emptied(site.shown(ANN)) == model
+            assert without_emptied(site.shown(ANN)) == run.model
             (entry,) = site.ledger.entries.values()
             assert entry.work.swept.keys() == set(NAMES)
         assert len({site.partition.state.fingerprint for site in sites}) == 1
-    finally:
-        for site in sites:
-            await site.manager.release(0)
 
 
-async def test_a_late_region_s_key_encrypts_nothing_elsewhere():
-    """That region destroys it when it hears of the erasure."""
-    here, late = (MemoryLog(new_cluster(1)) for _ in range(2))
-    masters = [Key("m", bytes(32))]
-    async with Encryption(late, lambda: masters, ["patients"]) as theirs:
-        stale = await theirs.encrypt(ANN, b"stale")
-    await here.create_topics([TopicSpec(f"late.{KEYS_TOPIC}", 1)])
-    (key,) = (await late.read(KEYS_TOPIC, 0, 0, 1)).records
-    await here.append(f"late.{KEYS_TOPIC}", 0, [NewRecord(key.key, key.value)])
+@pytest.mark.parametrize("rules", [1, 2])
+@pytest.mark.parametrize(
+    ("first", "second", "expected"),
+    [
+        ({"patch": {"/a": 1}}, {"patch": {"/b": 2}}, {"a": 1, "b": 2, "name": "New"}),
+        ({"document": {"a": 1}}, {"patch": {"/b": 2}}, {"a": 1, "b": 2}),
+        ({"patch": {"/a": 1}}, {"document": {"b": 2}}, {"b": 2}),
+        ({"document": {"a": 1}}, {"document": {"b": 2}}, {"b": 2}),
+        ({"document": {"a": 1}}, {"document": None}, None),
+    ],
+)
+async def test_concurrent_fresh_writes_merge_although_a_backlog_reaches_both_regions_first(
+    rules, first, second, expected
+):
+    async with erasing_sites([rules] * 3) as sites:
+        ams, iad, late = sites
+        await ams.request()
+        await iad.hear(ams)
+        await iad.sweep()
+        await ams.hear(iad)
+        await write_in_turn(sites, (ams, {"document": {"name": "New"}}))
+        await iad.fetch(ams)
+        await write_in_turn(sites, (iad, first), (ams, second), (late, {"document": {"old": 1}}))
+        for site in (ams, iad):
+            await site.fetch(late)
 
-    async with Encryption(here, lambda: masters, ["patients"]) as ours:
-        fresh = await ours.encrypt(ANN, b"fresh")
-        assert ours.decrypt(ANN, stale) == b"stale"
-        await ours.destroy_keys([key.key.decode()])
+        await exchange_all(sites)
 
-        assert (ours.decrypt(ANN, stale), ours.decrypt(ANN, fresh)) == (None, b"fresh")
+        assert [site.shown(ANN) for site in sites] == [expected] * 3
+
+
+FRESH_FIELDS = {"add": {"/n": 2}, "insert": {"/tags": ["new"]}}
+
+
+@pytest.mark.parametrize("rules", [1, 2])
+async def test_a_region_that_lacks_a_writer_s_report_keeps_its_adds_and_inserts(rules):
+    async with erasing_sites([rules] * 3) as sites:
+        ams, writer, late = sites
+        await ams.request()
+        await writer.hear(ams)
+        await writer.sweep()
+        await write_in_turn(sites, (writer, {"document": {}}), (writer, FRESH_FIELDS))
+        await late.fetch(writer)
+        writer.is_answering = False
+        await late.hear(ams)
+
+        await late.sweep()
+
+        assert late.shown(ANN) == {"n": 2, "tags": ["new"]}
+        await exchange_all(sites)
+        assert [site.shown(ANN) for site in sites] == [{"n": 2, "tags": ["new"]}] * 3
+
+
+@pytest.mark.parametrize("rules", [1, 2])
+@pytest.mark.parametrize("has_seen", [False, True])
+async def test_a_late_region_s_delete_takes_only_the_adds_that_it_would_without_an_erasure(
+    rules, has_seen
+):
+    async def merged_fields(*, is_erased):
+        async with erasing_sites([rules] * 3) as sites:
+            ams, _, late = sites
+            if is_erased:
+                await ams.request()
+            await write_in_turn(sites, (ams, {"document": {}}), (ams, FRESH_FIELDS))
+            if has_seen:
+                await late.fetch(ams)
+            await write_in_turn(sites, (late, {"document": None}), (late, {"document": {}}))
+            await exchange_all(sites)
+            return [site.shown(ANN) for site in sites]
+
+    expected = {} if has_seen and rules == 2 else {"n": 2, "tags": ["new"]}
+    assert await merged_fields(is_erased=False) == [expected] * 3
+    assert await merged_fields(is_erased=True) == [expected] * 3

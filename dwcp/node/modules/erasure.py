@@ -1,15 +1,20 @@
 """The module that carries out erasures, and searches for what remains of their subjects."""
 
+import asyncio
+import json
 from collections.abc import Iterator
 from functools import partial
+from http import HTTPStatus
 
 from connectors.supervisor import supervised
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.services import ServicesModule
 from dwcp.node.modules.state import StateModule
+from schemas.errors import NodeError
 from streams.clear_text.io.search import RemainsSearch
 from streams.consensus.io.region_keys import RegionKeys
+from streams.erasure.entries import Offsets
 from streams.erasure.io.encryption_keys import HAS_MASTER_KEY
 from streams.erasure.io.eraser import Eraser, Stores
 from streams.erasure.io.ledger import Ledger
@@ -20,6 +25,10 @@ from streams.ownership.assignment import ERASES, Assignment, Member
 from streams.security.encryption_keys import SEGMENT_HOURS
 from streams.state.gossip.exchange import Exchange
 from streams.web import keys, remains
+from streams.web.api.node import STATUS
+from streams.web.api.operation import Answerer
+from streams.web.console.recorder import vector_of
+from streams.web.server.forwarding import KNOWN_S, Forwarder
 from streams.worker.app import follow_assignment, members
 
 
@@ -59,6 +68,7 @@ class ErasureModule(Module):
             self._region_keys.agents,
             partial(members, server.app),
             state.producer.end_chains,
+            partial(self._applied, server.forwarder),
         )
         retention_hours = config.state.retention_hours
         keep_s = (retention_hours + SEGMENT_HOURS) * 3_600
@@ -94,3 +104,22 @@ class ErasureModule(Module):
 
     def _others(self, regions: Regions) -> list[str]:
         return sorted(regions.counted() - {regions.own})
+
+    async def _applied(self, forwarder: Forwarder) -> Offsets:
+        siblings = forwarder.siblings(Answerer.STATE_NODES)
+        vectors = await asyncio.gather(*(_applied_at(forwarder, node.url) for node in siblings))
+        applied = self._state.view.store.digest().vector
+        for vector in vectors:
+            for origin, offsets in vector.items():
+                applied[origin] = {**offsets, **applied.get(origin, {})}
+        return applied
+
+
+async def _applied_at(forwarder: Forwarder, url: str) -> Offsets:
+    """Return a node's version vector; empty if it does not tell."""
+    try:
+        async with asyncio.timeout(KNOWN_S):
+            status, body = await forwarder.ask(url + STATUS.path)
+        return vector_of(json.loads(body)) if status == HTTPStatus.OK else {}
+    except (NodeError, TimeoutError, ValueError):
+        return {}

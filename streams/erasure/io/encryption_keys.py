@@ -8,6 +8,7 @@ from typing import Final
 from connectors.encryption import DESTROYED, KEYS_TOPIC, Encryption
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
+from connectors.timing import wall_ms
 from streams.erasure.entries import KEY_STORE, Entry, Report, Work
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
@@ -58,7 +59,8 @@ class KeySweeper:
 
     async def _cut(self, entries: Sequence[Entry]) -> None:
         if uncut := [entry for entry in entries if entry.report(self._own).key_cut is None]:
-            report = Report(key_cut=(await self._log.end_offsets(KEYS_TOPIC))[0])
+            now_ms = wall_ms()
+            report = Report(key_cut=(await self._log.end_offsets(KEYS_TOPIC))[0], key_cut_ms=now_ms)
             await self._ledger.save(entry.reporting(self._own, report) for entry in uncut)
 
     async def _without_master_key(self, entries: Sequence[Entry]) -> None:
@@ -130,13 +132,20 @@ class KeySweeper:
 
     def _listed(self, encryption: Encryption, entry: Entry, subjects: set[str]) -> Report:
         key_ids: set[str] = set()
-        key_cut = entry.report(self._own).key_cut or 0
+        report = entry.report(self._own)
+        key_cut, key_cut_s = report.key_cut or 0, report.key_cut_ms / 1_000
         for region in self._unlisted_regions(entry):
+            held: set[str] = set()
             for subject_hash in subjects:
                 if region == self._own:
-                    key_ids |= encryption.own_keys(subject_hash, key_cut)
+                    held |= encryption.own_keys(subject_hash, key_cut, key_cut_s)
                 else:
-                    key_ids |= encryption.copied_keys(subject_hash, region)
+                    held |= encryption.copied_keys(subject_hash, region)
+            # A rewrap copies other regions' keys, of which only their makers know the age.
+            others = (self._regions.counted() | self._regions.evicted()) - {region}
+            key_ids |= {
+                kid for kid in held if not any(encryption.has_original(kid, one) for one in others)
+            }
         has_all_keys = not encryption.has_unread_own_keys(key_cut)
         return Report(key_ids=frozenset(key_ids), has_all_keys=has_all_keys)
 

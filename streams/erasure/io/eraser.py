@@ -15,7 +15,7 @@ from schemas.tokens import write_token
 from streams import topics
 from streams.consensus.agent import GroupAgent
 from streams.erasure.confirmations import Confirmation, Stage, confirmations
-from streams.erasure.entries import KEY_STORE, Entry, Report, Request, Swept, Work
+from streams.erasure.entries import KEY_STORE, Entry, Offsets, Report, Request, Swept, Work
 from streams.erasure.io.consensus_keys import has_swept, sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.guard import FreshGuard
@@ -48,6 +48,7 @@ class Stores:
         groups: Returns its members of consensus groups.
         members: Returns the region's nodes.
         end_chains: Keeps its next writes from building on documents that a sweep has dropped.
+        applied: Returns how far the region's nodes that answer have applied the logs.
     """
 
     node: str
@@ -56,6 +57,7 @@ class Stores:
     groups: Callable[[], Sequence[GroupAgent]]
     members: Callable[[], Sequence[Member]]
     end_chains: Callable[[], None]
+    applied: Callable[[], Awaitable[Offsets]]
 
 
 class Eraser:
@@ -101,12 +103,14 @@ class Eraser:
                 f"{REQUESTS_MAX:,} erasures are unconfirmed: bring back, upgrade or evict the "
                 "regions that `dwcp status` names"
             )
+        seen = await self._stores.applied()
         salt = min(self._ledger.index.salts, default=os.urandom(SALT_BYTES).hex())
         request = Request(
             id=os.urandom(16).hex(),
             subject=Fingerprint.of(subject, salt),
             region=self._own,
             made_ms=wall_ms(),
+            seen=seen,
         )
         encryption = self._stores.encryption
         key_ids = encryption.destroyed_keys(subject) if encryption else ()
@@ -253,9 +257,7 @@ class Eraser:
 
         async def sweep_partition(owned: OwnedPartition) -> None:
             if owned not in self._sweepers:
-                self._sweepers[owned] = PartitionSweeper(
-                    owned, self._view, ledger, self._regions, self._spreading
-                )
+                self._sweepers[owned] = PartitionSweeper(owned, self._view, ledger, self._regions)
             for request_id, swept in (await self._sweepers[owned].sweep(entries)).items():
                 sweeps.setdefault(request_id, []).append(swept)
 
@@ -313,7 +315,8 @@ class Eraser:
         report = entry.report(self._own)
         is_covered = report.is_carried_out and report.covers >= self._coverable(entry)
         is_noted = report.finished_ms or not entry.is_finished(self._regions.counted())
-        return is_covered and bool(is_noted) and self._has_swept_groups(entry)
+        is_swept = self._has_swept_groups(entry) and not entry.work.damaged
+        return is_covered and bool(is_noted) and is_swept
 
     def _note_progress(self, request_ids: set[str]) -> None:
         counted = self._regions.counted()

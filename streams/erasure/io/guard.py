@@ -19,7 +19,8 @@ from streams.erasure.io.partitions import repeatable_age
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.spreading import Spreading
 from streams.erasure.io.writing import ScrubWriter
-from streams.erasure.scrubbing import Scrub, is_erasing, rescue, shortened_logs
+from streams.erasure.scrubbing import Scrub, history, rescue
+from streams.erasure.stamps import is_erasing, safe_level_ms
 from streams.state.crdt.outcomes import changes_of
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
@@ -114,16 +115,17 @@ class FreshGuard:
     def _rescues(
         self, owned: OwnedPartition, threats: Sequence[_Arrival], lowest_stamp: int
     ) -> list[Scrub]:
-        stamps: dict[str, int] = {}
+        levels_ms: dict[str, int] = {}
         for threat in threats:
-            stamps[threat.entity_id] = max(threat.stamp, stamps.get(threat.entity_id, 0))
+            level_ms = safe_level_ms(threat.stamp)
+            levels_ms[threat.entity_id] = max(level_ms, levels_ms.get(threat.entity_id, 0))
         plans = []
-        for entity_id, stamp in stamps.items():
-            ends = shortened_logs(owned.state, entity_id)
-            judge = replace(self._judge(owned.number, entity_id), ends=ends)
+        for entity_id, level_ms in levels_ms.items():
+            judge = self._judge(owned.number, entity_id)
+            judge = replace(judge, history=history(owned.state, entity_id))
             age = repeatable_age(judge, self._regions, entity_id)
             entity = owned.entity(entity_id).unpacked()
-            plans.append(rescue(entity, age, self._regions.own, stamp, lowest_stamp))
+            plans.append(rescue(entity, age, self._regions.own, level_ms, lowest_stamp))
         return [plan for plan in plans if plan is not None]
 
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from itertools import islice
 from typing import Any, Final
 
-from streams.erasure.entries import Entry, Report
+from streams.erasure.entries import Entry
 from streams.erasure.subjects import SubjectIndex
 from streams.settings_topic import SettingsView
 
@@ -60,15 +60,11 @@ class Ledger:
         """Store again what another node has overwritten, or the topic has lost."""
         await self.save(self.current(self._incomplete))
 
-    async def lower_cuts(self, partition: int, ends: Mapping[str, int]) -> None:
-        """Note by region where its log goes on after a loss: all writes from there are fresh."""
+    async def note_loss(self, partition: int, ends: Mapping[str, int]) -> None:
+        """Note by region where its log goes on after a loss, before any record does."""
         await self.catch_up()
-        await self.save(
-            entry.reporting(region, Report(cuts={partition: end}))
-            for entry in list(self.entries.values())
-            for region, end in ends.items()
-            if entry.report(region).cuts.get(partition, 0) > end
-        )
+        entries = list(self.entries.values())
+        await self.save(entry.after_loss(self.region, partition, ends) for entry in entries)
 
     async def forget(self, request_ids: Collection[str]) -> None:
         """Delete requests."""

@@ -7,25 +7,15 @@ from typing import Final
 
 import structlog
 
-from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import NotYetError, RecordTooLargeError
 from streams.erasure.ages import Age, AgeOf, Judge
 from streams.erasure.entries import Entry, Swept
 from streams.erasure.finding import Finder
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
-from streams.erasure.io.spreading import Spreading
 from streams.erasure.io.writing import ScrubWriter
-from streams.erasure.scrubbing import (
-    Rank,
-    Scrub,
-    is_erasing,
-    rescue,
-    scrub,
-    shortened_logs,
-    stale_origins,
-    without,
-)
+from streams.erasure.scrubbing import Scrub, history, rescue, scrub, stale_origins, without
+from streams.erasure.stamps import is_erasing, safe_level_ms
 from streams.state.crdt.entity import Entity
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.partitions.view import StateView
@@ -52,12 +42,7 @@ class PartitionSweeper:
     """Sweeps one partition while we own it. A sweep serves all requests that are due there."""
 
     def __init__(
-        self,
-        owned: OwnedPartition,
-        view: StateView,
-        ledger: Ledger,
-        regions: Regions,
-        spreading: Spreading,
+        self, owned: OwnedPartition, view: StateView, ledger: Ledger, regions: Regions
     ) -> None:
         self._owned = owned
         self._state = owned.state
@@ -65,7 +50,6 @@ class PartitionSweeper:
         self._view = view
         self._ledger = ledger
         self._regions = regions
-        self._spreading = spreading
         self._own = regions.own
         self._evicted: Collection[str] = ()  # as of the sweep's start
         self._finder = Finder(ledger.index)
@@ -89,21 +73,25 @@ class PartitionSweeper:
             return {}
         await self._settle()
         await self._writer.prepare()
-        entity_ids = await self._find(wanted, new)
+        entity_ids = await self._find(wanted)
         cut = self._state.vector.get(self._own, 0)
+        cut_ms = max(self._writer.now_ms(), self._state.heard_ms.get(self._own, 0))
         await self._scrub_all(entity_ids, new)
         await in_time_slices(self._rescue_all(entity_ids, due))
         late_ms = await in_time_slices(self._late_times_ms(entity_ids, new, cut))
         cuts = dict.fromkeys(new, cut)
         unclean = await in_time_slices(self._unclean(entity_ids, cuts))
         return {
-            name: Swept(
+            entry.id: Swept(
                 self._number,
-                cuts.get(name),
-                due[name].difference(unclean.get(name, ())),
-                late_ms.get(name, 0),
+                cuts.get(entry.id),
+                due[entry.id].difference(unclean.get(entry.id, ())),
+                cut_ms if entry.id in new else 0,
+                late_ms.get(entry.id, 0),
+                entry.work.losses.get(self._number, 0),
             )
-            for name in wanted
+            for entry in entries
+            if entry.id in wanted
         }
 
     def _is_cut(self, entry: Entry) -> bool:
@@ -134,7 +122,7 @@ class PartitionSweeper:
         except TimeoutError:
             raise NotYetError(f"partition {self._number} has an open transaction") from None
 
-    async def _find(self, request_ids: set[str], new: Collection[str]) -> list[str]:
+    async def _find(self, request_ids: set[str]) -> list[str]:
         """Return the entities of these requests, as of the moment at which this returns."""
         entities = self._state.entities
 
@@ -143,23 +131,8 @@ class PartitionSweeper:
                 await asyncio.sleep(0)
 
         await in_time_slices(scan())
-        await self._ask_for_cuts(self._finder.find(entities, request_ids), new)
         await self._settle()
         return self._finder.find(entities, request_ids)
-
-    async def _ask_for_cuts(self, entity_ids: Sequence[str], new: Collection[str]) -> None:
-        """Ask the regions whose writes we would take for stale; a report may be on its way."""
-        doubts: dict[str, dict[str, Entry]] = {}
-        for entity_id in entity_ids:
-            if (entity := self._shown(entity_id)) is None:
-                continue
-            judge = self._judge(entity_id, new)
-            for region in stale_origins(entity, judge.age) - {self._own, *self._evicted}:
-                for entry in judge.entries:
-                    if entry.id in new and self._number not in entry.report(region).cuts:
-                        doubts.setdefault(region, {})[entry.id] = entry
-        asks = (self._spreading.ask(region, doubts[region].values()) for region in sorted(doubts))
-        await asyncio.gather(*asks)
 
     async def _scrub_all(self, entity_ids: Sequence[str], new: Collection[str]) -> None:
         """Return once the scrubs are durable and applied."""
@@ -198,9 +171,7 @@ class PartitionSweeper:
         if not times_ms or (entity := self._shown(entity_id)) is None:
             return None
         age = repeatable_age(self._judge(entity_id), self._regions, entity_id)
-        threat = pack_stamp(max(times_ms), Rank.SCRUB)
-        # Not as the author: a region with a later write that we never get must be able to win.
-        return rescue(entity, age, "", threat, self._writer.lowest_stamp())
+        return rescue(entity, age, self._own, max(times_ms) + 1, self._writer.lowest_stamp())
 
     async def _late_times_ms(
         self, entity_ids: Sequence[str], new: Collection[str], cut: int
@@ -213,7 +184,7 @@ class PartitionSweeper:
             if entity is None or (version := entity.version) is None:
                 continue
             if is_erasing(version.stamp) or (version.region == self._own and version.offset < cut):
-                time_ms = stamp_wall_ms(version.stamp)
+                time_ms = safe_level_ms(version.stamp) - 1
                 for entry in self._ledger.of_entity(entity_id):
                     if entry.id in new and time_ms > entry.request.made_ms:
                         times_ms[entry.id] = max(time_ms, times_ms.get(entry.id, 0))
@@ -231,8 +202,8 @@ class PartitionSweeper:
         yield from groups.items()
 
     def _judge(self, entity_id: str, new: Collection[str] = ()) -> Judge:
-        entries, ends = self._ledger.of_entity(entity_id), shortened_logs(self._state, entity_id)
-        return Judge(entries, self._number, self._evicted, new, ends)
+        entries, cutting = self._ledger.of_entity(entity_id), {self._own: new}
+        return Judge(entries, self._number, self._evicted, cutting, history(self._state, entity_id))
 
     def _shown(self, entity_id: str) -> Entity | None:
         entity = self._state.read(entity_id)
@@ -252,7 +223,7 @@ class PartitionSweeper:
         age = repeatable_age(judge, self._regions, entity_id)
         is_first = any(entry.id in new for entry in judge.entries)
         bases = stored.bases.of_nodes(self._own) if stored.bases and is_first else {}
-        return scrub(entity, age, lowest, [base.stamp for base in bases.values()])
+        return scrub(entity, age, self._own, lowest, [base.stamp for base in bases.values()])
 
     def _is_cut_off(self, origin: str, entity_id: str) -> bool:
         return origin in self._regions.orphans() or self._regions.is_withheld(origin, entity_id)
@@ -300,7 +271,7 @@ class PartitionSweeper:
             entries = [self._with_cut(e, cuts.get(e.id)) for e in self._ledger.of_entity(entity_id)]
             judge = replace(self._judge(entity_id), entries=entries)
             origins = stale_origins(entity, judge.age)
-            if (plan := scrub(entity, judge.age, 0)) is not None and plan.rewrite is None:
+            if (plan := scrub(entity, judge.age, self._own, 0)) is not None and not plan.writes:
                 origins -= orphans  # nobody can empty their fields further
             for entry in judge.entries:
                 unclean.setdefault(entry.id, set()).update(origins)

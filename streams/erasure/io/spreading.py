@@ -15,7 +15,7 @@ from streams.links.io.queries import Json, Queries
 
 QUERY: Final = "erasures"
 ANSWER_S: Final = 20.0
-URGENT_S: Final = 3.0  # while a sweep or a link waits
+URGENT_S: Final = 3.0  # while a link waits
 PAUSE_MAX_S: Final = 2.0
 _ENTRIES_AT_ONCE: Final = 200
 _CHARS_AT_ONCE: Final = 128 << 10
@@ -100,6 +100,10 @@ class Spreading:
         if theirs:
             await self._ledger.catch_up()
             await self._ledger.save(theirs.values())
-        ours = self._ledger.current(theirs)
-        better = [entry for entry in ours if entry.reports != theirs[entry.id].reports]
+        better = [
+            entry
+            for entry in self._ledger.current(theirs)
+            if entry.reports != theirs[entry.id].reports
+            or entry.rewinds != theirs[entry.id].rewinds
+        ]
         return {"entries": [entry.to_shared_json() for entry in better]}

@@ -33,9 +33,13 @@ class ScrubWriter:
         if not self._clock.is_fresh:
             await self._owned.mark()
 
+    def now_ms(self) -> int:
+        """Return a time that the broker's clock has reached."""
+        return int(self._clock.now().earliest_ms)
+
     def lowest_stamp(self, wanted_ms: int = 0) -> int:
         """Return a stamp from before `wanted_ms`, or the nearest that the log accepts."""
-        now_ms = int(self._clock.now().earliest_ms)
+        now_ms = self.now_ms()
         oldest_ms = 0 if self._owned.is_reviewed else now_ms - AGE_MS_MAX + _AGE_MARGIN_MS
         return pack_stamp(max(oldest_ms, min(wanted_ms, now_ms) - 1, 0))
 
@@ -52,7 +56,7 @@ class ScrubWriter:
             return bool(drafts)
         changes = [change for plan in plans for change in as_changes(plan, self._region, orphans)]
         if changes:
-            await self._wait_for(max(plan.stamp for plan in plans))
+            await self._wait_for(max(change["hybrid_timestamp"] or 0 for change in changes))
             await self._owned.append_fenced(
                 [
                     NewRecord(change["entity_id"].encode(), encode_event("StateChange", {**change}))

@@ -32,7 +32,7 @@ async def accept(
     skip: Mapping[str, int],
     *,
     has_peers: bool = True,
-    before_rewinding: Callable[[int], Awaitable[None]] | None = None,
+    before_rewinding: Callable[[Mapping[str, int]], Awaitable[None]] | None = None,
 ) -> dict[str, Any]:
     """Let a partition go on with its topics as they are; whoever holds it is shut out meanwhile.
 
@@ -42,7 +42,7 @@ async def accept(
         partition: The partition.
         skip: Next offset to want of other regions' logs.
         has_peers: Whether another region may hold changes of this one.
-        before_rewinding: Told the offset from which our log's records may be other ones now.
+        before_rewinding: Told by region the offset from which its log may have other records now.
 
     Returns:
         What it was before and is now.
@@ -69,7 +69,13 @@ async def accept(
             note = note._replace(reviewed_end=min(note.reviewed_end, bounds[topics.STATE].end))
             records.append(NewRecord(REVIEW_KEY, note._replace(unseen=None).encode()))
         if before_rewinding is not None:
-            await before_rewinding(bounds[topics.STATE].end)
+            end = bounds[topics.STATE].end
+            troubled = json.loads(notes.get(TROUBLE_KEY, "{}")).get("topic")
+            has_lost = troubled == topics.STATE or (before and before["state_offset"] > end)
+            has_other_cause = skip or troubled == topics.REPLICA
+            await before_rewinding(
+                skip if has_other_cause and not has_lost else {**skip, region: end}
+            )
         await writer.append(topics.SNAPSHOTS, partition, records)
     finally:
         await writer.close()

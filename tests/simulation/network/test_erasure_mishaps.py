@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
 from click.testing import CliRunner
@@ -13,7 +13,10 @@ from streams import topics
 from streams.erasure.io import eraser
 from streams.erasure.io.consensus_keys import sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
+from streams.erasure.io.partitions import PartitionSweeper
+from streams.security.audit import read_acts
 from streams.state.crdt.entity_records import entity_record
+from streams.state.partitions.partition import OwnedPartition
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.simulated.erasure_regions import (
     ANN,
@@ -70,22 +73,34 @@ async def test_so_is_that_of_an_evicted_region():
         assert "Ann Old" not in held_text(a)
 
 
-async def recreate_log(world, origin):
-    """Follow the manual for a recreated `dwcp.state`."""
+async def lose_log(world, origin, ends=None):
+    """Follow the manual for a `dwcp.state` that is recreated, or cut back to some ends."""
     for region in world:
         await region.stop()
-    origin.cluster.recreate(topics.STATE)
+    if ends is None:
+        origin.cluster.recreate(topics.STATE)
+    for partition, end in (ends or {}).items():
+        origin.cluster.cut_end(topics.STATE, partition, end)
     for region in world:
-        skip = [] if region is origin else ["--origin", origin.name, "--offset", "0"]
         kafka = contextlib.nullcontext(region.open_log())
         with patch("connectors.kafka.log.KafkaLog", lambda _client, kafka=kafka: kafka):
-            for partition in "01":
-                line = ["--region", region.name, "--partition", partition, "--json", *skip]
+            for partition, end in (ends or {0: 0, 1: 0}).items():
+                skip = [] if region is origin else ["--origin", origin.name, "--offset", str(end)]
+                line = ["--region", region.name, "--partition", str(partition), "--json", *skip]
                 done = await asyncio.to_thread(CliRunner().invoke, accept, line)
                 assert done.exit_code == 0, done.exception
+
+
+async def recreate_log(world, origin):
+    await lose_log(world, origin)
     await world.start()
     states = [region.node.manager.get(0).state for region in world]
     await world.until(lambda: all(s.vector.get(origin.name) for s in states), 99, "the new log")
+
+
+def log_end(region):
+    partition = region.partition_of(ANN)
+    return {partition: region.cluster.offsets(topics.STATE)[partition][1]}
 
 
 async def write_often(region, count=150):
@@ -126,6 +141,119 @@ async def test_a_write_of_the_log_before_it_was_recreated_is_erased():
         await finished(world)
 
         assert await documents(world) == [None, None]
+
+
+async def test_a_new_write_outlasts_the_loss_of_its_log_while_the_request_is_open():
+    async with regions("ab") as world:
+        a, b = world
+        await write_often(a, 50)
+        with patch.object(PartitionSweeper, "_has_all_stale", lambda s, _, name: name == s._own):
+            await carried_out(b, await request_erasure(a.node, ANN))
+            await asyncio.sleep(1)
+            await write(a, document=NEW)
+            await write(a, insert={"/tags": ["new"]})
+            await asyncio.sleep(1)
+            await lose_log(world, a)
+
+        await world.start()
+        await finished(world)
+
+        assert await documents(world) == [NEW | {"tags": ["new"]}] * 2
+
+
+@both_rules
+async def test_a_late_region_erases_an_old_write_whose_offset_is_used_again(rules):
+    uncompared = {"key_spaces": {"patients": ["a", "b"]}}  # or anti-entropy would bring the delete
+    async with regions("ab", rules, residency=uncompared) as world:
+        a, _ = world
+        ends = log_end(a)
+        await write(a, document=OLD)
+        assert await documents(world) == [OLD, OLD]
+        world.cut("a", "b")
+        await carried_out(a, await request_erasure(a.node, ANN))
+        await lose_log(world, a, ends)
+        sweep, is_held = PartitionSweeper.sweep, True
+
+        async def sweep_late(sweeper, entries):
+            return {} if is_held and sweeper._own == "b" else await sweep(sweeper, entries)
+
+        with patch.object(PartitionSweeper, "sweep", sweep_late):
+            world.heal()
+            await world.start()
+            await write_often(a, 9)
+            await asyncio.sleep(5)
+            is_held = False
+            await finished(world)
+
+        assert await documents(world) == [None, None]
+
+
+@both_rules
+async def test_an_erasure_is_repeated_where_a_log_has_lost_its_deletes(rules):
+    async with regions("a", rules) as world:
+        a = world["a"]
+        await write(a, document=OLD)
+        await a.node.manager.get(a.partition_of(ANN)).snapshot()
+        ends = log_end(a)
+        with patch.object(OwnedPartition, "snapshot", AsyncMock(return_value=0)):
+            await carried_out(a, await request_erasure(a.node, ANN))
+            await lose_log(world, a, ends)
+
+        await world.start()
+        await write(a, f"{ANN}/visit", document=NEW)
+
+        assert await documents(world) == [None]
+        assert await documents(world, f"{ANN}/visit") == [NEW]
+
+
+async def test_a_silent_region_s_writes_go_from_the_partitions_of_all_nodes():
+    async with regions("ab", node_count=2) as world:
+        a, b = world
+        entities = [f"{ANN}/{number}" for number in range(8)]
+        await b.node.write(*({"entity": entity, "document": OLD} for entity in entities))
+        await asyncio.sleep(1)
+        assert len({a.owner(a.partition_of(entity)) for entity in entities}) == 2
+        assert all(map(a.shown, entities))
+        b.kill()
+
+        await carried_out(a, await request_erasure(a.node, ANN))
+
+        assert not any(map(a.shown, entities))
+
+
+async def test_a_wrong_token_leaves_an_audit_record(monkeypatch):
+    monkeypatch.setenv("READ", "r" * 32)
+    monkeypatch.setenv("WRITE", "w" * 32)
+    web = {"read_token": {"env": "READ"}, "write_token": {"env": "WRITE"}}
+    async with regions("a", web=web) as world:
+        node = world["a"].node
+        monkeypatch.setenv("DWCP_TOKEN", "x" * 32)
+
+        code, _ = await erase(node, ANN)
+
+        await asyncio.sleep(5)
+        acts = str(await read_acts(world["a"].open_log()))
+        assert (code != 0, "/keys/destroy" in acts, ANN in acts) == (True, True, False)
+
+
+async def test_keys_outlast_the_manual_s_deletion_of_old_consensus_entries(monkeypatch):
+    monkeypatch.setattr("streams.consensus.agent.SNAPSHOT_ENTRIES", 10)
+    async with regions("a", consensus=ON) as world:
+        a = world["a"]
+        await a.elected()
+        for key in (ANN, "vms/1"):
+            await a.node.request("POST", f"/kv/{key}", json={"value": 1})
+        _, report = await erase(a.node, ANN)
+        row = next(row for row in report["readable"] if row["topic"] == topics.LOG)
+        await asyncio.sleep(15)
+
+        a.cluster.truncate(topics.LOG, row["partition"], row["last_offset"] + 1)
+        a.cluster.compact((topics.LOG_SNAPSHOTS, row["partition"]))
+
+        await a.restart()
+        await a.elected()
+        assert (await a.node.read("/kv/vms/1"))["value"] == 1
+        assert (await erase(a.node, ANN))[0] == 0
 
 
 async def test_a_node_without_the_master_key_does_not_confirm_for_one_that_has_it(tmp_path):
