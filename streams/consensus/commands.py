@@ -46,6 +46,14 @@ def command_of(key: str, body: Any) -> Command:
     return Command(named, key, value, body.get("expected"), **common)
 
 
+def warnings_of(write: Command) -> list[str]:
+    """Return what a write relies on in vain. Released programs do, so it is not refused."""
+    if write.session or not write.sequence:
+        return []
+    remedy = "send it with the session from POST /sessions/KEY-SPACE"
+    return [f"sequence = {write.sequence}: without a session, a retry is applied again; {remedy}"]
+
+
 def explained(key: str, answer: Answer) -> str:
     """Return a refusal in words."""
     texts = {

@@ -18,6 +18,8 @@ class Key(TypedDict):
     """With `stale` or `changed_from`: how old the answer may be"""
     has_lease: NotRequired[bool]
     """In a list: present if the key expires"""
+    warnings: NotRequired[list[str]]
+    """After a write: what had no effect in the request, such as `sequence` without `session`"""
 
 
 class KeyPage(TypedDict):

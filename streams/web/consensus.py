@@ -7,7 +7,7 @@ from typing import Any, Final
 from aiohttp import web
 
 from schemas.errors import DwcpError, InvalidChangeError
-from streams.consensus.commands import command_of, explained
+from streams.consensus.commands import command_of, explained, warnings_of
 from streams.consensus.io.key_lists import KeyQuery, shown_key
 from streams.consensus.io.lock_turns import LockRequest
 from streams.consensus.io.region_keys import RegionKeys
@@ -102,13 +102,16 @@ class KeyRoutes:
         return response.status, response.text
 
     def _response(self, write: Command, answer: Answer, ticket: int | None = None) -> web.Response:
-        key = write.key
+        key, warnings = write.key, warnings_of(write)
+        remarks: dict[str, Any] = {"warnings": warnings} if warnings else {}
         if not answer.refusal:
             shown = answer._replace(value=write.value) if write.operation == "put" else answer
-            return web.json_response(shown_key(key, self._keys.spaces.place(key), shown))
-        place = {} if ticket is None else {"ticket": ticket}
+            written = shown_key(key, self._keys.spaces.place(key), shown)
+            return web.json_response({**written, **remarks})
+        if ticket is not None:
+            remarks["ticket"] = ticket
         message = explained(key, answer)
-        return json_error(409, answer.refusal, message, version=answer.version, **place)
+        return json_error(409, answer.refusal, message, version=answer.version, **remarks)
 
 
 def _is_batch(call: _Write) -> bool:

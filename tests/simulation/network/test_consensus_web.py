@@ -33,6 +33,19 @@ async def test_any_node_answers_and_the_leader_decides(nodes: list[WebNode]) -> 
         assert await ours.put("jobs/a", None) == await theirs.get("jobs/a") == Found(None, 0)
 
 
+async def test_a_sequence_without_a_session_gets_a_warning(nodes):
+    _, opened = await nodes[0].post("/sessions/jobs", {})
+    for sequence, node in enumerate(nodes, 1):
+        for fields, status in [({}, 200), ({"session": 0}, 200), ({"expected": 0}, 409)]:
+            answer = await node.post("/kv/jobs/count", {"add": 1, "sequence": 1} | fields)
+            assert answer[0] == status
+            assert "POST /sessions/" in answer[1]["warnings"][0]
+        for fields in ({}, opened | {"sequence": sequence}):
+            assert "warnings" not in (await node.post("/kv/jobs/count", {"add": 1} | fields))[1]
+
+    assert (await nodes[0].read("/kv/jobs/count"))["value"] == 8
+
+
 async def test_no_value_of_an_encrypted_key_space_gets_into_the_log(tmp_path) -> None:
     async with (
         one_node(consensus=ON, **encrypted(tmp_path, "patients")) as node,
