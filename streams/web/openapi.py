@@ -18,7 +18,10 @@ from streams.web.api.fields import INTERNAL, REMEDY, UNAUDITED, Query
 from streams.web.api.operation import (
     BYTES,
     JSON,
+    LINES,
+    PNG,
     SEGMENT,
+    TEXT,
     Answer,
     Answerer,
     AnyOperation,
@@ -38,7 +41,8 @@ State, links and the console's data of one node; any node of a region answers fo
 The console's lists come in pages: give `next` of one page as `page` of the following one. Some
 changes take `dry_run=true`, which checks them and says what would happen. A token, bound, condition
 or dry run that a route would ignore gets 400. Every error is `{"error": {"reason", "message"}}`.
-JSON keys are never removed; new ones may be added.
+JSON keys are never removed; new ones may be added. JSON lines come with their other media type if
+`Accept` names only that.
 
 A node that only mirrors answers lists of state and links empty, with `"module_off": true`.
 """
@@ -72,7 +76,7 @@ _SHARED_PARAMETERS: Final = {  # by an operation that has them
     ("get", "/events"): ("limit", "page"),
     ("post", "/deadletters/{number}/replay"): ("number", "dry_run"),
 }
-_UNTYPED: Final = {JSON: dict, BYTES: bytes}
+_UNTYPED: Final = {JSON: dict, LINES: dict, BYTES: bytes, PNG: bytes, TEXT: str}
 _BUILDING: Final = threading.Lock()  # it parses source, which fails in two threads of Python 3.11
 
 
@@ -137,7 +141,10 @@ class _Describer:
         self._inlined: set[str] = set()
 
     def named_schemas(self) -> Json:
-        return {name: schema for name, schema in self._named.items() if name not in self._inlined}
+        named = {name: schema for name, schema in self._named.items() if name not in self._inlined}
+        for schema in named.values():
+            _omit_unset(schema)
+        return named
 
     def operation(self, operation: AnyOperation) -> Json:
         responses = {str(status): self.response(answer) for status, answer in _answers(operation)}
@@ -147,7 +154,7 @@ class _Describer:
             "security": [{}] if operation.permission is Permission.ANYBODY else None,
             "parameters": list(self._parameters(operation)),
             "requestBody": self._body(operation),
-            "responses": responses | {"default": {"$ref": "#/components/responses/AnyError"}},
+            "responses": responses | _other_errors(operation),
         }
         return {key: part for key, part in parts.items() if part}
 
@@ -157,11 +164,12 @@ class _Describer:
         for name, kind in answer.headers.items():
             response.setdefault("headers", {})[name] = _parameter(self._schema(kind))
         if answer.media_type is not None:
-            choices = [self._schema(kind) for kind in answer.types]
-            if not choices and answer.media_type in _UNTYPED:
-                choices = [self._schema(_UNTYPED[answer.media_type])]
+            kinds = answer.types or [_UNTYPED[answer.media_type]]
+            choices = [self._schema(kind) for kind in kinds]
             schema = choices[0] if len(choices) == 1 else {"anyOf": choices}
-            response["content"] = {answer.media_type: {"schema": schema} if choices else {}}
+            response["content"] = {answer.media_type: {"schema": schema}}
+        if other := answer.other_media_type:
+            response["content"][other] = {"schema": self._schema(_UNTYPED[other])}
         return response
 
     def _parameters(self, operation: AnyOperation) -> Iterator[Json]:
@@ -206,6 +214,8 @@ class _Generator(GenerateJsonSchema):
         described.pop(UNAUDITED, None)
         if described.get("minLength") == 0:
             del described["minLength"]
+        if described.get("default", "") is None:  # it stands for a field that is left out
+            del described["default"]
         return described
 
     def model_schema(self, schema: Any) -> Json:
@@ -259,14 +269,30 @@ def _answers(operation: AnyOperation) -> list[tuple[int, Answer]]:
     return sorted({**implied, **operation.answers}.items())
 
 
+def _omit_unset(schema: Json) -> None:
+    """A generated Go client would send an unset field as null, which may delete something."""
+    for name, field in schema.get("properties", {}).items():
+        if {"type": "null"} in field.get("anyOf", ()) and name not in schema.get("required", ()):
+            field["x-omitempty"] = True
+
+
+def _other_errors(operation: AnyOperation) -> Json:
+    """A generated Go client would parse JSON lines as the `default` answer, in spite of a 200."""
+    has_lines = any(answer.media_type == LINES for answer in operation.answers.values())
+    statuses = ("4XX", "5XX") if has_lines else ("default",)
+    return {status: {"$ref": "#/components/responses/AnyError"} for status in statuses}
+
+
 def _parameter(field: Json) -> Json:
     """A parameter has its description beside its schema, and is left out instead of being null."""
     schema = dict(field)
-    if schema.get("default") in (None, "", []):
-        schema.pop("default", None)
+    if schema.get("default") in ("", []):
+        del schema["default"]
     match schema.get("anyOf"):
         case [choice, {"type": "null"}]:
             del schema["anyOf"]
             schema = choice | schema
+    if "const" in schema:  # Python's generator skips an operation with a constant header
+        schema["enum"] = [schema.pop("const")]
     text = schema.pop("description", None)
     return {"description": text, "schema": schema} if text else {"schema": schema}

@@ -31,12 +31,21 @@ class Description:
             if "/schemas/" in json.dumps(responses["200"])
         }
 
-    def check(self, method, path, status, headers, text):
-        operation = method, self._route(method, path.partition("?")[0])
-        responses = self._responses[operation]
-        response = responses.get(str(status), responses["default"])
+    def has(self, method, path):
+        return self._route(method, path) is not None
+
+    def response(self, method, path, status):
+        responses = self._responses[method, self._route(method, path)]
+        keys = (str(status), f"{status // 100}XX", "default")
+        response = next(responses[key] for key in keys if key in responses)
         if "$ref" in response:
-            response = self._components["responses"][response["$ref"].rpartition("/")[2]]
+            return self._components["responses"][response["$ref"].rpartition("/")[2]]
+        return response
+
+    def check(self, method, path, status, headers, text):
+        path = path.partition("?")[0]
+        operation = method, self._route(method, path)
+        response = self.response(method, path, status)
         assert all(name in headers for name in response.get("headers", ())), operation
         schema = response["content"][headers["Content-Type"].partition(";")[0]]["schema"]
         validator = Draft202012Validator(schema | {"components": self._components})
@@ -50,15 +59,14 @@ class Description:
         operation = method, path.partition("?")[0]
         shape = operation, _shape(json.loads(text))
         if shape not in self._valid_shapes:
-            (media_type,) = self._responses[operation]["200"].get("content", ["application/json"])
+            media_type, *_ = self._responses[operation]["200"]["content"]
             self.check(*operation, 200, {"Content-Type": media_type}, text)
             self._valid_shapes.add(shape)
 
     def _route(self, method, path):
         routes = [route for verb, route in self._responses if verb == method]
-        return max(
-            (r for r in routes if re.fullmatch(re.sub(r"{\w+}", "(?s:.+)", r), path)), key=len
-        )
+        matching = (r for r in routes if re.fullmatch(re.sub(r"{\w+}", "(?s:.+)", r), path))
+        return max(matching, key=len, default=None)
 
 
 @functools.cache

@@ -1,4 +1,4 @@
-"""The description of the HTTP API names every route of a node, and no other."""
+"""The description of the HTTP API names exactly the routes of a node, and suits generators."""
 
 import json
 import re
@@ -6,8 +6,13 @@ import subprocess
 import sys
 
 from streams.web import openapi
-from streams.web.api.operation import all_operations
+from streams.web.api.operation import LINES, all_operations
+from tests.harness.described import published
+from tests.harness.operations import record
+from tests.harness.operations.examples import AREAS, Request
 from tests.harness.repository import ROOT, name_of, python_files, text_of
+
+SUBTYPES = ("x-ndjson", "octet-stream", "plain", "png")
 
 
 def test_no_route_is_added_without_a_declaration() -> None:
@@ -75,3 +80,54 @@ with ThreadPoolExecutor(3) as pool:
 print(len({id(future.result()) for future in futures}))
 """
     assert subprocess.check_output([sys.executable, "-c", script], cwd=ROOT, text=True) == "1\n"
+
+
+def document():
+    return json.loads(openapi.description())
+
+
+def described_operations():
+    for path, methods in document()["paths"].items():
+        yield from ((f"{method.upper()} {path}", one) for method, one in methods.items())
+
+
+def test_every_recorded_answer_has_a_described_media_type():
+    routes = published()
+    undescribed = set()
+    for area in AREAS:
+        answers = {(example, entry.summary) for (example, _), entry in record.read(area).items()}
+        for example, summary in answers:
+            request = Request.parse(example)
+            status, *words = summary.split()
+            is_public = routes.has(request.method, request.path) and "between nodes" not in example
+            if status != "200" or not is_public:
+                continue
+            subtype = next((word for word in words if word in SUBTYPES), "json")
+            content = routes.response(request.method, request.path, 200).get("content", ())
+            if not any(media_type.endswith(f"/{subtype}") for media_type in content):
+                undescribed.add((example, subtype))
+
+    assert not undescribed
+
+
+def test_a_go_client_sends_no_null_for_a_field_that_it_leaves_unset():
+    sent_as_null = [
+        f"{name}.{key}"
+        for name, schema in document()["components"]["schemas"].items()
+        for key, field in schema.get("properties", {}).items()
+        if {"type": "null"} in field.get("anyOf", ())
+        and key not in schema.get("required", ())
+        and not field.get("x-omitempty")
+    ]
+
+    assert not sent_as_null
+
+
+def test_a_go_client_can_parse_every_answer():
+    """It takes lines for the JSON of a `default` answer, and binds no header without a type."""
+    for name, operation in described_operations():
+        responses = operation["responses"]
+        headers = responses["200"].get("headers", {})
+
+        assert "default" not in responses or LINES not in responses["200"].get("content", ()), name
+        assert all("type" in header["schema"] for header in headers.values()), name

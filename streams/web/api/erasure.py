@@ -6,7 +6,7 @@ from pydantic import AfterValidator, Field
 
 from connectors.encryption import subject_of
 from streams.web.api.fields import INTEGER_MAX, Body, Query, Remedy, Unaudited
-from streams.web.api.operation import Operation, refusal
+from streams.web.api.operation import JSON, LINES, Answer, Operation, refusal
 
 _REMEDY: Final = "write KEY-SPACE/NAME, as patients/17"
 
@@ -50,7 +50,17 @@ DESTROY_KEYS: Final = Operation(
     example={"subject": "patients/17"},
 )
 FIND_REMAINS: Final = Operation(
-    "GET", "/keys/remains", "Search all regions for readable data of a subject", query=RemainsQuery
+    "GET",
+    "/keys/remains",
+    "Search all regions for readable data of a subject",
+    query=RemainsQuery,
+    answers={
+        200: Answer(
+            text="Empty lines, and then the result or an error",
+            media_type=LINES,
+            other_media_type=JSON,
+        )
+    },
 )
 REWRAP_KEYS: Final = Operation(
     "POST",

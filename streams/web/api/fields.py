@@ -1,6 +1,7 @@
 """The bases of request types, and the fields that many of them share."""
 
 import base64
+import difflib
 from dataclasses import dataclass
 from typing import Annotated, Any, ClassVar, Final, TypeVar
 
@@ -62,8 +63,17 @@ def _flag(value: object) -> bool:
     return spelling in YES
 
 
-def _lenient_flag(value: object) -> bool:
+def _says_yes(value: object) -> bool:
     return str(value).lower() in YES
+
+
+def _lenient_flag(value: object) -> bool:
+    spelling = str(value)[:100].lower()
+    if spelling in YES + NO:
+        return spelling in YES
+    if spelling in ("t", "y") or difflib.get_close_matches(spelling, ("true", "yes"), 1, 0.65):
+        raise ValueError("write true or false")
+    return False
 
 
 def _from_base64(value: Any) -> bytes:
@@ -75,7 +85,9 @@ def _from_base64(value: Any) -> bytes:
 
 Flag = Annotated[bool, BeforeValidator(_flag)]
 LenientFlag = Annotated[bool, BeforeValidator(_lenient_flag)]
-"""False unless it says yes: released programs may send anything for no, such as `undefined`."""
+"""Refuses only a misspelt yes: released programs may send anything for no, such as `undefined`."""
+Allowance = Annotated[bool, BeforeValidator(_says_yes)]
+"""A flag without which the answer is right all the same, so that no spelling is refused."""
 Whole = Annotated[int, Field(ge=0, le=INTEGER_MAX)]
 Seconds = Annotated[float, Field(ge=0)]
 Text = Annotated[str, Field(min_length=1)]

@@ -9,7 +9,7 @@ from typing_extensions import TypedDict
 
 from streams.consensus.views import ConsensusGroup, Key, KeyPage
 from streams.web.api.common import Error, MayBeOff
-from streams.web.api.fields import Headers, Internal, LenientFlag, Query, Remedy, Whole
+from streams.web.api.fields import Allowance, Headers, Internal, LenientFlag, Query, Remedy, Whole
 from streams.web.api.operation import (
     Answer,
     Answerer,
@@ -54,7 +54,7 @@ LIST_KEYS: Final = Operation(
 class KeyReadQuery(Query):
     """How current a key has to be."""
 
-    stale: LenientFlag = False
+    stale: Allowance = False
     """Allow a stale read from this node"""
     changed_from: int | None = None
     """Wait until the version differs from this one"""
@@ -114,6 +114,7 @@ class KeyWrite(TypedDict, total=False):
     ttl_ms: int
     session: int
     sequence: int
+    """Makes a retry safe, but only with `session`"""
 
 
 class KeyRefusedError(Error):
@@ -122,6 +123,7 @@ class KeyRefusedError(Error):
     version: int
     ticket: NotRequired[int]
     """With `waiter`: its place in the lock's queue, to be sent with its next request"""
+    warnings: NotRequired[list[str]]
 
 
 def _write_urgency(query: WaiterQuery, body: object) -> Urgency:

@@ -147,7 +147,7 @@ class PostedBaseline(Body, extra="forbid"):
     id: str | None = None
     data: Any = None
     """Text, or any other JSON"""
-    data_base64: Base64 = b""
+    data_base64: Base64 = Field(default_factory=bytes)  # clients would send a described default
 
     @model_validator(mode="before")
     @classmethod

@@ -21,8 +21,8 @@ from streams.web.api.parsing import parse
 class SyncedGroupsQuery(Query):
     """Only a sibling's request counts with several patterns, or with `commit`."""
 
-    group: Repeated = Field(["*"])
-    """A name or pattern"""
+    group: Repeated = Field(default_factory=lambda: ["*"])
+    """A name or pattern; by default all"""
     check: LenientFlag = False
     """Also compare the next records as a failover does"""
     commit: Internal[LenientFlag] = False

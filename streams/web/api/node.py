@@ -11,6 +11,8 @@ from streams.web.api.common import Error
 from streams.web.api.fields import Body, Flag, Query
 from streams.web.api.operation import (
     LINES,
+    PNG,
+    TEXT,
     Answer,
     Operation,
     Permission,
@@ -74,7 +76,7 @@ METRICS: Final = Operation(
     "GET",
     "/metrics",
     "Prometheus metrics",
-    answers={200: Answer(text="Metrics", media_type="text/plain")},
+    answers={200: Answer(text="Metrics", media_type=TEXT)},
     urgency=Urgency.MONITORING,
 )
 CONFIG: Final = Operation(
@@ -101,5 +103,11 @@ GRAPH: Final = Operation(
     "/graph/",
     "Faust's graph of running services",
     query=GraphQuery,
-    answers={200: Answer(text="PNG where Graphviz is installed, else DOT text", media_type=None)},
+    answers={
+        200: Answer(
+            text="PNG where Graphviz is installed, else DOT text",
+            media_type=TEXT,
+            other_media_type=PNG,
+        )
+    },
 )

@@ -19,6 +19,8 @@ from streams.web.api.fields import Headers, Query
 JSON: Final = "application/json"
 LINES: Final = "application/x-ndjson"
 BYTES: Final = "application/octet-stream"
+TEXT: Final = "text/plain"
+PNG: Final = "image/png"
 READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 SEGMENT: Final = re.compile(r"\{(\w+):?((?:[^{}]|\{[\d,]+\})*)\}")  # its name and its pattern
 
@@ -100,19 +102,25 @@ STREAMED: Final = RawBody(bytes, bytes, BYTES)
 
 
 class Answer:
-    """What one status brings: one of `types`, or else any object. `raised` errors get it."""
+    """What one status brings: one of `types`, or else any object. `raised` errors get it.
+
+    A client may get `other_media_type` instead, which has no `types`. For lines it is by default
+    `BYTES`, because some generated clients cannot read any type of lines.
+    """
 
     def __init__(
         self,
         *types: Any,
         text: str = "",
         media_type: str | None = JSON,
+        other_media_type: str | None = None,
         headers: Mapping[str, Any] | None = None,
         raised: _Raised = (),
     ) -> None:
         self.types = types
         self.text = text
         self.media_type = media_type
+        self.other_media_type = other_media_type or (BYTES if media_type == LINES else None)
         self.headers = headers or {}
         self.raised = raised
 

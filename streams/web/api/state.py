@@ -52,9 +52,10 @@ class EntityQuery(FreshQuery):
 class EntityHeaders(Headers):
     """The conditions of such a read."""
 
-    if_match: str = Field("*", alias="If-Match")
+    if_match: str | None = Field(None, alias="If-Match")
+    """ETags, of which the entity must have one; a weak one never matches"""
     if_none_match: str = Field("", alias="If-None-Match")
-    """The ETag of an earlier read"""
+    """The ETags of earlier reads, or `*` for any"""
 
 
 class FilterQuery(FreshQuery):
@@ -236,8 +237,11 @@ _NOT_FRESH: Final = refusal(
 )
 _UNFILTERED: Final = "A node without this header has ignored `where`, `limit` and `after`"
 _FILTERED: Final = {
-    "Dwcp-Filtered": Annotated[str, WithJsonSchema({"enum": ["true"], "description": _UNFILTERED})]
+    "Dwcp-Filtered": Annotated[
+        str, WithJsonSchema({"type": "string", "enum": ["true"], "description": _UNFILTERED})
+    ]
 }
+_ETAG: Final = {"ETag": Annotated[str, Field(description="For If-Match")]}
 
 READ_ENTITY: Final = Operation(
     "GET",
@@ -246,10 +250,10 @@ READ_ENTITY: Final = Operation(
     query=EntityQuery,
     headers=EntityHeaders,
     answers={
-        200: Answer(
-            EntityRead, headers={"ETag": Annotated[str, Field(description="For If-Match")]}
+        200: Answer(EntityRead, headers=_ETAG),
+        304: Answer(
+            text="The entity has an ETag of `If-None-Match`", media_type=None, headers=_ETAG
         ),
-        304: Answer(text="The entity still has the ETag of `If-None-Match`", media_type=None),
         404: Answer(EntityAbsentError),
         412: refusal("`PreconditionFailed`: it has another ETag than `If-Match`"),
         503: _NOT_FRESH,

@@ -39,11 +39,18 @@ class WriteHeaders(Headers):
     """For one change: only if the entity is absent"""
 
 
-class Change(TypedDict, total=False):
-    """A whole document (null deletes), or fields by JSON Pointer."""
-
+class _AnyChange(TypedDict, total=False):
     entity: Required[str]
     type: str
+    token: str
+    guarded: Literal[True]
+    """Makes a node refuse the change if it would ignore Idempotency-Key, If-Match or
+    If-None-Match"""
+
+
+class Change(_AnyChange, total=False):
+    """A whole document (null deletes), fields by JSON Pointer, or only `ttl_s` as a heartbeat."""
+
     document: dict[str, Any] | None
     patch: dict[str, Any]
     remove: list[str]
@@ -51,18 +58,32 @@ class Change(TypedDict, total=False):
     insert: dict[str, Any]
     discard: dict[str, Any]
     concurrent: dict[str, Any]
-    token: str
     ttl_s: Annotated[float, Field(gt=0)] | None
     """A lifetime, which every later write renews; null removes it. Needs merge rules 2"""
-    guarded: Literal[True]
-    """Makes a node refuse the change if it would ignore Idempotency-Key, If-Match or
-    If-None-Match"""
+
+
+class Deletion(_AnyChange):
+    """The change that deletes an entity, for clients that leave a null out of `Change`."""
+
+    document: None
+
+
+class LifetimeRemoval(_AnyChange):
+    """The change that removes a lifetime, for clients that leave a null out of `Change`."""
+
+    ttl_s: None
 
 
 class ChangeBatch(TypedDict):
     """Changes that are checked together."""
 
     changes: list[Change]
+
+
+class MixedBatch(TypedDict):
+    """A `ChangeBatch` that also takes the changes with a null."""
+
+    changes: list[Change | Deletion | LifetimeRemoval]
 
 
 class LogPlace(TypedDict):
@@ -117,7 +138,7 @@ WRITE_ENTITIES: Final = Operation(
     "such as those without an owner.",
     query=TokenQuery,
     headers=WriteHeaders,
-    body=RawBody(parse_written, Change | ChangeBatch),
+    body=RawBody(parse_written, Change | ChangeBatch | Deletion | LifetimeRemoval | MixedBatch),
     example={"entity": "vm-1", "type": "vm", "document": {"state": "running"}},
     answers={
         200: Answer(Written, WriteDryRun),

@@ -16,8 +16,9 @@ from schemas.registry import MAGIC
 from schemas.safe_text import safe_text
 from streams.security.audit import read_acts, write_act
 from streams.web.api.auditing import Audited, audited
-from streams.web.api.operation import LINES, RawBody
+from streams.web.api.operation import RawBody
 from streams.web.server.call import Call
+from streams.web.server.lines import lines_type
 from streams.web.server.refusals import Caller, Refusal, RefusalLog
 from streams.web.server.statuses import CLIENT_CLOSED
 
@@ -82,10 +83,10 @@ class Auditor:
         refusal = Refusal(time.time(), origin, call.operation.name, status, error.reason)
         self.refusals.note(caller, refusal)
 
-    async def show(self, _: Call) -> web.Response:
+    async def show(self, call: Call) -> web.Response:
         """Answer with all acts, the oldest first."""
         lines = "".join(f"{dump_text(act)}\n" for act in await read_acts(self._log))
-        return web.Response(text=lines, content_type=LINES)
+        return web.Response(text=lines, content_type=lines_type(call))
 
     def _caller_of(self, error: DwcpError) -> Caller:
         if not isinstance(error, AccessDeniedError):

@@ -33,13 +33,19 @@ def announce_progress(request: web.Request, response: web.StreamResponse) -> Non
         response.headers["Dwcp-Progress-S"] = f"{PROGRESS_S:g}"
 
 
+def lines_type(call: Call) -> str:
+    """Return the media type of lines: the operation's other one, if a client takes only that."""
+    other = call.operation.answers[200].other_media_type
+    return other if other and call.request.headers.get("Accept") == other else CONTENT_TYPE
+
+
 async def begin_lines(call: Call, headers: Mapping[str, str] | None = None) -> web.StreamResponse:
     """Begin an answer of JSON lines. Its last one is `end_marker` or an `error_line`."""
     response = web.StreamResponse(headers=headers)
     if call.method == "HEAD":
         response = _OnlyHeaders(headers=headers)
         response.force_close()  # a watch ends only with its connection
-    response.content_type = CONTENT_TYPE
+    response.content_type = lines_type(call)
     response.headers["X-Accel-Buffering"] = "no"  # nginx would hold a watch's lines back
     response.headers["Vary"] = END_HEADER
     if end_marker(call):

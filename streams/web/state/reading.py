@@ -2,6 +2,7 @@
 
 import json
 import math
+import re
 from collections.abc import Collection
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -21,6 +22,8 @@ from streams.web.server.residency import check_residency
 from streams.web.server.statuses import AnsweredError
 
 CHECK_PREFIX: Final = "\0"
+_ANY_ETAG: Final = "*"
+_LISTED_ETAG: Final = re.compile(r'(?:W/)?"[^"]*"')
 
 _EntityCall = Call[EntityQuery, object, EntityHeaders]
 _FilterCall = Call[FilterQuery]
@@ -42,14 +45,16 @@ class RegionReader:
         self.freshness = Freshness(view)
 
     async def get(self, call: _EntityCall) -> web.Response:
-        """Answer with one entity, if the reader's conditions hold."""
+        """Answer with one entity, if the reader's conditions hold (RFC 9110, section 13)."""
         response = await self._read(call)
         if (etag := response.headers.get("ETag")) is None:
             return response
-        if (wanted := call.headers.if_match) != "*" and etag not in wanted:
+        wanted, known = call.headers.if_match, call.headers.if_none_match
+        if wanted is not None and wanted != _ANY_ETAG and etag not in _LISTED_ETAG.findall(wanted):
             raise PreconditionFailedError(f"If-Match = {wanted!r:.200}: the ETag is now {etag}")
+        is_known = not {etag, f"W/{etag}"}.isdisjoint(_LISTED_ETAG.findall(known))
         # The ETag does not cover `versions`, which also lists writes that have lost.
-        if etag in call.headers.if_none_match and not call.query.versions:
+        if known == _ANY_ETAG or (is_known and not call.query.versions):
             return web.Response(status=304, headers={"ETag": etag})
         return response
 

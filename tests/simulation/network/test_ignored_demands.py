@@ -67,7 +67,13 @@ async def test_a_read_whose_condition_holds_succeeds(node):
     for path, headers, status in [
         ("/state/e", {"If-Match": etag}, 200),
         ("/state/e", {"If-Match": '"other"'}, 412),
+        ("/state/e", {"If-Match": f'"a,b" ,, W/"c",{etag}'}, 200),
+        ("/state/e", {"If-Match": f"W/{etag}"}, 412),
+        ("/state/e", {"If-Match": '"*"'}, 412),
+        ("/state/e", {"If-Match": etag, "If-None-Match": etag}, 304),
+        ("/state/e", {"If-Match": '"other"', "If-None-Match": etag}, 412),
         ("/state/absent", {"If-Match": etag}, 404),
+        ("/state/absent", {"If-None-Match": "*"}, 404),
         ("/state/e", {"If-Match": "*"}, 200),
         ("/status", {"If-Match": "*"}, 200),
         ("/state/e", {"If-Unmodified-Since": "Thu, 01 Jan 2026 00:00:00 GMT"}, 200),
@@ -84,10 +90,40 @@ async def test_an_unchanged_entity_is_not_sent_again_by_any_node(two_nodes):
             ("/state/e", etag, 304),
             ("/state/e", f'"other", W/{etag}', 304),
             ("/state/e", '"other"', 200),
+            ("/state/e", "*", 304),
+            ("/state/e", '"*"', 200),
+            ("/state/e", f'"other{etag}', 200),
             ("/state/e?versions=5", etag, 200),
+            ("/state/e?versions=5", "*", 304),
         ]:
             async with node.client.get(path, headers={"If-None-Match": known}) as answer:
                 assert (answer.status, answer.headers["ETag"]) == (status, etag)
+
+
+async def test_a_misspelt_yes_is_refused_where_no_would_leave_something_out(leader):
+    for word in ("ture", "Tru", "yse", "t", "y", '"true"'):  # codespell:ignore
+        await assert_refused(leader, "deleted", f"/state?deleted={word}")
+        await assert_refused(leader, "waiters", f"/consensus?waiters={word}")
+        assert (await ask(leader, f"/kv/jobs/e?stale={word}"))[0] == 200
+    for word in ("", "undefined", "null", "None", "<nil>", "flase", "f", "n"):  # codespell:ignore
+        assert (await ask(leader, f"/state?deleted={word}"))[0] == 200
+
+
+async def test_lines_are_plain_bytes_only_for_a_client_that_accepts_nothing_else(node):
+    for accepted, media_type in [
+        ("application/octet-stream", "application/octet-stream"),
+        ("application/x-ndjson, application/octet-stream", "application/x-ndjson"),
+        ("application/json", "application/x-ndjson"),
+    ]:
+        for path in ("/state", "/audit"):
+            async with node.client.get(path, headers={"Accept": accepted}) as answer:
+                assert (answer.status, answer.content_type) == (200, media_type)
+
+
+async def test_the_one_line_of_a_search_can_be_had_as_json(node):
+    path = "/keys/remains?subject=patients/17"
+    async with node.client.get(path, headers={"Accept": "application/json"}) as answer:
+        assert (await answer.json())["readable"] == []
 
 
 async def test_a_weakened_etag_is_refused_with_the_place_of_the_strong_one(node):

@@ -54,6 +54,13 @@ async def test_the_console_gets_only_what_its_region_may_have(region: str, path:
     assert (answers["east"] is not None) == (region == "north")
 
 
+async def test_a_relayed_path_may_be_encoded_as_one_segment():
+    async with east_and("north") as (east, north):
+        await east.write(put("vm/a?b", {"n": 1}))
+
+        assert (await answer_of_east(north, "state%2Fvm%2Fa%3Fb"))["document"] == {"n": 1}
+
+
 async def test_of_the_mirror_another_region_gets_only_the_status() -> None:
     async with east_and("west", mirror={"enabled": True}) as (_, west):
         assert (await west.read("/answers/mirror"))["answers"]["east"] is not None
@@ -80,8 +87,10 @@ async def test_a_region_is_not_asked_for_an_entity_that_it_must_not_have(
     ):
         await north.read("/answers/state/vm%2F1")
         await north.read("/answers/state/patients%2F1")
+        await north.read("/answers/state%2Fvm%2F2")  # as generated clients encode a path
+        await north.read("/answers/state%2Fpatients%2F2")
         async with north.client.get(f"/state/patients/1?{AHEAD}") as answer:
-            assert (asked, answer.status) == (["/state/vm/1"], 503)
+            assert (asked, answer.status) == (["/state/vm/1", "/state/vm/2"], 503)
 
 
 async def test_sync_confirms_no_region_that_must_not_have_the_write() -> None:
