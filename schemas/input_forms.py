@@ -50,11 +50,11 @@ class Form(enum.Enum):
 
 def form_of(value: bytes | None, headers: Headers = ()) -> Form | None:
     """Return the form of a record that must be converted; None for every other record."""
-    if value is None:
+    if not value:
         return None
-    if value.startswith(MAGIC):
+    if value[:2] == MAGIC:  # every record passes here, and `startswith` is slower
         return Form.EXACT if value[:HEADER_BYTES] in exact_headers() else None
-    if not value.lstrip().startswith(b"{"):
+    if value.lstrip()[:1] != b"{":
         return Form.FRAMED if framings(value, headers) else None
     # Avro data may begin like JSON, and releases apply JSON whatever its headers say.
     is_named = headers and name_in_headers(headers)

@@ -48,8 +48,8 @@ class SchemaRegistryConfig(Section):
 
     url: str | None = Field(
         None,
-        description="Schema Registry of this region, up to what stands before `/subjects`; for "
-        "topics with schema_ids: true, here or in other regions",
+        description="Schema Registry of this region, up to what stands before `/subjects`; commas "
+        "separate several addresses; for topics with schema_ids: true, here or in other regions",
     )
     ca: Path | None = Field(None, description="CA certificate file; none: the system's")
     cert: Path | None = Field(None, description="client certificate, for mutual TLS")

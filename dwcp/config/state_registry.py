@@ -15,5 +15,5 @@ class StateRegistryConfig(SchemaRegistryConfig):
     url: str | None = Field(
         None,
         description="Schema Registry of this region in which DWCP registers its schemas; "
-        "dwcp.state then accepts Confluent's wire format",
+        "commas separate several addresses",
     )

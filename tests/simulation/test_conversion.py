@@ -30,6 +30,7 @@ from streams.state.admin.operators import dead_letters, replay_letter, skip_reco
 from streams.state.partitions import converter
 from streams.state.records.conversion import CONVERTED_HEADER
 from streams.state.records.dead_letters import Place
+from streams.state.records.rerouting import RESENT_HEADER, resent_source
 from streams.state.records.schema_ids import SchemaIds
 from tests.harness.conversions import (
     FOREIGN_ID,
@@ -261,6 +262,16 @@ async def test_what_an_older_node_refused_after_its_conversion_is_not_replayed(a
 
     assert await replay_twice(ams) == [0, 0]
     assert (ams.document, await details(ams)) == ({"n": 1}, [])
+
+
+async def test_what_an_older_node_refused_after_it_was_rerouted_is_not_replayed(ams):
+    await refuse_as_an_older_node(ams, offset := ams.append(with_id_in_header(ADD)))
+    source = resent_source(ams.now_ms, f"{topics.STATE}/0/{offset}/0", 0)
+    ams.append(NewRecord(b"e", batch(patch("e", ADD)), ((RESENT_HEADER, source),)))
+    await ams.start()
+
+    assert await replay_twice(ams) == [0, 0]
+    assert ams.document == {"n": 1}
 
 
 async def test_what_an_older_node_passed_over_before_it_died_is_converted_once(ams):

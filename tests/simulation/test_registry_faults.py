@@ -153,10 +153,7 @@ async def test_known_ids_go_on_while_the_registry_is_silent(site):
     site.registry.is_silent = True
     await asyncio.sleep(2)
     site.produce(number)
-    await site.counts(2)
-
-    site.produce(number)
-    await site.counts(3, within_s=1)
+    await site.counts(2, within_s=2)
     site.registry.is_silent = False
 
 

@@ -14,12 +14,11 @@ from connectors.regions import region_of, state_partition_count
 from schemas.errors import EventError
 from schemas.field_writes import needs_seen
 from schemas.registry import Record, decode_event, encode_event
-from streams.state.records.dead_letters import replayed
+from streams.state.records.dead_letters import Place, replayed
+from streams.state.records.rerouting import CLOCKS_MS, RESENT_HEADER, resent_source
 from streams.state.records.whole_changes import WholeChanges
 from streams.topics import STATE
 
-HEADER: Final = "dwcp-resent"
-CLOCKS_MS: Final = 3_600_000  # how far the clock that dated a change may be ahead of our Kafka's
 UNSENT_MAX: Final = 500
 _CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 
@@ -59,13 +58,13 @@ class Resender:
         records = replayed(self._unchained(letter), self.region, self.partition_count, now_ms)
         for index, (partition, record) in enumerate(records):
             await self._read_done(partition, time_ms - CLOCKS_MS)
-            source = json.dumps([time_ms, name, index]).encode()
-            if source in self._done:
+            source = resent_source(time_ms, name, index)
+            if source in self._done or _rerouted_source(letter, index) in self._done:
                 continue
             _, batch = decode_event(record.value or b"")
             await self._place(batch["changes"][0], letter, partition)
             value = encode_event("StateBatch", batch)
-            self._unsent[partition].append(NewRecord(record.key, value, ((HEADER, source),)))
+            self._unsent[partition].append(NewRecord(record.key, value, ((RESENT_HEADER, source),)))
             self._note(source, batch)
             count += 1
         if sum(map(len, self._unsent.values())) >= UNSENT_MAX:
@@ -107,7 +106,7 @@ class Resender:
         starts = await self._log.offsets_at(STATE, {partition: max(0, since_ms)})
         ends = await self._log.end_offsets(STATE, [partition]) if end is None else {partition: end}
         async for _, record in records_until(self._log, STATE, starts, ends):
-            if source := dict(record.headers).get(HEADER):
+            if source := dict(record.headers).get(RESENT_HEADER):
                 with contextlib.suppress(EventError, LookupError, ValueError):  # not ours
                     self._note(source, decode_event(record.value or b"")[1])
         self._read_from[partition] = (since_ms, starts[partition])
@@ -119,3 +118,11 @@ class Resender:
             if delta["operation"] in _CONTRIBUTING:
                 field = (change["entity_id"], delta["path"])
                 self._inserted_ms[field] = min(time_ms, self._inserted_ms.get(field, time_ms))
+
+
+def _rerouted_source(letter: Record, index: int) -> bytes | None:
+    """An older node may refuse a whole record whose changes a newer one has rerouted."""
+    if letter.get("change_index") != -1 or letter.get("topic") != STATE:
+        return None
+    place = Place(STATE, letter["partition"], letter["offset"], index)
+    return resent_source(letter["record_time_ms"], place.key.decode(), 0)

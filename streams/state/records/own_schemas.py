@@ -48,6 +48,7 @@ class OwnSchemas:
     Attributes:
         merged_id: None while the registry is not known to have that schema.
         trouble: Why they are not registered; empty if they are, or if we may not register any.
+        wanted: Set when somebody waits for the registry's word.
     """
 
     def __init__(self, source: SchemaSource, known: KnownSchemas) -> None:
@@ -57,7 +58,7 @@ class OwnSchemas:
         self._known = known
         self._merged_text = (FOLDER / "dwcp.MergedEntity.avsc").read_text()
         self._lock = asyncio.Lock()
-        self._wanted = asyncio.Event()
+        self.wanted = asyncio.Event()
         self._checked = asyncio.Event()
         self._checked_ms: int | None = None
         self._fresh_until_s = -math.inf
@@ -81,19 +82,15 @@ class OwnSchemas:
         return now_s() < self._fresh_until_s
 
     async def confirmed_id(self) -> int:
-        """Return `merged_id` once `run` has checked it; raises as `frame_merged`."""
+        """Return `merged_id` after a recent `check`; raises as `frame_merged`."""
         self._is_framing = True
         if not self.is_fresh:
             self._checked.clear()
-            self._wanted.set()
+            self.wanted.set()
             await wait_for_event(self._checked, _CONFIRM_S)
         if self.merged_id is None:
             raise self._unregistered()
         return self.merged_id
-
-    async def wait(self, seconds: float) -> None:
-        """Return when a check is wanted, or after some time."""
-        await wait_for_event(self._wanted, seconds)
 
     async def check(self) -> None:
         """Register what the registry lacks, or has lost.
@@ -116,7 +113,6 @@ class OwnSchemas:
                 raise
             finally:
                 self._fresh_until_s = now_s() + fresh_s
-                self._wanted.clear()
                 self._checked.set()
 
     async def _look_for_loss(self, before_ms: int) -> None:

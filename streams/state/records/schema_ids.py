@@ -4,15 +4,16 @@ An id is asked for again every second while it is in use, because a registry tha
 gives it to another schema. While the registry is away, records with known ids go on.
 """
 
+import asyncio
 import contextlib
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from connectors.log import LogRecord
 from connectors.retries import Retries
-from connectors.timing import now_s, wall_ms
+from connectors.timing import now_s, wait_for_event, wall_ms
 from schemas.errors import EventError, MalformedEventError, SchemaRegistryError, UnknownSchemaError
 from schemas.framing import IdKind, SchemaName, framings
 from schemas.input_forms import CHANGE_EVENTS, Form, form_of, read_record
@@ -22,6 +23,7 @@ from streams.state.records.known_schemas import BY_FILE, KnownSchemas
 from streams.state.records.own_schemas import FRESH_S, LAG_S, OwnSchemas, SchemaSource
 
 RETRY_S: Final = 2.0
+CONFIRM_S: Final = 0.5  # a silent registry delays records with known ids by no more
 IDS_MAX: Final = 1_024
 
 
@@ -33,11 +35,15 @@ class _Lookup:
         answered_s: When it last answered.
         missing_since_s: Since when it says that it has no such schema; None if it has one.
         failure: Why the last question got no answer; empty if it got one.
+        wanted_s: Since when `run` is to ask again; None if it need not.
+        asked: Set when it has.
     """
 
     answered_s: float = -math.inf
     missing_since_s: float | None = None
     failure: str = ""
+    wanted_s: float | None = None
+    asked: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property
     def may_lag(self) -> bool:
@@ -62,17 +68,22 @@ class SchemaIds:
     async def run(self) -> None:
         """Keep our schemas registered and repeat failed lookups, until cancelled."""
         retries = Retries("registry.failed", on=Exception)
-        await retries.repeat(self.retry, RETRY_S, sleep=self.own.wait)
+        await retries.repeat(self.retry, RETRY_S, sleep=self._pause)
+
+    async def _pause(self, seconds: float) -> None:
+        await wait_for_event(self.own.wanted, seconds)
+        self.own.wanted.clear()
 
     async def retry(self) -> None:
         """Try once what is still undone."""
-        with contextlib.suppress(SchemaRegistryError):
-            await self.own.check()
+        if not self.own.is_fresh:
+            with contextlib.suppress(SchemaRegistryError):
+                await self.own.check()
         for name in self._known.wanted():
             if not (await self._look_up(name)).failure:
                 await self._known.note_answered(name)
         for name, lookup in [*self._lookups.items()]:
-            is_due = lookup.failure or lookup.may_lag
+            is_due = lookup.failure or lookup.may_lag or lookup.wanted_s is not None
             if is_due and (await self._look_up(name)).failure:
                 self._lookups[name] = self._lookups.pop(name, lookup)  # others first, next time
                 break
@@ -81,11 +92,9 @@ class SchemaIds:
         """Decode a record of the form `FRAMED`; raises as `read_original`."""
         await self._known.load()
         names = _names(record)
+        is_readable = any(name in self._known for name in names)
         for name in names:
-            lookup = self._lookups.get(name, _Lookup())
-            # Only `run` asks again, so that one timeout after another holds up no other partition.
-            if not lookup.failure and now_s() >= lookup.answered_s + FRESH_S:
-                await self._look_up(name)
+            await self._confirm(name, is_readable=is_readable)
         if failure := self._failure(names):
             raise SchemaRegistryError(failure)
         schemas_of = partial(self._known.schemas_at, record.record_time_ms)
@@ -107,6 +116,25 @@ class SchemaIds:
         """Tell whether `read` has no reason to do better than last time."""
         names = _names(record)
         return bool(self._failure(names)) or self._may_lag(names, record)
+
+    async def _confirm(self, name: SchemaName, *, is_readable: bool) -> None:
+        """Have a recent answer about a name. All partitions wait, so `run` asks ahead."""
+        lookup = self._lookups.get(name)
+        if lookup is None:
+            await self._look_up(name)
+            return
+        age_s = now_s() - lookup.answered_s
+        if lookup.failure or age_s < FRESH_S / 2:
+            return
+        if not is_readable:
+            await self._look_up(name)
+            return
+        if lookup.wanted_s is None:
+            lookup.wanted_s = now_s()
+            lookup.asked.clear()
+            self.own.wanted.set()
+        if age_s >= FRESH_S and (left_s := lookup.wanted_s + CONFIRM_S - now_s()) > 0:
+            await wait_for_event(lookup.asked, left_s)
 
     def _failure(self, names: list[SchemaName]) -> str:
         """Return why a record cannot be read without the registry; empty if it can."""
@@ -139,6 +167,9 @@ class SchemaIds:
         except SchemaRegistryError as error:
             lookup.failure = str(error)
             return lookup
+        finally:
+            lookup.wanted_s = None
+            lookup.asked.set()
         lookup.answered_s, lookup.failure = asked_s, ""
         if schema is not None:
             lookup.missing_since_s = None
