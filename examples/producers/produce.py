@@ -2,8 +2,8 @@
 
     python produce.py 127.0.0.1:9092 vm-17 on
 
-Any Kafka client will do. The record is JSON, its key is the entity's id, and the partitioner is
-murmur2, as in Java.
+Any Kafka client will do. The record is JSON, and its key is the entity's id. Java's partitioner,
+murmur2, is optional: it saves the nodes from rerouting the change.
 """
 
 import json

@@ -1,13 +1,14 @@
 """A valid change takes effect once, whichever partition of `dwcp.state` it lands in."""
 
 import asyncio
+import copy
 import json
 from random import Random
 
 import pytest
 
 from connectors.log import NewRecord
-from connectors.memory.log import MemoryWriter
+from connectors.memory.log import MemoryLog, MemoryWriter
 from schemas.changes import field_delta
 from schemas.clocks import pack_stamp
 from schemas.errors import OutcomeUnknownError
@@ -15,6 +16,7 @@ from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams import topics
 from streams.state.admin.operators import dead_letters
+from streams.state.admin.salvage import salvage
 from streams.state.partitions import detour
 from tests.harness.conversions import exact, faust_json
 from tests.harness.events import batch, event, patch, put
@@ -24,6 +26,7 @@ from tests.harness.random_changes import any_change, vm_change
 from tests.harness.rerouting import COUNT, ReroutingRegion, elsewhere
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.simulated.nodes.world import LEAN, World
+from tests.harness.simulated.topology import federate, simulated
 
 HOME, AWAY = partition_of("e", COUNT), elsewhere("e")
 ADD = {"entity": "e", "add": {"/n": 1}}
@@ -260,6 +263,33 @@ async def test_a_log_that_has_lost_its_end_reroutes_from_there(region):
     await (await region.restart()).settle()
 
     assert region.shown("e") == {"n": 4}
+
+
+@simulated
+async def test_a_salvage_saves_a_misplaced_change_once():
+    pair = await federate(["ab"], partition_count=2)
+    await pair.start()
+    await pair.sleep(2)
+    restored, peer = pair["a"], pair["b"]
+    away, add = 1 - partition_of("e", 2), NewRecord(None, json.dumps(ADD).encode())
+    restored.cluster.append(topics.STATE, away, add)
+    backup = copy.deepcopy(restored.cluster._topics)  # lacks the copy that the peer then gets
+    restored.cluster.appended.set()
+    await pair.sleep(2)
+    pair.kill("a")
+    await peer.change_peer("evict", "a")
+    restored.cluster._topics = backup
+    restored.cluster.append(topics.STATE, away, add)
+    await pair.start("a")
+    await pair.sleep(5)
+    restored.cluster.append(topics.STATE, away, add)
+    pair.kill("a")
+
+    results = await salvage(MemoryLog(restored.cluster), MemoryLog(peer.cluster))
+    await pair.sleep(1)
+    assert peer.node.manager.view.store.get("e").materialise() == {"n": 2}
+    (reason,) = (reason for result in results for reason in result.unsaved.values())
+    assert "misplaced" in reason
 
 
 async def test_counters_end_exact_in_both_regions_and_status_names_the_remedy():

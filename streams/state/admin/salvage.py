@@ -19,7 +19,7 @@ from schemas.errors import (
     EventError,
     InvalidChangeError,
     MissingOriginError,
-    WrongPartitionError,
+    WrongRegionError,
 )
 from schemas.input_forms import form_of
 from schemas.partitioning import partition_of
@@ -32,12 +32,18 @@ from streams.state.crdt.entity_records import positions, vector_of
 from streams.state.gossip.directory import RegionEntry
 from streams.state.gossip.directory_store import read_published
 from streams.state.records.conversion import original_offset
+from streams.state.records.dead_letters import Place
 from streams.state.records.previews import PREVIEW_OFFSET
 from streams.state.records.replication import read_copied
+from streams.state.records.rerouting import RESENT_HEADER, resent_source
 from streams.state.records.whole_changes import WholeChanges
 from streams.state.snapshots.format import MANIFEST_KEY
 
 _UNCONVERTED: Final = "not converted yet: resume the partition with `dwcp topics accept`, and retry"
+_UNROUTED: Final = (
+    "misplaced: replay its dead letter, or resume the partition with `dwcp topics accept`; "
+    "then retry"
+)
 
 
 @dataclass(slots=True)
@@ -66,11 +72,13 @@ class _Held:
         end: The next offset that it lacks.
         times_ms: Of the copies in its replica topic, by offset.
         converted_end: Originals before this offset have their converted record there.
+        resent: The sources of the rerouted and replayed changes there.
     """
 
     end: int = 0
     times_ms: dict[int, int] = field(default_factory=dict)
     converted_end: int = 0
+    resent: set[bytes] = field(default_factory=set)
 
     def has(self, record: LogRecord) -> bool | None:
         """Tell whether the target has a record; None if only a state transfer's entities say."""
@@ -103,6 +111,7 @@ class Salvage:
         self._origin = origin
         self._residency = residency
         self._resender = resender
+        self._resent: dict[int, set[bytes]] = {}  # as in `_Held`, by partition of the restored log
 
     async def compare(self, partition: int) -> Salvaged:
         """Find where the two histories part.
@@ -129,8 +138,9 @@ class Salvage:
             if original is not None:
                 unconverted = [offset for offset in unconverted if offset > original]
             is_converted_twice = original is not None and original < min(fork, held.converted_end)
-            changes = self._changes(record, partition, whole)
-            if record.offset < fork or is_converted_twice:
+            changes = self._changes(record, whole)
+            is_resent_twice = dict(record.headers).get(RESENT_HEADER) in held.resent
+            if record.offset < fork or is_converted_twice or is_resent_twice:
                 continue
             for index, change in changes.items():
                 place = f"{self._origin}/{partition}/{record.offset}/{index}"
@@ -138,6 +148,9 @@ class Salvage:
                     result.unsaved[place] = f"{self._origin} refuses it: {change}"
                     continue
                 try:
+                    source = Place(topics.STATE, partition, record.offset, index)
+                    if await self._is_rerouted(source, record, change):
+                        continue
                     letter = self._letter(record, partition, change, fork)
                     result.saved += await self._resender.add(place, letter, now_ms)
                 except InvalidChangeError as error:
@@ -146,8 +159,20 @@ class Salvage:
         result.unsaved |= {f"{self._origin}/{partition}/{at}": _UNCONVERTED for at in unconverted}
         return result
 
+    async def _is_rerouted(self, source: Place, record: LogRecord, change: StateChange) -> bool:
+        """Tell whether a change is misplaced; raises `InvalidChangeError` if it has no copy."""
+        home = partition_of(change["entity_id"], self._resender.partition_count)
+        if home == source.partition:
+            return False
+        if home not in self._resent:
+            copies = _records(self._restored, topics.STATE, home)
+            self._resent[home] = {dict(c.headers).get(RESENT_HEADER, b"") async for c in copies}
+        if resent_source(record.record_time_ms, source.key.decode(), 0) not in self._resent[home]:
+            raise InvalidChangeError("entity_id", change["entity_id"], _UNROUTED)
+        return True
+
     def _changes(
-        self, record: LogRecord, partition: int, whole: WholeChanges
+        self, record: LogRecord, whole: WholeChanges
     ) -> dict[int, StateChange | EventError]:
         """Return each change of a record by index, or why it is a dead letter in its region."""
         try:
@@ -158,13 +183,12 @@ class Salvage:
         for index, change in enumerate(changes):
             if "steps" in change:  # an amendment names offsets of its log; the target makes its own
                 continue
-            home = partition_of(change["entity_id"], self._resender.partition_count)
             try:
                 found[index] = whole.resolve(producer, change, record.record_time_ms)
             except EventError as error:
                 found[index] = error
-            if (home, change["origin_region"]) != (partition, self._origin):
-                found[index] = WrongPartitionError("wrong partition or region: replay it there")
+            if change["origin_region"] != self._origin:
+                found[index] = WrongRegionError("wrong region: replay it there")
         return found
 
     def _letter(self, record: LogRecord, partition: int, change: StateChange, fork: int) -> Record:
@@ -218,6 +242,8 @@ class Salvage:
                     held.end = max(held.end, copy.offset + 1)
                     if (original := original_offset(copy)) is not None:
                         held.converted_end = max(held.converted_end, original + 1)
+                    if source := dict(copy.headers).get(RESENT_HEADER):
+                        held.resent.add(source)
         return held
 
 
