@@ -1,10 +1,14 @@
 """Health names the credentials that a node lacks or cannot use."""
 
+import asyncio
 import shutil
 
 import pytest
 
+from connectors.memory import MemoryCluster, MemoryLog
+from connectors.timing import wall_ms
 from dwcp.config.encryption import add_master_key
+from streams.consensus.io.topic import TopicLog, prepare_topics
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 
 READ, WRITE = "r" * 32, "w" * 32
@@ -82,3 +86,29 @@ async def test_the_file_of_any_login_shows_in_health(tmp_path, section):
         assert f"{section}.schema_registry.password" in problem["cause"]
         away.rename(path)
         assert not problems(node, "credential_unusable")
+
+
+async def test_the_local_group_is_given_a_changed_password(tmp_path, monkeypatch):
+    class LocalLog(TopicLog):
+        """Stands in for Raft, which needs real sockets."""
+
+        async def follow_password(self, current):
+            followed.append(current)
+            await asyncio.Event().wait()
+
+        async def close(self):
+            pass
+
+    followed = []
+    (path := tmp_path / "password").write_text("former\n")
+    local = {"listen": "127.0.0.1:1", "password": {"file": path}}
+    settings = LEAN | {"consensus": {"enabled": True, "groups": 1, "local": local}}
+    async with World(["a"], settings=settings, rare=Timers.ALL) as world:
+        kafka = MemoryLog(MemoryCluster(wall_ms))
+        await prepare_topics(kafka, 1, 1)
+        monkeypatch.setattr("streams.consensus.io.raft.RaftLog", lambda *_: LocalLog(kafka, 0))
+        await world.start()
+        path.write_text("a later one\n")
+
+        assert [current() for current in followed] == ["a later one"]
+        assert not problems(world["a"].node, "credential_unusable")

@@ -22,6 +22,7 @@ PRIVATE = {"state": {"replicated": False}}
 PAYMENTS = {"residency": {"topics": {"payments": []}}}
 ON = {"enabled": True}
 SMALL = merged(LEAN, {"state": {"partition_count": 2}})
+SIMILAR = pytest.mark.long("the same test with its first parameter")
 
 
 @pytest.fixture
@@ -105,7 +106,7 @@ async def test_state_waits_while_one_node_keeps_it_private(world):
     assert await served(b) == ids("orders")
 
 
-@pytest.mark.parametrize("file", [STRICT, PRIVATE], ids=["key_spaces", "replicated"])
+@pytest.mark.parametrize("file", [STRICT, pytest.param(PRIVATE, marks=SIMILAR)])
 async def test_a_node_that_cannot_read_the_announcement_ships_no_change(world, file):
     a, b = world
     await world.start()
@@ -185,7 +186,7 @@ async def test_a_rolling_restart_loosens_a_rule(world):
 
 @pytest.mark.parametrize(
     ("slot", "name"),
-    [(0, "a-0"), (1, "a-0"), (0, "renamed")],
+    [(0, "a-0"), pytest.param(1, "a-0", marks=SIMILAR), pytest.param(0, "renamed", marks=SIMILAR)],
     ids=["restarted", "moved", "renamed"],
 )
 async def test_the_only_node_loosens_at_once(world, slot, name):
@@ -300,6 +301,7 @@ async def test_health_names_an_older_node(world, monkeypatch, file, severity, te
 
 async def test_changes_flow_while_no_broker_leads_the_settings(world):
     a, b = world
+    await (await add_node(a, **PAYMENTS)).stop()  # its successor retires its rule
     await asyncio.gather(add_node(a, **STRICT), b.start())
     await asyncio.sleep(1)
     a.cluster.leaderless.add((topics.SETTINGS, 0))
@@ -309,14 +311,7 @@ async def test_changes_flow_while_no_broker_leads_the_settings(world):
     assert await served(b) == ids("orders")
 
 
-def close_settings(region, *, is_deleted):
-    if is_deleted:
-        region.cluster.delete(topics.SETTINGS)
-    else:
-        region.cluster.leaderless.add((topics.SETTINGS, 0))
-
-
-@pytest.mark.parametrize("is_deleted", [False, True], ids=["leaderless", "deleted"])
+@pytest.mark.parametrize("is_deleted", [False, pytest.param(True, marks=SIMILAR)])
 async def test_a_node_that_missed_a_rule_sends_nothing_while_the_settings_are_closed(
     world, is_deleted
 ):
@@ -327,21 +322,13 @@ async def test_a_node_that_missed_a_rule_sends_nothing_while_the_settings_are_cl
     alone = {"group": {"id": "dwcp-a-mirror"}, "state": OFF, "link": OFF, "mirror": ON}
     await add_node(a, **STRICT, **alone)
     await write(a.node, "patients")
-    close_settings(a, is_deleted=is_deleted)
+    if is_deleted:
+        a.cluster.delete(topics.SETTINGS)
+    else:
+        a.cluster.leaderless.add((topics.SETTINGS, 0))
     released.set()
     await asyncio.sleep(9)
     assert await served(b) == set()
-
-
-async def test_a_retired_rule_does_not_stop_changes_while_no_broker_leads_the_settings(world):
-    a, b = world
-    await (await add_node(a, **STRICT)).stop()
-    await world.start()
-    close_settings(a, is_deleted=False)
-    await asyncio.sleep(LEASE_S)
-    await write(a.node, "patients")
-    await asyncio.sleep(10)  # one request for the topic's end has to fail
-    assert await served(b) == ids("patients")
 
 
 async def damage_announcement(region, change):

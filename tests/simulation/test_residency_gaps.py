@@ -90,6 +90,7 @@ async def test_a_stricter_forwarder_that_is_the_only_way_passes_the_rest_with_a_
     assert "changes of a to patients" in incomplete(world["c"])
 
 
+@pytest.mark.long("test_a_gap_behind_a_forwarder_that_publishes_none_is_reported")
 @simulated
 async def test_what_an_older_forwarder_drops_is_reported(monkeypatch):
     monkeypatch.setattr(Directory, "has_path", lambda *_: False)
@@ -142,7 +143,7 @@ async def ends_with(world, name, document):
 async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
     world = await enter(Aged(["ab", "bn"], {name: {"patients": [], "cards": []} for name in "ab"}))
     await world.start(*"ab")
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "a")
     await rule(world, "a", patients=["a", "b", "n"], cards=[], settle_s=1)
     world.cut("a", "b")
@@ -191,7 +192,7 @@ def test_a_gap_that_the_present_rules_explain_raises_no_suspicion_behind_an_olde
 async def replaced(*, has_expired):
     world = await enter(Aged(["ab", "bn"], {name: {"patients": ["a", "b"]} for name in "ab"}))
     await world.start(*"ab")
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "a")
     world.kill("a")
     await world["b"].change_peer("evict", "a")
@@ -234,7 +235,7 @@ async def test_an_operator_can_accept_that_an_evicted_region_s_changes_are_missi
 async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(remedy):
     world = await enter(Aged(["ab", "bn"], {"a": {"patients": ["b"]}}))
     await world.start(*"ab")
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "b")
     await put(world, "a")
     await world.expire_logs()
@@ -256,7 +257,7 @@ async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rul
     world = await enter(Aged(["ab"], {}, merge_rules, partition_count=2))
     world["b"].share([0], [1])
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await world.produce("a", {"entity": ANN, "add": {"/n": 1}, "insert": {"/tags": ["x", "y"]}})
     await world.produce("a", {"entity": "patients/gone", "document": {}})
     await world.sleep(1)
@@ -283,7 +284,7 @@ async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rul
 async def test_after_a_removed_rule_no_repair_undoes_the_changes_that_it_withheld():
     world = await enter(Aged(["ab"], {}))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await world.produce("a", {"entity": ANN, "insert": {"/tags": ["x", "y"]}})
     await world.sleep(1)
     await rule(world, "a", settle_s=0, patients=[])
@@ -298,11 +299,12 @@ async def test_after_a_removed_rule_no_repair_undoes_the_changes_that_it_withhel
     assert not world["b"].node.exchange.must_not_compare("a", 0)
 
 
+@pytest.mark.long("test_anti_entropy_revives_nothing_after_a_rule_is_removed")
 @simulated
 async def test_a_refill_restores_no_member_that_was_discarded_unheard():
     world = await enter(Aged(["ab"], {}, 2))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await world.produce("b", {"entity": ANN, "insert": {"/tags": ["x", "y"]}})
     await world.sleep(1)
     await rule(world, "ab", patients=[])
@@ -323,7 +325,7 @@ async def test_clear_text_arrives_once_it_is_no_longer_withheld(tmp_path):
     world["a"].configure(**encrypted(tmp_path, "patients"))
     world["a"].configure(encryption={"clear_text": "withhold"})
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "a")
     assert not world.documents("b")
     assert not incomplete(world["b"])
@@ -339,7 +341,7 @@ async def test_a_region_s_own_rule_withholds_nothing_that_it_reads_from_a_peer_s
     world = await enter(Aged(["ab"], {"a": {"patients": ["b"]}, "b": {"patients": ["a"]}}))
     world["b"].reads_kafka_of = ("a",)
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     world.cut("a", "b")
     await put(world, "a")
 
@@ -351,7 +353,7 @@ async def test_a_region_s_own_rule_withholds_nothing_that_it_reads_from_a_peer_s
 async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "a")
     await world["b"].stop()
     await rule(world, "a", patients=["b"])
@@ -382,7 +384,7 @@ async def test_a_region_names_what_it_may_no_longer_hold_until_it_drops_that():
     b = world["b"]
     b.configure(state={"merged_topic": True})
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     theirs, own = await world.write("a", 3, "patients"), await world.write("b", 2, "patients")
     for name in "ab":
         await world.produce(name, {"entity": ANN, "add": {f"/{name}": 1}})
@@ -418,7 +420,7 @@ async def test_clear_text_that_came_before_it_was_withheld_is_named(tmp_path):
     world = await enter(Aged(["ab"], {}))
     world["a"].configure(**encrypted(tmp_path, "patients"))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     async with world["a"].client() as dwcp:
         await dwcp.put("patients/encrypted", {"name": "Bob"})
     await put(world, "a")
@@ -436,7 +438,7 @@ async def withdrawn(*, has_written=True):
     """Return a world in which a has stopped replicating, and n has not started yet."""
     world = await enter(Aged(["ab", "bn"], {}))
     await world.start(*"ab")
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "b")
     await world.produce("b", {"entity": "vm/b", "document": {}})
     if has_written:
@@ -502,11 +504,12 @@ def test_withheld_clear_text_neither_hides_an_earlier_gap_nor_opens_it_again():
     assert published_gaps("b", directory, {"a": noted}) == {"patients": 1}
 
 
+@pytest.mark.long("test_anti_entropy_revives_nothing_after_a_rule_is_removed")
 @simulated
 async def test_a_removed_rule_degrades_no_region_while_the_refill_is_on_its_way():
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "a")
     world["a"].settings["residency"] = {}
     await restart(world["a"])
@@ -520,7 +523,7 @@ async def test_a_removed_rule_degrades_no_region_while_the_refill_is_on_its_way(
 async def test_dropping_excluded_values_restores_nothing_that_their_writer_removed():
     world = await enter(Aged(["ab"], {}))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await world.produce("b", {"entity": "patients/bob", "document": {"name": "Bob", "ward": 1}})
     for name in "ab":
         await world.produce(name, {"entity": ANN, "add": {"/n": 1}})
@@ -541,7 +544,7 @@ async def test_dropping_excluded_values_restores_nothing_that_their_writer_remov
 async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypatch):
     world = await enter(Aged(["ab"], {}))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "a")
     await rule(world, "ab", settle_s=1, patients=[])
     await world.produce("b", {"entity": ANN, "document": None})
@@ -568,7 +571,7 @@ async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypa
 async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collected):
     world = await enter(Aged(["ab"], {}, 2))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await world.produce("a", {"entity": ANN, "insert": {"/tags": ["x"]}})
     await world.sleep(1)
     await rule(world, "ab", settle_s=1, patients=[])
@@ -590,11 +593,12 @@ async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collecte
         await ends_with(world, name, {"by": "a"})
 
 
+@pytest.mark.long("test_a_looser_rule_brings_earlier_changes_while_writes_go_on")
 @simulated
 async def test_a_refill_brings_the_delete_of_an_entity_with_a_lifetime():
     world = await enter(Aged(["ab"], {}, 2))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await world.produce("a", {"entity": ANN, "document": {}, "ttl_s": 3_000})
     await world.sleep(1)
     await rule(world, "ab", settle_s=1, patients=[])
@@ -608,13 +612,13 @@ async def test_a_refill_brings_the_delete_of_an_entity_with_a_lifetime():
     assert [incomplete(region) for region in world] == ["", ""]
 
 
-@pytest.mark.parametrize("rules", [([], ["b", "n"]), also((["n"], ["n"]))])
+@pytest.mark.long("the tests of an evicted region's replacement")
+@pytest.mark.parametrize(("first", "later"), [(["n"], ["n"]), ([], ["b", "n"])])
 @simulated
-async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(rules):
-    first, later = rules
+async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(first, later):
     world = await enter(Aged(["ab", "bn"], {name: {"patients": first} for name in "ab"}))
     await world.start(*"ab")
-    await world.sleep(3)
+    await world.sleep(2)
     await world.write("a")
     await world.sleep(1)
     world.kill("a")
@@ -626,6 +630,7 @@ async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(rules)
     assert [incomplete(world[name]) for name in "bn"] == ["", ""]
 
 
+@pytest.mark.long("the tests of an evicted region's replacement")
 @simulated
 async def test_a_region_without_replicated_state_does_not_decide_what_another_should_hold():
     world = await enter(
@@ -655,7 +660,7 @@ async def test_a_refill_lets_other_work_run_between_buckets(monkeypatch):
     monkeypatch.setattr(Refill, "join", counted)
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
     await world.start()
-    await world.sleep(3)
+    await world.sleep(2)
     await put(world, "a")
     await rule(world, "a", patients=["b"])
     await ends_with(world, "b", {"by": "a"})

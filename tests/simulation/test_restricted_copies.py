@@ -353,6 +353,7 @@ async def test_health_names_a_copy_that_its_origin_no_longer_allows(regions):
     assert not await held()
 
 
+@pytest.mark.long("test_a_promoted_copy_keeps_its_rule_but_may_go_home")
 async def test_a_restricted_topic_fails_over_and_back(mirrors):
     mirrors.world["east"].configure(residency={"topics": {"t": ["west"]}})
     loss = Loss(mirrors, is_direct=False)
@@ -377,6 +378,7 @@ async def test_a_copy_that_mirrormaker_made_inherits_the_rule(pair):
     assert "may only go to west" in west.gate.refusal("east.t", "north", Use.MIRROR)
 
 
+@pytest.mark.long("the tests of the gate")
 @simulated
 async def test_many_rules_cost_a_listing_of_many_topics_little():
     """A node lists and follows them every few seconds, without a pause for other work."""

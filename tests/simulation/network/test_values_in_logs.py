@@ -68,7 +68,7 @@ async def test_a_dead_letter_is_logged_by_its_place_in_all_regions(rules):
         lines = logged(world, "deadletter")
         assert {node.region for node, _ in lines} == {*world}
         own = [entry for node, entry in lines if node.region is origin]
-        assert len(own) == len(records) + 2
+        assert len(own) == len(records) + 1  # the record in the wrong partition is rerouted
         for entry in own:
             assert f"dwcp deadletter show {entry['place'].key.decode()}" in entry["detail"]
         letters = (await origin.node.read("/deadletters"))["letters"]

@@ -270,22 +270,19 @@ async def test_raft_follows_a_changed_password_and_refuses_the_former_one(tmp_pa
             stack.push_async_callback(log.close)
             return log
 
-        async def is_stored(log):
-            with contextlib.suppress(OutcomeUnknownError):
-                await log.append(b"entry")
-                return True
-            return False
+        async def store(log, data):
+            async with asyncio.timeout(60):
+                while True:
+                    with contextlib.suppress(OutcomeUnknownError):
+                        return await log.append(data)
 
         following, left_behind = start(0, "former"), start(1, "former")
         follow = asyncio.ensure_future(following.follow_password(lambda: passwords[-1]))
         stack.callback(follow.cancel)
-        while not await is_stored(following):
-            pass
+        await store(following, b"former")
         passwords.append("later")
         newcomer = start(2, "later")
-        async with asyncio.timeout(60):
-            while not await is_stored(newcomer):
-                pass
+        await store(newcomer, b"later")
+        await store(newcomer, b"last")  # so that the one before has had time to spread
 
-        await newcomer.append(b"last")
-        assert await left_behind.end_offset() < await newcomer.end_offset() - 1
+        assert b"later" not in {record.data for record in left_behind._records.kept[1]}
