@@ -7,6 +7,7 @@ runs on the loop's thread, as a greenlet that lets the others go on while it wai
 import asyncio
 import contextlib
 import contextvars
+import heapq
 import itertools
 import selectors
 from collections.abc import Callable, Coroutine, Iterator
@@ -90,11 +91,28 @@ class VirtualTimeLoop(asyncio.SelectorEventLoop):
         tasks = [task for task in asyncio.all_tasks(self) if isinstance(task, _Task)]
         return [task for task in sorted(tasks, key=hash) if task.owner is owner and task.cancel()]
 
+    # asyncio's own versions of the next four spend up to a tenth of the CPU time on layers
+    # of calls and on its debug mode.
+    get_debug = staticmethod(bool)  # type: ignore[assignment]
+
+    def call_soon(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
+        self._check_closed()
+        handle = asyncio.Handle(callback, args, self, context)
+        self._ready.append(handle)
+        return handle
+
+    def call_later(self, delay: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
+        return self.call_at(self._clock.now_s + delay, callback, *args, context=context)
+
     def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         """Timers fire up to a nanosecond early. One that is then set again must not stop time."""
         if 0 < when - self._clock.now_s < 1e-9:
             self._clock.now_s = when
-        return super().call_at(when, callback, *args, context=context)
+        self._check_closed()
+        timer = asyncio.TimerHandle(when, callback, args, self, context)
+        heapq.heappush(self._scheduled, timer)
+        timer._scheduled = True
+        return timer
 
     def call_soon_threadsafe(self, callback: Any, *args: Any, context: Any = None) -> Any:  # type: ignore[override]
         return self.call_soon(callback, *args, context=context)
