@@ -11,7 +11,12 @@ from tests.harness.kafka import kafka_broker
 from tests.harness.kafka_versions import CHOSEN_KAFKA, use_chosen_kafka
 
 __all__ = ["broker_pool", "kafka_broker"]
-pytest_plugins = ["tests.harness.file_times", "tests.harness.isolation", "tests.harness.skips"]
+pytest_plugins = [
+    "tests.harness.file_times",
+    "tests.harness.isolation",
+    "tests.harness.long_cases",
+    "tests.harness.skips",
+]
 
 # Seeded, so that a run fails only for a change; `--hypothesis-profile=soak` draws new examples.
 settings.register_profile("soak", deadline=None, print_blob=True, max_examples=500)

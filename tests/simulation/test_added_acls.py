@@ -46,6 +46,7 @@ async def opposite_file(regions):
         yield
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_they_are_reported_without_a_mirror_back_until_forgotten(locked, is_direct):
     async with syncing(locked, is_direct=is_direct, same_name=True):
@@ -96,6 +97,7 @@ async def test_a_fence_that_the_opposite_file_lifts_is_not_missed(locked):
             assert not await vanished(locked.source, locked.target)
 
 
+@pytest.mark.long_except("linked")
 @either_route
 async def test_an_abort_ends_the_report_of_its_fence(locked, is_direct):
     locked.east.groups_with_members.add("billing")
@@ -158,6 +160,7 @@ def log_in(monkeypatch, **fields):
     monkeypatch.setattr(MemoryLog, "authorizer", without_principal)
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_a_fence_that_stops_dwcp_is_undone_and_names_it(locked, is_direct, monkeypatch):
     log_in(monkeypatch)
@@ -170,6 +173,7 @@ async def test_a_fence_that_stops_dwcp_is_undone_and_names_it(locked, is_direct,
         assert (await cut_over(locked, is_direct=is_direct, ignore=["User:dwcp"]))["ok"]
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_under_iam_rights_are_unknown_and_nothing_is_fenced(locked, is_direct, monkeypatch):
     log_in(monkeypatch, uses_iam=True, is_open=True)
@@ -183,6 +187,7 @@ async def test_under_iam_rights_are_unknown_and_nothing_is_fenced(locked, is_dir
     assert "so nothing is fenced" in str(result["notes"])
 
 
+@pytest.mark.long_except("False-linked", "True-direct")
 @either_route
 @pytest.mark.parametrize("is_literal", [False, True])
 async def test_a_followed_deny_that_locks_out_a_reader_is_named(locked, is_direct, is_literal):

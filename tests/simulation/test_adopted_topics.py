@@ -269,6 +269,7 @@ async def test_round_trips_do_not_turn_it_into_a_plain_copy(mirrors):
     assert held_back(row_in(mirrors.target))
 
 
+@pytest.mark.long_except("False-True", "True-False")
 @pytest.mark.parametrize("transactions", [True, False])
 @pytest.mark.parametrize("is_prepared", [False, True])
 async def test_a_plain_copy_follows_its_source(regions, transactions, is_prepared):

@@ -104,6 +104,7 @@ async def lose_east(regions, route):
     await pause_s(5)
 
 
+@pytest.mark.long_except("east-direct", "west-two nodes")
 @any_route
 @pytest.mark.parametrize("region", ["east", "west"])
 async def test_offsets_that_move_count_as_a_consumer(regions, route, region):
@@ -117,6 +118,7 @@ async def test_offsets_that_move_count_as_a_consumer(regions, route, region):
         assert (await move(regions))["exact"]
 
 
+@pytest.mark.long_except("link")
 @any_route
 async def test_members_that_have_left_are_not_waited_for(regions, route):
     async with standby(regions, route):
@@ -147,6 +149,7 @@ async def test_a_process_that_has_just_started_watches_first(regions):
         assert "offsets in east moved" in await refusal(regions)
 
 
+@pytest.mark.long_except("two nodes")
 @any_route
 async def test_a_move_waits_for_every_internal_topic(regions, route):
     joins = (
@@ -176,6 +179,7 @@ async def test_a_move_waits_for_every_internal_topic(regions, route):
         assert (await move(regions))["exact"]
 
 
+@pytest.mark.long_except("rule0-*-link", "rule1-*-direct")
 @any_route
 @pytest.mark.parametrize(
     ("rule", "text"),
@@ -238,6 +242,7 @@ async def test_a_failback_needs_the_state_that_was_written_meanwhile(regions, is
             assert regions.read(regions.east, (CHANGELOG, 1)) == "one two"
 
 
+@pytest.mark.long_except("False-", "True-y z")
 @pytest.mark.parametrize("unread", ["", "y z"])
 @pytest.mark.parametrize("is_passed_over", [False, True])
 async def test_a_purged_repartition_topic_moves_exactly(
@@ -289,6 +294,7 @@ async def test_a_silent_home_has_an_age_and_its_changelogs_are_named(regions):
         assert CHANGELOG in report["problems"][1]
 
 
+@pytest.mark.long_except("prefix-link", "same-two nodes", "promoted-link")
 @pytest.mark.parametrize("route", ["link", "two nodes"])
 @pytest.mark.parametrize("naming", ["prefix", "same", "promoted"])
 async def test_after_a_restart_the_target_shows_the_offsets_that_it_has(regions, route, naming):
@@ -337,6 +343,7 @@ async def test_a_directly_read_source_may_be_gone_at_the_start(regions, monkeypa
         assert (await rows(regions))["app"]["state"] == "synced"
 
 
+@pytest.mark.long_except("two nodes")
 @pytest.mark.parametrize("route", ["link", "two nodes"])
 async def test_a_forced_failover_commits_the_checkpoints(regions, route):
     regions.east.group_metadata["app", SOURCE] = "text"
@@ -369,6 +376,7 @@ async def test_checkpoints_that_cannot_be_trusted_are_not_committed(regions, fau
         assert COPY not in regions.west.group_offsets.get("app", {})
 
 
+@pytest.mark.long_except("False-direct", "True-link")
 @any_route
 @pytest.mark.parametrize("has_members", [False, True])
 async def test_a_group_that_has_read_everything_has_no_lag_here(regions, route, has_members):

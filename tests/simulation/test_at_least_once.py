@@ -143,6 +143,7 @@ async def broken_at(regions, step, rules, *, is_killed):
     return breaker.names if breaker.has_broken.is_set() else None
 
 
+@pytest.mark.long_except("alone-killed")
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "failed"])
 @pytest.mark.parametrize("is_mixed", [False, True], ids=["alone", "beside a transactional rule"])
 async def test_a_fault_at_any_request_loses_and_repeats_nothing(is_mixed, is_killed):
@@ -160,6 +161,7 @@ async def test_a_fault_at_any_request_loses_and_repeats_nothing(is_mixed, is_kil
     assert ("EndTxn" in requests) == is_mixed
 
 
+@pytest.mark.long_except("0", "1")
 @pytest.mark.parametrize("seed", range(6))
 def test_lost_requests_and_nodes_that_outlive_their_share_lose_nothing(seed):
     schedule = Schedule(

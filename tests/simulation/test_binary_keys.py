@@ -88,6 +88,7 @@ DAMAGE = {
 }
 
 
+@pytest.mark.long_except("linked-swapped values", "direct-lost keys", "translated-none", "older*")
 @pytest.mark.parametrize("damage", DAMAGE)
 async def test_a_failback_and_verify_compare_whole_tables(loss, damage):
     await begin(loss, zip(map(windowed, range(3)), (ONE_GIB, EIGHT_GIB, ONE_GIB), strict=True))
@@ -103,6 +104,7 @@ async def test_a_failback_and_verify_compare_whole_tables(loss, damage):
     assert (result["ok"], result["table_keys"]) == (is_equal, 6 * is_equal)
 
 
+@pytest.mark.long_except("linked-5", "direct-0", "translated-5", "older*")
 @pytest.mark.parametrize("lost", [0, 5])
 async def test_a_group_does_not_skip_records_of_other_keys(loss, lost):
     await begin(loss, [(windowed(number), b"%d" % number) for number in range(10)])

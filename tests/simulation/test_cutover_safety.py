@@ -42,6 +42,7 @@ async def damage(regions, cause):
     await pause_s(40)
 
 
+@pytest.mark.long_except("TargetTrimmed-linked", "ForeignRecords-direct")
 @either_route
 @pytest.mark.parametrize("cause", DAMAGES)
 async def test_a_warning_that_fails_the_drill_stops_it_before_the_fence(locked, is_direct, cause):
@@ -76,6 +77,9 @@ async def test_accepting_covers_a_repeated_command_but_no_later_warning(linked):
     assert "TargetTrimmed" in result["waiting"][0]
 
 
+@pytest.mark.long_except(
+    "4-linked", "5-direct", "6-linked", "7-direct", "8-linked", "9-direct", "10-linked", "11-direct"
+)
 @either_route
 @pytest.mark.parametrize("requests", range(4, 12))  # from its first step until the promotion
 async def test_an_abort_wins_before_any_request(locked, is_direct, requests):
@@ -99,6 +103,7 @@ async def test_an_abort_wins_before_any_request(locked, is_direct, requests):
     assert not locked.west.values("t", offset=locked.west.group_offsets["billing"][SOURCE])
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_a_promotion_by_hand_does_not_skip_the_groups(locked, is_direct):
     locked.east.groups_with_members.add("billing")
@@ -174,6 +179,13 @@ async def test_a_pattern_without_groups_comes_home_only_with_the_last_topic(link
         assert linked.target.homes.region_of("reports-1") == home
 
 
+@pytest.mark.long_except(
+    "0-*/fence?c-linked",
+    "0-*/failover?c-direct",
+    "0-*/promote?c-linked",
+    "1-*/fence?c-direct",
+    "1-*/failover?c-linked",
+)
 @either_route
 @pytest.mark.parametrize("route", ["/mirror/fence?c", "/mirror/failover?c", "/mirror/promote?c"])
 @pytest.mark.parametrize("checks", [0, 1])

@@ -36,6 +36,7 @@ async def two_way(regions):
     await pause_s(15)
 
 
+@pytest.mark.long_except("{}-linked", "*same_name*-direct", "*transactions*-linked")
 @either_route
 @pytest.mark.parametrize("options", [{}, {"same_name": True}, {"transactions": False}], ids=str)
 async def test_idle_and_empty_topics_pass(regions, is_direct, options):
@@ -88,6 +89,7 @@ async def test_first_records_that_arrive_meanwhile_are_no_repeats(regions):
         assert counts(await running) == (0, 0, 0, [])
 
 
+@pytest.mark.long_except("False-west", "True-east")
 @pytest.mark.parametrize("side", ["east", "west"])
 @pytest.mark.parametrize("during", [False, True])
 async def test_compaction_is_no_skip(regions, side, during):

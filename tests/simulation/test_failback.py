@@ -33,11 +33,13 @@ def effects(report, choice):
     return {name: (effect.would_repeat, effect.would_skip) for name, effect in groups.items()}
 
 
+@pytest.mark.long_except("4", "5")
 @pytest.mark.parametrize("seed", [4, 5, 9, 10, 17, 22])
 def test_random_round_trips_keep_their_promises(seed):
     assert run_round_trips(seed)[1] == ""
 
 
+@pytest.mark.long_except("replay-*-linked", "skip-*-direct")
 @either_route
 @pytest.mark.parametrize(
     ("choice", "table"), [("replay", "w=lost x=lost z=away"), ("skip", "x=old y=old z=away")]
@@ -57,6 +59,7 @@ async def test_the_tables_end_equal_and_no_older_value_wins(loss, choice, table)
     assert f"append {report.stranded.appended} records" in audited["new"]
 
 
+@pytest.mark.long_except("replay-direct", "skip-linked")
 @either_route
 @either_choice
 async def test_groups_read_what_the_plan_says_and_not_the_outage(loss, choice):
@@ -115,6 +118,7 @@ async def test_without_a_choice_it_saves_the_records_and_changes_nothing(loss, t
     assert loss.regions.west.records("t")[-1][1:] == (1234, *odd[:3])
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_without_stranded_records_it_asks_for_nothing(loss):
     await loss.begin("a b", billing=1)
@@ -123,6 +127,7 @@ async def test_without_stranded_records_it_asks_for_nothing(loss):
     assert loss.read("east", "billing") == "b c"
 
 
+@pytest.mark.long_except("replay-*-direct")
 @either_route
 @pytest.mark.parametrize(("choice", "unread"), [("replay", "x=lost"), ("skip", "x=old")])
 async def test_a_rule_without_transactions_comes_back_as_it_was(loss, choice, unread):
@@ -137,6 +142,7 @@ async def test_a_rule_without_transactions_comes_back_as_it_was(loss, choice, un
     assert (await loss.verdict(), loss.regions.target.rules.all()) == ("ready", rules)
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_it_refills_a_region_that_has_lost_records_or_a_topic(loss):
     def damage():
@@ -194,6 +200,7 @@ async def test_each_record_is_appended_once_if_no_commit_is_answered(
     assert loss.read("west") == f"x=old y=old {appended}"
 
 
+@pytest.mark.long_except("replay")
 @either_choice
 async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatch, choice):
     await loss.begin("x=old", COMPACTED)
@@ -206,6 +213,7 @@ async def test_a_write_that_passes_the_fence_is_not_overwritten(loss, monkeypatc
     assert loss.table("east") == loss.table("west") == "x=newest"
 
 
+@pytest.mark.long_except("replay-*-linked", "skip-*-direct")
 @either_route
 @pytest.mark.parametrize(
     ("choice", "unknown", "appended"), [("replay", "uy", "x=lost v="), ("skip", "u", "y= x=old v=")]
@@ -227,6 +235,7 @@ async def test_after_expired_tombstones_it_writes_nothing_for_keys_in_doubt(
     assert await loss.verdict() == "at risk"
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_records_that_have_expired_in_the_survivor_need_the_operators_word(loss):
     await loss.begin("x=old", {"cleanup.policy": "compact,delete"})
@@ -288,6 +297,7 @@ OBSTACLES = {
 }
 
 
+@pytest.mark.long_except("*-direct")
 @either_route
 @pytest.mark.parametrize("obstacle", OBSTACLES)
 async def test_what_would_stop_it_later_is_in_the_plan(loss, obstacle):
@@ -344,6 +354,7 @@ async def test_the_routes_reach_only_stranded_records_that_may_leave(loss):
     assert loss.read("west") == "a"
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_stranded_records_that_expire_meanwhile_need_the_operators_word(loss):
     await loss.begin("a", billing=1)

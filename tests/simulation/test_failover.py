@@ -96,6 +96,7 @@ def refusal(report):
     return problem
 
 
+@pytest.mark.long_except("ab-cd-cd", "xxxxx-xx")
 @pytest.mark.parametrize(("letters", "expected"), [("ab-cd", "cd"), ("xxxxx", "xx"), ("ab-", "")])
 async def test_a_move_through_three_regions_is_exact_and_keeps_metadata(mirrors, letters, expected):
     mirrors.add_region("north")
@@ -146,6 +147,7 @@ async def test_no_failback_to_a_source_that_is_another_log_now(mirrors, fault):
     assert unread(mirrors.east) == "defg"
 
 
+@pytest.mark.long_except("c-True", "-c-False", "cdef*-False")
 @pytest.mark.parametrize("same_name", [True, False])
 @pytest.mark.parametrize("later", ["c", "-c", "cdefghijklmnopqrst"])
 async def test_a_synced_offset_does_not_pass_another_producer(

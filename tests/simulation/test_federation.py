@@ -11,7 +11,8 @@ import pytest
 from tests.harness.simulated.federation import Report, run_schedule
 from tests.harness.simulated.nemesis import FAULTS
 
-SEEDS = range(14)  # the fewest in which every fault strikes
+SEEDS = range(14)
+QUICK_SEEDS = (0, 1, 4, 5, 6, 7, 10, 12)  # every fault strikes in one of them
 
 
 @functools.cache
@@ -19,6 +20,7 @@ def report_of(seed: int) -> Report:
     return run_schedule(seed)
 
 
+@pytest.mark.long_except(*map(str, QUICK_SEEDS))
 @pytest.mark.parametrize("seed", SEEDS)
 def test_no_promise_is_broken_and_all_regions_become_equal(seed: int) -> None:
     report = report_of(seed)
@@ -37,6 +39,6 @@ def test_a_seed_decides_everything() -> None:
 
 
 def test_every_fault_strikes_in_some_of_the_seeds() -> None:
-    struck = {fault for seed in SEEDS for fault in report_of(seed).faults}
+    struck = {fault for seed in QUICK_SEEDS for fault in report_of(seed).faults}
 
     assert struck == {name for name, _ in FAULTS}

@@ -30,6 +30,7 @@ def expire(region, topic):
         region.cluster.truncate(topic, partition, end)
 
 
+@pytest.mark.long_except("0-3", "2-5")
 @pytest.mark.parametrize(("seed", "region_count"), list(enumerate([3, 4, 5, 7])))
 async def test_a_random_connected_graph_converges_with_links_cut_for_good(seed, region_count):
     await random_schedule(seed, region_count)
@@ -55,6 +56,7 @@ async def test_a_ring_routes_around_a_cut_and_returns_to_the_link():
     assert ring["b"].origin("a")["route"] == "link"
 
 
+@pytest.mark.long_except("edges1")
 @pytest.mark.parametrize("edges", [RING, list(itertools.combinations("abcd", 2))])
 @simulated
 async def test_each_change_crosses_into_a_region_once(edges, monkeypatch):

@@ -61,6 +61,7 @@ async def until_promoted(loss):
     return command.report, running
 
 
+@pytest.mark.long_except("direct")
 @pytest.mark.parametrize("loss", ["linked", "direct"], indirect=True)
 async def test_a_right_failback_ends_ready(loss):
     """Release 0.4.0 passes this too."""

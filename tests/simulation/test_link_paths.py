@@ -84,6 +84,7 @@ async def crossing_s(world, size_bytes=SMALL):
     return time.monotonic() - began_s
 
 
+@pytest.mark.long_except("current-1-1", "current-4-4", "older-*")
 @pytest.mark.usefixtures("_either_release")
 @pytest.mark.parametrize(("stream_count", "lost_count"), [(1, 1), (4, 1), (4, 4)])
 async def test_lost_streams_are_replaced_within_their_session(world, stream_count, lost_count):
@@ -162,6 +163,7 @@ async def test_a_lost_control_connection_is_replaced_while_state_goes_on(world, 
         await pause_s(0.3)
 
 
+@pytest.mark.long_except("1-*", "16-8000-27")
 @pytest.mark.parametrize(
     ("stream_count", "bytes_per_s", "busy_s"),
     [(1, 6_000, 14), (4, 16_000, 14), (16, 8_000, 27), (16, 32_000, 14)],

@@ -41,6 +41,7 @@ async def waiting_at_most(bound_s, east):
         assert not [lock for lock in waits.locks if lock.lost.is_set()]
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("slot", [0, 1])
 async def test_a_node_stops_and_joins(east, slot):
     async with waiting_at_most(MARGIN_S, east):
@@ -49,6 +50,7 @@ async def test_a_node_stops_and_joins(east, slot):
         await east.start()
 
 
+@pytest.mark.long_except("kill-0", "pause-1", "unplug-0")
 @pytest.mark.parametrize("slot", [0, 1])
 @pytest.mark.parametrize("fault", ["kill", "pause", "unplug"])
 async def test_a_node_is_lost(east, fault, slot):
@@ -57,6 +59,7 @@ async def test_a_node_is_lost(east, fault, slot):
         await pause_s(SESSION_TIMEOUT_S + MARGIN_S)
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("parity", [0, 1])
 async def test_a_broker_is_lost(east, parity):
     cluster = east.cluster

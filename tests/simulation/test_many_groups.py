@@ -54,6 +54,7 @@ def homes(node, *groups):
     return " ".join(map(node.homes.region_of, groups))
 
 
+@pytest.mark.long_except("[*]-linked", "*regex-direct")
 @either_route
 @pytest.mark.parametrize("rule", ["*", ".* --regex"])
 async def test_a_glob_moves_what_can_move_and_goes_on_later(regions, move, is_direct, rule):

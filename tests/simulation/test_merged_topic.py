@@ -276,6 +276,9 @@ async def test_lost_records_are_written_again_with_higher_versions(region, loss)
     region.check()
 
 
+@pytest.mark.long_except(
+    "tombstone-False", "value-True", "unknown key-*", "repeat-False", "aborted-True"
+)
 @pytest.mark.parametrize("is_busy", [False, True])
 @pytest.mark.parametrize("kind", ["tombstone", "value", "unknown key", "repeat", "aborted"])
 async def test_another_producer_s_record_is_superseded(region, kind, is_busy):
@@ -556,6 +559,7 @@ async def test_added_partitions_stay_empty_and_stop_no_publisher(region):
     assert region.cluster.offsets(topics.MERGED)[-1] == (0, 0)
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(4))
 async def test_kills_zombies_and_aborts_at_random(region, seed):
     region.dice.seed(seed)

@@ -43,6 +43,7 @@ async def differences(regions, node):
     return result["different"] + result["known_differences"]
 
 
+@pytest.mark.long_except("[*]")
 @pytest.mark.parametrize("pattern", ["t", "*"])
 async def test_a_topic_moves_there_and_back_twice_without_a_repeat(regions, pattern):
     await mirrored(regions, topic=pattern)
@@ -199,6 +200,7 @@ async def test_a_group_comes_home_to_the_first_record_that_never_left(regions, r
     assert regions.read(regions.east, offset=regions.east.group_offsets["g"][SOURCE]) == unread
 
 
+@pytest.mark.long_except("3-*", "1-s0*", "0--*")
 @pytest.mark.parametrize(
     ("kept", "stranded", "expected"),
     [
@@ -364,6 +366,7 @@ async def test_the_way_home_says_so_if_retention_took_records_of_the_outage(regi
     assert row_in(regions.source)["cause"] == "RetentionOverrun"
 
 
+@pytest.mark.long_except("1-*-compact", "0--delete")
 @pytest.mark.parametrize("policy", ["delete", "compact"])
 @pytest.mark.parametrize(("kept", "written"), [(1, "x y z w"), (0, "")])
 async def test_a_promoted_topic_that_lost_its_end_skips_no_new_record(

@@ -37,6 +37,7 @@ async def restarted(regions):
     return row
 
 
+@pytest.mark.long_except("linked-fields0-lost0", "direct-fields1-lost1", "direct-fields2-lost0")
 @pytest.mark.parametrize("lost", [OWN_TOPICS, [topics.MIRROR]])
 @pytest.mark.parametrize("fields", [{}, {"same_name": True}, {"transactions": False}])
 async def test_status_names_the_offset_that_repeats_and_skips_nothing(routed, lost, fields):
@@ -55,6 +56,7 @@ async def test_status_names_the_offset_that_repeats_and_skips_nothing(routed, lo
     )
 
 
+@pytest.mark.long_except("linked")
 async def test_one_command_serves_empty_short_and_long_partitions(routed):
     routed.east.grow("t", 3)
     routed.produce(routed.east, "a", ("t", 1))
@@ -69,6 +71,7 @@ async def test_one_command_serves_empty_short_and_long_partitions(routed):
         assert routed.west.values("east.t", number) == routed.east.values("t", number)
 
 
+@pytest.mark.long_except("linked-a a-", "direct-b-foreign")
 @pytest.mark.parametrize(("at_source", "at_target"), [("a a", ""), ("b", "foreign")])
 async def test_no_offset_is_named_if_the_records_leave_a_doubt(routed, at_source, at_target):
     routed.produce(routed.east, "a a", time_ms=1)
@@ -78,6 +81,7 @@ async def test_no_offset_is_named_if_the_records_leave_a_doubt(routed, at_source
     assert "--at next" not in (await restarted(routed))["reason"]
 
 
+@pytest.mark.long_except("direct")
 async def test_an_offset_that_another_replicator_has_outdated_is_not_used(routed):
     routed.produce(routed.east, "a", time_ms=1)
     await mirror_and_lose(routed)
@@ -90,6 +94,7 @@ async def test_an_offset_that_another_replicator_has_outdated_is_not_used(routed
     assert routed.copied() == "a b c"
 
 
+@pytest.mark.long_except("linked")
 async def test_a_reversal_that_arrives_during_the_search_is_applied(routed, monkeypatch):
     match = Takeover.match
 
@@ -107,6 +112,7 @@ async def test_a_reversal_that_arrives_during_the_search_is_applied(routed, monk
     assert routed.east.values("t") == "a b c d"
 
 
+@pytest.mark.long_except("direct")
 async def test_a_search_that_keeps_failing_leaves_the_other_choices(routed, monkeypatch):
     async def fail(*_):
         raise LogUnavailableError("no answer")

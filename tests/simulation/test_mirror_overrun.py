@@ -178,6 +178,7 @@ async def test_mirrormakers_file_has_a_key_for_it(processes):
     assert b.values("t") == "a c"
 
 
+@pytest.mark.long_except("stop-link", "stop-direct", "continue-fallback")
 @pytest.mark.parametrize("kind", ["link", "fallback", "direct"])
 @pytest.mark.parametrize("on_overrun", ["stop", "continue"])
 async def test_what_streams_has_processed_and_purged_is_passed(regions, kind, on_overrun):

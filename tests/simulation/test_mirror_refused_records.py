@@ -31,6 +31,7 @@ async def stop_at_a_large_record(regions, **options):
     return await regions.settled()
 
 
+@pytest.mark.long_except("linked-before0-*", "direct-before1-*")
 @pytest.mark.parametrize(
     ("before", "after"),
     [(SMALL_LIMIT, LARGE_LIMIT), ({"cleanup.policy": "compact"}, {"cleanup.policy": "delete"})],
@@ -47,6 +48,7 @@ async def test_a_record_that_overtakes_the_sources_setting_stops_nothing(routed,
     assert (routed.row()["state"], routed.copied()) == ("up", f"a {LARGE} z")
 
 
+@pytest.mark.long_except("linked-True", "direct-False")
 @pytest.mark.parametrize("transactions", [True, False])
 async def test_it_stays_stopped_until_the_mirror_topic_is_altered(routed, transactions):
     reason = (await stop_at_a_large_record(routed, transactions=transactions))["reason"]
@@ -57,6 +59,7 @@ async def test_it_stays_stopped_until_the_mirror_topic_is_altered(routed, transa
     assert (row["state"], row["warnings"], routed.copied()) == ("up", [], f"a {LARGE} z")
 
 
+@pytest.mark.long_except("direct")
 async def test_a_limit_that_cannot_be_followed_stops_it_until_it_can(routed):
     routed.west.refused_settings.add("max.message.bytes")
     routed.east.set_settings("t", LARGE_LIMIT)
@@ -67,6 +70,7 @@ async def test_a_limit_that_cannot_be_followed_stops_it_until_it_can(routed):
     assert routed.copied() == f"a {LARGE} z"
 
 
+@pytest.mark.long_except("linked")
 async def test_a_refusal_that_no_setting_shows_is_retried_ever_less_often(routed, monkeypatch):
     attempts = []
 
@@ -84,6 +88,7 @@ async def test_a_refusal_that_no_setting_shows_is_retried_ever_less_often(routed
     assert (routed.row()["state"], routed.copied()) == ("up", "a b")
 
 
+@pytest.mark.long_except("linked")
 async def test_a_record_can_be_left_out_during_a_retry(routed):
     await stop_at_a_large_record(routed)
     await routed.stop(routed.source, routed.target)

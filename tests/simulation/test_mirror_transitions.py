@@ -44,6 +44,7 @@ def slow_transactions(seconds):
     return patch.object(MemoryWriter, "append_some", delayed)
 
 
+@pytest.mark.long_except("6-False-*-promote", "6-True-*-pause", "25-*-remove")
 @pytest.mark.parametrize("action", ["promote", "pause", "remove"])
 @pytest.mark.parametrize(
     ("delay_s", "is_silent", "expected"),

@@ -66,6 +66,7 @@ def listed(report):
     return {row.setting: row.new for row in report.settings if row.region == "east"}
 
 
+@pytest.mark.long_except("original0-*", "original3-*")
 @pytest.mark.parametrize(
     ("original", "changed"),
     [
@@ -145,6 +146,7 @@ async def test_a_change_after_the_plan_is_reported_and_shortens_nothing(topic):
     assert "not in the plan: t in east: compression.type" in str(command.report.warnings)
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_long_after_a_reverse_it_follows_only_what_deletes_nothing(topic, is_direct):
     await topic.begin("a", STAMPED)
@@ -176,6 +178,7 @@ async def test_a_policy_that_would_delete_records_is_left_to_the_operator(topic)
     assert (await topic.come_back()).ok
 
 
+@pytest.mark.long_except("linked")
 @either_route
 async def test_a_planned_cutover_lists_its_changes_and_the_way_back_undoes_them(topic):
     await topic.begin("a", STAMPED)
@@ -194,6 +197,7 @@ async def test_a_planned_cutover_lists_its_changes_and_the_way_back_undoes_them(
     assert topic.own("east") == FOR_EVER | STAMPED
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_after_each_round_trip_the_standby_follows_its_source_again(topic):
     await topic.begin("a", STAMPED)
@@ -209,6 +213,7 @@ async def test_after_each_round_trip_the_standby_follows_its_source_again(topic)
         assert topic.has("west", retention | LIFTED)
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_the_former_settings_outlast_an_abort_and_a_restart(topic):
     await topic.begin("a", STAMPED, billing=1)

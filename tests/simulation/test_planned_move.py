@@ -53,6 +53,7 @@ async def test_it_carries_out_the_plan_that_it_shows(locked, is_direct):
     assert "DENY WRITE on topic t for User:shop in east" in [change["new"] for change in audited]
 
 
+@pytest.mark.long_except("3", "5", "7", "9", "11", "13", "15")
 @pytest.mark.parametrize("answers", range(3, REQUESTS + 1))
 async def test_it_continues_after_a_kill_at_any_request(linked, answers):
     count = itertools.count(1)
@@ -109,6 +110,7 @@ async def test_a_super_users_late_record_fails_it(linked):
     assert "passed the fence" in result["problems"][0]
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_an_abort_restores_acls_and_groups_until_the_promotion(locked, is_direct):
     async with syncing(locked, is_direct=is_direct, same_name=True):

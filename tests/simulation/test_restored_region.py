@@ -91,6 +91,7 @@ def assert_alarm(region):
     assert REMEDY in region.node.product.status()["modules"]["links"]["cause"]
 
 
+@pytest.mark.long_except("runs-0", "runs-equal", "restarts-7", "crashes-100")
 @pytest.mark.parametrize("new_count", [0, 7, "equal", 100])
 @pytest.mark.parametrize("peer", ["runs", "restarts", "crashes"])
 @simulated
@@ -139,6 +140,7 @@ async def test_a_restore_under_an_open_link_is_noticed():
     assert_alarm(pair["b"])
 
 
+@pytest.mark.long_except("False-100", "True-7")
 @pytest.mark.parametrize("new_count", [7, 100])
 @pytest.mark.parametrize("is_reading", [False, True])
 @simulated
@@ -174,6 +176,7 @@ async def split_histories(new_count, old="b", new="c"):
     return ring
 
 
+@pytest.mark.long_except("100")
 @pytest.mark.parametrize("new_count", [7, 100])
 @simulated
 async def test_a_neighbour_does_not_forward_the_other_history(new_count):

@@ -328,6 +328,7 @@ async def test_a_newcomer_that_waits_for_a_silent_node_delays_nobody(monkeypatch
         assert fleet.wrong_hosts() == []
 
 
+@pytest.mark.long_except("0", "1")
 @pytest.mark.parametrize("seed", range(6))
 @simulated
 async def test_tables_equal_the_model_through_stalls_resumes_and_compaction(monkeypatch, seed):

@@ -59,6 +59,7 @@ async def test_a_transaction_that_stays_open_degrades_health_until_it_ends():
     assert monitor.with_hidden({"a": 0}) == {"a": 0}
 
 
+@pytest.mark.long_except("9-False", "30-True")
 @pytest.mark.parametrize(("open_s", "is_degraded"), [(3, False), (9, False), (30, True)])
 @simulated
 async def test_overlapping_transactions_count_by_their_age(open_s, is_degraded):

@@ -58,6 +58,7 @@ def commit_without_joining(east):
     return "billing"
 
 
+@pytest.mark.long_except("linked-start*", "direct-restart*", "both files-commit*")
 @pytest.mark.parametrize(
     "consume", [start_a_new_group, restart_the_consumers, commit_without_joining]
 )
@@ -89,6 +90,7 @@ async def test_a_group_that_goes_on_at_its_new_home_is_no_stray(failed_over):
         assert (await outward(*failed_over.nodes))["verdict"] == "ready"
 
 
+@pytest.mark.long_except("linked-False", "direct-True")
 @pytest.mark.parametrize("is_slow", [False, True])
 async def test_groups_that_cannot_be_read_are_unknown(failed_over, is_slow):
     async def fail(*_):

@@ -74,6 +74,7 @@ class ThinMirror:
         )
 
 
+@pytest.mark.long_except("*-64000", "linked link-1000000")
 @pytest.mark.parametrize("rate", [64_000, 1_000_000])
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_backlog_fills_the_link_beside_a_quiet_topic_and_status_says_so(
@@ -91,11 +92,13 @@ async def test_a_backlog_fills_the_link_beside_a_quiet_topic_and_status_says_so(
     assert (row["state"], row["reason"]) == ("up", "")
 
 
+@pytest.mark.long_except("direct source", "linked link", "linked target")
 @pytest.mark.parametrize("route", ROUTES)
 async def test_a_record_that_outlasts_every_timeout_crosses_once(sessions, route):
     assert (await ThinMirror(sessions, route).copy([5_000_000], 64_000)).share >= 0.85
 
 
+@pytest.mark.long_except("12")
 @pytest.mark.parametrize("partitions", [1, PARTITIONS])
 async def test_batches_of_uneven_size_are_not_fetched_twice(sessions, partitions):
     sizes = random.Random(1).choices(range(20_000, 200_000), k=60)
@@ -103,6 +106,7 @@ async def test_batches_of_uneven_size_are_not_fetched_twice(sessions, partitions
     assert copy.share >= 0.85
 
 
+@pytest.mark.long_except("linked link")
 @pytest.mark.parametrize("route", ["direct source", "linked link", "direct target"])
 async def test_rounds_follow_a_link_that_slows_down_and_recovers(sessions, route):
     mirror, sizes = ThinMirror(sessions, route), [50_000] * 150
@@ -121,6 +125,7 @@ async def test_a_rate_limit_is_kept_from_the_first_round_on(sessions):
     assert not any(row["cause"] for row in copy.rows)
 
 
+@pytest.mark.long_except("200000")
 @pytest.mark.parametrize("size", [8_000, 200_000])
 async def test_commits_that_become_slow_are_not_taken_for_a_thin_link(sessions, size):
     mirror = ThinMirror(sessions, "direct target")

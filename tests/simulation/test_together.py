@@ -10,6 +10,7 @@ from tests.harness.waiting import pause_s
 JUDGED = {"documents", "puts", "live tables", "locks", "log reads", "mirrored records"}
 
 
+@pytest.mark.long_except("2")
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_all_promises_are_kept(seed):
     report = run_together(seed)
@@ -34,5 +35,6 @@ def test_without_faults_the_guest_arrives_even_behind_balancers(monkeypatch):
     assert report.judged["moves done"]
 
 
+@pytest.mark.long("test_a_seed_decides_everything in test_federation.py")
 def test_a_seed_repeats_exactly():
     assert run_together(10) == run_together(10)

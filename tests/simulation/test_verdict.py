@@ -245,6 +245,7 @@ async def test_regions_that_are_idle_withhold_or_have_left_do_not_age():
         await stays_healthy(world, NOTICED_S)
 
 
+@pytest.mark.long_except("cut")
 @pytest.mark.parametrize("loss", ["recreated", "cut"])
 async def test_lost_settings_fail_the_check_until_they_are_stored_again(loss):
     async with new_world(mirror=ON) as world:
@@ -277,6 +278,7 @@ async def restart(region):
     await pause_s(3)
 
 
+@pytest.mark.long_except("recreated-True", "cut-False")
 @pytest.mark.parametrize("is_seen", [True, False])
 @pytest.mark.parametrize("loss", ["recreated", "cut"])
 async def test_a_restart_does_not_hide_lost_settings(loss, is_seen):

@@ -139,6 +139,7 @@ async def warnings_after_a_while(regions):
     return [text.partition(":")[0] for text in row_in(regions.target)["warnings"]]
 
 
+@pytest.mark.long_except("*-linked", "UnreplicatedRecords-direct", "TargetTrimmed-direct")
 @either_route
 @pytest.mark.parametrize("cause", [*LAST_BLOCK, Cause.NOT_CHECKED])
 async def test_each_warning_has_one_verdict(regions, is_direct, cause):
@@ -162,6 +163,12 @@ async def test_each_warning_has_one_verdict(regions, is_direct, cause):
         assert accepted["ok"], accepted
 
 
+@pytest.mark.long_except(
+    "ForeignRecords-linked",
+    "NotChecked-linked",
+    "DeletesMayBeMissing-direct",
+    "UnreplicatedRecords-direct",
+)
 @either_route
 @pytest.mark.parametrize("cause", WARNINGS)
 async def test_no_warning_blocks_a_forced_promotion_or_failover(regions, is_direct, cause):
@@ -177,6 +184,7 @@ async def test_no_warning_blocks_a_forced_promotion_or_failover(regions, is_dire
     assert (promotion["promoted"], failover["moved"]) == (True, True)
 
 
+@pytest.mark.long_except("direct")
 @either_route
 async def test_a_failing_trim_check_recovers_and_hides_no_known_trim(regions, is_direct):
     async with syncing(regions, is_direct=is_direct, same_name=True):

@@ -101,6 +101,9 @@ def set_ids(cluster, *, has_ids):
         del cluster.topic_id
 
 
+@pytest.mark.long_except(
+    "False-False-False", "False-True-True", "True-False-True", "True-True-False"
+)
 @pytest.mark.parametrize("transactions", [False, True])
 @pytest.mark.parametrize("is_restarted", [False, True])
 @pytest.mark.parametrize("gains", [False, True])

@@ -73,6 +73,7 @@ async def test_the_loser_of_a_race_appends_nothing(region, monkeypatch, first, s
     assert await dead_letter_count(region) == 0
 
 
+@pytest.mark.long_except("0")
 @pytest.mark.parametrize("seed", range(3))
 async def test_concurrent_random_writes_leave_no_dead_letter(region, seed):
     dice = Random(seed)

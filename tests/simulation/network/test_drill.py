@@ -126,6 +126,7 @@ async def test_under_load_it_bounds_a_real_loss(regions):
     assert 0 < east.group_offsets["billing"][FIRST] - passed <= repeated
 
 
+@pytest.mark.long_except("shop WRITE transactional-id *", "billing READ topic t")
 @pytest.mark.parametrize("right", APPLICATIONS)
 async def test_each_missing_right_fails_drill_and_readiness(regions, right, capsys):
     await enforce(regions.west, *{*APPLICATIONS} - {right})

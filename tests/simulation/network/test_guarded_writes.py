@@ -54,6 +54,7 @@ async def unchanged(node, entity="e"):
         return {"If-Match": answer.headers["ETag"]}
 
 
+@pytest.mark.long_except("1-True", "2-False")
 @pytest.mark.parametrize("with_snapshot", [False, True])
 async def test_a_repeat_gets_the_first_answer_from_any_owner(region, with_snapshot):
     large = [put("e", {"text": "x" * 50_000})] * 3  # they need several records
@@ -222,6 +223,7 @@ async def test_a_plain_write_does_not_slip_between_a_check_and_its_append(region
     assert await region.document("e") == {"by": "plain"}
 
 
+@pytest.mark.long_except("1-0", "2-1")
 @pytest.mark.parametrize("seed", range(3))
 async def test_retrying_clients_count_exactly_through_moves_and_lost_answers(
     region, monkeypatch, seed

@@ -85,6 +85,7 @@ class Sender(World):
         return row | (row["horizons"][2] if row["horizons"] else {})
 
 
+@pytest.mark.long_except("0.5-50", "20-300")
 @pytest.mark.parametrize(("mbit_s", "rtt_ms"), [(0.5, 50), (10, 2), (40, 80), (20, 300)])
 async def test_a_probe_finds_the_capacity_with_at_most_two_seconds_of_it(mbit_s, rtt_ms):
     async with Sender().linked(mbit_s, rtt_ms) as sender:
@@ -133,6 +134,7 @@ async def test_repeated_probes_of_a_thin_link_agree():
             assert (await sender.ask()).probe_bytes_s == pytest.approx(MBIT, rel=0.1)
 
 
+@pytest.mark.long_except("1")
 @pytest.mark.parametrize("mbit_s", [1, 5, 20])
 async def test_the_next_probe_follows_a_step(mbit_s):
     async with Sender().linked(10) as sender:
@@ -328,6 +330,7 @@ async def test_the_demo_accepts_the_lower_bound_of_a_starved_node():
     assert forecast.lacked_cpu
 
 
+@pytest.mark.long_except("probe-0", "burst-*")
 @pytest.mark.parametrize(
     ("evidence", "size_bytes"), [("probe", 0), ("burst", 700_000), ("saturation", 6_000_000)]
 )
@@ -351,6 +354,7 @@ async def test_a_node_that_lacks_cpu_reports_a_lower_bound(evidence, size_bytes)
     assert relieved["evidence"] == evidence
 
 
+@pytest.mark.long_except("0.5-1")
 @pytest.mark.parametrize(("at_s", "for_s"), [(0.7, 1.5), (0.5, 1), (1.2, 0.5)])
 async def test_a_stall_during_a_probe_is_no_measurement(loopback, at_s, for_s):
     async with Sender().linked(10) as sender:
@@ -363,6 +367,7 @@ async def test_a_stall_during_a_probe_is_no_measurement(loopback, at_s, for_s):
     assert first.obstacle == second.obstacle != ""
 
 
+@pytest.mark.long_except("0.3")
 @pytest.mark.parametrize("after_s", [0, 0.3, 1.2])
 async def test_other_traffic_does_not_inflate_a_probe(after_s):
     async with Sender().linked(10) as sender:

@@ -91,6 +91,7 @@ async def follow(node, query, table):
     return lines
 
 
+@pytest.mark.long_except("0-*")
 @pytest.mark.parametrize(("indexes", "sorted_max"), [((), 9), (INDEXES, 2_000), (INDEXES, 0)])
 @pytest.mark.parametrize("seed", range(2))
 async def test_lists_and_pages_equal_the_model(monkeypatch, indexes, sorted_max, seed):
@@ -172,6 +173,7 @@ async def test_a_live_query_is_silent_about_others_and_keeps_its_filter():
     assert (status, "filter" in body["error"]["message"]) == (400, True)
 
 
+@pytest.mark.long_except("0-prefix=h-", "1-type=*from=now")
 @pytest.mark.parametrize("start", ["", "&from=now"])
 @pytest.mark.parametrize("query", ["prefix=h", "type=host&where=/cpus=8"])
 @pytest.mark.parametrize("asked", [0, 1])

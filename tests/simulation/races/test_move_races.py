@@ -108,6 +108,7 @@ async def cut_off(region):
     region.world.heal()
 
 
+@pytest.mark.long_except("kill-*", "restart-east", "cut_off-west")
 @pytest.mark.parametrize("name", ["east", "west"])
 @pytest.mark.parametrize("fault", [kill, restart, cut_off])
 async def test_a_fault_at_any_point_of_a_move(world, fault, name):

@@ -35,6 +35,7 @@ def consume(*topics):
     return state
 
 
+@pytest.mark.long_except("over a gap")
 @pytest.mark.parametrize("index", [10, 20], ids=["at the end", "over a gap"])
 async def test_what_it_covers_stays_until_it_is_replaced(opted_in, index):
     a, b, _ = opted_in
@@ -160,6 +161,7 @@ async def test_entries_that_it_includes_can_be_repeated(opted_in):
     assert (await b.read(101)).entries == entries(101, 101)
 
 
+@pytest.mark.long_except("100-1", "8-2")
 @pytest.mark.parametrize(("index", "term"), [(100, 1), (8, 2), (10, 2)])
 async def test_one_with_a_wrong_index_or_term_can_be_discarded(opted_in, index, term):
     a, b, c = opted_in

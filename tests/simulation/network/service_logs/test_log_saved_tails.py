@@ -82,6 +82,7 @@ async def test_nothing_is_saved_if_nothing_is_stranded(opted_in):
     assert not any(map(saved_topics, opted_in))
 
 
+@pytest.mark.long_except("true")
 @pytest.mark.parametrize("trims", ["true", "false"])
 async def test_a_snapshot_that_includes_some_is_saved_too(opted_in, trims):
     a, *_ = opted_in
@@ -108,6 +109,7 @@ async def test_entries_behind_an_empty_snapshot_are_saved(opted_in):
     assert (await a.read(11, origin="a", epoch=1, covered="true")).ok().entries == STRANDED
 
 
+@pytest.mark.long_except("b")
 @pytest.mark.parametrize("trimmer", "ab")
 async def test_each_of_several_failovers_keeps_its_own(opted_in, trimmer):
     a, *_ = opted_in
@@ -183,6 +185,7 @@ async def test_a_trim_waits_until_they_can_be_saved(opted_in, monkeypatch):
     assert await read_tail(a, 1, 11) == STRANDED
 
 
+@pytest.mark.long_except("4")
 @pytest.mark.parametrize("write_count", [0, 4, 7])
 async def test_two_nodes_save_them_at_once_and_one_dies(write_count):
     async with LogWorld(node_count=2) as world:
