@@ -19,7 +19,12 @@ from dwcp.config.key_stores import broker_context
 from dwcp.config.region import parse_config
 from dwcp.node.registry_login import registry_of
 from schemas.errors import ConfigError, SchemaRegistryError
+from schemas.framing import IdKind, SchemaName
+from schemas.writer_schemas import WriterSchema
 from tests.harness.logins.servers import form_server
+
+SERVED, FORBIDDEN = SchemaName(IdKind.ID, "1"), SchemaName(IdKind.ID, "2")
+SCHEMA = WriterSchema.of('"string"')
 
 
 def registry(section="mirror", **settings):
@@ -37,7 +42,7 @@ async def served(certificate, client_ca=None):
         seen.certificates.append(request.get_extra_info("ssl_object").getpeercert())
         if (login := request.headers.get("Authorization")) in seen.revoked:
             return web.json_response({"error_code": 401, "message": f"not {login}"}, status=401)
-        return web.json_response({"schema": "text"})
+        return web.json_response({"schema": SCHEMA.text})
 
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificate)
@@ -65,14 +70,14 @@ async def test_a_given_token_is_sent_read_anew_and_never_shown(stores, tmp_path,
     (path := tmp_path / "token").write_text("first\n")
     async with served(stores.server) as server:
         client = registry(section, url=server.url, ca=stores.ca, oauth={"token": {"file": path}})
-        assert await client.schema_text(1) == "text"
+        assert await client.schema(SERVED) == SCHEMA
         path.write_text("s3cret")
         server.revoked.add("Bearer s3cret")
 
         with pytest.raises(SchemaRegistryError, match=r"401 not Bearer \*\*\*$"):
-            await client.schema_text(1)
+            await client.schema(SERVED)
         with pytest.raises(SchemaRegistryError, match="403 Forbidden"):
-            await client.schema_text(2)
+            await client.schema(FORBIDDEN)
 
     assert server.headers[0]["Authorization"] == "Bearer first"
 
@@ -82,7 +87,7 @@ async def test_a_fetched_token_is_shared_until_it_is_refused(stores, issuer, oau
     oauth["extensions"] = {"logicalCluster": "lsrc-1", "identityPoolId": "pool-2"}
     async with served(stores.server) as server:
         client = registry(url=server.url, ca=stores.ca, oauth=oauth)
-        assert [await client.schema_text(1) for _ in range(2)] == ["text", "text"]
+        assert [await client.schema(SERVED) for _ in range(2)] == [SCHEMA, SCHEMA]
         assert len(issuer.requests) == 1
         headers = server.headers[0]
         assert headers["target-sr-cluster"] == "lsrc-1"
@@ -90,13 +95,13 @@ async def test_a_fetched_token_is_shared_until_it_is_refused(stores, issuer, oau
 
         server.revoked.add(headers["Authorization"])
         with pytest.raises(SchemaRegistryError, match="401"):
-            await client.schema_text(1)
+            await client.schema(SERVED)
         issuer.secret += "!"
         with pytest.raises(SchemaRegistryError, match="refused the client dwcp: 401"):
-            await client.schema_text(1)
+            await client.schema(SERVED)
         issuer.reset()
         issuer.lifetime_s += 100  # or it would sign the same token within a second
-        assert await client.schema_text(1) == "text"
+        assert await client.schema(SERVED) == SCHEMA
 
 
 async def test_a_client_certificate_is_shown_and_read_anew(stores, tmp_path):
@@ -105,12 +110,12 @@ async def test_a_client_certificate_is_shown_and_read_anew(stores, tmp_path):
     key.write_bytes(stores.cert.with_suffix(".key").read_bytes())
     async with served(stores.server, stores.ca) as server:
         with pytest.raises(SchemaRegistryError):
-            await registry(url=server.url, ca=stores.ca).schema_text(1)
+            await registry(url=server.url, ca=stores.ca).schema(SERVED)
         client = registry(url=server.url, ca=stores.ca, cert=cert, key=key)
-        await client.schema_text(1)
+        await client.schema(SERVED)
         cert.write_bytes((stores.folder / "broker.pem").read_bytes())
         key.write_bytes((stores.folder / "broker.key").read_bytes())
-        await client.schema_text(1)
+        await client.schema(SERVED)
 
     first, second = (str(certificate["subject"]) for certificate in server.certificates)
     assert "client" in first
@@ -127,7 +132,7 @@ async def test_a_password_is_read_anew(stores, tmp_path):
         client = registry(url=server.url, ca=stores.ca, username="dwcp", password={"file": path})
         for content in ("first\n", "the second", ""):
             path.write_text(content)
-            await client.schema_text(1)
+            await client.schema(SERVED)
     sent = [headers["Authorization"] for headers in server.headers]
     assert sent == [basic("first"), basic("the second"), basic("the second")]
 
@@ -141,9 +146,9 @@ async def test_a_password_works_with_or_without_its_variable_s_newline(
         server.revoked.add(basic(wrong))
         login = {"username": "dwcp", "password": {"env": "PASSWORD"}}
         client = registry(url=server.url, ca=stores.ca, **login)
-        await client.schema_text(1)
+        await client.schema(SERVED)
         server.headers.clear()
-        await client.schema_text(1)
+        await client.schema(SERVED)
     assert [headers["Authorization"] for headers in server.headers] == [basic(known)]
 
 
@@ -205,6 +210,6 @@ async def test_an_ordinary_authority_is_trusted_on_every_python(ordinary, issuer
     with form_server(issuer.answer, ordinary.server) as token_url:
         oauth |= {"token_url": token_url, "ca": ordinary.ca, "truststore": {}}
         async with served(ordinary.server) as server:
-            assert await registry(url=server.url, ca=ordinary.ca, oauth=oauth).schema_text(1)
+            assert await registry(url=server.url, ca=ordinary.ca, oauth=oauth).schema(SERVED)
             with pytest.raises(SchemaRegistryError, match="CERTIFICATE_VERIFY_FAILED"):
-                await registry(url=server.url).schema_text(1)
+                await registry(url=server.url).schema(SERVED)
