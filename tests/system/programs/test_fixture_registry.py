@@ -55,7 +55,7 @@ def test_each_region_gets_its_own_registry_before_its_node_starts(tmp_path, monk
     monkeypatch.setattr(EmbeddedRegistry, "start", start)
     monkeypatch.setattr(EmbeddedRegistry, "stop", stop)
     monkeypatch.setattr(NodeProcess, "start", start_node)
-    monkeypatch.setattr(KafkaBroker, "start", AsyncMock())
+    monkeypatch.setattr(KafkaBroker, "start", AsyncMock(return_value=None))
     monkeypatch.setattr(Regions, "_wait_for_links", AsyncMock())
     options = {"config": {"state": {"merge_rules": 1}}, "backend": "embedded", "registry": True}
     with (
