@@ -139,7 +139,7 @@ def test_a_quota_can_be_set_before_the_first_node_starts(broker_pool):
     with running(broker_pool.lend()) as broker:
         words = ["quota", "set", "--client=early", "--json", "--bootstrap", broker.bootstrap]
         try:
-            result = CliRunner().invoke(main, [*words, "--produce-mib=1"])
+            result = CliRunner().invoke(main, [*words, "--produce-mib=0.05"])
         finally:
             CliRunner().invoke(main, [*words, "--produce-mib=0"])
 
