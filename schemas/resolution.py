@@ -187,14 +187,24 @@ def _paired(theirs: list[Type], ours: list[Type]) -> _Fields:
         for alias in _aliases(field):
             if alias in sources and sources[alias] is None and name in unknown:
                 sources[alias] = unknown.pop(name)
-    missing = [name for name in sources.keys() - _WITHOUT_EFFECT if sources[name] is None]
+    missing = [f for f in ours if sources[f["name"]] is None and f["name"] not in _WITHOUT_EFFECT]
     suspects = {}
-    for name in unknown:
-        if meant := _resembled(name, missing):
+    for name, field in unknown.items():
+        alike = [one["name"] for one in missing if _kinds(one) & _kinds(field)]
+        if meant := _resembled(name, [one["name"] for one in missing], 1.0) or _resembled(
+            name, alike
+        ):
             suspects[name] = f"call it {meant}, or give it that alias"
         elif "deltas" in sources and _resembled(name, _WRITING_IN_JSON, 1.0):
             suspects[name] = f"Avro says that with operation and deltas; {_REMEDY}"
     return _Fields([(field, sources[field["name"]]) for field in ours], suspects)
+
+
+def _kinds(field: Type) -> set[str]:
+    """Return the kinds of type that a field's values can be read as, except null."""
+    branches = field["type"] if isinstance(field["type"], list) else [field["type"]]
+    kinds = {kind_of(branch) for branch in branches} - {"null"}
+    return {read_as for kind in kinds for read_as in _READ_AS.get(kind, (kind,))}
 
 
 def _resembled(name: str, known: Iterable[str], likeness_min: float = _LIKENESS_MIN) -> str | None:

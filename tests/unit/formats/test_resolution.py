@@ -78,6 +78,10 @@ COMPATIBLE = {
     "nullable": (edited(entity_type=OPTIONAL, key_space=OPTIONAL), CHANGE),
     "unused symbol": (MORE_OPERATIONS, CHANGE),
     "union": ([OTHER, edited()], ("dwcp.StateChange", CHANGE)),
+    "similar name": (
+        edited({"name": "seen_at", "type": "long"}, seen=None),
+        CHANGE | {"seen_at": 1},
+    ),
     "empty lifetime": (edited({"name": "ttl_s", **OPTIONAL}), CHANGE),
 }
 
