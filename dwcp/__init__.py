@@ -1,3 +1,7 @@
 """DWCP: cross-region state replication for Kafka."""
 
+from dwcp.hidden_packages import explain_hidden_packages
+
 __version__ = "0.7.0"
+
+explain_hidden_packages()
