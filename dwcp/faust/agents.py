@@ -10,6 +10,7 @@ One error is left to Faust: an agent looks up the entity of a tombstone, and has
 """
 
 import asyncio
+import functools
 import sys
 from collections.abc import Awaitable
 from contextvars import ContextVar
@@ -20,14 +21,34 @@ from faust.exceptions import DecodeError, PartitionsMismatch
 from faust.sensors import SensorDelegate
 
 from dwcp.faust.models import MergedEntity
+from dwcp.faust.once import Derive, without_kafka
 from dwcp.faust.tables import entity_tables
 
 _RESTART_PAUSE_S: Final = 0.02  # Faust ends the worker at 100 restarts in a second
+_ACTOR_OPTIONS: Final = {"index", "active_partitions", "stream", "channel"}
 _actor: ContextVar[Any] = ContextVar("actor", default=None)
 
 
 class Agent(faust.Agent):  # type: ignore[misc] # faust is untyped
-    """Other agents restart as Faust's do."""
+    """Other agents restart as Faust's do.
+
+    Attributes:
+        derive: The function of which `App.exactly_once` has made this agent.
+    """
+
+    derive: Derive | None = None
+
+    def __call__(self, *args: Any, **options: Any) -> Any:
+        """Given an event's value, call `derive`. Faust itself calls an agent to start an actor."""
+        if self.derive is not None and (args or options.keys() - _ACTOR_OPTIONS):
+            return self.derive(*args, **options)
+        return super().__call__(*args, **options)
+
+    def test_context(self, *args: Any, **options: Any) -> Any:
+        """See `faust.Agent`. With `derive`, `results` has a list of changes for each event."""
+        if self.derive is not None:
+            options.setdefault("fun", functools.partial(without_kafka, self.derive))
+        return super().test_context(*args, **options)
 
     @property
     def may_fill_entity_table(self) -> bool:

@@ -15,13 +15,15 @@ from connectors.producer import STATE_TOPIC
 from connectors.regions import visible_partition_count
 from dwcp.faust import exact_json
 from dwcp.faust.agents import Agent, Sensors
+from dwcp.faust.avro_values import entity_id_of
 from dwcp.faust.driver import CommittedTransport
-from dwcp.faust.models import Change, MergedEntity, MergedSchema
+from dwcp.faust.forwarding import Event, Stream
+from dwcp.faust.models import Change, EventSchema, MergedEntity, MergedSchema, record_value
 from dwcp.faust.once import Derive, OnceAgent
 from dwcp.faust.rebalancing import Assignor, FlowControl
 from dwcp.faust.service_logs import LogFollower, snapshot_chunks
 from dwcp.faust.tables import SIZE_LIMIT, AnyKeyPage, EntityTable, widen_changelog
-from schemas.errors import ConfigError, DwcpError, InvalidChangeError, LogError
+from schemas.errors import ConfigError, DwcpError, LogError
 from schemas.ids import check_region
 from schemas.partitioning import partition_of
 from streams.service_logs.io.catalog import topic_of
@@ -44,6 +46,9 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             "producer_max_request_size": REQUEST_BYTES_MAX,
             "PartitionAssignor": Assignor,
             "Agent": Agent,
+            "Event": Event,
+            "Schema": EventSchema,
+            "Stream": Stream,
         }
         super().__init__(*args, **defaults | settings)
         exact_json.install()
@@ -132,7 +137,8 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         """Make an agent of a function that returns or yields the changes for one event's value.
 
         The changes of each event are stored once, through kills and rebalances. The function may
-        be called again for an event. No other agent of this app may read the topic.
+        be called again for an event. No other agent of this app may read the topic. A test may
+        call the agent like the function, or use its `test_context()`.
         """
         if not source.topics or self._once_topics.intersection(source.topics):
             remedy = "give topics by name, and each to one function"
@@ -146,7 +152,7 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
             agent = self.agent(unacknowledged, name=name)(
                 OnceAgent(source, derive, self._place, STATE_TOPIC).run
             )
-            agent.help = derive.__doc__
+            agent.help, agent.derive = derive.__doc__, derive
             return agent
 
         return add_agent
@@ -205,10 +211,8 @@ class App(faust.App):  # type: ignore[misc] # faust is untyped
         return self._kafka_log
 
     async def _place(self, change: Change) -> Append:
-        if not isinstance(change, Change):
-            raise InvalidChangeError("change", change, "give a dwcp.faust.Change")
-        value = change.dumps()
+        value, entity_id = record_value(change), entity_id_of(change.entity)
         if not self._state_partition_count:
             self._state_partition_count = await visible_partition_count(self._kafka(), STATE_TOPIC)
-        partition = partition_of(change.entity, self._state_partition_count)
-        return Append(STATE_TOPIC, partition, [NewRecord(change.entity.encode(), value)])
+        partition = partition_of(entity_id, self._state_partition_count)
+        return Append(STATE_TOPIC, partition, [NewRecord(entity_id.encode(), value)])

@@ -6,6 +6,7 @@ fetched and reads the group's offsets again.
 """
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import chain
 from typing import Any, Final, TypeVar
@@ -18,7 +19,9 @@ from faust.types import TP
 from connectors.cluster_identity import IDENTITY
 from connectors.kafka import faust_consumer
 from connectors.kafka.cluster import Cluster
+from connectors.kafka.consumer.offsets import partition_offsets
 from connectors.kafka.consumer.topic_identity import TopicIdentity, count_partitions, identify
+from connectors.kafka.errors import mapped
 from connectors.kafka.faust_consumer import Epoch, Fetched
 from connectors.kafka.faust_transport import client_settings
 from connectors.topic_ids import NO_TOPIC_ID
@@ -127,6 +130,43 @@ class Consumer(faust_consumer.Consumer):
             await self._check_topics()
             await self.sleep(CHECK_S)
 
+    def report_offsets(self, tps: Iterable[TP]) -> None:
+        """Give the monitor the group's offsets in those partitions that are open."""
+        monitor, progress = self.app.monitor, self.open_partitions
+        offsets = {tp: progress[tp].committed or 0 for tp in tps if tp in progress}
+        monitor.on_tp_commit(offsets)
+        for tp, offset in offsets.items():
+            if monitor.tp_end_offsets.get(tp, 0) < offset:  # it has passed a transaction's marker
+                monitor.track_tp_end_offset(tp, offset)
+
+    @Service.task  # type: ignore[untyped-decorator] # faust is untyped
+    async def _watch_lag(self) -> None:
+        """Faust learns an end only with records, so not while an agent is idle or stuck."""
+        while not self.should_stop and not self.app.client_only:
+            await self.sleep(CHECK_S)
+            with contextlib.suppress(LogError), mapped("ask for end offsets"):
+                await self._report_ends()
+
+    async def _report_ends(self) -> None:
+        if not (progress := self.open_partitions):
+            return
+        bounds = await partition_offsets(self._cluster, [*progress])
+        if progress is not self.open_partitions:
+            return
+        for tp, offsets in bounds.items():
+            if not isinstance(offsets, LogError):
+                self.app.monitor.track_tp_end_offset(TP(*tp), offsets.high_watermark)
+        self.report_offsets(tp for tp in progress if progress[tp].committed is not None)
+
+    async def on_partitions_assigned(self, assigned: set[TP], generation_id: int = 0) -> None:
+        """Show no lag in partitions that another worker has now. Gauges cannot be removed."""
+        monitor = self.app.monitor
+        for tp in monitor.tp_end_offsets.keys() - assigned:
+            monitor.track_tp_end_offset(tp, monitor.tp_committed_offsets.pop(tp, 0))
+            monitor.tp_end_offsets.pop(tp, None)
+            monitor.tp_read_offsets.pop(tp, None)
+        await super().on_partitions_assigned(assigned, generation_id)
+
     async def _check_topics(self) -> None:
         async with self._checking:
             present = self.identities | await self._ask(identify, set(self.identities))
@@ -190,6 +230,12 @@ class Consumer(faust_consumer.Consumer):
             if message.tp in offsets and message.generation_id == self.app.consumer_generation_id:
                 offsets[message.tp] = min(offsets[message.tp], message.offset)
         return {} if self.crashed else offsets
+
+    async def _commit_offsets(self, offsets: Mapping[TP, int], **options: Any) -> bool:
+        """Faust gives the monitor the offsets of a failed commit too."""
+        is_committed = await super()._commit_offsets(offsets, **options)
+        self.report_offsets(offsets)
+        return is_committed
 
     async def _commit(self, offsets: Mapping[TP, int]) -> bool:
         return await self.app.producer.store_changelogs() and await super()._commit(offsets)

@@ -1,22 +1,33 @@
 """DWCP's events as Faust models, and the codec `dwcp`."""
 
+import contextlib
 import json
 from typing import Any, Final
 
 import faust
+import structlog
 from faust.exceptions import ValueDecodeError
 from faust.serializers import codecs
+from faust.utils import json as faust_json
 
+from dwcp.faust.avro_values import json_change
+from dwcp.faust.reading import change_fields, read_event
 from schemas.absence import absence_in
 from schemas.changes import check_integers, dump_text
-from schemas.errors import DwcpError, InvalidChangeError, MalformedEventError
+from schemas.errors import DwcpError, EventError, InvalidChangeError, MalformedEventError
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.framing import merged_entity
-from schemas.registry import Record, decode_event
+from schemas.input_forms import Form, form_of
+from schemas.registry import Record
 from schemas.written_changes import check_written
 from streams.state.merged.records import version_of
+from streams.topics import MERGED, REPLICA, STATE
+
+log = structlog.get_logger(__name__)
 
 CODEC: Final = "dwcp"
+ENTITY_HEADER: Final = "dwcp.entity"  # of a forwarded tombstone, whose key may be another
+_NULL_DELETE: Final = "an earlier release has forwarded it without its entity's id"
 
 
 class MergedEntity(faust.Record, serializer="json"):  # type: ignore[misc,call-arg] # faust is untyped
@@ -40,6 +51,8 @@ class MergedEntity(faust.Record, serializer="json"):  # type: ignore[misc,call-a
 class Change(faust.Record, serializer=CODEC, include_metadata=False):  # type: ignore[misc,call-arg] # faust is untyped
     """A change of one entity, with the fields of `POST /state`; `delete` is its null document.
 
+    Values may also be what an Avro reader returns; see `avro_values`.
+
     Example:
         Change("vm-17", patch={"/power": "on"}, add={"/starts": 1})
     """
@@ -54,58 +67,125 @@ class Change(faust.Record, serializer=CODEC, include_metadata=False):  # type: i
     delete: bool = False
     ttl_s: Any = None
 
+    @classmethod
+    def from_data(cls, data: Any, **options: Any) -> Any:
+        """Also take the `StateChange` that the codec reads."""
+        is_event = isinstance(data, dict) and "entity" not in data and "deltas" in data
+        return super().from_data(change_fields(data) if is_event else data, **options)
+
 
 class EventCodec(codecs.Codec):  # type: ignore[misc] # faust is untyped
-    """Reads any of DWCP's Avro events as a dictionary, and writes a `Change`.
+    """Reads any of DWCP's events as a dictionary, and writes a `Change`.
 
     A change is written as JSON, which names neither a region nor a time: it takes those of the
     Kafka that stores it, so a worker's settings and clock cannot make it a dead letter.
     """
 
-    def _loads(self, value: bytes) -> Record:
-        return decode_event(value)[1]
+    def _loads(self, value: bytes) -> Any:
+        return read_event(value)
 
-    def _dumps(self, fields: Record) -> bytes:
+    def _dumps(self, fields: Record | None) -> bytes | None:
+        if fields is None:  # a tombstone that is forwarded
+            return None
         written = {name: value for name, value in fields.items() if value is not None}
         if not isinstance(is_delete := written.pop("delete", False), bool):
             raise InvalidChangeError("delete", is_delete, "give True or False")
         if is_delete and written.setdefault("document", None) is not None:
             raise InvalidChangeError("delete", value=True, remedy="give no document with it")
-        document = check_written(written)
-        deltas = [] if "document" in written else field_deltas(written)
-        check_integers(document, deltas)
-        if needs_seen(deltas):
-            raise InvalidChangeError("change", written, "write discard and concurrent over HTTP")
-        return dump_text(written).encode()
+        with contextlib.suppress(InvalidChangeError):  # most changes are JSON already
+            return _dump_change(written)
+        return _dump_change(json_change(written))
 
 
+def _dump_change(written: Record) -> bytes:
+    document = check_written(written)
+    deltas = [] if "document" in written else field_deltas(written)
+    check_integers(document, deltas)
+    if needs_seen(deltas):
+        raise InvalidChangeError("change", written, "write discard and concurrent over HTTP")
+    return dump_text(written).encode()
+
+
+class _Decoded(codecs.Codec):  # type: ignore[misc] # faust is untyped
+    """Lets Faust make a model of what has been read already."""
+
+    def _loads(self, fields: Record) -> Record:
+        return fields
+
+
+_DECODED: Final = _Decoded()
 codecs.register(CODEC, EventCodec())
 
 
+def record_value(change: Change) -> bytes:
+    """Return a change as `dwcp.state` takes it; raises `InvalidChangeError`."""
+    if not isinstance(change, Change):
+        raise InvalidChangeError("change", change, "give a dwcp.faust.Change")
+    value: bytes = change.dumps()
+    return value
+
+
+class Unread:
+    """Stands for a record that cannot be read, and that must not stop an agent."""
+
+
+class EventSchema(faust.Schema):  # type: ignore[misc] # faust is untyped
+    """Faust's default, but the codec `dwcp` gets the headers too, which may name the schema."""
+
+    def loads_value(self, app: Any, message: Any, **options: Any) -> Any:
+        """Return the value of a record; raises ValueDecodeError."""
+        serializer = options.get("serializer") or self.value_serializer
+        if serializer != CODEC or message.value is None:
+            return super().loads_value(app, message, **options)
+        headers = [*dict(message.headers or ()).items()]
+        try:
+            fields = read_event(message.value, headers)
+        except EventError as error:
+            is_framed = form_of(message.value, headers) is Form.FRAMED
+            if is_framed and message.topic in (STATE, REPLICA):
+                return Unread()  # only a registry knows its schema, but its node appends a copy
+            raise ValueDecodeError(f"{_place_of(message)}: {error}") from error
+        return app.serializers.loads_value(self.value_type, fields, serializer=_DECODED)
+
+
 class MergedSchema(faust.Schema):  # type: ignore[misc] # faust is untyped
-    """Reads `dwcp.merged`. A codec cannot: it sees neither tombstones nor headers."""
+    """Reads `dwcp.merged`, and the topics derived from it. A codec sees no tombstones."""
 
     def __init__(self) -> None:
         super().__init__(key_type=str, key_serializer="raw")
 
-    def loads_value(self, _app: Any, message: Any, **_: Any) -> MergedEntity:
+    def loads_value(self, _app: Any, message: Any, **_: Any) -> MergedEntity | Unread:
         """Return the entity of a record or a tombstone; raises ValueDecodeError."""
+        if message.topic != MERGED and message.value == b"null":
+            log.warning("delete.skipped", place=_place_of(message), reason=_NULL_DELETE)
+            return Unread()
         try:
-            return _tombstone(message) if message.value is None else _entity(message.value)
-        except (DwcpError, ValueError) as error:
-            place = f"{message.topic}, partition {message.partition}, offset {message.offset}"
-            raise ValueDecodeError(f"{place} is no merged entity: {error}") from error
+            if message.topic != MERGED and (message.value or b"").startswith(b"{"):
+                sent: MergedEntity = MergedEntity.loads(message.value)  # by `send` or `echo`
+                return sent
+            return read_entity(message)
+        except (DwcpError, TypeError, ValueError) as error:
+            raise ValueDecodeError(f"{_place_of(message)} is no merged entity: {error}") from error
+
+    def dumps_key(self, app: Any, key: Any, **options: Any) -> Any:
+        """Write a group's key that is no text as JSON."""
+        is_text = isinstance(key, str | bytes | faust.Record)
+        return super().dumps_key(app, key if is_text else faust_json.dumps(key), **options)
 
 
-def _tombstone(message: Any) -> MergedEntity:
-    version = version_of(message.headers or ())
-    if version is None or not message.key:
+def read_entity(record: Any) -> MergedEntity:
+    """Return the entity of a record of `dwcp.merged`; raises EventError or ValueError."""
+    if record.value is not None:
+        fields = merged_entity(record.value)
+        return MergedEntity(**fields | {"document": json.loads(fields["document"])})
+    headers = dict(record.headers or ())
+    version, key = version_of(headers.items()), headers.get(ENTITY_HEADER, record.key)
+    if version is None or not key:
         raise MalformedEventError("a tombstone without a key or a version")
-    entity = MergedEntity(message.key.decode(), "", None, version)
-    entity.absence = str(absence_in(message.headers) or "")
+    entity = MergedEntity(key.decode(), "", None, version)
+    entity.absence = str(absence_in(headers.items()) or "")
     return entity
 
 
-def _entity(value: bytes) -> MergedEntity:
-    fields = merged_entity(value)
-    return MergedEntity(**fields | {"document": json.loads(fields["document"])})
+def _place_of(message: Any) -> str:
+    return f"{message.topic}, partition {message.partition}, offset {message.offset}"

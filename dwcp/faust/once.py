@@ -9,7 +9,7 @@ offsets are written with the changes, and Faust goes back to them at each start 
 import asyncio
 import inspect
 from collections import defaultdict
-from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Iterable
 from typing import Any, Final, NamedTuple
 
 from faust.types import TP
@@ -19,7 +19,7 @@ from connectors.kafka.consumer.progress import Progress
 from connectors.kafka.faust_transport import client_settings
 from connectors.kafka.offset_writer import Derived, OffsetWriter
 from connectors.log import Append
-from dwcp.faust.models import Change
+from dwcp.faust.models import Change, Unread, record_value
 from schemas.errors import ConfigError, DwcpError
 
 Changes = Iterable[Change] | None
@@ -28,6 +28,22 @@ Derive = Callable[[Any], Changes | Awaitable[Changes] | AsyncIterable[Change]]
 EVENTS_MAX: Final = 500  # that wait for the next transaction
 TRANSACTION_BYTES: Final = 1 << 20  # it takes no further event then, to end within its timeout
 RELEASE_S: Final = 5.0  # for open transactions to end, at a revocation or a stop
+
+
+async def _derived(derive: Derive, value: Any) -> list[Change]:
+    changes = derive(value)
+    if isinstance(changes, AsyncIterable):
+        return [change async for change in changes]
+    return list((await changes if inspect.isawaitable(changes) else changes) or ())
+
+
+async def without_kafka(derive: Derive, stream: Any) -> AsyncIterator[list[Change]]:
+    """Yield each event's changes, and raise what would end a worker: the agent in a unit test."""
+    async for value in stream:
+        changes = await _derived(derive, value)
+        for change in changes:
+            record_value(change)
+        yield changes
 
 
 class _Assigned(NamedTuple):
@@ -77,6 +93,8 @@ class OnceAgent:
             message = event.message
             if (progress := self._app.consumer.open_partitions.get(message.tp)) is None:
                 continue  # the partition's next owner reads it again
+            # Faust counts only the messages whose offsets it commits.
+            self._app.sensors.on_message_in(message.tp, message.offset, message)
             try:
                 appends = [await self._place(change) for change in await self._changes(message)]
             except Exception as error:
@@ -85,6 +103,7 @@ class OnceAgent:
                     f"at {message.topic}, partition {message.partition}, offset {message.offset}"
                 )
                 raise
+            self._app.sensors.on_message_out(message.tp, message.offset, message)
             assigned = _Assigned(message.tp, progress)
             await self._pending.put((assigned, Derived(message.offset, appends)))
             self._queued_until[assigned] = message.offset + 1
@@ -113,10 +132,8 @@ class OnceAgent:
         if self._app.topics.acks_enabled_for(message.topic):
             remedy = "another agent commits its offsets: move that agent to an app of its own"
             raise ConfigError("topic", message.topic, remedy)
-        changes = self._derive((await self._source.decode(message, propagate=True)).value)
-        if isinstance(changes, AsyncIterable):
-            return [change async for change in changes]
-        return (await changes if inspect.isawaitable(changes) else changes) or ()
+        event = await self._source.decode(message, propagate=True)
+        return [] if isinstance(event.value, Unread) else await _derived(self._derive, event.value)
 
     async def _commit_all(self) -> None:
         while True:
@@ -132,12 +149,18 @@ class OnceAgent:
             owned = {} if self._app.should_stop else self._app.consumer.open_partitions
             async with asyncio.TaskGroup() as tasks:
                 self._writes = [
-                    tasks.create_task(self._writer(assigned).write(batch))
+                    tasks.create_task(self._write(assigned, batch))
                     for assigned, batch in batches.items()
                     if owned.get(assigned.tp) is assigned.progress
                 ]
             for _ in range(event_count):
                 self._pending.task_done()
+
+    async def _write(self, assigned: _Assigned, batch: list[Derived]) -> None:
+        await self._writer(assigned).write(batch)
+        if batch:
+            assigned.progress.committed = batch[-1].offset + 1
+            self._app.consumer.report_offsets([assigned.tp])
 
     def _writer(self, assigned: _Assigned) -> OffsetWriter:
         if assigned not in self._writers:

@@ -1,12 +1,15 @@
 """The models, the codec and the declarations of users' Faust apps."""
 
+import contextlib
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 import pytest
-from faust.exceptions import ValueDecodeError
+from faust.exceptions import Skip, ValueDecodeError
 from faust.serializers import codecs
+from faust.types import TP
 
+from connectors.kafka.consumer.progress import Progress
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.faust import App, Change, MergedEntity
 from dwcp.faust.tables import drop_copies
@@ -14,9 +17,11 @@ from schemas.errors import ConfigError, InvalidChangeError
 from schemas.partitioning import partition_of
 from schemas.registry import HEADER_BYTES, encode_event
 from schemas.state_records import changes_of
+from schemas.written_changes import read_written
 from streams import topics
 from tests.harness.log_vectors import batch
 
+ORDERS = TP("orders", 0)
 FIELDS = {"entity_id": "vm-ü", "entity_type": "vm", "version": 7}
 EVENT = encode_event("MergedEntity", FIELDS | {"document": '{"n":4,"__faust":{"ns":"x"}}'})
 ENTITY = MergedEntity(**FIELDS, document={"n": 4, "__faust": {"ns": "x"}})
@@ -112,6 +117,117 @@ def test_the_codec_reads_any_event():
 
 
 @pytest.mark.parametrize(
+    "change",
+    [
+        Change("e", add={"/n": 1}),
+        Change("e", "vm", document={"__faust": {"ns": "x"}, "n": 10**30}, ttl_s=5),
+        Change("e", patch={"/a": None, "/b": {"c": [1]}}, remove=["/d"], insert={"/s": [1, [2]]}),
+        Change("e", ttl_s=1.5),
+        Change("e", delete=True),
+    ],
+)
+def test_a_change_is_read_as_it_was_written(change):
+    assert Change.loads(change.dumps()).asdict() == change.asdict()
+
+
+ADD_JSON = b'{"entity": "e", "add": {"/n": 1}}'
+ADD_AVRO = encode_event("StateChange", read_written(ADD_JSON, "") | {"key_space": ""})
+ADD_DATA = ADD_AVRO[HEADER_BYTES:]
+SCHEMA_ID = b"\0\0\0\0\x11"
+
+
+async def through_codec(app, value, headers=(), topic=topics.STATE, **options):
+    message = SimpleNamespace(
+        key=b"e", value=value, headers=headers, topic=topic, partition=1, offset=5
+    )
+    source = app.topic(topic, **options or {"value_serializer": "dwcp"})
+    return (await source.decode(message, propagate=True)).value
+
+
+@pytest.mark.parametrize(
+    ("value", "headers"),
+    [
+        (ADD_AVRO, ()),
+        (ADD_JSON, ()),
+        (ADD_JSON[:-1] + b', "document": null, "__faust": {"ns": "other.Model"}}', ()),
+        (SCHEMA_ID + ADD_DATA, ()),
+        (b"\1" + bytes(range(16)) + ADD_DATA, ()),
+        (ADD_DATA, [("__value_schema_id", SCHEMA_ID)]),
+    ],
+)
+async def test_the_codec_reads_every_form_of_a_change(app, value, headers):
+    event = await through_codec(app, value, headers)
+    change = await through_codec(app, value, headers, value_type=Change)
+
+    assert event["deltas"] == [{"path": "/n", "operation": "add", "value": 1}]
+    assert (event["entity_id"], change) == ("e", Change("e", add={"/n": 1}))
+
+
+@pytest.mark.parametrize(
+    ("value", "field", "content"),
+    [
+        (SCHEMA_ID + EVENT[HEADER_BYTES:], "entity_id", "vm-ü"),
+        (b'{"name": "etl", "tasks": []}', "name", "etl"),
+    ],
+)
+async def test_the_codec_reads_the_other_topics(app, value, field, content):
+    assert (await through_codec(app, value, topic="other"))[field] == content
+
+
+async def test_only_a_record_that_its_node_will_convert_is_left_out(app):
+    evolved = SCHEMA_ID + ADD_DATA + b"\0"
+    stream = app.topic(topics.STATE, value_serializer="dwcp").stream()
+    app.flow_control.resume()
+
+    for value in (evolved, ADD_JSON):
+        await stream.channel.put(await through_codec(app, value))
+
+    async with contextlib.aclosing(aiter(stream)) as events:
+        assert (await anext(events))["entity_id"] == "e"
+    for value, topic in [
+        (evolved, "other"),
+        (b'{"entity": 1}', topics.STATE),
+        (b"x", topics.STATE),
+    ]:
+        with pytest.raises(ValueDecodeError, match="partition 1, offset 5"):
+            await through_codec(app, value, topic=topic)
+
+
+async def test_an_entity_that_was_sent_to_a_derived_topic_is_read(app):
+    derived = app.merged_topic().derive_topic(topics=["copy"])
+
+    for entity in (ENTITY, MergedEntity("vm-ü", "", None, 8)):
+        value, _ = derived.prepare_value(entity, None)
+        assert (await decoded(app, value)).value == entity
+
+
+async def test_a_delete_that_was_forwarded_as_null_stops_no_agent(app):
+    stream = app.merged_topic().derive_topic(topics=["t"]).stream().filter(lambda e: e.entity_id)
+    app.flow_control.resume()
+
+    for value in (b"null", EVENT):
+        await stream.channel.put((await decoded(app, value)).value)
+
+    async with contextlib.aclosing(aiter(stream)) as entities:
+        assert await anext(entities) == ENTITY
+
+
+@pytest.mark.parametrize(
+    ("key", "version", "is_skipped"), [(b"", 6, True), (b"", 8, False), (b"rack-1", 6, False)]
+)
+async def test_a_delete_for_every_group_does_not_undo_a_later_put(app, key, version, is_skipped):
+    stream = app.merged_topic().stream()
+
+    def deliver(entity):
+        stream.current_event = SimpleNamespace(value=entity, message=SimpleNamespace(key=key))
+        stream.skip_outdated_delete(entity)
+
+    deliver(ENTITY)
+    with pytest.raises(Skip) if is_skipped else contextlib.nullcontext():
+        deliver(MergedEntity("vm-ü", "", None, version))
+
+
+@pytest.mark.parametrize(
     ("change", "operation"),
     [
         (Change("a", "vm", document={}), "put"),
@@ -181,3 +297,36 @@ async def test_entities_that_another_topic_may_have_brought_stay(app, partitions
     drop_copies(app, range(4))
 
     assert set(table) == kept
+
+
+@pytest.fixture
+async def consumer(app):
+    """It has read `ORDERS` from the group's offset 3, and the partition ends at 9."""
+    consumer = app.consumer
+    consumer._thread.thread_loop.close()  # it never runs
+    consumer._progress, consumer._opened_in = {ORDERS: Progress(3)}, consumer.epoch
+    consumer.assignment = lambda: {ORDERS}
+    app.monitor.track_tp_end_offset(ORDERS, 9)
+    return consumer
+
+
+@pytest.mark.parametrize(("is_stored", "offsets"), [(False, (3, 9)), (True, (10, 10))])
+async def test_the_monitor_shows_only_stored_commits(app, consumer, is_stored, offsets):
+    consumer._committing = consumer._progress
+    consumer._commit = AsyncMock(return_value=is_stored)
+    app.producer = AsyncMock()
+
+    await consumer._commit_offsets({ORDERS: 10})
+
+    assert (app.monitor.tp_committed_offsets[ORDERS], app.monitor.tp_end_offsets[ORDERS]) == offsets
+
+
+async def test_the_monitor_shows_no_lag_of_another_workers_partition(app, consumer):
+    app.monitor.on_tp_commit({ORDERS: 3})
+    consumer._on_partitions_assigned = AsyncMock()
+
+    with patch.object(app.monitor, "track_tp_end_offset") as gauge:
+        await consumer.on_partitions_assigned(set())
+
+    gauge.assert_called_once_with(ORDERS, 3)
+    assert app.monitor.tp_end_offsets == app.monitor.tp_committed_offsets == {}

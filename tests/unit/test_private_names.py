@@ -64,6 +64,7 @@ THEIRS = {
     PartitionAssignor: "_perform_assignment",
     Conductor: "_tp_to_callback_lock",
     faust.App: "_create_directories _new_transport",
+    faust.Stream: "_format_key",
     faust.Table: "_serializer_from_type",
     faust.Agent: "_actors _execute_actor",
     Web: "_runner _transport_handlers",
@@ -83,7 +84,9 @@ OURS = {
     "streams/worker/faust_driver.py": "_has_room _create_member _as_record _is_round_small",
     "dwcp/faust/driver.py": "_unstored _refusal _settle",
     "dwcp/faust/consumer.py": "_cluster _checking _ask _check_topics _watch_topics"
-    " _is_drain_over _last_ids _is_new _collect_acks _progress",
+    " _is_drain_over _last_ids _is_new _collect_acks _progress _watch_lag _report_ends",
+    "dwcp/faust/forwarding.py": "_options_for _is_read_as_json _groups _put_versions _recall"
+    " _note _skip_unread _generation",
     "dwcp/faust/agents.py": "_run _actor _is_removed_already",
     "dwcp/faust/rebalancing.py": "_assign_existing",
     "connectors/kafka/faust_consumer.py": "_progress _committing _sought_in _opened_in _deliver"

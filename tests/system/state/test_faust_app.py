@@ -31,6 +31,14 @@ async def kafka(kafka_broker, tmp_path, monkeypatch):
         yield kafka
 
 
+async def until_monitored(app, topic, *, committed, end):
+    def shown():
+        monitor, tp = app.monitor, (topic, 0)
+        return monitor.tp_committed_offsets.get(tp), monitor.tp_end_offsets.get(tp)
+
+    await until(lambda: shown() == (committed, end), 20, "the monitor's offsets")
+
+
 async def test_writers_that_take_turns_write_for_each_record_once(kafka, monkeypatch):
     monkeypatch.setattr(offset_writer, "RETRY_S", 0.1)
     await kafka.feed(*[b""] * 10)
@@ -207,20 +215,26 @@ async def test_no_commit_passes_an_event_in_progress(kafka):
     try:
         await until(lambda: finished == [0, 4, 6], 60, "the other events")
         await kafka.until_committed([4])
+        await until_monitored(app, kafka.source, committed=4, end=16)
+        await kafka.feed_transactions([9])  # which gives the consumer no record
+        await until_monitored(app, kafka.source, committed=4, end=18)
     finally:
         may_finish.set()
-    await kafka.until_committed([16])
+    await kafka.until_committed([18])
 
 
 async def test_exactly_once_leaves_no_lag_after_markers_and_aborted_records(kafka):
     await kafka.feed_transactions([1])
-    await kafka.counter()
+    app = await kafka.counter()
     await kafka.until_committed([2])
 
     await kafka.feed_transactions(range(2, 6))
 
     await kafka.until_committed([10])
     await kafka.expect_counted([2, 4])
+    await until_monitored(app, kafka.source, committed=10, end=10)
+    assert app.monitor.messages_received_by_topic == {kafka.source: 2}
+    assert app.monitor.messages_active == 0
 
 
 async def test_a_writer_starts_again_in_a_recreated_topic(kafka):

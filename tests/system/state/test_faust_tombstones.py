@@ -1,11 +1,13 @@
-"""An agent that expects one tombstone for each entity gets past a second."""
+"""Deletes reach agents through other topics, and a second tombstone stops none."""
 
 import contextlib
+from collections import defaultdict
 
+import faust
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
-from dwcp.faust.models import MergedSchema
+from dwcp.faust.models import MergedEntity, MergedSchema
 from schemas.registry import encode_event
 from tests.harness.faust_kafka import Kafka
 from tests.harness.waiting import until
@@ -19,11 +21,13 @@ async def kafka(kafka_broker, tmp_path, monkeypatch):
         stack.push_async_callback(kafka.log.close)
         await kafka.log.create_topics([TopicSpec(kafka.source, 1)])
         monkeypatch.setattr("dwcp.faust.tables.MERGED", kafka.source)
+        monkeypatch.setattr("dwcp.faust.forwarding.MERGED", kafka.source)
         yield kafka
 
 
-def host(name):
-    fields = {"entity_id": name, "entity_type": "host", "document": "{}", "version": 1}
+def host(name, version=1):
+    fields = {"entity_id": name, "entity_type": "host", "version": version}
+    fields["document"] = '{"rack": 7}'
     return NewRecord(name.encode(), encode_event("MergedEntity", fields))
 
 
@@ -62,3 +66,48 @@ async def test_agents_go_on_after_an_expiry(kafka, count):
 
     assert not app.crashed
     await kafka.until_committed()
+
+
+async def test_a_delete_follows_its_entity_into_other_topics(kafka):
+    """An earlier worker has grouped `old`, and the put of `compacted` is gone."""
+    deletes = [tombstone(name, b"deleted") for name in ("new", "old", "compacted")]
+    records = [host("old"), host("new"), tombstone("new", b"unheard"), *deletes]
+    await kafka.log.append(kafka.source, 0, records)
+    kafka.stock.commit(kafka.group, kafka.source, 1)
+    app, seen = kafka.app(), defaultdict(list)
+    typed, plain, outside = (f"{kafka.target}-{name}" for name in ("typed", "plain", "outside"))
+    await kafka.log.create_topics([TopicSpec(outside, 1)])
+
+    async def forward(entity):
+        await faust.current_event().forward(outside)
+        return entity
+
+    ways = {
+        "type": lambda s: s.group_by(MergedEntity.entity_type, partitions=2),
+        "rack": lambda s: s.group_by(lambda e: e.document["rack"], name="rack", partitions=2),
+        "id": lambda s: s.group_by(MergedEntity.entity_id, partitions=1),
+        "derived": lambda s: s.through(kafka.target),
+        "typed": lambda s: s.through(app.topic(typed, value_type=MergedEntity, partitions=1)),
+        "plain": lambda s: s.through(app.topic(plain, partitions=1)),
+        "forward": lambda s: s.add_processor(forward) or s,
+    }
+    source = app.topic(kafka.source, schema=MergedSchema(), partitions=1)
+    for name, way in ways.items():
+
+        @app.agent(source, name=name)
+        async def follow(stream, name=name, way=way):
+            async for key, entity in way(stream).items():
+                seen[name].append((entity.entity_id, entity.document is None, key))
+
+    await app.start()
+    counts = dict.fromkeys(ways, 5) | {"type": 6, "rack": 6}
+    await until(lambda: {name: len(seen[name]) for name in ways} == counts, 40, "all events")
+
+    events = [("new", False), ("new", True), ("new", True), ("old", True), ("compacted", True)]
+    for name, key in {"type": "host", "rack": "7"}.items():
+        assert [one for one in seen[name] if one[2]] == [(*one, key) for one in events[:4]]
+        assert [one for one in seen[name] if not one[2]] == [("compacted", True, "")] * 2
+    for name in ("id", "derived", "typed", "plain"):
+        assert [one[:2] for one in seen[name]] == events
+    await app.producer.flush()
+    assert kafka.stock.values(outside) == [record.value for record in records[1:]]
