@@ -65,7 +65,7 @@ class SchemaRegistryConfig(Section):
             if not _URL.fullmatch(address):
                 raise ValueError("begin with http:// or https://, and give the name by username")
             if not _has_host(address):
-                raise ValueError("write http://HOST:PORT, and put commas between several of them")
+                raise ValueError("give a host and a port, and begin each address with its scheme")
         return url
 
     @property

@@ -1,12 +1,13 @@
 """A Schema Registry in the test's process, for faults that a real one does not show on demand."""
 
-import asyncio
 import contextlib
 from collections import defaultdict
 from uuid import UUID
 
 from aiohttp import web
 from aiohttp.test_utils import TestServer
+
+from tests.harness.waiting import pause_s
 
 
 class StandInRegistry:
@@ -47,7 +48,7 @@ class StandInRegistry:
 
     async def _answer(self, request):
         if self.is_silent:
-            await asyncio.sleep(10)
+            await pause_s(10)
         match request.method, request.path.split("/")[1:]:
             case "POST", _ if self.is_read_only:
                 return _error(40301)

@@ -420,8 +420,11 @@ async def test_a_merged_entity_is_read_in_both_formats(ams):
     ("state", "field"),
     [
         ({"merged_framing": "confluent"}, "state.schema_registry.url"),
-        ({"schema_registry": {"url": "http://a:8081,b:8081"}}, "state.schema_registry.url"),
-        ({"schema_registry": {"url": "http://a:8081,http://b:x"}}, "state.schema_registry.url"),
+        ({"schema_registry": {"url": "http://127.0.0.1:1,b:2"}}, "state.schema_registry.url"),
+        (
+            {"schema_registry": {"url": "http://127.0.0.1:1,http://127.0.0.1:x"}},
+            "state.schema_registry.url",
+        ),
         ({"schema_registry": {"username": "dwcp"}}, "state.schema_registry.password"),
     ],
 )

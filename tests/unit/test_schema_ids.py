@@ -1,6 +1,5 @@
 """Ids of schemas in closed batches are replaced, and nothing else."""
 
-import asyncio
 import struct
 import tracemalloc
 from collections.abc import Callable, Iterable
@@ -18,6 +17,7 @@ from streams.mirror.registry.schema_ids import OpenedBatch, SchemaId, without_id
 from streams.mirror.registry.schema_translator import SchemaTranslator
 from streams.mirror.rules.rule import Rule
 from tests.harness.virtual_time import run
+from tests.harness.waiting import pause_s
 
 
 def framed(number: int, text: bytes = b"text") -> bytes:
@@ -118,7 +118,7 @@ def test_a_translation_follows_a_registry_that_has_lost_its_data():
         translator.hear([one | source for one in request["schemas"]])
 
     async def meaning_later():
-        await asyncio.sleep(6)
+        await pause_s(6)
         [copy] = await translator.translated(Rule("east", "orders"), "orders", [batch])
         return target[read_records(copy)[0].value[4] - 1]
 
