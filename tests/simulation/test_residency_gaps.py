@@ -143,7 +143,7 @@ async def ends_with(world, name, document):
 async def test_a_rule_for_another_key_space_does_not_hide_a_forwarded_gap():
     world = await enter(Aged(["ab", "bn"], {name: {"patients": [], "cards": []} for name in "ab"}))
     await world.start(*"ab")
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     await rule(world, "a", patients=["a", "b", "n"], cards=[], settle_s=1)
     world.cut("a", "b")
@@ -192,7 +192,7 @@ def test_a_gap_that_the_present_rules_explain_raises_no_suspicion_behind_an_olde
 async def replaced(*, has_expired):
     world = await enter(Aged(["ab", "bn"], {name: {"patients": ["a", "b"]} for name in "ab"}))
     await world.start(*"ab")
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     world.kill("a")
     await world["b"].change_peer("evict", "a")
@@ -235,7 +235,7 @@ async def test_an_operator_can_accept_that_an_evicted_region_s_changes_are_missi
 async def test_a_giver_s_own_write_that_a_forbidden_one_replaced_is_reported(remedy):
     world = await enter(Aged(["ab", "bn"], {"a": {"patients": ["b"]}}))
     await world.start(*"ab")
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "b")
     await put(world, "a")
     await world.expire_logs()
@@ -257,7 +257,7 @@ async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rul
     world = await enter(Aged(["ab"], {}, merge_rules, partition_count=2))
     world["b"].share([0], [1])
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await world.produce("a", {"entity": ANN, "add": {"/n": 1}, "insert": {"/tags": ["x", "y"]}})
     await world.produce("a", {"entity": "patients/gone", "document": {}})
     await world.sleep(1)
@@ -284,7 +284,7 @@ async def test_a_looser_rule_brings_earlier_changes_while_writes_go_on(merge_rul
 async def test_after_a_removed_rule_no_repair_undoes_the_changes_that_it_withheld():
     world = await enter(Aged(["ab"], {}))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await world.produce("a", {"entity": ANN, "insert": {"/tags": ["x", "y"]}})
     await world.sleep(1)
     await rule(world, "a", settle_s=0, patients=[])
@@ -304,7 +304,7 @@ async def test_after_a_removed_rule_no_repair_undoes_the_changes_that_it_withhel
 async def test_a_refill_restores_no_member_that_was_discarded_unheard():
     world = await enter(Aged(["ab"], {}, 2))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await world.produce("b", {"entity": ANN, "insert": {"/tags": ["x", "y"]}})
     await world.sleep(1)
     await rule(world, "ab", patients=[])
@@ -325,7 +325,7 @@ async def test_clear_text_arrives_once_it_is_no_longer_withheld(tmp_path):
     world["a"].configure(**encrypted(tmp_path, "patients"))
     world["a"].configure(encryption={"clear_text": "withhold"})
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     assert not world.documents("b")
     assert not incomplete(world["b"])
@@ -341,7 +341,7 @@ async def test_a_region_s_own_rule_withholds_nothing_that_it_reads_from_a_peer_s
     world = await enter(Aged(["ab"], {"a": {"patients": ["b"]}, "b": {"patients": ["a"]}}))
     world["b"].reads_kafka_of = ("a",)
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     world.cut("a", "b")
     await put(world, "a")
 
@@ -353,7 +353,7 @@ async def test_a_region_s_own_rule_withholds_nothing_that_it_reads_from_a_peer_s
 async def test_gaps_that_the_last_release_stored_are_kept_and_refilled():
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     await world["b"].stop()
     await rule(world, "a", patients=["b"])
@@ -384,7 +384,7 @@ async def test_a_region_names_what_it_may_no_longer_hold_until_it_drops_that():
     b = world["b"]
     b.configure(state={"merged_topic": True})
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     theirs, own = await world.write("a", 3, "patients"), await world.write("b", 2, "patients")
     for name in "ab":
         await world.produce(name, {"entity": ANN, "add": {f"/{name}": 1}})
@@ -420,7 +420,7 @@ async def test_clear_text_that_came_before_it_was_withheld_is_named(tmp_path):
     world = await enter(Aged(["ab"], {}))
     world["a"].configure(**encrypted(tmp_path, "patients"))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     async with world["a"].client() as dwcp:
         await dwcp.put("patients/encrypted", {"name": "Bob"})
     await put(world, "a")
@@ -438,7 +438,7 @@ async def withdrawn(*, has_written=True):
     """Return a world in which a has stopped replicating, and n has not started yet."""
     world = await enter(Aged(["ab", "bn"], {}))
     await world.start(*"ab")
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "b")
     await world.produce("b", {"entity": "vm/b", "document": {}})
     if has_written:
@@ -509,7 +509,7 @@ def test_withheld_clear_text_neither_hides_an_earlier_gap_nor_opens_it_again():
 async def test_a_removed_rule_degrades_no_region_while_the_refill_is_on_its_way():
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     world["a"].settings["residency"] = {}
     await restart(world["a"])
@@ -523,7 +523,7 @@ async def test_a_removed_rule_degrades_no_region_while_the_refill_is_on_its_way(
 async def test_dropping_excluded_values_restores_nothing_that_their_writer_removed():
     world = await enter(Aged(["ab"], {}))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await world.produce("b", {"entity": "patients/bob", "document": {"name": "Bob", "ward": 1}})
     for name in "ab":
         await world.produce(name, {"entity": ANN, "add": {"/n": 1}})
@@ -544,7 +544,7 @@ async def test_dropping_excluded_values_restores_nothing_that_their_writer_remov
 async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypatch):
     world = await enter(Aged(["ab"], {}))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     await rule(world, "ab", settle_s=1, patients=[])
     await world.produce("b", {"entity": ANN, "document": None})
@@ -571,7 +571,7 @@ async def test_a_refill_revives_no_entity_whose_tombstone_was_collected(monkeypa
 async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collected):
     world = await enter(Aged(["ab"], {}, 2))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await world.produce("a", {"entity": ANN, "insert": {"/tags": ["x"]}})
     await world.sleep(1)
     await rule(world, "ab", settle_s=1, patients=[])
@@ -598,7 +598,7 @@ async def test_a_refill_restores_no_member_of_a_set_that_was_emptied(is_collecte
 async def test_a_refill_brings_the_delete_of_an_entity_with_a_lifetime():
     world = await enter(Aged(["ab"], {}, 2))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await world.produce("a", {"entity": ANN, "document": {}, "ttl_s": 3_000})
     await world.sleep(1)
     await rule(world, "ab", settle_s=1, patients=[])
@@ -618,7 +618,7 @@ async def test_a_refill_brings_the_delete_of_an_entity_with_a_lifetime():
 async def test_no_warning_asks_for_what_only_an_evicted_region_could_hold(first, later):
     world = await enter(Aged(["ab", "bn"], {name: {"patients": first} for name in "ab"}))
     await world.start(*"ab")
-    await world.sleep(2)
+    await world.sleep(3)
     await world.write("a")
     await world.sleep(1)
     world.kill("a")
@@ -660,7 +660,7 @@ async def test_a_refill_lets_other_work_run_between_buckets(monkeypatch):
     monkeypatch.setattr(Refill, "join", counted)
     world = await enter(Aged(["ab"], {"a": {"patients": []}}))
     await world.start()
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     await rule(world, "a", patients=["b"])
     await ends_with(world, "b", {"by": "a"})
@@ -672,7 +672,7 @@ async def removed_unheard(monkeypatch, rule_regions="ab", edges=("ab",)):
     """Return a world in which b has removed an entity and a member, and has no trace of either."""
     world = await enter(Aged(edges, {}, 2))
     await world.start(*"ab")
-    await world.sleep(2)
+    await world.sleep(3)
     await put(world, "a")
     await world.produce("a", {"entity": BOB, "insert": {"/tags": ["x"]}})
     await world.sleep(0.5)
@@ -730,7 +730,7 @@ async def test_gaps_that_an_earlier_release_stored_revive_nothing(monkeypatch, s
         await save_setting(MemoryLog(cluster), f"directory/{other}", stored)
     await world.produce("a", {"entity": "patients/new", "insert": {"/tags": ["y"]}})
     await world.start(*"ab")
-    await world.sleep(2)
+    await world.sleep(3)
     await rule(world, "ab", settle_s=7, patients=["a", "b"])
 
     assert world.documents("b") == {BOB: {}, "patients/new": {"tags": ["y"]}}
