@@ -171,8 +171,8 @@ class Detour:
 
     def _on_ended(self, task: "asyncio.Task[None]") -> None:
         if not task.cancelled() and (error := task.exception()) is not None:
-            is_ours = isinstance(error, DwcpError)
-            self._lifecycle.lose(error if is_ours else DwcpError(safe_text(error)))
+            cause = error if isinstance(error, DwcpError) else DwcpError(safe_text(error))
+            self._lifecycle.lose(cause)
         self._context.view.progress.happened()
 
     def _retries(self) -> Retries:
