@@ -46,11 +46,11 @@ func TestRegionsAreCutAndHealedAndEndWithTheTest(t *testing.T) {
 	defer node.Close()
 	ended := install(t, fmt.Sprintf(`{"regions": [
 		{"region": "east", "url": %q, "bootstrap": "kafka:1", "registry": null},
-		{"region": "west", "url": %[1]q, "bootstrap": "kafka:2", "registry": "http://r"}]}`, node.URL))
+		{"region": "west", "url": %[1]q, "bootstrap": "kafka:2", "registry": "http://localhost"}]}`, node.URL))
 
 	t.Run("service", func(t *testing.T) {
-		regions := dwcptest.Start(t, dwcptest.WithRegistryURL("west", "http://r"))
-		if regions.East.Bootstrap != "kafka:1" || regions.West.Registry != "http://r" {
+		regions := dwcptest.Start(t, dwcptest.WithRegistryURL("west", "http://localhost"))
+		if regions.East.Bootstrap != "kafka:1" || regions.West.Registry != "http://localhost" {
 			t.Errorf("%+v", regions)
 		}
 		regions.Cut(t)
@@ -67,7 +67,7 @@ func TestRegionsAreCutAndHealedAndEndWithTheTest(t *testing.T) {
 		t.Error(switches)
 	}
 	arguments, _ := os.ReadFile(ended)
-	if string(arguments) != "up --temporary --json --regions=east,west --registry-url=west=http://r\n" {
+	if string(arguments) != "up --temporary --json --regions=east,west --registry-url=west=http://localhost\n" {
 		t.Errorf("the command ended with the arguments %q", arguments)
 	}
 }

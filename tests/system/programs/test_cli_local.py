@@ -73,11 +73,11 @@ def test_up_does_not_call_a_frozen_region_started(urls: dict[str, str]) -> None:
     ("options", "message"),
     [
         ("--registry", "run with no registry already: `dwcp down` first"),
-        ("--registry-url http://u:secret@localhost", "REGION=URL, such as eu-west=http"),
+        ("--registry-url http://:secret@localhost", "REGION=URL, such as eu-west=http"),
         ("--registry-url us-eats=http://localhost", "eu-west, us-east"),
-        ("--registry-url us-east=http://a --registry-url us-east=http://b", "only once"),
-        ("--registry-url us-east=http://a --no-registry", "either"),
-        ("--registry-url us-east=http://u:secret@localhost --temporary", "username"),
+        ("--registry-url us-east=one --registry-url us-east=other", "only once"),
+        ("--registry-url us-east=http://localhost --no-registry", "either"),
+        ("--registry-url us-east=http://:secret@localhost --temporary", "username"),
     ],
 )
 @pytest.mark.usefixtures("urls")

@@ -92,7 +92,7 @@ async def test_ids_survive_a_kill_and_only_this_machine_gets_in(tmp_path, monkey
     monkeypatch.setenv("LOG_LEVEL", "ERROR")  # a service's own, which Apicurio would obey
     server = EmbeddedRegistry(tmp_path / "a;b ü", port=free_port())
     ids = []
-    async with aiohttp.ClientSession(headers={"Origin": "http://page.example"}) as session:
+    async with aiohttp.ClientSession(headers={"Origin": "http://eu.example.com"}) as session:
         for schema in ('"string"', '"int"'):
             await server.start()
             try:

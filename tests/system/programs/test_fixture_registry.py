@@ -102,13 +102,16 @@ def test_a_service_gets_a_registry_in_each_region_from_the_wheel(tmp_path):
 @pytest.mark.parametrize(
     ("options", "message"),
     [
-        ({"registry": "http://u:secret@localhost"}, "give True.*registry_urls"),
-        ({"registry_urls": "http://u:secret@localhost"}, "by region"),
+        ({"registry": "http://:secret@localhost"}, "give True.*registry_urls"),
+        ({"registry_urls": "http://:secret@localhost"}, "by region"),
         ({"registry_urls": {"eats": "http://localhost"}}, "'eats'.*east, west"),
-        ({"registry_urls": {"east": "http://u:secret@localhost"}}, "'east'.*username"),
+        ({"registry_urls": {"east": "http://:secret@localhost"}}, "'east'.*username"),
         ({"registry_urls": {"west": NOBODY}}, "'west'.*Start"),
         (
-            {"registry": True, "config": {"state": {"schema_registry": {"url": "http://r"}}}},
+            {
+                "registry": True,
+                "config": {"state": {"schema_registry": {"url": "http://localhost"}}},
+            },
             "either",
         ),
     ],
@@ -127,10 +130,10 @@ def test_wrong_options_are_refused_before_anything_starts(tmp_path, options, mes
 def test_the_tests_own_settings_stay_and_the_mirror_gets_the_login():
     state = {"merged_framing": "single-object", "schema_registry": {"username": "ann"}}
 
-    config = with_registry({"state": state}, "http://r")
+    config = with_registry({"state": state}, "http://localhost")
 
     assert config["state"]["merged_framing"] == "single-object"
-    assert config["state"]["schema_registry"] == {"url": "http://r", "username": "ann"}
+    assert config["state"]["schema_registry"] == {"url": "http://localhost", "username": "ann"}
     assert config["mirror"]["schema_registry"] == config["state"]["schema_registry"]
 
 
