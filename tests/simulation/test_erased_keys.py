@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from connectors.ciphertext.jwe import Key
+from connectors.ciphertext.jwe import Key, key_id
 from connectors.encryption import KEYS_TOPIC, Encryption
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
@@ -71,6 +71,12 @@ async def sites():
     for site in sites:
         await claim_region(site.log, site.name)
     return sites
+
+
+async def test_a_key_s_id_ends_as_the_go_client_s_do():
+    site = KeySite("eu-west")
+    await claim_region(site.log, site.name)
+    assert key_id(await site.encrypt())[16:] == "50121d09"
 
 
 async def finish(sites):

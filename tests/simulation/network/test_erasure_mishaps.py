@@ -20,6 +20,7 @@ from streams.state.partitions.partition import OwnedPartition
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.simulated.erasure_regions import (
     ANN,
+    LONG,
     NEW,
     OLD,
     both_rules,
@@ -236,6 +237,7 @@ async def test_a_wrong_token_leaves_an_audit_record(monkeypatch):
         assert (code != 0, "/keys/destroy" in acts, ANN in acts) == (True, True, False)
 
 
+@pytest.mark.long("test_erasure_requests.py, for what is reported")
 async def test_keys_outlast_the_manual_s_deletion_of_old_consensus_entries(monkeypatch):
     monkeypatch.setattr("streams.consensus.agent.SNAPSHOT_ENTRIES", 10)
     async with regions("a", consensus=ON) as world:
@@ -317,7 +319,9 @@ async def test_a_consensus_log_that_begins_after_an_erasure_keeps_its_keys(monke
 
 
 @both_rules
-@pytest.mark.parametrize("late_change", [{"document": OLD}, {"document": None}])
+@pytest.mark.parametrize(
+    "late_change", [{"document": OLD}, pytest.param({"document": None}, marks=LONG)]
+)
 async def test_a_new_write_outlasts_a_stale_one_that_its_region_never_gets(rules, late_change):
     own = {name: {"residency": {"key_spaces": {"patients": ["c"]}}} for name in "ab"}
     async with regions("abc", rules, own=own) as world:

@@ -47,7 +47,10 @@ async def warnings(region):
 
 @pytest.mark.parametrize(
     "restriction",
-    [{"residency": {"key_spaces": {"patients": []}}}, {"state": {"replicated": False}}],
+    [
+        {"residency": {"key_spaces": {"patients": []}}},
+        pytest.param({"state": {"replicated": False}}, marks=LONG),
+    ],
 )
 async def test_a_region_that_gets_no_deletes_erases_and_is_searched(restriction):
     async with regions("abc", edges=["ab", "bc"], gossip=ON, **restriction) as world:

@@ -5,10 +5,9 @@ import asyncio
 import pytest
 
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
+from tests.harness.simulated.erasure_regions import ANN, LONG
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.web_node import encrypted, put, web_world
-
-ANN = "patients/17"
 
 
 def stored_text(region):
@@ -17,7 +16,7 @@ def stored_text(region):
     return repr([cluster.read_uncommitted(tp) for tp in partitions])
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
+@pytest.mark.parametrize("merge_rules", [1, pytest.param(2, marks=LONG)])
 async def test_withheld_clear_text_is_erased_without_its_id_leaving(tmp_path, merge_rules):
     async with web_world(["east", "west"], Timers.BESIDE_STATE) as world:
         east, west = world
@@ -42,7 +41,7 @@ async def test_withheld_clear_text_is_erased_without_its_id_leaving(tmp_path, me
         assert ANN not in stored_text(west)
 
 
-@pytest.mark.parametrize("merge_rules", [1, 2])
+@pytest.mark.parametrize("merge_rules", [pytest.param(1, marks=LONG), 2])
 async def test_a_withheld_delete_that_comes_in_a_refill_spares_a_new_write(
     monkeypatch, merge_rules
 ):

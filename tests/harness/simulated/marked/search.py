@@ -60,6 +60,7 @@ class Search:
         for region, topic, record in records:
             parts = [record.key, record.value, *(value for _, value in record.headers)]
             if topic == "dwcp.baselines" and record.value:
+                parts[1] = _JWE.sub(b"", record.value)  # compression leaves shreds of tokens
                 parts.append(self._baseline(region, record.value))
             new = self.sightings(b"\n".join(filter(None, parts))) - self.seen[region][topic]
             self.seen[region][topic] |= new
