@@ -20,6 +20,7 @@ from dwcp.mirrormaker.processes import announce, reserved_port
 from schemas.errors import PortInUseError
 from tests.harness.canned_node import CannedNode
 from tests.harness.statuses import STATUS
+from tests.harness.waiting import wait_until
 
 
 def run(*words: str) -> Result:
@@ -47,6 +48,8 @@ def urls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[dict[str, 
     ]
     (folder / "regions.json").write_text(json.dumps({"pid": holder.pid, "regions": regions}))
     with holder, nodes["us-east"], nodes["eu-west"], nodes["eu-west"].answering():
+        # Its command line is empty for a moment after the start.
+        wait_until(lambda: local.find_local(folder), 10, "the stand-in process")
         yield {name: node.url for name, node in nodes.items()}
         holder.communicate(b"\n")
 
