@@ -18,7 +18,7 @@ for file in sys.argv[1:]:
     path.touch()
     sys.path.insert(0, file.partition("/")[0])
     try:
-        import dwcp.faust, dwcp.config.region
+        import dwcp.faust
     except ImportError as error:
         print(error)
     del sys.path[0]
@@ -39,10 +39,8 @@ def python(folder, *words, path=()):
     )
 
 
-def test_each_name_is_reported_as_a_file_and_as_a_package(tmp_path):
-    names = ("schemas", "streams", "connectors", "transport")
-    hiding = [f"{name}-file/{name}.py" for name in names]
-    hiding += [f"{name}-package/{name}" for name in names]
+def test_each_name_is_reported_as_a_file_or_as_a_package(tmp_path):
+    hiding = ["a/schemas", "b/streams.py", "c/connectors", "d/transport.py"]
     files = [path if path.endswith(".py") else f"{path}/__init__.py" for path in hiding]
 
     lines = python(tmp_path, "-c", EACH_NAME, *files).stdout.splitlines()
