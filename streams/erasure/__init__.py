@@ -10,8 +10,8 @@ covers all. These invariants make that true:
 2. What is known of a request only grows, and copies are joined. Otherwise a region that hears of it
    twice carries it out twice, and erases what was written anew. `Entry.join`
 3. A cut is stored only after the deletes that go with it are durable, and once all earlier records
-   are decided, converted and amended. Otherwise a crash or an open transaction leaves stale data
-   behind a confirmation. `PartitionSweeper`
+   are decided, converted and amended, and those of all partitions rerouted. Otherwise a crash or an
+   open transaction leaves stale data behind a confirmation. `PartitionSweeper`, `Entry.unrouted`
 4. A write is removed only if its region's cut shows it to be stale, or the request's region had it
    before the request, or its region is evicted without a cut. Otherwise a fresh add is lost for
    good. Each region removes it by itself, because residency may withhold the deletes. `Judge`

@@ -45,10 +45,10 @@ def confirmations(
             return Confirmation(region, Stage.SILENT, reason)
         if not report.has_all_keys:
             reason = "its nodes lack the master key for some keys in dwcp.keys"
-        elif (left_count := partition_count - len(report.cuts)) > 0:
+        elif len(report.cuts) < partition_count:
             reason = (
-                f"{left_count} of its partitions have no owner, are stopped, "
-                "or wait for an open transaction"
+                "one of its partitions has no owner, is stopped, "
+                "or waits for an open transaction or misplaced changes"
             )
         else:
             reason = "one of its nodes or consensus groups has not answered"

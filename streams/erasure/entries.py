@@ -96,12 +96,14 @@ class Work(_Value):
     Attributes:
         swept: By region, the stores that hold nothing stale of it.
         nodes: Those whose consensus groups are all done.
+        rerouted: The partitions whose misplaced changes from before the request have their copies.
         losses: By partition, how often our log has lost records, and so perhaps scrubs.
         mended_losses: Likewise, how many of those a sweep has followed.
     """
 
     swept: Mapping[str, frozenset[int]] = {}
     nodes: frozenset[str] = frozenset()
+    rerouted: frozenset[int] = frozenset()
     losses: Mapping[int, int] = {}
     mended_losses: Mapping[int, int] = {}
 
@@ -116,6 +118,7 @@ class Work(_Value):
         return Work(
             swept={region: swept[region] for region in swept.keys() - report.covers},
             nodes=frozenset() if report.is_carried_out else self.nodes | other.nodes,
+            rerouted=frozenset() if report.cuts else self.rerouted | other.rerouted,
             losses=_joined(self.losses, other.losses, max),
             mended_losses=_joined(self.mended_losses, other.mended_losses, max),
         )
@@ -179,6 +182,12 @@ class Entry(_Value):
     def reporting(self, region: str, report: Report, work: Work = _NO_WORK) -> "Entry":
         """Return news about this request, to be joined with what is known."""
         return Entry(request=self.request, reports={region: report}, work=work)
+
+    def unrouted(self, own_region: str, partition_count: int) -> set[int]:
+        """Return the partitions that keep all of ours from being cut."""
+        if self.report(own_region).cuts:
+            return set()
+        return set(range(partition_count)) - self.work.rerouted
 
     def after(self, own_region: str, sweeps: Collection[Swept]) -> "Entry":
         """Return the news of some sweeps."""

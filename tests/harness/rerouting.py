@@ -67,7 +67,7 @@ class ReroutingRegion(MemoryRegion):
     async def settle(self):
         await self.manager.maintenance.watch_logs()
         async with asyncio.timeout(30):
-            for owned in self.manager.active.values():
+            for owned in self.manager.active.values() if self.is_upgraded else ():
                 await owned.settle_detours()
             for owned in self.manager.active.values():
                 await owned.settle(with_amendments=True)

@@ -20,7 +20,7 @@ from streams.erasure.io.consensus_keys import has_swept, sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.guard import FreshGuard
 from streams.erasure.io.ledger import Ledger
-from streams.erasure.io.partitions import PartitionSweeper
+from streams.erasure.io.partitions import SETTLE_S, PartitionSweeper
 from streams.erasure.io.regions import Regions
 from streams.erasure.io.spreading import Spreading
 from streams.erasure.subjects import SALT_BYTES, Fingerprint
@@ -252,13 +252,15 @@ class Eraser:
         await self._attempt("keys", sweep_keys)
         partitions = self._stores.partitions.active
         await ledger.catch_up()
+        await self._await_detours(ledger.current(request_ids))
         entries = ledger.current(request_ids)
+        cuttable = [entry for entry in entries if not self._unrouted(entry)]
         sweeps: dict[str, list[Swept]] = {}  # stored together, since each record is a whole entry
 
         async def sweep_partition(owned: OwnedPartition) -> None:
             if owned not in self._sweepers:
                 self._sweepers[owned] = PartitionSweeper(owned, self._view, ledger, self._regions)
-            for request_id, swept in (await self._sweepers[owned].sweep(entries)).items():
+            for request_id, swept in (await self._sweepers[owned].sweep(cuttable)).items():
                 sweeps.setdefault(request_id, []).append(swept)
 
         async with asyncio.TaskGroup() as tasks:
@@ -273,6 +275,33 @@ class Eraser:
         if await self._is_stateless():
             await ledger.save(map(self._without_state, ledger.current(request_ids)))
         await ledger.save(map(self._conclusion, ledger.current(request_ids)))
+
+    def _unrouted(self, entry: Entry) -> set[int]:
+        if not self._stores.partitions.context.detours.is_agreed:  # an older node would never say
+            return set()
+        return entry.unrouted(self._own, self._view.store.partition_count)
+
+    async def _await_detours(self, entries: Sequence[Entry]) -> None:
+        """Note which of our partitions can pass no earlier write on to another any more."""
+        awaited = {number for entry in entries for number in self._unrouted(entry)}
+        rerouted: set[int] = set()
+
+        async def settle(owned: OwnedPartition) -> None:
+            try:
+                async with asyncio.timeout(SETTLE_S):
+                    await owned.settle_detours()
+            except TimeoutError:
+                text = "has an open transaction, or changes to reroute"
+                raise NotYetError(f"partition {owned.number} {text}") from None
+            rerouted.add(owned.number)
+
+        async with asyncio.TaskGroup() as tasks:
+            for number, owned in self._stores.partitions.active.items():
+                if number in awaited:
+                    tasks.create_task(self._attempt(f"detour {number}", partial(settle, owned)))
+        work = Work(rerouted=frozenset(rerouted))
+        waiting = (entry for entry in entries if rerouted & self._unrouted(entry))
+        await self._ledger.save(entry.reporting(self._own, Report(), work) for entry in waiting)
 
     async def _is_stateless(self) -> bool:
         """Tell whether no node holds state, and none would find any."""

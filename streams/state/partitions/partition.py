@@ -39,6 +39,7 @@ from transport.aio.time_slices import in_time_slices
 
 log = structlog.get_logger(__name__)
 
+SURPLUS_OWNER: Final = 0  # this partition's owner also follows the added ones
 _EXPIRY_STEPS: Final = 1_000  # in one turn of the event loop
 
 
@@ -229,6 +230,10 @@ class OwnedPartition:
     async def settle_detours(self) -> None:
         """Return when the misplaced changes that Kafka has acknowledged have their copies."""
         await self.settle(with_amendments=False)
+        if self.number == SURPLUS_OWNER:
+            found_count = len(await self._context.log.end_offsets(STATE))
+            if self.state.partition_count + len(self.surplus_detours) < found_count:
+                raise NotYetError(f"nobody follows the added partitions of {STATE} yet")
         for detour in self._detours():
             await detour.settle()
 

@@ -19,7 +19,7 @@ from schemas.registry import encode_event
 from schemas.state_records import changes_of
 from streams.settings_topic import save_settings
 from streams.state.partitions.manager import PartitionManager
-from streams.state.partitions.partition import OwnedPartition
+from streams.state.partitions.partition import SURPLUS_OWNER, OwnedPartition
 from streams.state.records.dead_letters import read_dead_letter
 from streams.state.records.schema_ids import read_original
 from streams.topics import DEADLETTER, STATE
@@ -46,7 +46,7 @@ class SurplusPartitions:
     async def sweep(self, ends: Mapping[int, int], topic_id: str) -> None:
         """Start the detours that are due, and report the changes that wait; raises `LogError`."""
         waiting: set[int] = set()
-        if len(ends) > self._count and (owned := self._manager.active.get(0)):
+        if len(ends) > self._count and (owned := self._manager.active.get(SURPLUS_OWNER)):
             if len(ends) != self._found_count:
                 self._found_count = len(ends)
                 log.warning("topic.grown", topic=STATE, found=len(ends), used=self._count)

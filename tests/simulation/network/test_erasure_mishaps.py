@@ -2,13 +2,16 @@
 
 import asyncio
 import contextlib
+import json
 from unittest.mock import AsyncMock, patch
 
 import pytest
 from click.testing import CliRunner
 
 from connectors.encryption import Encryption
+from connectors.log import NewRecord
 from dwcp.cli.topics import accept
+from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.erasure.io import eraser
 from streams.erasure.io.consensus_keys import sweep_group
@@ -16,6 +19,7 @@ from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.partitions import PartitionSweeper
 from streams.security.audit import read_acts
 from streams.state.crdt.entity_records import entity_record
+from streams.state.partitions.detour import Detour
 from streams.state.partitions.partition import OwnedPartition
 from tests.harness.erasures import carried_out, erase, finished, request_erasure
 from tests.harness.simulated.erasure_regions import (
@@ -359,3 +363,22 @@ async def test_it_does_in_the_late_region_too_but_yields_to_a_later_new_write():
 
         assert await documents(world) == [NEW] * 3
         assert await documents(world, visit) == [NEW, {"name": "Bo"}, {"name": "Bo"}]
+
+
+@pytest.mark.parametrize("is_added", [False, True])
+async def test_a_misplaced_write_is_erased_although_it_is_rerouted_late(is_added):
+    async with regions("a") as world:
+        (a,) = world
+        count = len(a.cluster.offsets(topics.STATE))
+        a.cluster.grow(topics.STATE, count + is_added)
+        source = count if is_added else (a.partition_of(ANN) + 1) % count
+        change = json.dumps({"entity": ANN, "document": OLD}).encode()
+        with patch.object(Detour, "_read", AsyncMock(side_effect=LogUnavailableError("away"))):
+            await a.open_log().append(topics.STATE, source, [NewRecord(None, change)])
+            request_id = await request_erasure(a.node, ANN)
+            await asyncio.sleep(8)
+        await carried_out(a, request_id)
+        await asyncio.sleep(3)
+
+        assert a.node.manager.context.detours.rerouted_count == 1
+        assert await documents(world) == [None]
