@@ -50,7 +50,11 @@ class Writers(Load):
 
     async def put(self, region, entity=None):
         write = self._begin(self._kind_over_http, region, entity or self._new_id())
+        begun_count = len(self.model.writes)
         await self._post_change(region, write, {"document": {"text": write.value}})
+        # The node stamps a put at some time before its answer, so it may follow these.
+        for other in self.model.writes[begun_count:]:
+            other.is_replaced |= other.place == write.place
         return write
 
     async def produce(self, region, entity=None):
