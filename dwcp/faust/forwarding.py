@@ -162,21 +162,22 @@ class Stream(faust.Stream):  # type: ignore[misc] # faust is untyped
                     kafka, topic, starts, {partition: message.offset}
                 ):
                     with contextlib.suppress(EventError, ValueError):  # a stranger's record
-                        await _note(earlier, read_entity(record), key)
+                        await self._note(earlier, read_entity(record), key)
         except LogError as error:
             self.log.warning("A delete goes to every partition: %s", error)
             return
         earlier.keys.update(groups.keys.items())
         groups.keys, groups.is_recalled = earlier.keys, True
 
-
-async def _note(groups: _Groups, entity: MergedEntity, key: Any) -> None:
-    if entity.document is None:
-        groups.note_delete(entity)
-        return
-    group_of = key.getattr if isinstance(key, FieldDescriptorT) else key
-    with contextlib.suppress(Exception):  # Faust has skipped it too
-        groups.keys[entity.entity_id] = await maybe_async(group_of(entity))
+    async def _note(self, groups: _Groups, entity: MergedEntity, key: Any) -> None:
+        if entity.document is None:
+            groups.note_delete(entity)
+            return
+        group_of = key.getattr if isinstance(key, FieldDescriptorT) else key
+        try:
+            groups.keys[entity.entity_id] = await maybe_async(group_of(entity))
+        except Exception as error:  # noqa: BLE001 - Faust has skipped that put too
+            self.log.debug("An entity has no group: %s", type(error).__name__)
 
 
 def _skip_unread(value: Any) -> Any:

@@ -68,10 +68,11 @@ class Change(faust.Record, serializer=CODEC, include_metadata=False):  # type: i
     ttl_s: Any = None
 
     @classmethod
-    def from_data(cls, data: Any, **options: Any) -> Any:
+    def from_data(cls, data: Any, *, preferred_type: Any = None) -> Any:
         """Also take the `StateChange` that the codec reads."""
         is_event = isinstance(data, dict) and "entity" not in data and "deltas" in data
-        return super().from_data(change_fields(data) if is_event else data, **options)
+        fields = change_fields(data) if is_event else data
+        return super().from_data(fields, preferred_type=preferred_type)
 
 
 class EventCodec(codecs.Codec):  # type: ignore[misc] # faust is untyped
