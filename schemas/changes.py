@@ -29,6 +29,8 @@ WITHHELD: Final = "withheld"
 """Key-space of a change that its region kept to itself: it has no content, only a place."""
 LATE: Final = "+late"
 """Ends the id of a change that is sent again with its old stamp, and must replace nothing newer."""
+LATE_BLIND: Final = f"+blind{LATE}"
+"""Likewise, if its writer left `seen` empty, whatever a node has put there since."""
 AMOUNT_MAX: Final = 1 << 53  # JSON readers hold whole numbers up to it, and no sum overflows
 _LONG_MAX: Final = (1 << 63) - 1
 ZEROED_DIGITS: Final = bytes.maketrans(b"123456789", b"0" * 9)

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from connectors.log import NewRecord
+from connectors.log import LogRecord, NewRecord, OpenTransaction, Outcome, Undecided
 from connectors.memory.log import MemoryLog, MemoryWriter
 from schemas.changes import field_delta
 from schemas.clocks import pack_stamp
@@ -15,15 +15,20 @@ from schemas.errors import OutcomeUnknownError
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams import topics
+from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import dead_letters
 from streams.state.admin.salvage import salvage
+from streams.state.admin.undecided import end_undecided
 from streams.state.partitions import detour
+from streams.state.records.dead_letters import Place
+from streams.state.records.rerouting import Misplaced, rerouted
 from tests.harness.conversions import exact, faust_json
 from tests.harness.events import batch, event, patch, put
 from tests.harness.memory_region import wall_ms
 from tests.harness.oracles.json_document import JsonDocument, operations
 from tests.harness.random_changes import any_change, vm_change
 from tests.harness.rerouting import COUNT, ReroutingRegion, elsewhere
+from tests.harness.reviewed_regions import World as ReviewedRegions
 from tests.harness.reviewed_regions import avro_change
 from tests.harness.simulated.nodes.world import LEAN, World
 from tests.harness.simulated.topology import federate, simulated
@@ -121,6 +126,78 @@ async def test_a_converted_discard_does_not_take_its_offset_along(region):
     await region.settle()
 
     assert region.shown("e") == {"tags": ["b"]}
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "later", "expected"),
+    [
+        ({"insert": {"/x": [1, 2]}}, {"discard": {"/x": [1, 3]}}, {"insert": {"/x": [3]}}, [2, 3]),
+        ({"concurrent": {"/x": 1}}, {"concurrent": {"/x": 2}}, {"add": {"/n": 1}}, [2]),
+    ],
+)
+@pytest.mark.parametrize("has_seen_end", [True, False])
+def test_an_empty_seen_covers_the_other_regions_earlier_writes(
+    first, second, later, expected, has_seen_end
+):
+    world = ReviewedRegions("a", "b")
+    a, b = world
+    b.write(first)
+    world.sync()
+    record = LogRecord(0, world.now_ms + 1, None, b"", ())
+    stamp, seen_end = pack_stamp(record.record_time_ms), len(a.log) if has_seen_end else None
+    change = Misplaced(Place(topics.STATE, 1, 0, 0), record, "", avro_change("a", second), stamp, 0)
+    world.now_ms += 2
+    b.write(later)
+    world.sync()
+    a.append(rerouted(change, "a", stamp, seen_end).value)
+
+    assert world.sync()["x"] == expected
+
+
+async def test_a_discard_covers_an_insert_behind_an_open_transaction(region, monkeypatch):
+    offsets_at = region.log.offsets_at
+
+    async def before_open_transactions(topic, times_ms):  # as Kafka answers
+        found, ends = await offsets_at(topic, times_ms), await region.log.end_offsets(topic)
+        return {number: min(offset, ends[number]) for number, offset in found.items()}
+
+    monkeypatch.setattr(region.log, "offsets_at", before_open_transactions)
+    await region.produce(AWAY, ADD)
+    await region.settle()
+    region.cluster.open_transactions[topics.STATE, HOME] = 1
+    await region.produce(HOME, {"entity": "e", "insert": {"/tags": ["a", "b"]}})
+    await region.produce(AWAY, event(patch("e", field_delta("/tags", "discard", "a"))))
+    await region.apply_new(AWAY)
+    await yield_to_tasks()
+    region.cluster.open_transactions.clear()
+    await region.settle()
+
+    assert region.shown("e") == {"n": 1, "tags": ["b"]}
+
+
+async def test_a_copy_keeps_its_trace(region):
+    trace = ("traceparent", b"00-" + b"a" * 32 + b"-" + b"b" * 16 + b"-01")
+    record = NewRecord(None, json.dumps(ADD).encode(), (trace,))
+    await region.log.append(topics.STATE, AWAY, [record])
+    await region.settle()
+
+    assert trace in region.stored(topics.STATE, HOME)[0].headers
+
+
+async def test_a_large_batch_lets_other_work_go_on(region, monkeypatch):
+    events = []
+
+    def note_copy(*arguments):
+        events.append("copy")
+        asyncio.get_running_loop().call_soon(events.append, "other work")
+        return rerouted(*arguments)
+
+    monkeypatch.setattr(detour, "rerouted", note_copy)
+    await region.produce(AWAY, batch(*[patch("e", field_delta("/n", "add", 1))] * 600))
+    await region.settle()
+
+    assert region.shown("e") == {"n": 600}
+    assert events.index("other work") < 600
 
 
 async def test_a_slow_clock_loses_no_write_under_merge_rules_2(region):
@@ -263,6 +340,65 @@ async def test_a_log_that_has_lost_its_end_reroutes_from_there(region):
     await (await region.restart()).settle()
 
     assert region.shown("e") == {"n": 4}
+
+
+async def test_an_added_partition_of_a_recreated_topic_is_read_from_its_start(region):
+    for _ in range(2):
+        region.cluster.grow(topics.STATE, COUNT + 1)
+        await region.produce(COUNT, ADD)
+        await (await region.restart()).settle()
+        await region.manager.snapshot_all()
+        shown = region.shown("e")
+        await region.kill()
+        region.cluster.recreate(topics.STATE)
+        for number in range(COUNT):
+            await accept(region.log, region.name, number, {}, has_peers=False)
+
+    assert shown == {"n": 2}
+
+
+@pytest.mark.parametrize("note", ["undecided", "aborted", "committed"])
+async def test_the_letters_of_an_aborted_transaction_double_nothing(region, note):
+    await region.manager.snapshot_all()
+    await region.produce(AWAY, ADD)
+    await region.manager.get(AWAY).settle_detours()
+    await region.kill()
+    undecided = {}
+    for tp in ((topics.STATE, HOME), (topics.SNAPSHOTS, AWAY))[: 1 if note == "committed" else 2]:
+        last = region.stored(*tp)[-1]
+        region.cluster.abort(tp, last.offset)
+        if tp[0] == topics.STATE or note == "undecided":
+            undecided[Undecided("id", OpenTransaction(tp, 1, 0, last.offset))] = [last]
+    await end_undecided(region.log, undecided, Outcome.ABORT)
+    if note == "aborted":
+        await (await region.restart()).settle()
+    await region.replay_letters()
+    await (await region.restart()).settle()
+
+    assert (region.shown("e"), await region.reasons()) == ({"n": 1}, [])
+
+
+@pytest.mark.parametrize("cause", ["silent_target", "open_transaction"])
+async def test_status_is_degraded_while_changes_wait(cause, monkeypatch):
+    async with World(["east"], node_count=1, settings=LEAN) as world:
+        await world.start()
+        east, answered = world["east"], asyncio.Event()
+        east.cluster.grow(topics.STATE, COUNT + 1)
+        if cause == "open_transaction":
+            east.cluster.open_transactions[topics.STATE, COUNT] = 0
+        else:
+            monkeypatch.setattr(MemoryWriter, "check_partition", lambda *_: answered.wait())
+        change = NewRecord(None, json.dumps(ADD).encode())
+        await east.open_log().append(topics.STATE, COUNT, [change])
+        await asyncio.sleep(25)
+        (problem,) = (await east.node.read("/status"))["problems"]
+        assert problem["severity"] == "degraded"
+        assert f"partition {COUNT}:" in problem["cause"]
+
+        east.cluster.open_transactions.clear()
+        answered.set()
+        await asyncio.sleep(3)
+        assert (await east.node.read("/status"))["health"] == "ok"
 
 
 @simulated

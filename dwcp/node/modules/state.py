@@ -71,7 +71,7 @@ class StateModule(Module):
         self._clear_text = ClearTextMonitor(self.view, config.encryption.key_spaces)
         is_framed = config.state.merged_framing == "confluent"
         self._merged = MergedTopic(manager, node.fail, ids.own if ids and is_framed else None)
-        self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.active)
+        self.transactions = TransactionMonitor(config.region, node.log, lambda: manager.detours)
         self.producer: StateProducer
         self.global_keys: GlobalKeys
         self.on_moved: Callable[[], None] = lambda: None
@@ -199,7 +199,8 @@ class StateModule(Module):
         yield from self.transactions.problems()
         yield from view.staleness.problems(view.store.partitions, view.regions)
         yield from self._merged.problems()
-        yield from manager.context.detours.problems(view.store.partition_count)
+        waiting_s = {number: detour.waiting_s for number, detour in manager.detours.items()}
+        yield from manager.context.detours.problems(view.store.partition_count, waiting_s)
         yield from self._clear_text.problems()
         for trouble in self.encryption.troubles() if self.encryption else ():
             yield Problem("kafka", ProblemKind.KEYS_AT_RISK, Severity.DEGRADED, trouble)

@@ -8,6 +8,7 @@ import json
 from collections import defaultdict
 from typing import Final
 
+from connectors.errors import UndecidedTransactionError
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.regions import region_of, state_partition_count
@@ -20,6 +21,7 @@ from streams.state.records.whole_changes import WholeChanges
 from streams.topics import STATE
 
 UNSENT_MAX: Final = 500
+_ABORTED: Final = UndecidedTransactionError("", 0, 0, "").reason
 _CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 
 
@@ -58,7 +60,7 @@ class Resender:
         records = replayed(self._unchained(letter), self.region, self.partition_count, now_ms)
         for index, (partition, record) in enumerate(records):
             await self._read_done(partition, time_ms - CLOCKS_MS)
-            source = resent_source(time_ms, name, index)
+            source = _aborted_source(letter) or resent_source(time_ms, name, index)
             if source in self._done or _rerouted_source(letter, index) in self._done:
                 continue
             _, batch = decode_event(record.value or b"")
@@ -118,6 +120,13 @@ class Resender:
             if delta["operation"] in _CONTRIBUTING:
                 field = (change["entity_id"], delta["path"])
                 self._inserted_ms[field] = min(time_ms, self._inserted_ms.get(field, time_ms))
+
+
+def _aborted_source(letter: Record) -> bytes | None:
+    """An aborted copy of a misplaced change may have been written again."""
+    if letter.get("reason") != _ABORTED:
+        return None
+    return next((one["value"] for one in letter["headers"] if one["name"] == RESENT_HEADER), None)
 
 
 def _rerouted_source(letter: Record, index: int) -> bytes | None:

@@ -11,6 +11,8 @@ from schemas.errors import LogUnavailableError, UnknownPartitionError
 from streams import topics
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.dead_letters import Place
+from streams.state.records.rerouting import RESENT_HEADER
+from streams.state.snapshots.store import DETOUR_PREFIX
 
 GROUP_OFFSETS: Final = "__consumer_offsets"
 
@@ -24,15 +26,23 @@ async def read_undecided(log_: Log, transactional_id: str) -> UndecidedRecords:
 
 async def end_undecided(log_: Log, records: UndecidedRecords, outcome: Outcome) -> None:
     """Aborted records of `dwcp.state` first become dead letters, so that they can be replayed."""
+    # Without its note, a detour writes its copies again.
+    is_repeated = any(_is_detour_note(one, record) for one in records for record in records[one])
     letters = [
         (Place(*undecided.transaction.tp, record.offset), record, undecided.error())
         for undecided in records
         if undecided.transaction.tp[0] == topics.STATE
         for record in records[undecided]
+        if not (is_repeated and RESENT_HEADER in dict(record.headers))
     ]
     if letters and outcome is Outcome.ABORT:
         await DeadLetterWriter(await region_of(log_), log_).write_all(letters)
     await log_.decide_transactions(records, outcome)
+
+
+def _is_detour_note(undecided: Undecided, record: LogRecord) -> bool:
+    is_snapshot = undecided.transaction.tp[0] == topics.SNAPSHOTS
+    return is_snapshot and (record.key or b"").startswith(DETOUR_PREFIX)
 
 
 async def _find(log_: Log, transactional_id: str) -> list[Undecided]:

@@ -15,6 +15,7 @@ again, so a backlog needs no memory, and a partition without misplaced changes c
 import asyncio
 import contextlib
 import math
+import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
@@ -51,6 +52,7 @@ from streams.state.snapshots.store import SnapshotStore
 from streams.topics import SHIPPED_BYTES_MAX, STATE
 
 ROUND_BYTES: Final = 256 << 10  # of the log, for one transaction
+STEP_CHANGES: Final = 500  # in one turn of the event loop
 POLL_S: Final = 0.25  # between looks at the end of a surplus partition
 
 Decode = Callable[[LogRecord], Awaitable[tuple[str, Iterable[StateChange]]]]
@@ -87,6 +89,7 @@ class Detour:
         self._decode = decode
         self.next_offset = 0
         self._end = 0  # of the backlog
+        self._awaited = (0, 0.0)  # an earlier end of the backlog, and since when it was known
         self._latest_ms = 0
         self._note = DetourNote()
         self._has_begun = False
@@ -94,7 +97,7 @@ class Detour:
         self._lettered: set[tuple[bytes, int]] = set()
         self._has_read_letters = False
         self._refused: set[tuple[bytes, int]] = set()  # in this round, which may be tried again
-        self._seen_ends = SeenEnds(self._log, self._region)
+        self._seen_ends = SeenEnds(self._context)
         self._committing = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
 
@@ -102,6 +105,12 @@ class Detour:
     def has_backlog(self) -> bool:
         """Whether some changes may still lack their copies."""
         return self.next_offset < self._end
+
+    @property
+    def waiting_s(self) -> float:
+        """For how long the oldest change of the backlog has waited, at least."""
+        end, since_s = self._awaited
+        return time.monotonic() - since_s if self.next_offset < min(end, self._end) else 0.0
 
     @property
     def needs_survey(self) -> bool:
@@ -112,6 +121,8 @@ class Detour:
         """Go on from the stored note, once the snapshot is loaded."""
         if text := self._snapshots.detour_note(self._source):
             note = DetourNote.decode(text)
+            if note.topic_id != self._snapshots.topic_ids[STATE]:
+                note = DetourNote()
             self._note, self._has_begun, self._latest_ms = note, True, note.latest_ms
             self.next_offset, self._end = min(note.offset, log_end), min(note.end, log_end)
         elif not self._snapshots.has_loaded_manifest:
@@ -181,6 +192,8 @@ class Detour:
 
     async def _work_off(self) -> None:
         while self.has_backlog:
+            if self.next_offset >= self._awaited[0]:
+                self._awaited = (self._end, time.monotonic())
             await self._retries().until_done(self._round)
 
     async def _follow(self) -> None:
@@ -259,6 +272,7 @@ class Detour:
         rules = self._state.merge_rules(self._region, math.inf if is_surplus else record.offset)
         misplaced = []
         for index, target, change in self._foreign(changes):
+            await _take_turns(index)
             place = place._replace(change_index=index)
             if self._has_letter(place, record):
                 continue
@@ -296,6 +310,7 @@ class Detour:
         seen_ends = await self._seen_ends.of(changes)
         stamps, copies = self._note.stamps, []
         for change, seen_end in zip(changes, seen_ends, strict=True):
+            await _take_turns(len(copies))
             stamp = change.stamp
             if self._state.merge_rules(self._region) > 1:
                 stamp, stamps = in_log_order(change, stamps)
@@ -323,7 +338,7 @@ class Detour:
             by_target[change.target].append(copy)
         topic_id = self._snapshots.topic_ids[STATE]
         appends = [Append(STATE, n, some, topic_id=topic_id) for n, some in by_target.items()]
-        note = DetourNote(next_offset, self._end, self._latest_ms, stamps)
+        note = DetourNote(next_offset, self._end, self._latest_ms, stamps, topic_id)
         with self._lifecycle.writing():
             offsets = await self._snapshots.note_detour(self._source, note.encode(), appends)
         self._note, self.next_offset = note, next_offset
@@ -334,6 +349,11 @@ class Detour:
     async def _refuse(self, place: Place, record: LogRecord, error: DwcpError) -> None:
         await self._context.letters.write_dead_letter(self._region, place, record, error)
         self._refused.add((place.key, record.record_time_ms))
+
+
+async def _take_turns(index: int) -> None:
+    if (index + 1) % STEP_CHANGES == 0:
+        await asyncio.sleep(0)
 
 
 def _alone(record: LogRecord, producer: str, change: StateChange) -> LogRecord:

@@ -1,10 +1,11 @@
 """What misplaced changes cost a node, for its status."""
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.state.partitions.open_transactions import HELD_BACK_S
 from streams.state.records.rerouting import Misplaced
 
 WARNING_S: Final = 600.0  # after the last misplaced change
@@ -34,25 +35,33 @@ class Detours:
             if changes[0].place.partition >= partition_count:
                 self._surplus_s = self._rerouted_s
 
-    def problems(self, partition_count: int) -> Iterator[Problem]:
-        """Warn while producers misplace changes."""
-        if not _is_recent(self._rerouted_s):
+    def problems(self, partition_count: int, waiting_s: Mapping[int, float]) -> Iterator[Problem]:
+        """Warn while producers misplace changes; `waiting_s` has each partition's longest wait."""
+        late = [number for number in waiting_s if waiting_s[number] >= HELD_BACK_S]
+        if not late and not _is_recent(self._rerouted_s):
             return
+        severity = Severity.WARNING
         cause = (
             f"changes arrive outside their entity's partition ({self.rerouted_count:,} so far). "
             "They take effect, but each is stored, sent and read twice, and the last ones were "
             f"delayed by {self._delay_ms:,} ms"
         )
+        if late:
+            severity, latest = Severity.DEGRADED, max(late, key=waiting_s.__getitem__)
+            cause = (
+                f"partition {latest}: changes for other partitions' entities have waited for over "
+                f"{waiting_s[latest]:.0f} s to be rerouted, so reads lack them"
+            )
         remedy = (
             "key records by entity id, and partition them by murmur2 as Java does (librdkafka: "
             "partitioner=murmur2_random)"
         )
-        if _is_recent(self._surplus_s):
+        if _is_recent(self._surplus_s) or any(number >= partition_count for number in late):
             remedy = (
                 "somebody has added partitions to dwcp.state, so let producers name the "
                 f"partition: murmur2(entity id) modulo {partition_count}"
             )
-        yield Problem("state", ProblemKind.CHANGES_MISPLACED, Severity.WARNING, cause, remedy)
+        yield Problem("state", ProblemKind.CHANGES_MISPLACED, severity, cause, remedy)
 
 
 def _is_recent(moment_s: float | None) -> bool:

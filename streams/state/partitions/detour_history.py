@@ -4,7 +4,7 @@ import contextlib
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from connectors.log import Log, LogRecord
+from connectors.log import LogRecord
 from connectors.records import records_until
 from schemas.errors import EventError
 from streams.state.partitions.context import PartitionContext
@@ -52,9 +52,10 @@ class SeenEnds:
     That is all that stood there when it was written, and the inserts that were rerouted before it.
     """
 
-    def __init__(self, log_: Log, region: str) -> None:
-        self._log = log_
-        self._region = region
+    def __init__(self, context: PartitionContext) -> None:
+        self._log = context.log
+        self._log_ends = context.log_ends
+        self._region = context.view.region
         self._inserted_ends: dict[str, int] = {}  # by entity
         self._forgotten_ends: dict[int, int] = {}  # by target: other entities' inserts are before
 
@@ -63,11 +64,15 @@ class SeenEnds:
         if unknown := {change.target for change in changes} - self._forgotten_ends.keys():
             self._forgotten_ends |= await self._log.high_watermarks(STATE, unknown)
         offsets_after: dict[tuple[int, int], int] = {}
+        decided: set[int] = set()
         inserted: set[str] = set()  # these will land directly before the later changes
         ends: list[int | None] = []
         for change in changes:
             entity_id, target = change.change["entity_id"], change.target
             if lacks_seen(change, self._region) and entity_id not in inserted:
+                if target not in decided:  # Kafka finds no time behind an open transaction
+                    await self._log_ends.decided(target)
+                    decided.add(target)
                 moment = (target, change.written_ms)
                 if moment not in offsets_after:
                     offsets = await self._log.offsets_at(STATE, {target: change.written_ms + 1})

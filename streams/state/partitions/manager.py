@@ -47,6 +47,7 @@ from streams.state.crdt.field_types import Merges
 from streams.state.crdt.partition import PartitionState
 from streams.state.crdt.store import StateStore
 from streams.state.partitions.context import PartitionContext
+from streams.state.partitions.detour import Detour
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.log_ends import LogEnds
 from streams.state.partitions.partition import OwnedPartition
@@ -199,6 +200,11 @@ class PartitionManager:
             for n, owned in sorted(self._owned.copy().items())
             if owned.phase is Phase.ACTIVE
         }
+
+    @property
+    def detours(self) -> dict[int, Detour]:
+        """Of all partitions of `dwcp.state` that this node reads, also the added ones."""
+        return {n: detour for owned in self.active.values() for n, detour in owned.detours.items()}
 
     @property
     def to_snapshot(self) -> dict[int, OwnedPartition]:

@@ -123,6 +123,11 @@ class OwnedPartition:
         return self.positions[STATE] < self._applier.hidden.converted_end
 
     @property
+    def detours(self) -> dict[int, Detour]:
+        """Its own and those of the added partitions that it follows, by partition."""
+        return {self.number: self._detour, **self.surplus_detours}
+
+    @property
     def written_end(self) -> int:
         """See `Amender`."""
         return self._amender.written_end
@@ -234,7 +239,7 @@ class OwnedPartition:
             found_count = len(await self._context.log.end_offsets(STATE))
             if self.state.partition_count + len(self.surplus_detours) < found_count:
                 raise NotYetError(f"nobody follows the added partitions of {STATE} yet")
-        for detour in self._detours():
+        for detour in self.detours.values():
             await detour.settle()
 
     def has_applied(self, offset: int) -> bool:
@@ -453,13 +458,10 @@ class OwnedPartition:
         for task in self._catch_ups:
             task.cancel()
         await asyncio.gather(*self._catch_ups, return_exceptions=True)
-        for detour in self._detours():
+        for detour in self.detours.values():
             await detour.close()
         await self._amender.close()
         await self._writer.close()
-
-    def _detours(self) -> list[Detour]:
-        return [self._detour, *self.surplus_detours.values()]
 
     async def _flush(self) -> None:
         await self._amender.flush()

@@ -9,8 +9,9 @@ import json
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
-from connectors.log import LogRecord, NewRecord
-from schemas.changes import DRIFT_MS_MAX, LATE, StateChange, check_change
+from connectors import tracing
+from connectors.log import Headers, LogRecord, NewRecord
+from schemas.changes import DRIFT_MS_MAX, LATE, LATE_BLIND, StateChange, check_change
 from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
 from schemas.errors import WrongRegionError
 from schemas.field_writes import needs_seen
@@ -76,12 +77,14 @@ class DetourNote(NamedTuple):
         offset: Those before it have their copies or dead letters.
         end: Snapshots may cover others up to here.
         latest_ms: No record before `offset` is later, unless the log has been truncated since.
+        topic_id: Of `dwcp.state`.
     """
 
     offset: int = 0
     end: int = 0
     latest_ms: int = 0
     stamps: LastStamps = LastStamps()
+    topic_id: str = ""
 
     def covers(self, record: LogRecord) -> bool:
         """Tell whether a record's misplaced changes are dealt with."""
@@ -140,15 +143,17 @@ def lacks_seen(misplaced: Misplaced, region: str) -> bool:
 def rerouted(misplaced: Misplaced, region: str, stamp: int, seen_end: int | None) -> NewRecord:
     """Return a change's copy. With `seen_end`, it spares the target's inserts from there on."""
     change = misplaced.change.copy()
-    change["change_id"] = change["change_id"].removesuffix(LATE) + LATE
-    change["hybrid_timestamp"] = stamp
     seen = _seen(misplaced, region)
+    suffix = LATE_BLIND if not seen and needs_seen(change["deltas"]) else LATE
+    change["change_id"] = change["change_id"].removesuffix(LATE) + suffix
+    change["hybrid_timestamp"] = stamp
     if seen_end is not None:
         seen = {**seen, region: seen_end}
     change["seen"] = [{"region": name, "offset": offset} for name, offset in seen.items()]
     value = encode_event("StateBatch", {"producer": misplaced.producer, "changes": [change]})
     source = resent_source(misplaced.record.record_time_ms, misplaced.place.key.decode(), 0)
-    return NewRecord(change["entity_id"].encode(), value, ((RESENT_HEADER, source),))
+    headers = (*_only_trace(misplaced.record), (RESENT_HEADER, source))
+    return NewRecord(change["entity_id"].encode(), value, headers)
 
 
 def resent_source(record_time_ms: int, letter_name: str, index: int) -> bytes:
@@ -164,6 +169,14 @@ def resent_offset(copy: LogRecord, partition: int) -> int | None:
         return int(offset) if (topic, int(number)) == (STATE, partition) else None
     except (AttributeError, KeyError, TypeError, ValueError):
         return None
+
+
+def _only_trace(record: LogRecord) -> Headers:
+    """Return a record's trace. A batch with several does not say whose each is."""
+    match [value for name, value in record.headers if name == tracing.HEADER]:
+        case [trace] if tracing.checked(trace.decode(errors="replace")):
+            return ((tracing.HEADER, trace),)
+    return ()
 
 
 def _seen(misplaced: Misplaced, region: str) -> Mapping[str, int]:

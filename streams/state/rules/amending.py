@@ -10,7 +10,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from schemas.amendments import CORRECTION_ID, Step, Undo, step
-from schemas.changes import LATE, StateChange
+from schemas.changes import LATE, LATE_BLIND, StateChange
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import ConflictError, EventError
 from schemas.ids import Version
@@ -197,7 +197,8 @@ class Amending:
     def _sight(self, entity: Entity, change: StateChange) -> Sight:
         seen = {position["region"]: position["offset"] for position in change.get("seen") or ()}
         others = seen.keys() - {self._region}
-        if not (seen if self.converted_ms is None else others):
+        is_own_added = self.converted_ms is not None or change["change_id"].endswith(LATE_BLIND)
+        if not (others if is_own_added else seen):
             return Sight.BLIND
         applied = self._state.entity_vector(entity.entity_id)
         is_ahead = any(seen[region] > applied.get(region, 0) for region in others)

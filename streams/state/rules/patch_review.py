@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from connectors.ciphertext.clear_text import is_ciphertext
 from schemas.amendments import Step, step
-from schemas.changes import StateChange, check_integers, dump_text, set_field
+from schemas.changes import LATE_BLIND, StateChange, check_integers, dump_text, set_field
 from schemas.errors import ConflictError, EntityDeletedError, InvalidChangeError
 from schemas.ids import Version
 from schemas.patching import Missing, plain_value, pointer, segments, value_at
@@ -136,6 +136,7 @@ class PatchReview(Review):
     def _replaced_contributions(self, entity: Entity, deltas: Iterable[Any]) -> list[Step]:
         replaced: set[tuple[str, str]] = set()  # path, and the type that is spared there
         steps = []
+        is_rerouted = self._change["change_id"].endswith(LATE_BLIND)
         for delta in deltas:
             operation, path = delta["operation"], delta["path"]
             if operation in REPLACING:
@@ -145,7 +146,8 @@ class PatchReview(Review):
                 key, member = (path, Members.name), member_text(plain_value(delta["value"]))
                 field: Any = entity.fields.get(key)
                 for (_, region), slot in field.slots_of([member]).items() if field else ():
-                    if region != self._version.region:
+                    is_newer = field.stamp_of((member, region)) > self._version.stamp
+                    if region != self._version.region and not (is_rerouted and is_newer):
                         steps.append(reset(key, field, region, slot[1:3], member))
         keys = {key for path, spared in replaced for key in entity.fields.within(path, but=spared)}
         return steps + self._resets(entity, keys, own_too=False)
