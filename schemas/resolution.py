@@ -17,17 +17,10 @@ from typing import Any, Final, NamedTuple
 
 from fastavro.schema import parse_schema
 
+from schemas.datum_reader import Type
 from schemas.errors import MalformedEventError
 from schemas.registry import FOLDER, MAGIC, Record, decode_event, fingerprint_of, written
-from schemas.writer_schemas import (
-    PARSED_MAX,
-    Parsed,
-    Type,
-    UnfitDataError,
-    WriterSchema,
-    kind_of,
-    parse,
-)
+from schemas.writer_schemas import PARSED_MAX, Parsed, UnfitDataError, WriterSchema, kind_of, parse
 from schemas.written_changes import CHANGE_FIELDS
 
 _VERSIONS: Final = {"StateChange": 2, "StateBatch": 2, "MergedEntity": 1}
@@ -91,7 +84,7 @@ class _Resolver:
     """
 
     def __init__(self, writer: Parsed) -> None:
-        self.header = _headers().get(MAGIC + fingerprint_of(writer.raw))
+        self.header = _headers().get(MAGIC + writer.fingerprint)
         self._writer = writer
         self._fields: dict[tuple[str, str], _Fields] = {}
 
@@ -113,13 +106,14 @@ class _Resolver:
             else:
                 kinds = _KINDS_OF_VALUE[type(datum)]
                 type_ = next(branch for branch in type_ if kind_of(branch) in kinds)
-        return datum, self._writer.definitions.get(type_, type_) if isinstance(
-            type_, str
-        ) else type_
+        if isinstance(type_, str):
+            type_ = self._writer.definitions.get(type_, type_)
+        return datum, type_
 
     def _convert(self, datum: Any, theirs: Type, ours: Type, path: str) -> Any:
         datum, theirs = self._branch(datum, theirs)
-        if _is_named(theirs, _EXACT_DOUBLE) and len(fields := theirs.get("fields", ())) == 1:
+        is_wrapper = kind_of(theirs) == "record" and _is_named(theirs, _EXACT_DOUBLE)
+        if is_wrapper and len(fields := theirs["fields"]) == 1:
             datum, theirs = self._branch(datum[fields[0]["name"]], fields[0]["type"])
         ours = _match(theirs, ours, path)
         match kind_of(ours):

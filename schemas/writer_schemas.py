@@ -2,25 +2,20 @@
 
 import enum
 import functools
-import io
 import json
 from collections.abc import Iterable, Mapping
 from typing import Any, Final, NamedTuple, Self
 
-import fastavro
 from fastavro.schema import SchemaParseException, parse_schema
 
+from schemas.datum_reader import NAMED, DatumReader, Type
 from schemas.errors import MalformedEventError
 from schemas.registry import DECODE_ERRORS, fingerprint_of
-
-Type = Any
-"""An Avro type as JSON: a name, the branches of a union, or a definition."""
 
 PARSED_MAX: Final = 256
 PRIMITIVES: Final = frozenset(
     {"null", "boolean", "int", "long", "float", "double", "bytes", "string"}
 )
-_NAMED: Final = frozenset({"record", "error", "enum", "fixed"})
 _INNER: Final = {"array": "items", "map": "values"}
 _SCHEMA_ERRORS: Final = (*DECODE_ERRORS, AttributeError, SchemaParseException)
 
@@ -67,26 +62,26 @@ class Parsed(NamedTuple):
 
     Attributes:
         definitions: Its named types, by full name.
-        raw: For fastavro, without logical types.
+        fingerprint: Equal for schemas that differ at most in defaults and annotations.
     """
 
     root: Type
     definitions: Mapping[str, Type]
-    raw: Any
+    fingerprint: bytes
 
     def read(self, payload: bytes) -> Any:
         """Decode exactly one datum; raises `UnfitDataError`.
 
         Logical types keep their underlying values. A named type in a union is (full name, value).
         """
-        source = io.BytesIO(payload)
+        reader = DatumReader(payload, self.definitions)
         try:
-            datum = fastavro.schemaless_reader(source, self.raw, None, return_named_type=True)
+            datum = reader.read(self.root)
         except DECODE_ERRORS as error:
             raise UnfitDataError(
                 f"{len(payload):,} bytes do not decode with it: {type(error).__name__} {error}"
             ) from error
-        if rest := len(payload) - source.tell():
+        if rest := len(payload) - reader.position:
             raise UnfitDataError(f"{rest:,} bytes follow the record")
         return datum
 
@@ -99,19 +94,16 @@ def parse(writer: WriterSchema) -> Parsed:
     definitions: dict[str, Type] = {}
     try:
         root = _inlined(json.loads(writer.text), "", definitions, set())
-        raw = parse_schema(json.loads(writer.text, object_hook=_without_annotations))
-        is_unbounded = _has_empty_items(root, definitions)
+        checked = parse_schema(json.loads(writer.text, object_hook=_without_annotations))
+        return Parsed(root, definitions, fingerprint_of(checked))
     except _SCHEMA_ERRORS as error:
         raise UnfitDataError(f"it is no valid Avro schema: {error}") from error
-    if is_unbounded:  # a few bytes could stand for billions of them
-        raise UnfitDataError("it has an array whose items take no bytes: remove that array")
-    return Parsed(root, definitions, raw)
 
 
 def is_same_encoding(one: WriterSchema, other: WriterSchema) -> bool:
     """Tell whether two Avro schemas differ at most in defaults and annotations."""
     try:
-        return one == other or fingerprint_of(parse(one).raw) == fingerprint_of(parse(other).raw)
+        return one == other or parse(one).fingerprint == parse(other).fingerprint
     except UnfitDataError:
         return False
 
@@ -126,19 +118,22 @@ def kind_of(type_: Type) -> str:
 def _inlined(type_: Type, namespace: str, definitions: dict[str, Type], seen: set[str]) -> Type:
     """Return a type in which each name is full, and defined where it is first used."""
     if isinstance(type_, list):
-        return [_inlined(branch, namespace, definitions, seen) for branch in type_]
+        branches = [_inlined(branch, namespace, definitions, seen) for branch in type_]
+        if any(isinstance(branch, list) for branch in branches):
+            raise TypeError("a union is a branch of another")
+        return branches
     if isinstance(type_, str):
         name = _full_name(type_, namespace)
         if type_ in PRIMITIVES or name in seen:
             return type_ if type_ in PRIMITIVES else name
         return _inlined(definitions[name], "", definitions, seen)
     kind = type_["type"]
-    if not isinstance(kind, str) or kind not in {*PRIMITIVES, *_NAMED, *_INNER}:
+    if not isinstance(kind, str) or kind not in {*PRIMITIVES, *NAMED, *_INNER}:
         return _inlined(kind, namespace, definitions, seen)
     result = _without_doc(type_)
     if kind in _INNER:
         result[_INNER[kind]] = _inlined(type_[_INNER[kind]], namespace, definitions, seen)
-    elif kind in _NAMED:
+    elif kind in NAMED:
         name = _full_name(type_["name"], type_.get("namespace", namespace) or "")
         if name in seen:
             return name
@@ -147,12 +142,17 @@ def _inlined(type_: Type, namespace: str, definitions: dict[str, Type], seen: se
         result |= {"name": name, "namespace": namespace}
         if kind in ("record", "error"):
             result["fields"] = [
-                _without_doc(field)
-                | {"type": _inlined(field["type"], namespace, definitions, seen)}
+                _field(field, _inlined(field["type"], namespace, definitions, seen))
                 for field in type_["fields"]
             ]
         definitions[name] = result
     return result
+
+
+def _field(field: Mapping[str, Any], type_: Type) -> dict[str, Any]:
+    if not isinstance(field["name"], str):
+        raise TypeError("a field's name is no text")
+    return _without_doc(field) | {"type": type_}
 
 
 def _full_name(name: str, namespace: str) -> str:
@@ -168,22 +168,3 @@ def _without_annotations(members: dict[str, Any]) -> dict[str, Any]:
     members.pop("logicalType", None)
     members.pop("default", None)
     return members
-
-
-def _has_empty_items(type_: Type, definitions: Mapping[str, Type]) -> bool:
-    kind = kind_of(type_)
-    if kind == "array" and _is_empty(type_["items"], definitions):
-        return True
-    if kind in _INNER:
-        return _has_empty_items(type_[_INNER[kind]], definitions)
-    if kind in ("record", "error"):
-        return any(_has_empty_items(field["type"], definitions) for field in type_["fields"])
-    return kind == "union" and any(_has_empty_items(branch, definitions) for branch in type_)
-
-
-def _is_empty(type_: Type, definitions: Mapping[str, Type]) -> bool:
-    type_ = definitions.get(type_, type_) if isinstance(type_, str) else type_
-    kind = kind_of(type_)
-    if kind in ("record", "error"):
-        return all(_is_empty(field["type"], definitions) for field in type_["fields"])
-    return kind == "null" or (kind == "fixed" and not type_["size"])

@@ -13,7 +13,7 @@ from schemas.errors import EventError
 from schemas.framing import IdKind, framings
 from schemas.input_forms import Form, form_of, published_schemas, read_record
 from schemas.registry import FOLDER, decode_event, encode_event, encode_with
-from schemas.writer_schemas import WriterSchema
+from schemas.writer_schemas import WriterSchema, parse
 
 PREFIX = b"\0\0\0\0\7"
 GUID = uuid.UUID(int=5)
@@ -110,7 +110,6 @@ def test_values_keep_their_types(value, base):
 
 
 DECIMAL = {"type": "bytes", "logicalType": "decimal", "precision": 4, "scale": 2}
-NULLS = {"name": "nulls", "type": {"type": "array", "items": "null"}, "default": []}
 LOSSY = {
     "operation = 'upsert'": (MORE_OPERATIONS, CHANGE | {"operation": "upsert"}),
     "lacks the field entity_id": (edited(entity_id=None), CHANGE),
@@ -129,7 +128,6 @@ LOSSY = {
     ),
     "no UTF-8": (edited(entity_id={"type": "bytes"}), CHANGE | {"entity_id": b"\xff"}),
     "Ping is neither StateChange": ([OTHER, edited()], ("Ping", {})),
-    "items take no bytes": (edited(NULLS), CHANGE),
 }
 
 
@@ -137,6 +135,74 @@ LOSSY = {
 def test_what_would_lose_meaning_is_refused(why):
     with pytest.raises(EventError, match=f"schema id 7: .*{why}"):
         read(*LOSSY[why])
+
+
+def record_of(name, **fields):
+    return {
+        "type": "record",
+        "name": name,
+        "fields": [{"name": field, "type": type_} for field, type_ in fields.items()],
+    }
+
+
+def doubling(levels):
+    inner = record_of("E0")
+    for level in range(levels):
+        inner = record_of(f"E{level + 1}", left=inner, right=f"E{level}")
+    return inner
+
+
+CHAIN = record_of("Link", next=["null", "Link"])
+UNREADABLE = {
+    "long chain": (CHAIN, b"\2" * 100_000 + b"\0"),
+    "its own field": (record_of("Loop", again="Loop"), b""),
+    "doubling": (doubling(40), b""),
+    "billions of nulls": ({"type": "array", "items": "null"}, b"\xfe\xff\xff\xff\x7f\0"),
+    "endless number": ("long", b"\xff" * 100_000 + b"\0"),
+    "65 bits": ("long", b"\xff" * 9 + b"\2"),
+    "negative branch": (["null", "int"], b"\1\2"),
+    "negative length": ("string", b"\1"),
+    "cut": ("double", b"\0"),
+}
+
+
+@pytest.mark.parametrize(("type_", "data"), UNREADABLE.values(), ids=UNREADABLE)
+def test_data_that_would_end_or_stall_a_node_is_refused(type_, data):
+    writer = WriterSchema.of(json.dumps(edited({"name": "extra", "type": type_})))
+
+    with pytest.raises(EventError, match="do not decode"):
+        read_record(PREFIX + payload(edited(), CHANGE) + data, schemas_of=lambda _: [writer])
+
+
+@pytest.mark.parametrize("field", [{"name": 5, "type": "null"}, {"name": "a", "type": [["null"]]}])
+def test_an_invalid_schema_that_a_registry_has_taken_is_refused(field):
+    writer = WriterSchema.of(json.dumps(edited(field)))
+
+    with pytest.raises(EventError, match="no valid Avro schema"):
+        read_record(PREFIX + payload(edited(), CHANGE), schemas_of=lambda _: [writer])
+
+
+def test_every_type_is_read_as_fastavro_reads_it():
+    fields = {
+        "numbers": ({"type": "array", "items": "long"}, [0, -1, 64, -(1 << 63), (1 << 63) - 1]),
+        "nulls": ({"type": "array", "items": "null"}, [None] * 3),
+        "map": ({"type": "map", "values": ["int", "float", "bytes"]}, {"é": 1, "b": 0.5, "": b"x"}),
+        "fixed": (["null", {"type": "fixed", "name": "Two", "size": 2}], b"ab"),
+        "enum": (["null", OPERATIONS], "patch"),
+        "chain": (CHAIN, {"next": {"next": {"next": None}}}),
+        "plain": ({"type": "array", "items": ["boolean", "double"]}, [True, False, 0.1]),
+    }
+    schema = record_of("All", **{name: type_ for name, (type_, _) in fields.items()})
+    data = payload(schema, {name: value for name, (_, value) in fields.items()})
+    expected = fastavro.schemaless_reader(io.BytesIO(data), schema, None, return_named_type=True)
+
+    assert repr(parse(WriterSchema.of(json.dumps(schema))).read(data)) == repr(expected)
+
+
+def test_an_array_may_come_in_blocks_with_their_sizes():
+    numbers = parse(WriterSchema.of('{"type": "array", "items": "int"}'))
+
+    assert numbers.read(b"\3\4\2\4" + b"\2\6" + b"\0") == [1, 2, 3]
 
 
 def test_references_may_be_nested_and_shared():
