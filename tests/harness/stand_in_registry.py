@@ -16,11 +16,13 @@ class StandInRegistry:
     Attributes:
         hidden: Ids that the replica which answers does not know yet.
         is_silent: It answers only after a client has given up.
+        delay_s: Of each answer.
     """
 
     def __init__(self):
         self.url = ""
         self.hidden = set()
+        self.delay_s = 0
         self.is_read_only = self.is_silent = False
         self.lose_data()
 
@@ -47,8 +49,8 @@ class StandInRegistry:
             yield self
 
     async def _answer(self, request):
-        if self.is_silent:
-            await pause_s(10)
+        if delay_s := 10 if self.is_silent else self.delay_s:
+            await pause_s(delay_s)
         match request.method, request.path.split("/")[1:]:
             case "POST", _ if self.is_read_only:
                 return _error(40301)
@@ -57,9 +59,11 @@ class StandInRegistry:
                 return web.json_response({"id": self.register(subject, text)})
             case "GET", ["schemas", kind, name]:
                 return self._schema(int(name) if kind == "ids" else UUID(name).int)
-            case "GET", ["subjects", subject, "versions"] if self.subjects[subject]:
+            case "GET", ["subjects", subject, *_] if self.hidden >= {*self.subjects[subject]}:
+                pass
+            case "GET", ["subjects", subject, "versions"]:
                 return web.json_response([*range(1, len(self.subjects[subject]) + 1)])
-            case "GET", ["subjects", subject, "versions", version] if self.subjects[subject]:
+            case "GET", ["subjects", subject, "versions", version]:
                 return self._schema(self.subjects[subject][int(version) - 1])
         return _error(40401)
 

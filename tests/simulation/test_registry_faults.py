@@ -8,14 +8,18 @@ from uuid import UUID
 import pytest
 from fastavro import parse_schema
 
-from connectors.log import NewRecord
+from connectors.log import LogRecord, NewRecord
+from connectors.timing import wall_ms
 from schemas.errors import EventError
 from schemas.framing import merged_entity, schema_id_of
 from schemas.registry import FOLDER, encode_with
 from schemas.writer_schemas import WriterSchema
 from streams import topics
+from streams.settings_topic import SettingsView
 from streams.state.admin.letter_contents import LetterContents
 from streams.state.admin.operators import dead_letters, replay_letter
+from streams.state.records.schema_ids import SchemaIds
+from tests.harness.conversions import Origin
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.stand_in_registry import StandInRegistry
 
@@ -50,12 +54,12 @@ class Site:
     def register(self, schema):
         return self.registry.register("dwcp.state-value", json.dumps(schema))
 
-    def produce(self, schema_id, schema=EXTENDED, *, in_header=False):
+    def produce(self, schema_id, schema=EXTENDED, *, in_header=False, partition=0):
         name = b"\1" + UUID(int=schema_id).bytes if in_header else b"\0" + schema_id.to_bytes(4)
         data = encode_with(parse_schema(schema), ADD)
         headers = (("__value_schema_id", name),) if in_header else ()
         record = NewRecord(b"e", data if in_header else name + data, headers)
-        self.region.cluster.append(topics.STATE, 0, record)
+        self.region.cluster.append(topics.STATE, partition, record)
 
     def merged_records(self):
         start, end = self.region.cluster.offsets(topics.MERGED)[0]
@@ -217,3 +221,91 @@ async def test_a_record_from_before_a_loss_is_not_read_with_another_schema(site,
         await site.replay()
     assert await site.replay(EXTENDED) == [1]
     await site.counts(1 + was_seen)
+
+
+def variants(site, count):
+    """Register schemas that read alike, and return their ids."""
+    return [site.register(EXTENDED | {"team": number}) for number in range(count)]
+
+
+async def test_a_slow_registry_is_not_asked_for_each_record(site):
+    await site.start()
+    site.registry.delay_s = 0.15
+    for number in variants(site, 10) * 20:
+        site.produce(number)
+
+    await site.counts(200)
+
+
+async def test_a_new_node_waits_only_once_for_a_silent_registry(site):
+    await site.start()
+    numbers = variants(site, 8)
+    for number in numbers:
+        site.produce(number)
+    await site.counts(8)
+    await site.region.stop()
+    site.registry.is_silent = True
+    await site.start()
+    for number in numbers:
+        site.produce(number)
+
+    await asyncio.sleep(7)
+    async with site.region.client() as dwcp, asyncio.timeout(1):
+        assert (await dwcp.get("e")).document == {"n": 16}
+    site.registry.is_silent = False
+
+
+async def test_unknown_ids_share_one_wait(site):
+    await site.start()
+    for number in range(100, 130):
+        site.produce(number)
+    site.produce(site.register(EXTENDED))
+
+    await site.counts(1, within_s=20)
+    assert len(await site.details()) == 30
+
+
+async def test_a_replica_that_lags_behind_another_node_has_lost_nothing(site):
+    await site.start()
+    await site.region.stop()
+    site.produce(site.register(EXTENDED))
+    site.registry.hidden = {*site.registry.subjects["dwcp.merged-value"]}
+    await site.start()
+
+    assert await site.details() == []
+    await site.counts(1)
+
+
+async def test_an_id_that_has_just_been_given_out_again_is_not_refused():
+    origin = Origin()
+    ids = SchemaIds(origin.registry, SettingsView(origin.log))
+    for schema in (CHANGE, EXTENDED):
+        origin.registry.texts[7] = json.dumps(schema)
+        await asyncio.sleep(0.1)
+        value = b"\0\0\0\0\7" + encode_with(parse_schema(schema), ADD)
+
+        _, change = await ids.read(LogRecord(0, wall_ms(), b"e", value, ()), "ams")
+        assert change["deltas"] == ADD["deltas"]
+
+
+async def test_an_added_partition_waits_for_a_registry_that_lags(site):
+    await site.start()
+    site.region.cluster.grow(topics.STATE, 2)
+    number = site.register(EXTENDED)
+    site.registry.hidden = {number}
+    site.produce(number, partition=1)
+    site.produce(number, in_header=True, partition=1)
+    await asyncio.sleep(12)
+    site.registry.hidden.clear()
+
+    await site.counts(2, within_s=40)
+    assert await site.details() == []
+
+
+async def test_many_schemas_that_are_too_long_to_be_noted(site):
+    await site.start()
+    numbers = [site.register(EXTENDED | {"team": str(n) * 100_000}) for n in range(9)]
+    for number in numbers * 2:
+        site.produce(number)
+
+    await site.counts(18)

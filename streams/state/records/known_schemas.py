@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import xxhash
 
-from connectors.timing import now_s
+from connectors.timing import now_s, wall_ms
 from schemas.errors import UnknownSchemaError
 from schemas.framing import IdKind, SchemaName
 from schemas.writer_schemas import Format, WriterSchema
@@ -28,6 +28,7 @@ POLL_S: Final = 0.2
 BY_FILE: Final = "replay it with `dwcp deadletter replay --schema FILE`"
 
 _OWN_ID: Final = f"{PREFIX}own-id"
+_OWN_ID_MS: Final = f"{PREFIX}own-id-ms"
 _LOSSES: Final = f"{PREFIX}losses"
 _MEANING: Final = f"{PREFIX}meaning/"
 _WANTED: Final = f"{PREFIX}wanted/"
@@ -59,6 +60,11 @@ class KnownSchemas:
         """The id that `MergedEntity` was last registered with."""
         number = self._note(_OWN_ID)
         return number if isinstance(number, int) else None
+
+    @property
+    def own_id_age_s(self) -> float:
+        """How long ago a node noted `own_id`."""
+        return (wall_ms() - int(self._note(_OWN_ID_MS) or 0)) / 1_000
 
     def __contains__(self, name: SchemaName) -> bool:
         """Tell whether a name has ever had a meaning."""
@@ -99,7 +105,7 @@ class KnownSchemas:
     async def note_own_id(self, schema_id: int) -> None:
         """Store the id by which a later node can tell that the registry is still the same."""
         if schema_id != self.own_id:
-            await self._view.save({_OWN_ID: schema_id})
+            await self._view.save({_OWN_ID_MS: wall_ms(), _OWN_ID: schema_id})
 
     async def note_loss(self, own_id: int, before_ms: int) -> None:
         """Note that the registry has lost our id, and may have lost those of earlier records."""

@@ -62,7 +62,6 @@ class OwnSchemas:
         self._checked = asyncio.Event()
         self._checked_ms: int | None = None
         self._fresh_until_s = -math.inf
-        self._registered_s = -math.inf
         self._offer_at_s = -math.inf
         self._is_framing = False
 
@@ -125,9 +124,10 @@ class OwnSchemas:
             self.merged_id = own_id
             return
         if schema is None:  # a replica may lag
-            is_new = now_s() < self._registered_s + LAG_S
+            is_new = self._known.own_id_age_s < LAG_S
             ask = self._id_of if is_new else self._find
-            if await ask(_MERGED_SUBJECT, self._merged_text) == own_id:
+            found = await ask(_MERGED_SUBJECT, self._merged_text)
+            if found == own_id or (is_new and found is None):
                 self.merged_id, self._offer_at_s = own_id, -math.inf
                 return
         log.warning("schemas.lost", schema_id=own_id)
@@ -146,7 +146,6 @@ class OwnSchemas:
         is_due = now_s() >= self._offer_at_s
         if self.merged_id is None and (is_due or self._is_framing):
             self.merged_id = await self._id_of(_MERGED_SUBJECT, self._merged_text)
-            self._registered_s = now_s()
         if self.merged_id is not None:
             await self._known.note_own_id(self.merged_id)
         if is_due:

@@ -1,7 +1,7 @@
 """Finds the schemas that records name in a region's Schema Registry.
 
-An id is asked for again every second while it is in use, because a registry that has lost its data
-gives it to another schema. While the registry is away, records with known ids go on.
+A registry that has lost its data gives an id to another schema, so an answer serves only the
+records that are at most a second newer. While the registry is away, those with known ids go on.
 """
 
 import asyncio
@@ -50,6 +50,10 @@ class _Lookup:
         """Whether the schema may only not have reached the replica that answers."""
         return self.missing_since_s is not None and self.answered_s < self.missing_since_s + LAG_S
 
+    def age_s(self, record: LogRecord) -> float:
+        """Return how old the answer was when a record was written; negative if it came later."""
+        return now_s() - self.answered_s - max(0, wall_ms() - record.record_time_ms) / 1_000
+
 
 class SchemaIds:
     """A node's dealings with the registry.
@@ -64,6 +68,7 @@ class SchemaIds:
         self.own = OwnSchemas(source, self._known)
         self._lookups: dict[SchemaName, _Lookup] = {}
         self._misses_since_s = self._last_miss_s = -math.inf
+        self._silence = ""  # why the last question failed, if it took long to do so
 
     async def run(self) -> None:
         """Keep our schemas registered and repeat failed lookups, until cancelled."""
@@ -94,7 +99,26 @@ class SchemaIds:
         names = _names(record)
         is_readable = any(name in self._known for name in names)
         for name in names:
-            await self._confirm(name, is_readable=is_readable)
+            await self._confirm(name, record, is_readable=is_readable)
+        try:
+            return self._decode(record, names, region)
+        except EventError:
+            outdated = [name for name in names if self._may_have_changed(name, record)]
+            if not outdated:
+                raise
+        for name in outdated:
+            await self._look_up_unless_silent(name)
+        return self._decode(record, names, region)
+
+    def _may_have_changed(self, name: SchemaName, record: LogRecord) -> bool:
+        """Tell whether a name may have been given out just before a record that we would refuse."""
+        lookup = self._lookups.get(name, _Lookup())
+        is_forgotten = lookup.missing_since_s is None and name not in self._known
+        return is_forgotten or lookup.age_s(record) >= 0
+
+    def _decode(
+        self, record: LogRecord, names: list[SchemaName], region: str
+    ) -> tuple[str, Record]:
         if failure := self._failure(names):
             raise SchemaRegistryError(failure)
         schemas_of = partial(self._known.schemas_at, record.record_time_ms)
@@ -117,17 +141,17 @@ class SchemaIds:
         names = _names(record)
         return bool(self._failure(names)) or self._may_lag(names, record)
 
-    async def _confirm(self, name: SchemaName, *, is_readable: bool) -> None:
+    async def _confirm(self, name: SchemaName, record: LogRecord, *, is_readable: bool) -> None:
         """Have a recent answer about a name. All partitions wait, so `run` asks ahead."""
         lookup = self._lookups.get(name)
         if lookup is None:
-            await self._look_up(name)
+            await self._look_up_unless_silent(name)
             return
-        age_s = now_s() - lookup.answered_s
+        age_s = lookup.age_s(record)
         if lookup.failure or age_s < FRESH_S / 2:
             return
         if not is_readable:
-            await self._look_up(name)
+            await self._look_up_unless_silent(name)
             return
         if lookup.wanted_s is None:
             lookup.wanted_s = now_s()
@@ -154,11 +178,21 @@ class SchemaIds:
         is_missing = all(one.missing_since_s is not None and not one.failure for one in lookups)
         return is_worth_waiting and is_missing and any(one.may_lag for one in lookups)
 
-    async def _look_up(self, name: SchemaName) -> _Lookup:
+    def _lookup_of(self, name: SchemaName) -> _Lookup:
         lookup = self._lookups.setdefault(name, _Lookup())
         if len(self._lookups) > IDS_MAX:
             del self._lookups[next(iter(self._lookups))]
-        asked_s = now_s()
+        return lookup
+
+    async def _look_up_unless_silent(self, name: SchemaName) -> None:
+        """Leave a silent registry to `run`, or all partitions would wait for a timeout per name."""
+        if self._silence:
+            self._lookup_of(name).failure = self._silence
+        else:
+            await self._look_up(name)
+
+    async def _look_up(self, name: SchemaName) -> _Lookup:
+        lookup, asked_s = self._lookup_of(name), now_s()
         try:
             schema = await self._source.schema(name)
             if schema is not None and not self._known.has(name, schema):
@@ -166,11 +200,13 @@ class SchemaIds:
                 await self._known.remember(name, schema)
         except SchemaRegistryError as error:
             lookup.failure = str(error)
+            self._silence = lookup.failure if now_s() > asked_s + CONFIRM_S else ""
             return lookup
         finally:
             lookup.wanted_s = None
             lookup.asked.set()
-        lookup.answered_s, lookup.failure = asked_s, ""
+        lookup.answered_s = asked_s
+        lookup.failure = self._silence = ""
         if schema is not None:
             lookup.missing_since_s = None
         elif lookup.missing_since_s is None:
