@@ -135,6 +135,23 @@ def test_a_translation_follows_a_registry_that_has_lost_its_data():
     run(lose_both())
 
 
+def test_a_silent_source_delays_a_batch_once_however_many_ids_it_has():
+    numbers = range(1, 21)
+    batch = build_batch([NewRecord(None, framed(number), (), 1) for number in numbers], 0)
+
+    async def duration_s():
+        known = KnownIds()
+        for number in numbers:
+            schema = SchemaId(is_key=False, number=number)
+            known.note_translated(SourceId("east", "orders", schema), number, now_s())
+        await pause_s(6)
+        began_s, translator = now_s(), SchemaTranslator("east", Copied(""), known, lambda _: None)
+        assert await translator.translated(Rule("east", "orders"), "orders", [batch]) == [batch]
+        return now_s() - began_s
+
+    assert run(duration_s()) == pytest.approx(1)
+
+
 async def test_batches_that_expand_a_lot_are_not_all_open_at_once():
     batches = [build_batch([NewRecord(None, framed(1, bytes(1 << 20)))], ZSTD)] * 60
     known = KnownIds()

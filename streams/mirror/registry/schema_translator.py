@@ -133,6 +133,8 @@ class SchemaTranslator:
         except UnreadableBatchError as error:
             raise SchemaRegistryError(f"cannot translate schema ids: {error}") from error
         wanted = {schema for batch in opened for schema in batch.ids}
+        if looked_up is None:
+            await self._check_those_due(rule, [SourceId(self._source, topic, s) for s in wanted])
         # In turn: where keys are just numbers, the answer for one of them holds for all.
         ids = {schema: await self._target_id(rule, topic, schema, looked_up) for schema in wanted}
         return _closed(opened, ids) if is_small else await asyncio.to_thread(_closed, opened, ids)
@@ -141,8 +143,6 @@ class SchemaTranslator:
         self, rule: Rule, topic: str, schema: SchemaId, looked_up: LookedUp | None
     ) -> int | str:
         source_id = SourceId(self._source, topic, schema)
-        if looked_up is None:
-            await self._check_if_due(rule, source_id)
         known = self._known.get(source_id, now_s())
         if known is not None:
             return known
@@ -155,14 +155,19 @@ class SchemaTranslator:
             learning.add_done_callback(lambda _: self._learning.pop((topic, schema)))
         return await learning
 
-    async def _check_if_due(self, rule: Rule, source_id: SourceId) -> None:
+    async def _check_those_due(self, rule: Rule, source_ids: Sequence[SourceId]) -> None:
+        """Check side by side, or a topic with many schemas would do little but wait."""
+        checks = [check for one in source_ids if (check := self._check_of(rule, one))]
+        for task, deadline_s in checks:
+            await asyncio.wait([task], timeout=max(0.0, deadline_s - now_s()))
+
+    def _check_of(self, rule: Rule, source_id: SourceId) -> tuple[asyncio.Task[None], float] | None:
+        """Return the check that is under way or due, and until when it is waited for."""
         if source_id not in self._checking and self._known.begin_check(source_id, now_s()):
             check = asyncio.create_task(self._check(rule, source_id))
             self._checking[source_id] = (check, now_s() + CHECK_WAIT_S)
             check.add_done_callback(lambda _: self._checking.pop(source_id))
-        if source_id in self._checking:
-            check, deadline_s = self._checking[source_id]
-            await asyncio.wait([check], timeout=max(0.0, deadline_s - now_s()))
+        return self._checking.get(source_id)
 
     async def _check(self, rule: Rule, source_id: SourceId) -> None:
         """Translate an id anew. If the source no longer knows it, its producers still use it."""
