@@ -4,6 +4,7 @@ import asyncio
 import copy
 import json
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -173,6 +174,22 @@ async def test_a_discard_covers_an_insert_behind_an_open_transaction(region, mon
     await region.settle()
 
     assert region.shown("e") == {"n": 1, "tags": ["b"]}
+
+
+async def test_discards_share_their_questions_to_kafka(region, monkeypatch):
+    await region.produce(AWAY, ADD)
+    await region.settle()
+    monkeypatch.setattr(region.log, "offsets_at", asked := AsyncMock(wraps=region.log.offsets_at))
+    for number in range(20):
+        insert = (HOME, {"entity": "e", "insert": {"/tags": [number]}})
+        discard = (AWAY, event(patch("e", field_delta("/tags", "discard", number))))
+        for partition, value in (discard, insert) if number % 5 == 0 else (insert, discard):
+            region.ahead_ms += 1
+            await region.produce(partition, value)
+    await region.settle()
+
+    assert sorted(region.shown("e")["tags"]) == [0, 5, 10, 15]
+    assert asked.call_count <= 2
 
 
 async def test_a_copy_keeps_its_trace(region):

@@ -308,7 +308,8 @@ class Detour:
 
     async def _reroute(self, changes: list[Misplaced], end: int) -> None:
         seen_ends = await self._seen_ends.of(changes)
-        stamps, copies = self._note.stamps, []
+        stamps = self._note.stamps
+        copies: list[tuple[Misplaced, NewRecord]] = []
         for change, seen_end in zip(changes, seen_ends, strict=True):
             await _take_turns(len(copies))
             stamp = change.stamp

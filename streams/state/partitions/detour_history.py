@@ -1,11 +1,12 @@
 """What a detour has to read from Kafka: dead letters, earlier copies, and offsets by time."""
 
 import contextlib
+from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final
 
 from connectors.log import LogRecord
-from connectors.records import records_until
+from connectors.records import batches_until, records_until
 from schemas.errors import EventError
 from streams.state.partitions.context import PartitionContext
 from streams.state.records.dead_letters import read_dead_letter
@@ -63,26 +64,22 @@ class SeenEnds:
         """Return an end for each change of one transaction; None where it needs no limit."""
         if unknown := {change.target for change in changes} - self._forgotten_ends.keys():
             self._forgotten_ends |= await self._log.high_watermarks(STATE, unknown)
-        offsets_after: dict[tuple[int, int], int] = {}
-        decided: set[int] = set()
         inserted: set[str] = set()  # these will land directly before the later changes
-        ends: list[int | None] = []
-        for change in changes:
-            entity_id, target = change.change["entity_id"], change.target
-            if lacks_seen(change, self._region) and entity_id not in inserted:
-                if target not in decided:  # Kafka finds no time behind an open transaction
-                    await self._log_ends.decided(target)
-                    decided.add(target)
-                moment = (target, change.written_ms)
-                if moment not in offsets_after:
-                    offsets = await self._log.offsets_at(STATE, {target: change.written_ms + 1})
-                    offsets_after[moment] = offsets[target]
-                inserted_end = self._inserted_ends.get(entity_id, self._forgotten_ends[target])
-                ends.append(max(offsets_after[moment], inserted_end))
-            else:
-                ends.append(None)
+        limited: dict[int, Misplaced] = {}
+        for index, change in enumerate(changes):
+            if lacks_seen(change, self._region) and change.change["entity_id"] not in inserted:
+                limited[index] = change
             if change.contributes:
-                inserted.add(entity_id)
+                inserted.add(change.change["entity_id"])
+        offsets_after = {}
+        for target in sorted({change.target for change in limited.values()}):
+            times_ms = {one.written_ms for one in limited.values() if one.target == target}
+            offsets_after[target] = await self._offsets_after(target, sorted(times_ms))
+        ends: list[int | None] = [None] * len(changes)
+        for index, change in limited.items():
+            entity_id, target = change.change["entity_id"], change.target
+            inserted_end = self._inserted_ends.get(entity_id, self._forgotten_ends[target])
+            ends[index] = max(offsets_after[target][change.written_ms], inserted_end)
         return ends
 
     def note_landed(self, changes: Sequence[Misplaced], ends: Mapping[int, int]) -> None:
@@ -93,3 +90,27 @@ class SeenEnds:
         if len(self._inserted_ends) > ENTITIES_MAX:
             self._inserted_ends.clear()
             self._forgotten_ends.clear()
+
+    async def _offsets_after(self, target: int, times_ms: Sequence[int]) -> dict[int, int]:
+        """Return the first later offset for each of some ascending times."""
+        end = await self._log_ends.decided(target)  # Kafka finds no time behind an open transaction
+        offset, offsets = -1, {}
+        upcoming: deque[LogRecord] = deque()  # one fetch answers for many times
+        for time_ms in times_ms:
+            while upcoming and upcoming[0].record_time_ms <= time_ms:
+                upcoming.popleft()
+            if upcoming:
+                offset = upcoming[0].offset
+            elif offset < end:
+                offset = (await self._log.offsets_at(STATE, {target: time_ms + 1}))[target]
+                if time_ms != times_ms[-1]:
+                    upcoming += await self._fetch(target, offset, end)
+            offsets[time_ms] = offset
+        return offsets
+
+    async def _fetch(self, target: int, start: int, end: int) -> list[LogRecord]:
+        batches = batches_until(self._log, STATE, {target: start}, {target: end})
+        async with contextlib.aclosing(batches):
+            async for _, records in batches:
+                return records
+        return []
