@@ -330,7 +330,8 @@ class Mirror:
         )
 
         def copy_refusal(topic: str, target: str) -> str:
-            return gate.refusal(topic, target, Use.SUMMARY) if inherited.of(topic) else ""
+            is_copy = inherited.of(topic) or gate.has_missed_rule(topic)
+            return gate.refusal(topic, target, Use.SUMMARY) if is_copy else ""
 
         residency.copy_refusal = copy_refusal  # for other regions' requests over HTTP
         return gate

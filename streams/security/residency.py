@@ -17,6 +17,7 @@ from schemas.registry import Record, encode_event
 from schemas.state_records import MARK, changes_of
 from schemas.time_marks import MarkKind
 from streams.security import gate
+from streams.security.copy_notices import CopyNotices
 from streams.security.gate import Entities, Mention, Restrictions, Rules, State, Target, Topic
 
 # Programs import it from here.
@@ -44,6 +45,7 @@ class Residency:
         federation: Returns all other regions, each with its rules if it has announced them.
         copy_refusal: Given a topic and a region, returns why the rules that the topic has
             inherited as a copy keep it from there.
+        copy_notices: Tell of such rules while `dwcp.settings` cannot be read; else empty.
     """
 
     def __init__(
@@ -57,6 +59,7 @@ class Residency:
         self.listeners: list[Callable[[], None]] = []
         self.federation: Callable[[], Mapping[str, Residency | None]] = dict
         self.copy_refusal: Callable[[str, str], str] = lambda _topic, _target: ""
+        self.copy_notices: CopyNotices = {}
         self._set(Restrictions(topics or {}, key_spaces or {}, clear_text, is_replicated))
 
     @classmethod

@@ -3,6 +3,7 @@
 `payments` of a goes to b. No other region has a rule for it, and only nodes have a directory.
 """
 
+import asyncio
 import time
 from dataclasses import replace
 
@@ -11,12 +12,13 @@ import pytest
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from streams import topics
-from streams.mirror.model.origin_rules import ORIGINS
+from streams.mirror.model.origin_rules import ORIGINS, OriginRule
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.topic_gate import Use
+from streams.mirror.topics.origin_store import OriginStore
 from streams.security.gate import Restrictions, Topic
 from streams.security.residency import Residency
-from streams.settings_topic import key_of
+from streams.settings_topic import SettingsView, key_of
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_routes import values
 from tests.harness.simulated.mirror_sessions import CAPABILITIES
@@ -422,3 +424,47 @@ async def test_a_reader_of_the_sources_kafka_obeys_the_directory(line):
     b.federation = lambda: {"a": Residency(only().topics)}
 
     assert "never leaves" in b.gate_of("a", b.marks, ()).refusal("payments", "b", Use.MIRROR)
+
+
+@simulated
+async def test_a_node_that_missed_a_copy_s_rule_keeps_it_while_no_broker_leads_the_settings():
+    regions = await federate(["ab", "bc"], partition_count=1)
+    a, b, c = regions
+    for region in regions:
+        region.configure(mirror={"enabled": True}, gossip={"enabled": False})
+    c.configure(mirror={"topics": [{"from": "b", "topic": name} for name in (COPY, "free")]})
+    b.configure(mirror={"topics": [{"from": "a", "topic": "payments"}]})
+    for topic, cluster in (("payments", a.cluster), ("free", b.cluster)):
+        cluster.create(TopicSpec(topic, 1))
+        cluster.append(topic, 0, NewRecord(b"k", b"first"))
+    await regions.start()
+    await regions.until(lambda: values(c, f"b.{COPY}"), 20, "copy of the copy")
+
+    regions.cut("a", "b")
+    released = asyncio.Event()
+
+    async def hold_settings(call):
+        if topics.SETTINGS in call.arguments:
+            await released.wait()
+
+    b.node.on_call = hold_settings
+    await regions.sleep(2)
+    other_node = OriginStore(view := SettingsView(b.open_log()), dict)
+    await view.load()
+    await other_node.hear("a", {"payments": [OriginRule.of("a", "payments", only("b"))]})
+    b.cluster.leaderless.add((topics.SETTINGS, 0))
+    released.set()
+    for topic in (COPY, "free"):
+        b.cluster.append(topic, 0, NewRecord(b"k", b"second"))
+    await regions.until(lambda: len(values(c, "b.free")) == 2, 20, "mirror")
+    await regions.sleep(2)
+
+    assert len(values(c, f"b.{COPY}")) == 1
+    assert "dwcp.settings" in b.node.mirror.gate.refusal(COPY, "c", Use.SUMMARY)
+
+    b.cluster.leaderless.clear()
+    await regions.until(
+        lambda: "only go to b" in b.node.mirror.gate.refusal(COPY, "c", Use.SUMMARY), 20, "the rule"
+    )
+    await other_node.hear("a", {"payments": [OriginRule.of("a", "payments", only("b", "c"))]})
+    await regions.until(lambda: len(values(c, f"b.{COPY}")) == 2, 40, "the allowed record")

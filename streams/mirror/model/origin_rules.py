@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from connectors.topic_ids import may_be_same
 from streams.security import gate
+from streams.security.copy_notices import rule_digest
 from streams.security.gate import Restrictions, State, Topic
 from streams.security.residency import Residency
 
@@ -84,6 +85,11 @@ class OriginRule(NamedTuple):
         if self.topic == ANY_STATE:
             return f"a rule of {self.region}"
         return f"it is a copy of a topic of {self.region}"
+
+    @property
+    def digest(self) -> str:
+        """What its notice says; empty if it needs none."""
+        return rule_digest(self.region, self.topic, self.restrictions)
 
     def refusal(self, target: str) -> str:
         """Return why its known restrictions keep the records from a region; else empty."""

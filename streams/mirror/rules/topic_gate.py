@@ -19,8 +19,10 @@ from streams.mirror.model.origin_rules import (
 )
 from streams.mirror.rules.naming import CONTROL_COPIES, is_internal
 from streams.mirror.rules.rules import Rules
+from streams.security.copy_notices import digest
 from streams.security.gate import Restrictions, is_merged
 from streams.security.residency import Residency
+from streams.topics import SETTINGS
 
 
 class Use(Enum):
@@ -69,6 +71,14 @@ class TopicGate:
         rules = ((key.copy, rule.following(federation)) for key, rule in self.inherited.items())
         return {copy: rule for copy, rule in rules if rule.refusal(self.region)}
 
+    def has_missed_rule(self, topic: str) -> bool:
+        """Tell whether a notice shows that a topic has inherited a rule that this node lacks."""
+        notices = self.residency.copy_notices
+        if not notices or self.announced is not None:
+            return False
+        known = {rule.digest for rule in self.inherited.of(topic)}
+        return not known.issuperset(notices.get(digest(topic), ()))
+
     def _verdicts(self, topic: str, target: str, use: Use) -> Iterator[str]:
         source, _ = self.rules.origin_of(topic, self.region, self.peers)
         is_returning = source == target and use is not Use.MIRROR
@@ -84,6 +94,8 @@ class TopicGate:
             yield origin.refusal(target)
             if origin.region != target and not is_returning:
                 yield self._copy_verdict(origin, target)
+        if self.has_missed_rule(topic) and not is_returning:
+            yield f"it is a copy whose residency rules have changed, and {SETTINGS} cannot be read"
 
     def _own_verdicts(self, topic: str, target: str) -> Iterator[str]:
         yield self.residency.refusal(topic, target)

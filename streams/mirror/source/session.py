@@ -36,6 +36,7 @@ from streams.mirror.source.lag_reporter import LagReporter
 from streams.mirror.source.outbox import Flight
 from streams.mirror.source.shipper import Outlet, Shipper, Shipping
 from streams.mirror.topics.mark_store import MarkStore
+from streams.security.copy_notices import CopyNotices
 from streams.security.gate import Restrictions
 from transport.amst.traffic import Traffic
 
@@ -105,7 +106,7 @@ class MirrorSource:
         self._groups = None if groups is None else self.group_sender(groups, target, self._send)
         self._shipper: Shipper | None = None  # opened with the first partition
         self._passed: set[str] = set()  # topics that the gate has let pass
-        self._passed_version: tuple[Restrictions, int] | None = None
+        self._passed_version: tuple[Restrictions, CopyNotices, int] | None = None
         self._tasks = asyncio.TaskGroup()
         self._requests: asyncio.Queue[Record] = asyncio.Queue()
         self._failures: asyncio.Queue[tuple[FetchedBatches, int]] = asyncio.Queue()
@@ -164,8 +165,8 @@ class MirrorSource:
         A message overtakes units, so the target has new rules before the records that follow them.
         """
         assert self._shipper is not None, "it is the caller"
-        settings = self._settings
-        version = (settings.gate.residency.restrictions, settings.marks.view.next_offset)
+        residency, view = self._settings.gate.residency, self._settings.marks.view
+        version = (residency.restrictions, residency.copy_notices, view.next_offset)
         if version != self._passed_version:
             self._passed_version = version
             self._passed.clear()

@@ -17,6 +17,7 @@ from streams.mirror.model.origin_rules import (
 from streams.mirror.topics.topic import MirroredTopic
 from streams.security import announcements
 from streams.security.gate import Restrictions
+from streams.security.io.notices import post_copy_notices
 from streams.settings_topic import SettingsView, key_of
 
 
@@ -33,6 +34,7 @@ class OriginStore:
         self._view = view
         self._announcements: dict[str, announcements.Announcement] = {}
         self._announced: Restrictions | None = None  # the strictest of them, once asked for
+        self._posted: dict[OriginKey, str] = {}  # the notices of rules that are not stored yet
         view.subscribe_records(ORIGINS, self._on_key, self.rules.doubt)
         view.subscribe(ORIGINS, self.rules.load)
         view.subscribe(INHERITED, self.rules.load_service_log)
@@ -46,8 +48,8 @@ class OriginStore:
             self._announced = announcements.strictest_of(self._announcements.values())
         return self._announced
 
-    def settings_for(self, topics: Iterable[MirroredTopic]) -> dict[str, Any]:
-        """Return what must be stored before more records are written to these mirror topics."""
+    async def save_for(self, topics: Iterable[MirroredTopic], others: Mapping[str, Any]) -> None:
+        """Store what must precede more records in these topics, then `others`; raises LogError."""
         federation = self.federation()
         changes: dict[OriginKey, OriginRule] = {}
         for topic in topics:
@@ -60,7 +62,7 @@ class OriginStore:
                 else:
                     rule = rule.told_by_other(told, wins_tie=True)
                 changes[key] = rule.following(federation, wall_ms())
-        return self._settings(changes)
+        await self._save(changes, others)
 
     def held_from(self, source: str) -> set[str]:
         """Return the topics of a region whose records this cluster holds."""
@@ -82,17 +84,20 @@ class OriginStore:
                     changes[told_key] = rule.told_by_origin(told, federation, wall_ms())
                 else:
                     changes[told_key] = rule.told_by_other(told, wins_tie=False)
-        await self._view.save(self._settings(changes))
+        await self._save(changes, {})
 
     async def save_news(self) -> None:
         """Store what the directory has changed, and what is not stored yet; raises LogError."""
         federation = self.federation()
         changes = {key: rule.following(federation, wall_ms()) for key, rule in self.rules.items()}
-        await self._view.save(self._settings(changes))
+        await self._save(changes, {})
 
     async def forget(self, keys: Collection[OriginKey]) -> None:
         """Delete the rules of topics that are gone; raises LogError."""
+        await self._post(dict.fromkeys(keys, ""))
         await self._view.delete([*map(str, keys)])
+        for key in keys:
+            self._posted.pop(key, None)
 
     def _on_key(self, record: LogRecord) -> None:
         """The key names the origin, so a rule whose value is unreadable can be learnt again."""
@@ -112,12 +117,30 @@ class OriginStore:
         else:
             self._announcements.pop(key, None)
 
-    def _settings(self, rules: Mapping[OriginKey, OriginRule]) -> dict[str, Any]:
-        return {
-            str(key): rule.to_setting()
+    async def _save(self, rules: Mapping[OriginKey, OriginRule], others: Mapping[str, Any]) -> None:
+        changes = {
+            key: rule
             for key, rule in rules.items()
             if rule != self.rules.get(key) or key in self.rules.unsaved
         }
+        await self._post({key: rule.digest for key, rule in changes.items()})
+        settings = {str(key): rule.to_setting() for key, rule in changes.items()}
+        await self._view.save({**settings, **others})
+        for key in changes:
+            self._posted.pop(key, None)
+
+    async def _post(self, digests: Mapping[OriginKey, str]) -> None:
+        """Bring notices up to date, once however often the settings then fail to be stored."""
+
+        def is_due(key: OriginKey) -> bool:
+            if key in self._posted:
+                return digests[key] != self._posted[key]
+            earlier = self.rules.get(key)
+            return bool(digests[key] or (earlier and earlier.digest))
+
+        due = {key: digests[key] for key in filter(is_due, digests)}
+        await post_copy_notices(self._view.log, {(k.copy, str(k)): due[k] for k in due})
+        self._posted |= due
 
 
 def guessed(source: str, topic: str, federation: Federation) -> list[OriginRule]:

@@ -152,7 +152,7 @@ class TopicOwnership:
             elif not topic.rule.paused:
                 settings |= self._store.name_mark(topic)
         origins = {t: t.source.origins for t in claims if t.target and t not in refusals}
-        await self._store.save(self._store.origins.settings_for(origins) | settings)
+        await self._store.origins.save_for(origins, settings)
         for topic in claims:
             topic.is_ours = topic in origins
             topic.stored_origins = origins.get(topic, ())

@@ -1,20 +1,37 @@
-"""Notices of the announcements in `dwcp.region`, for when `dwcp.settings` cannot be read.
+"""Notices of restrictions in `dwcp.region`, for when `dwcp.settings` cannot be read.
 
 A notice is stored before its announcement. So a node that knows the announcement of every notice
 has missed none. It holds only a digest, because services and peers may read that topic.
+
+The rules that copies inherit have notices too, and one that a node has missed holds back
+only its copy.
 """
 
-import hashlib
-from collections.abc import Collection, Iterable
-from typing import Final
+import json
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from typing import Final, NamedTuple
 
 from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.regions import region_of
 from streams.security.announcements import Announcement
+from streams.security.copy_notices import CopyNotices, digest
 from streams.topics import REGION
 
 _PREFIX: Final = b"dwcp:restrictions/"
+_COPY_PREFIX: Final = b"dwcp:copies/"
+
+
+class Notices(NamedTuple):
+    """All that are posted in a region."""
+
+    announcement_keys: frozenset[bytes]
+    copies: CopyNotices
+
+    def tell_of_others(self, known: Iterable[Announcement]) -> bool:
+        """Tell whether the region has an announcement beside the known ones."""
+        return bool(self.announcement_keys.difference(map(_key, known)))
 
 
 async def post_notices(log: Log, announcements: Collection[Announcement]) -> None:
@@ -27,14 +44,32 @@ async def withdraw_notices(log: Log, announcements: Collection[Announcement]) ->
     await _append(log, [NewRecord(_key(one), None) for one in announcements])
 
 
-async def has_other_notices(log: Log, known: Iterable[Announcement]) -> bool:
-    """Tell whether the region has an announcement beside the known ones; raises LogError."""
-    is_posted: dict[bytes, bool] = {}
+async def post_copy_notices(log: Log, digests: Mapping[tuple[str, str], str]) -> None:
+    """Store each `rule_digest` by copy and setting, or delete it if empty; raises LogError."""
+    records = [
+        NewRecord(
+            _COPY_PREFIX + f"{digest(copy)}/{digest(setting)}".encode(),
+            json.dumps(rule).encode() if rule else None,
+        )
+        for (copy, setting), rule in digests.items()
+    ]
+    if records and REGION in await log.list_topics():  # a program may mirror without a node
+        await _append(log, records)
+
+
+async def read_notices(log: Log) -> Notices:
+    """Return a region's notices; raises LogError."""
+    values: dict[bytes, bytes | None] = {}
     starts, ends = await log.start_offsets(REGION), await log.end_offsets(REGION)
     async for _, record in records_until(log, REGION, starts, ends):
-        if record.key and record.key.startswith(_PREFIX):
-            is_posted[record.key] = record.value is not None
-    return any(is_posted[key] for key in is_posted.keys() - map(_key, known))
+        values[record.key or b""] = record.value
+    posted = {key: value for key, value in values.items() if value is not None}
+    copies = defaultdict[str, frozenset[str]](frozenset)
+    for key, value in posted.items():
+        if key.startswith(_COPY_PREFIX):
+            copy = key.removeprefix(_COPY_PREFIX).decode(errors="replace").partition("/")[0]
+            copies[copy] |= {value.decode(errors="replace").strip('"')}
+    return Notices(frozenset(key for key in posted if key.startswith(_PREFIX)), dict(copies))
 
 
 async def _append(log: Log, records: list[NewRecord]) -> None:
@@ -43,4 +78,4 @@ async def _append(log: Log, records: list[NewRecord]) -> None:
 
 
 def _key(announcement: Announcement) -> bytes:
-    return _PREFIX + hashlib.sha256(announcement.key.encode()).hexdigest()[:16].encode()
+    return _PREFIX + digest(announcement.key).encode()

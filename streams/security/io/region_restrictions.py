@@ -25,7 +25,7 @@ from streams.security.announcements import (
 )
 from streams.security.gate import Restrictions
 from streams.security.io.lease import NOTICE_S, Lease
-from streams.security.io.notices import has_other_notices, post_notices, withdraw_notices
+from streams.security.io.notices import post_notices, read_notices, withdraw_notices
 from streams.security.residency import Residency
 from streams.settings_topic import SettingsView, key_of
 from streams.topics import SETTINGS
@@ -135,6 +135,8 @@ class RegionRestrictions:
         except LogError:
             if not await self._is_informed_without_topic():
                 raise
+        else:
+            self.residency.copy_notices = {}
 
     async def _is_informed_without_topic(self) -> bool:
         """Tell whether it is deleted or has no leader, and we have missed no announcement."""
@@ -144,7 +146,11 @@ class RegionRestrictions:
             self._is_topic_closed = bool(topic.leaderless)
         else:
             self._is_topic_closed = topic is None or isinstance(topic, UnknownPartitionError)
-        return self._is_topic_closed and not await has_other_notices(kafka, self.announcements)
+        if not self._is_topic_closed:
+            return False
+        notices = await read_notices(kafka)
+        self.residency.copy_notices = notices.copies
+        return not notices.tell_of_others(self.announcements)
 
     async def _reconcile(self) -> None:
         namesakes = [member for member in self.members if member.node == self.own.node]

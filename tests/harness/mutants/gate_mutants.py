@@ -341,8 +341,8 @@ UNGATED: Final = {
     Mutant(
         "copy: rules are stored with the mark",
         "streams.mirror.topics.ownership:TopicOwnership.claim",
-        "self._store.origins.settings_for(origins)",
-        "{}",
+        "save_for(origins, settings)",
+        "save_for({}, settings)",
     ): (_COPIES, "test_the_rule_is_stored_before_the_first_record"),
     Mutant(
         "copy: copies without a rule follow",
