@@ -257,13 +257,19 @@ class Encryption:
     def own_keys(self, subject_hash: str, end: int, end_s: float = 0.0) -> set[str]:
         """Return the ids of a subject's keys that our own topic had before an offset.
 
-        `end_s` is the time of that offset. It finds the keys whose first record has been compacted.
+        `end_s` is the time of that offset. It finds the keys whose first record has been compacted,
+        and those that we have lost and another region has stored again.
         """
+
+        def is_own(kid: str) -> bool:
+            has_our_tag = bool(self._region) and _is_made_in(kid, self._region)
+            return has_our_tag or kid in self._own_offsets
+
         return {
             kid
             for one in self._by_subject.get(subject_hash, ())
             if self._is_own_before(kid := one.key.kid, end)
-            or (kid in self._own_offsets and one.created_s < end_s)
+            or (is_own(kid) and one.created_s < end_s)
         }
 
     def has_original(self, kid: str, region: str) -> bool:

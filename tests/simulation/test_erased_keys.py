@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 from types import SimpleNamespace
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -11,6 +12,7 @@ from connectors.encryption import KEYS_TOPIC, Encryption
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
 from connectors.regions import claim_region
+from schemas.access_errors import KafkaAccessError
 from streams.erasure.entries import Entry, Request
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.ledger import Ledger
@@ -130,3 +132,30 @@ async def test_a_rewrap_behind_the_cut_does_not_make_a_stale_key_fresh(sites):
     await site.sweep()
 
     assert await site.can_read(stale) == [False]
+
+
+async def test_a_key_that_its_maker_has_lost_goes_from_the_region_that_stored_it_again(sites):
+    early, late = sites
+    stale = await late.encrypt()
+    await early.mirror(late)
+    late.cluster.recreate(KEYS_TOPIC)
+    await early.rewrap()
+    await late.mirror(early)
+
+    await finish(sites)
+
+    for site in sites:
+        assert await site.can_read(stale) == [False]
+
+
+async def test_a_service_that_may_not_read_its_region_s_name_loses_only_its_stale_key(sites):
+    site, _ = sites
+    denied = patch("connectors.encryption.region_of", AsyncMock(side_effect=KafkaAccessError("")))
+    with denied:
+        stale = await site.encrypt()
+    await site.sweep()
+    with denied:
+        fresh = await site.encrypt()
+    await finish(sites)
+
+    assert await site.can_read(stale, fresh) == [False, True]
