@@ -64,7 +64,9 @@ def erase(
     if as_json:
         emit_json(found)
     else:
-        console.print(f"{subject}: {found['entities']} entities deleted")
+        is_pending = asyncio.run(_is_pending_here(found, url, access))
+        outcome = "to delete" if is_pending else "deleted"
+        console.print(f"{subject}: {found['entities']} entities {outcome}")
         if found["keys"] is None:
             console.print("no keys destroyed here: this node has no encryption.keys")
         else:
@@ -75,7 +77,7 @@ def erase(
             console.print(
                 "some may belong to this subject; repeat on a node that has all master keys"
             )
-        for one in found["left"]:
+        for one in () if is_pending else found["left"]:
             text = f"{one['entity']} keeps {', '.join(one['merged'])}:"
             console.print(text, style="red")
             console.print("a deletion only hides counters, sets and concurrent values: empty them")
@@ -179,6 +181,15 @@ async def _follow(
     except NodeError as error:
         report["unsearched"].append(_unsearched(str(error)))
     return {**report, "waiting": waiting, "left": left}
+
+
+async def _is_pending_here(report: dict[str, Any], url: str, access: NodeAccess) -> bool:
+    """Tell whether the region that we have asked may not have deleted its entities yet."""
+    working = [row["region"] for row in report["regions"] if row["stage"] == "working"]
+    try:
+        return bool(working) and (await get_json(url, "/federation", access))["region"] in working
+    except NodeError:
+        return True
 
 
 async def _search(

@@ -28,5 +28,6 @@ covers all. These invariants make that true:
 9. A request names its subject only by a salted hash. `Fingerprint`
 
 Where a log has lost records and uses their offsets again, its broker's times stand in for them, and
-its region sweeps the partition once more. `Entry.after_loss`
+its region sweeps the partition once more. `Entry.after_loss`. Times also judge a copy that
+the deletes of its origin cannot reach. `History.withheld`
 """

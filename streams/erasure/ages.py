@@ -27,10 +27,12 @@ class History(NamedTuple):
     Attributes:
         ends: By region, the end of a log that no longer reaches one of the writes.
         times_ms: By region and offset, the time of a write or a later one of its log, if known.
+        withheld: The regions whose writes, and so their deletes, may not come here any more.
     """
 
     ends: Mapping[str, int] = {}
     times_ms: Mapping[tuple[str, int], int] = {}
+    withheld: Collection[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,6 +66,10 @@ class Judge:
             return Age.STALE if was_seen and not is_reused else Age.UNKNOWN
         is_lost = offset >= self.history.ends.get(region, math.inf)
         time_ms = self.history.times_ms.get((region, offset))
+        # A log that was lost before the request has left no note, and may reuse the offset by now.
+        is_older = time_ms is not None and time_ms < min(entry.request.made_ms, report.cut_ms)
+        if is_older and region in self.history.withheld:
+            return Age.STALE
         if (is_reused or is_lost) and report.cut_ms and time_ms is not None:
             is_stale = time_ms <= max(report.cut_ms, report.late_ms)
         else:

@@ -46,9 +46,11 @@ def confirmations(
         if not report.has_all_keys:
             reason = "its nodes lack the master key for some keys in dwcp.keys"
         elif len(report.cuts) < partition_count:
+            which = "one of its partitions"
+            if not report.cuts:
+                which = "all of its partitions wait for one that"
             reason = (
-                "one of its partitions has no owner, is stopped, "
-                "or waits for an open transaction or misplaced changes"
+                f"{which} has no owner, is stopped, or has an open transaction or misplaced changes"
             )
         else:
             reason = "one of its nodes or consensus groups has not answered"

@@ -30,8 +30,9 @@ class Request(_Value):
 
     Attributes:
         region: Where it was made.
-        made_ms: When, by that node's clock. It never tells stale writes from fresh ones.
-        seen: How far that region had applied the logs before. No cut can be earlier.
+        made_ms: When, by that node's clock. It never makes a write stale by itself.
+        seen: How far that region had applied the logs before. No cut can be earlier. A region's
+            part is dropped once its cuts replace it.
     """
 
     id: Hex
@@ -39,6 +40,11 @@ class Request(_Value):
     region: str
     made_ms: int
     seen: Offsets = {}
+
+    def without_seen(self, regions: Collection[str]) -> Self:
+        """Return it without the offsets of some regions."""
+        seen = {region: offsets for region, offsets in self.seen.items() if region not in regions}
+        return self if len(seen) == len(self.seen) else self.model_copy(update={"seen": seen})
 
 
 class Report(_Value):
@@ -177,7 +183,9 @@ class Entry(_Value):
         reports = _joined(self.reports, other.reports, Report.join)
         work = self.work.join(other.work, reports.get(own_region, _NO_REPORT))
         rewinds = _joined(self.rewinds, other.rewinds, lambda a, b: _joined(a, b, min))
-        return Entry(request=self.request, reports=reports, rewinds=rewinds, work=work)
+        carried_out = {region for region, report in reports.items() if report.is_carried_out}
+        request = self.request.without_seen(carried_out)
+        return Entry(request=request, reports=reports, rewinds=rewinds, work=work)
 
     def reporting(self, region: str, report: Report, work: Work = _NO_WORK) -> "Entry":
         """Return news about this request, to be joined with what is known."""

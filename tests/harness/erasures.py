@@ -12,11 +12,17 @@ from dwcp.cli.erase import erase as command
 
 async def erase(node, subject, wait_s=0):
     """Run the command; return its exit code and report."""
-    line = [subject, "--wait-s", str(wait_s), "--search-s", "5", "--json", "--url", node.url]
+    code, printed = await run_erase(node, subject, "--wait-s", str(wait_s), "--json")
+    return code, json.loads(printed.splitlines()[-1])
+
+
+async def run_erase(node, *arguments):
+    """Run the command; return its exit code and what it has printed."""
+    line = [*arguments, "--search-s", "5", "--url", node.url]
     # The spinner needs a real thread.
     with patch("rich.console.Console.status", lambda *_: contextlib.nullcontext()):
         done = await asyncio.to_thread(CliRunner().invoke, command, line, catch_exceptions=False)
-    return done.exit_code, json.loads(done.stdout.splitlines()[-1])
+    return done.exit_code, done.stdout
 
 
 async def request_erasure(node, subject):

@@ -277,8 +277,6 @@ class Eraser:
         await ledger.save(map(self._conclusion, ledger.current(request_ids)))
 
     def _unrouted(self, entry: Entry) -> set[int]:
-        if not self._stores.partitions.context.detours.is_agreed:  # an older node would never say
-            return set()
         return entry.unrouted(self._own, self._view.store.partition_count)
 
     async def _await_detours(self, entries: Sequence[Entry]) -> None:

@@ -203,7 +203,11 @@ class PartitionSweeper:
 
     def _judge(self, entity_id: str, new: Collection[str] = ()) -> Judge:
         entries, cutting = self._ledger.of_entity(entity_id), {self._own: new}
-        return Judge(entries, self._number, self._evicted, cutting, history(self._state, entity_id))
+        known = history(self._state, entity_id)
+        origins = {origin for origin, _ in known.times_ms}
+        withheld = {origin for origin in origins if self._regions.is_withheld(origin, entity_id)}
+        known = known._replace(withheld=withheld)
+        return Judge(entries, self._number, self._evicted, cutting, known)
 
     def _shown(self, entity_id: str) -> Entity | None:
         entity = self._state.read(entity_id)

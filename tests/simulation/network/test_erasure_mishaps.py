@@ -17,11 +17,12 @@ from streams.erasure.io import eraser
 from streams.erasure.io.consensus_keys import sweep_group
 from streams.erasure.io.encryption_keys import KeySweeper
 from streams.erasure.io.partitions import PartitionSweeper
+from streams.ownership.assignment import ERASES, REROUTES
 from streams.security.audit import read_acts
 from streams.state.crdt.entity_records import entity_record
 from streams.state.partitions.detour import Detour
 from streams.state.partitions.partition import OwnedPartition
-from tests.harness.erasures import carried_out, erase, finished, request_erasure
+from tests.harness.erasures import carried_out, erase, finished, request_erasure, run_erase
 from tests.harness.simulated.erasure_regions import (
     ANN,
     LONG,
@@ -131,7 +132,19 @@ async def test_writes_to_a_recreated_log_are_not_taken_for_those_before_an_erasu
         assert await documents(world) == [NEW, NEW]
 
 
-async def test_a_write_of_the_log_before_it_was_recreated_is_erased():
+@contextlib.contextmanager
+def sweeps_held_in(name):
+    sweep = PartitionSweeper.sweep
+
+    async def sweep_elsewhere(sweeper, entries):
+        return {} if sweeper._own == name else await sweep(sweeper, entries)
+
+    with patch.object(PartitionSweeper, "sweep", sweep_elsewhere):
+        yield
+
+
+@pytest.mark.parametrize("is_offset_used_again", [False, True])
+async def test_a_write_of_the_log_before_it_was_recreated_is_erased(is_offset_used_again):
     async with regions("ab") as world:
         a, _ = world
         await write_often(a)
@@ -142,7 +155,11 @@ async def test_a_write_of_the_log_before_it_was_recreated_is_erased():
         world.cut("a", "b")
         await carried_out(a, await request_erasure(a.node, ANN))
 
-        world.heal()
+        with sweeps_held_in("b"):
+            world.heal()
+            if is_offset_used_again:
+                await write_often(a, 170)
+                await asyncio.sleep(15)
         await finished(world)
 
         assert await documents(world) == [None, None]
@@ -177,18 +194,13 @@ async def test_a_late_region_erases_an_old_write_whose_offset_is_used_again(rule
         world.cut("a", "b")
         await carried_out(a, await request_erasure(a.node, ANN))
         await lose_log(world, a, ends)
-        sweep, is_held = PartitionSweeper.sweep, True
 
-        async def sweep_late(sweeper, entries):
-            return {} if is_held and sweeper._own == "b" else await sweep(sweeper, entries)
-
-        with patch.object(PartitionSweeper, "sweep", sweep_late):
+        with sweeps_held_in("b"):
             world.heal()
             await world.start()
             await write_often(a, 9)
             await asyncio.sleep(5)
-            is_held = False
-            await finished(world)
+        await finished(world)
 
         assert await documents(world) == [None, None]
 
@@ -381,4 +393,50 @@ async def test_a_misplaced_write_is_erased_although_it_is_rerouted_late(is_added
         await asyncio.sleep(3)
 
         assert a.node.manager.context.detours.rerouted_count == 1
+        assert await documents(world) == [None]
+
+
+async def test_so_is_one_that_waits_for_the_end_of_an_upgrade():
+    async with regions("a") as world:
+        (a,) = world
+        node_class = type(a.node.product)
+        member = node_class._member
+
+        def announce_as_older(node):
+            found = member(node)
+            return found._replace(capabilities=found.capabilities - {ERASES, REROUTES})
+
+        count = len(a.cluster.offsets(topics.STATE))
+        change = json.dumps({"entity": ANN, "document": OLD}).encode()
+        with patch.object(node_class, "_member", announce_as_older):
+            await a.restart()
+            a.cluster.grow(topics.STATE, count + 1)
+            await a.open_log().append(topics.STATE, count, [NewRecord(None, change)])
+            await request_erasure(a.node, ANN)
+            await asyncio.sleep(3)
+        await a.restart()
+        await finished(world)
+        await world.until(lambda: a.node.manager.context.detours.rerouted_count, 90, "rerouting")
+
+        assert await documents(world) == [None]
+
+
+async def test_the_command_tells_of_no_deletes_while_another_partition_holds_them_up():
+    async with regions("a") as world:
+        (a,) = world
+        await write(a, document=OLD)
+        await write(a, add={"/visits": 2})
+        other = 1 - a.partition_of(ANN)
+        open_transactions = a.cluster.open_transactions
+        open_transactions[topics.STATE, other] = a.cluster.offsets(topics.STATE)[other][1]
+        await a.open_log().append(topics.STATE, other, [NewRecord(None, b"{}")])
+
+        code, printed = await run_erase(a.node, ANN, "--wait-s", "0")
+
+        assert (code, bool(a.shown(ANN))) == (1, True)
+        assert printed.startswith(f"{ANN}: 1 entities to delete\n")
+        assert "all of its partitions wait for one" in printed
+        assert "keeps /visits" not in printed
+        open_transactions.clear()
+        await finished(world)
         assert await documents(world) == [None]
