@@ -750,3 +750,87 @@ async def test_a_region_that_took_its_state_from_one_with_gaps_revives_no_entity
 
     assert ANN not in world.documents("n")
     assert "changes of a to patients" in incomplete(world["n"])
+
+
+async def discarded_unheard(edges, *, is_followed):
+    """Return a world in which b has discarded x. With a later insert, the set names only a."""
+    world = await enter(Aged(edges, {}))
+    await world.start(*"ab")
+    await world.sleep(1)
+    await world.produce("a", {"entity": BOB, "insert": {"/tags": ["x"]}})
+    await put(world, "b")
+    await rule(world, "b", settle_s=1, patients=[])
+    async with world["b"].client() as dwcp:
+        await dwcp.discard(BOB, {"/tags": ["x"]})
+    await world.sleep(0.5)
+    if is_followed:
+        await world.produce("a", {"entity": BOB, "insert": {"/tags": ["y"]}})
+        await world.sleep(0.5)
+    return world
+
+
+def tags(world, name):
+    return world.documents(name).get(BOB, {}).get("tags", [])
+
+
+@simulated
+async def test_a_refill_restores_no_member_whose_discard_an_insert_has_followed():
+    world = await discarded_unheard(["ab"], is_followed=True)
+    await rule(world, "a", settle_s=1, patients=[])
+    await rule(world, "ab", settle_s=9, patients=["a", "b"])
+    assert tags(world, "b") == ["y"]
+    assert incomplete(world["a"])
+
+    async with world["a"].client() as dwcp:
+        await dwcp.discard(BOB, {"/tags": ["x"]})
+    for name in "ab":
+        await ends_with(world, name, {"by": "b"})
+        assert tags(world, name) == ["y"]
+
+
+async def joined_without_a(world, allowed_by_a):
+    await rule(world, "a", settle_s=1, patients=allowed_by_a)
+    await world.expire_logs()
+    await world["a"].stop()
+    await rule(world, "bn", settle_s=0, patients=["a", "b", "n"])
+    await world.until(lambda: ANN in world.documents("n"), 20, "the transfer")
+    await world.sleep(10)
+    world.cut("a", "b")
+    await rule(world, "a", settle_s=10, patients=["a", "b", "n"])
+
+
+@pytest.mark.long("test_a_refill_restores_no_member_whose_discard_an_insert_has_followed")
+@simulated
+async def test_a_region_that_took_its_state_from_one_with_gaps_revives_no_member():
+    world = await discarded_unheard(["ab", "an", "bn"], is_followed=True)
+    await joined_without_a(world, [])
+    assert "x" not in tags(world, "n")
+    assert incomplete(world["n"])
+
+    world.heal()
+    await world.sleep(15)
+    assert "x" not in tags(world, "b") + tags(world, "n")
+
+    async with world["a"].client() as dwcp:
+        await dwcp.discard(BOB, {"/tags": ["x"]})
+    for name in "abn":
+        await ends_with(world, name, {"by": "b"})
+        assert tags(world, name) == ["y"]
+
+
+@pytest.mark.long("test_a_refill_restores_no_member_whose_discard_an_insert_has_followed")
+@simulated
+async def test_a_region_that_took_an_insert_and_its_discard_from_two_givers_warns():
+    world = await discarded_unheard(["ab", "an", "bn"], is_followed=False)
+    await joined_without_a(world, ["a", "n"])
+    assert "changes of b to patients" in incomplete(world["n"])
+
+    world.heal()
+    await world.sleep(15)
+    assert tags(world, "b") == []
+
+    async with world["a"].client() as dwcp:
+        await dwcp.discard(BOB, {"/tags": ["x"]})
+    for name in "abn":
+        await ends_with(world, name, {"by": "b"})
+        assert tags(world, name) == []

@@ -22,7 +22,7 @@ from streams.state.crdt.entity_records import entity_record, load_entity
 from streams.state.crdt.field_types import CausalField, Slot, SlotKey
 from streams.state.crdt.locations import unpack_location
 from streams.state.crdt.partition import BUCKET_COUNT, PartitionState
-from streams.state.crdt.rules1 import Counter
+from streams.state.crdt.rules1 import AddWinsSet, Counter
 from streams.state.crdt.rules2_types import Lifetime, Members, Sum
 from streams.state.repair.filtering import filtered
 from streams.state.repair.parcels import Label, Selection
@@ -90,7 +90,15 @@ class Refill:
         origins = {*label.terms.rules, *state.origins(), *book.gaps}
         allowed = {origin for origin in origins if book.allows(origin, key_space, book.region)}
         self._forbidden = origins - allowed
-        held = [state.coverage(bucket).of(key_space) for bucket in label.buckets]
+        coverages = [state.coverage(bucket) for bucket in label.buckets]
+        held = [coverage.of(key_space) for coverage in coverages]
+        # Another giver may yet bring a member that ours has discarded without a trace.
+        self._awaits_members = any(
+            coverage.of(key_space).get(origin, 0) < coverage.rest.get(origin, 0)
+            for coverage in coverages
+            for origin in allowed
+            if key_space in book.gaps.get(origin, Gaps()).since_ms
+        )
         self._complete = {
             origin
             for origin in origins
@@ -137,6 +145,8 @@ class Refill:
         for entity_id in sorted(name for name in ids if key_space_of(name) == self._key_space):
             ours = state.entities.get(entity_id) or Entity(entity_id, bucket)
             ours, theirs = ours.unpacked(), given.entity(entity_id)
+            if self._awaits_members and _has_undated_set(ours):
+                doubtful.add(entity_id)
             if _outline(ours) == _outline(theirs):
                 continue
             is_disputed = self._has_unshared_writes and (
@@ -181,7 +191,9 @@ class Refill:
         Its region has probably removed that part, so a join must not bring it back.
         """
         horizon = self._state.horizon([self._book.region])
-        for origin, stamp in _untraced_parts(entity, other, horizon):
+        is_thinned = any(self._key_space in noted.thinned for noted in gaps.values())
+        undated = _undated_members(entity, other, is_thinned=is_thinned)
+        for origin, stamp in (*_untraced_parts(entity, other, horizon), *undated):
             noted = gaps.get(origin, Gaps())
             since = pack_stamp(noted.since_ms.get(self._key_space, 0))
             is_filtered = origin in self._forbidden or self._key_space in noted.thinned
@@ -264,6 +276,31 @@ def _untraced_parts(entity: Entity, other: Entity, horizon: int) -> Iterator[tup
         if isinstance(field, Members):
             kept = _slots(entity, key) if key in entity.fields else {}
             yield from ((at[1], field.stamp_of(at)) for at in field.slots if at not in kept)
+
+
+def _undated_members(
+    entity: Entity, other: Entity, *, is_thinned: bool
+) -> Iterator[tuple[str, int]]:
+    """Likewise for sets under merge rules 1, whose members have no stamp and so count as old.
+
+    Such a set names only its last write. A copy has not seen that origin's later ones. One that
+    `is_thinned` may have lost the whole set with that write, whoever has discarded from it.
+    """
+    for key, field in other.fields.items():
+        if not isinstance(field, AddWinsSet):
+            continue
+        if key in entity.fields:
+            kept, last = _slots(entity, key), entity.fields[key].version
+            for at, slot in field.slots.items():
+                is_unseen = at[1] == last.region and slot.offset > last.offset
+                if at not in kept and not is_unseen:
+                    yield at[1], 0
+        elif is_thinned:
+            yield from ((region, 0) for _, region in field.slots)
+
+
+def _has_undated_set(entity: Entity) -> bool:
+    return any(isinstance(field, AddWinsSet) for field in entity.fields.values())
 
 
 def _causal_keys(entity: Entity) -> set[tuple[str, str]]:

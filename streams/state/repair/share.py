@@ -190,13 +190,16 @@ class Share:
             for origin in settled:
                 note(origin, Gaps(key_spaces=(name,)))
             may_be_replaced = name in label.thinned and bool(origins.forbidden)
+            # Its removals of those origins' writes leave no trace, and another giver may have them.
+            once_heard = (self._terms.gaps.get(origin, Gaps()) for origin in origins.lacking)
+            may_have_removed = any(name in gaps.since_ms for gaps in once_heard)
             for origin in origins.given - {self._taker}:
                 end = label.vectors.get(name, {}).get(origin, 0)
                 is_new = any(coverage.of(name).get(origin, 0) < end for coverage in coverages)
                 is_missed = name in self._terms.gaps.get(origin, Gaps()).missed
                 is_lacking = is_missed or origin in settled
                 is_owed = is_lacking and not self._book.is_lost(name, origin)
-                if is_new and (may_be_replaced or is_owed):
+                if is_new and (may_be_replaced or may_have_removed or is_owed):
                     note(origin, Gaps.missing([name], now_ms))
         return lacked
 
