@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from tests.harness.erasures import carried_out, erase
 from tests.harness.oracles.marks import SERVED, Kind, Write
 from tests.harness.oracles.service_log import require
-from tests.harness.simulated.marked.search import stored_keys
+from tests.harness.simulated.marked.search import destroyed_keys, stored_keys
 from tests.harness.simulated.together.load import Load, eventually
 
 
@@ -77,7 +77,7 @@ class Erasing(Load):
     async def judge(self):
         await eventually("all regions confirm an erasure", self.follow)
 
-    async def remains(self, regions=None, erasures=None):
+    async def remains(self, regions=None, erasures=None, *, may_mirrors_lag=False):
         """Return what regions serve or can decrypt of erased writes."""
         stale = {w.value: w for erasure in erasures or self._confirmed for w in erasure.stale}
         search, found = self.run.inspection.search, []
@@ -87,6 +87,8 @@ class Erasing(Load):
             served = await self.run.inspection.served(region)
             found += [f"{region} serves {stale[mark]}" for mark in sorted(served & stale.keys())]
             topics_by_key = stored_keys(region)
+            for key_id in destroyed_keys(region) if may_mirrors_lag else ():
+                topics_by_key.pop(key_id, None)
             found += [
                 f"{region} can decrypt {stale[mark]} with a key in {topics_by_key[key_id]}"
                 for mark, key_id in sorted(sightings)
@@ -122,7 +124,8 @@ class Erasing(Load):
         # The asked region may not have heard of a newcomer, which then has until the end.
         names = {row["region"] for row in rows} | self.run.founders
         regions = [region for region in self.run.members if region.name in names]
-        found = await self.remains(regions, [erasure])
+        # Only the mirror writes a copy of dwcp.keys. The check at the end demands that it has.
+        found = await self.remains(regions, [erasure], may_mirrors_lag=True)
         require(not found, "a confirmed erasure leaves nothing", found)
         self.run.judged.update(f"erased {write.kind}" for write in erasure.stale)
         write = erasure.fresh or await self.run.writers.put(

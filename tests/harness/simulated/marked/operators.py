@@ -138,13 +138,12 @@ class Operators(Load):
             await self._mirror_copies(newcomer.name, peer.name)
 
     async def repair(self):
-        """End the cuts, and let as many former peers join as connect all regions."""
+        """End the cuts, and let former peers join: `leave` stops the exchange over any path."""
         self.run.note("all is repaired")
         self.world.heal()
         for pair in self.removed:
-            if not nx.has_path(self.graph, *pair):
-                for name, peer in itertools.permutations(pair):
-                    await self._link(self.world[name], self.world[peer])
+            for name, peer in itertools.permutations(pair):
+                await self._link(self.world[name], self.world[peer])
 
     async def follow_remedies(self):
         """Link a region with all others if its health goes on saying that it has no route."""

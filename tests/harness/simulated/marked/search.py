@@ -104,6 +104,13 @@ def stored_keys(region):
     return topics_by_key
 
 
+def destroyed_keys(region):
+    """Return the keys that a region's own topic calls destroyed, which outweighs any copy."""
+    records = region.cluster.read("dwcp.keys", 0, *region.cluster.offsets("dwcp.keys")[0]).records
+    last_values = {record.key.decode(): record.value for record in records}
+    return {key_id for key_id, value in last_values.items() if value == b"destroyed"}
+
+
 def _holds_keys(topic):
     return topic.endswith("dwcp.keys")
 
