@@ -11,14 +11,20 @@ import pytest
 
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog
+from connectors.regions import claim_region
 from streams import topics
 from streams.mirror.model.origin_rules import ORIGINS, OriginRule
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.topic_gate import Use
 from streams.mirror.topics.origin_store import OriginStore
+from streams.security.copy_notices import digest
 from streams.security.gate import Restrictions, Topic
+from streams.security.io.notices import read_notices
 from streams.security.residency import Residency
+from streams.service_logs.io.settings import LogSettings
+from streams.service_logs.membership import Membership
 from streams.settings_topic import SettingsView, key_of
+from tests.harness.memory_region import new_cluster
 from tests.harness.simulated.lost_region import Loss
 from tests.harness.simulated.mirror_routes import values
 from tests.harness.simulated.mirror_sessions import CAPABILITIES
@@ -468,3 +474,17 @@ async def test_a_node_that_missed_a_copy_s_rule_keeps_it_while_no_broker_leads_t
     )
     await other_node.hear("a", {"payments": [OriginRule.of("a", "payments", only("b", "c"))]})
     await regions.until(lambda: len(values(c, f"b.{COPY}")) == 2, 40, "the allowed record")
+
+
+async def test_the_rule_of_a_service_log_has_a_notice_too():
+    log, topic = MemoryLog(new_cluster()), f"{topics.SERVICE_LOGS}vms"
+    await claim_region(log, "b")
+    settings = LogSettings("b", SettingsView(log), Residency(), lambda _: None)
+    origins = OriginStore(settings.view, dict)
+
+    await settings.merge("vms", Membership(residency={"a": frozenset("ab")}), "a")
+    (rule,) = origins.rules.of(topic)
+    assert (await read_notices(log)).copies == {digest(topic): {rule.digest}}
+
+    await settings.merge("vms", Membership(residency={"a": None}), "a")
+    assert (await read_notices(log)).copies == {}

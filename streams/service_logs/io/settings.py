@@ -8,7 +8,8 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Any, Final
 
-from streams.mirror.model.origin_rules import INHERITED
+from streams.mirror.model.origin_rules import INHERITED, OriginRule
+from streams.security.io.notices import post_copy_notices
 from streams.security.residency import Residency
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.membership import Membership
@@ -102,15 +103,19 @@ class LogSettings:
         """Store what is new in a membership. Only a region itself changes its residency rule."""
         known = self.membership(name)
         facts: dict[str, object] = {}
+        topic, notices = SERVICE_LOGS + name, {}
         for origin, limit in told.residency.items():
             is_changed = origin == sender and limit != known.residency.get(origin)
             if is_changed or origin not in known.residency:
-                key = f"{INHERITED}{SERVICE_LOGS}{name}/{origin}"
-                facts[key] = None if limit is None else sorted(limit)
+                key = f"{INHERITED}{topic}/{origin}"
+                facts[key] = allowed = None if limit is None else sorted(limit)
+                if limit is not None or known.residency.get(origin) is not None:
+                    notices[topic, key] = OriginRule.of_service_log(origin, topic, allowed).digest
         for region in sorted(told.members - known.members):
             facts[f"{MEMBERS}{name}/{region}"] = True
         if told.epoch > known.epoch:
             facts[f"{EPOCHS}{name}/{told.epoch.number}/{told.epoch.origin}"] = True
+        await post_copy_notices(self.view.log, notices)
         await self.view.save(facts)
 
     def _own_limit(self, name: str) -> frozenset[str] | None:
