@@ -80,6 +80,8 @@ class FailingRegistry(Registry):
         assert rename(FRAMED) == f"east.{FRAMED}"
         return int([*versions][-1]) + OTHER_ID
 
+    find = write
+
     async def _wait(self) -> None:
         await asyncio.sleep(self._trial.dice.random() * 0.1)
         if self._trial.fails():

@@ -76,6 +76,7 @@ async def test_counters_end_exact_in_both_regions_without_a_dead_letter(tmp_path
         async def kill(number, halfway):
             await halfway.wait()
             east.nodes[number].kill()
+            await east.nodes[number].process.wait()
             await east.start_node(number)
 
         for run in range(2):
