@@ -173,6 +173,7 @@ async def test_no_json_key_or_metric_of_any_release_is_removed(upgraded):
         missing.difference_update(
             await observed.http_surface(west),
             await observed.command_surface(CURRENT, east, west, commands),
+            await observed.http_surface(west),  # with what the commands have left
         )
         return not missing
 
