@@ -6,6 +6,7 @@ few programs need all packages. So only an import that has failed anyway gets an
 This module imports none of ours, because any of them may be hidden.
 """
 
+import functools
 import importlib.util
 import sys
 from collections.abc import Sequence
@@ -55,7 +56,7 @@ class _Finder:
     def find_spec(
         name: str, path: Sequence[str] | None, _target: object = None
     ) -> ModuleSpec | None:
-        if not name.startswith(_PREFIXES) or not any(map(_hiding_path, _PACKAGES)):
+        if not name.startswith(_PREFIXES) or not _is_any_hidden(tuple(sys.path)):
             return None
         spec = PathFinder.find_spec(name, path)
         if spec is None or type(spec.loader) is not SourceFileLoader:
@@ -67,6 +68,11 @@ class _Finder:
 def explain_hidden_packages() -> None:
     """From now on, an import of ours that fails for a hidden package names the user's file."""
     sys.meta_path.insert(0, _Finder())
+
+
+@functools.lru_cache(maxsize=1)  # a node imports hundreds of our modules
+def _is_any_hidden(_search_path: tuple[str, ...]) -> bool:
+    return any(map(_hiding_path, _PACKAGES))
 
 
 def _hiding_path(name: str) -> Path | None:
