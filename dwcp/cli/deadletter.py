@@ -11,6 +11,7 @@ from dwcp.cli.kafka_option import kafka_options
 from dwcp.cli.literal import styled, value_text, visible
 from dwcp.cli.output import FAILED, console, emit_json, json_option
 from schemas.errors import EventError, InvalidChangeError
+from schemas.text.decoding import TextError, decode
 
 
 @click.group(
@@ -91,7 +92,7 @@ def replay(
     """Produce dead letters again, with their original timestamps."""
     if (letter_id is None) == (reason is None):
         raise click.UsageError("give the id of a dead letter, or --reason")
-    schema_text = schema_path.read_text(errors="replace") if schema_path else None
+    schema_text = _read_schema(schema_path) if schema_path else None
     result = asyncio.run(_replay(client, letter_id, reason, schema_text))
     if as_json:
         emit_json(result)
@@ -101,6 +102,13 @@ def replay(
             console.print(styled(f"{name}:", "red"), visible(text))
     if result["refused"]:
         raise SystemExit(FAILED)
+
+
+def _read_schema(path: Path) -> str:
+    try:
+        return decode(path.read_bytes())
+    except TextError as error:
+        raise click.UsageError(f"--schema {path}: {error}") from error
 
 
 async def _replay(
