@@ -12,14 +12,13 @@ distance. Within such a step, a region's own write wins over a copy, and then a 
 from typing import Final
 
 from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
-from streams.state.crdt.bases import SCRUB_COUNT
+from streams.state.crdt.bases import RESCUE_COUNT_MIN, SCRUB_COUNT
 
-_RESCUE_COUNT_MIN: Final = 1 << 15
 _OF_VALUE: Final = 1
 _OF_AUTHOR: Final = 2
 _COUNTS_PER_STEP: Final = 4
 _STEPS_PER_WIDTH: Final = 256  # then a step is twice as wide; the narrowest come twice as often
-_STEP_MAX: Final = (SCRUB_COUNT - _RESCUE_COUNT_MIN) // _COUNTS_PER_STEP - 1
+_STEP_MAX: Final = (SCRUB_COUNT - RESCUE_COUNT_MIN) // _COUNTS_PER_STEP - 1
 
 
 def is_scrub(stamp: int) -> bool:
@@ -29,7 +28,7 @@ def is_scrub(stamp: int) -> bool:
 
 def is_rescue(stamp: int) -> bool:
     """Tell whether a stamp is a rescue's."""
-    return _RESCUE_COUNT_MIN <= stamp & COUNT_MAX < SCRUB_COUNT
+    return RESCUE_COUNT_MIN <= stamp & COUNT_MAX < SCRUB_COUNT
 
 
 def is_erasing(stamp: int) -> bool:
@@ -55,7 +54,7 @@ def safe_level_ms(stamp: int) -> int:
 
 def is_below(stamp: int, level_ms: int) -> bool:
     """Tell whether any rescue at a level outranks a stamp."""
-    return stamp < pack_stamp(level_ms, _RESCUE_COUNT_MIN)
+    return stamp < pack_stamp(level_ms, RESCUE_COUNT_MIN)
 
 
 def rescue_stamp(stamp: int, level_ms: int, *, is_author: bool, is_value: bool) -> int:
@@ -68,14 +67,14 @@ def rescue_stamp(stamp: int, level_ms: int, *, is_author: bool, is_value: bool) 
         width_bits += 1
     step = min(width_bits * _STEPS_PER_WIDTH + distance, _STEP_MAX)
     rank = is_author * _OF_AUTHOR + is_value * _OF_VALUE
-    return pack_stamp(level_ms, _RESCUE_COUNT_MIN + (_STEP_MAX - step) * _COUNTS_PER_STEP + rank)
+    return pack_stamp(level_ms, RESCUE_COUNT_MIN + (_STEP_MAX - step) * _COUNTS_PER_STEP + rank)
 
 
 def _first_time_ms(stamp: int) -> int:
     """Return the time of a write; for a rescue, the start of its original's step."""
     if not is_rescue(stamp):
         return stamp_wall_ms(stamp)
-    step = max(0, _STEP_MAX - ((stamp & COUNT_MAX) - _RESCUE_COUNT_MIN) // _COUNTS_PER_STEP)
+    step = max(0, _STEP_MAX - ((stamp & COUNT_MAX) - RESCUE_COUNT_MIN) // _COUNTS_PER_STEP)
     width_bits = max(0, step // _STEPS_PER_WIDTH - 1)
     distance = step - width_bits * _STEPS_PER_WIDTH
     return ((stamp_wall_ms(stamp) >> width_bits) - distance) << width_bits

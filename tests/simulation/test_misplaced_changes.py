@@ -16,13 +16,14 @@ from schemas.errors import OutcomeUnknownError
 from schemas.partitioning import partition_of
 from schemas.registry import encode_event
 from streams import topics
+from streams.erasure.stamps import is_erasing
 from streams.state.admin.offset_reset import accept
 from streams.state.admin.operators import dead_letters
 from streams.state.admin.salvage import salvage
 from streams.state.admin.undecided import end_undecided
 from streams.state.partitions import detour
 from streams.state.records.dead_letters import Place
-from streams.state.records.rerouting import Misplaced, rerouted
+from streams.state.records.rerouting import LastStamps, Misplaced, in_log_order, rerouted
 from tests.harness.conversions import exact, faust_json
 from tests.harness.events import batch, event, patch, put
 from tests.harness.memory_region import wall_ms
@@ -470,3 +471,15 @@ async def test_counters_end_exact_in_both_regions_and_status_names_the_remedy():
         )
         assert (problem["kind"], problem["severity"]) == ("changes_misplaced", "warning")
         assert "murmur2(entity id) modulo 4" in problem["remedy"]
+
+
+def test_many_changes_of_one_millisecond_get_no_stamp_of_an_erasure():
+    record = LogRecord(0, 1_000, None, b"", ())
+    misplaced = Misplaced(Place(topics.STATE, AWAY, 0), record, "test", put("e"), 0, HOME)
+    last, stamps = LastStamps(), []
+    for _ in range(40_000):
+        stamp, last = in_log_order(misplaced, last)
+        stamps.append(stamp)
+
+    assert stamps == sorted(set(stamps))
+    assert not any(is_erasing(stamp) or is_erasing(stamp + 1) for stamp in stamps)

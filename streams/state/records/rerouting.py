@@ -17,7 +17,7 @@ from schemas.errors import WrongRegionError
 from schemas.field_writes import needs_seen
 from schemas.lifetimes import split_lifetime
 from schemas.registry import encode_event
-from streams.state.crdt.bases import SCRUB_COUNT
+from streams.state.crdt.bases import RESCUE_COUNT_MIN
 from streams.state.records.conversion import original_offset
 from streams.state.records.dead_letters import Place
 from streams.topics import STATE
@@ -128,7 +128,7 @@ def in_log_order(misplaced: Misplaced, last: LastStamps) -> tuple[int, LastStamp
     is_plausible = stamp_wall_ms(previous) <= misplaced.record.record_time_ms + DRIFT_MS_MAX
     if is_plausible:  # else a broker's clock has been set back
         stamp = max(stamp, previous + _STAMP_STEP)
-    if stamp & COUNT_MAX >= SCRUB_COUNT - _STAMP_STEP:
+    if stamp & COUNT_MAX >= RESCUE_COUNT_MIN - _STAMP_STEP:
         stamp = pack_stamp(stamp_wall_ms(stamp) + 1)
     if misplaced.is_converted:
         return stamp, last._replace(converted=stamp)
