@@ -7,6 +7,8 @@ from schemas.changes import FieldDelta, field_delta, is_amount, remove_field, se
 from schemas.errors import InvalidChangeError
 from schemas.lifetimes import TTL
 
+CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
+"""The operations whose values a later discard or concurrent write has to see."""
 _OBSERVING: Final = frozenset({"discard", "concurrent"})
 
 

@@ -13,7 +13,7 @@ from connectors.log import Log, NewRecord
 from connectors.records import records_until
 from connectors.regions import region_of, state_partition_count
 from schemas.errors import EventError
-from schemas.field_writes import needs_seen
+from schemas.field_writes import CONTRIBUTING, needs_seen
 from schemas.registry import Record, decode_event, encode_event
 from streams.state.records.dead_letters import Place, replayed
 from streams.state.records.rerouting import CLOCKS_MS, RESENT_HEADER, resent_source
@@ -22,7 +22,6 @@ from streams.topics import STATE
 
 UNSENT_MAX: Final = 500
 _ABORTED: Final = UndecidedTransactionError("", 0, 0, "").reason
-_CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 
 
 class Resender:
@@ -117,7 +116,7 @@ class Resender:
         self._done.add(source)
         time_ms, change = json.loads(source)[0], batch["changes"][0]
         for delta in change["deltas"]:
-            if delta["operation"] in _CONTRIBUTING:
+            if delta["operation"] in CONTRIBUTING:
                 field = (change["entity_id"], delta["path"])
                 self._inserted_ms[field] = min(time_ms, self._inserted_ms.get(field, time_ms))
 

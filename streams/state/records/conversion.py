@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from connectors.log import LogRecord, NewRecord, RecordRange
 from schemas.clocks import pack_stamp
-from schemas.field_writes import needs_seen
+from schemas.field_writes import CONTRIBUTING, needs_seen
 from schemas.framing import VALUE_ID_HEADERS, is_framed
 from schemas.input_forms import Form, form_of
 from schemas.registry import Record, encode_event
@@ -25,7 +25,6 @@ It does not vouch for an original that release 0.6.0 takes for garbage: see `is_
 """
 _OUTDATED_HEADERS: Final = frozenset({CONVERTED_HEADER, *VALUE_ID_HEADERS})
 _OFFSET_DIGITS_MAX: Final = 19
-_CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 
 
 def without_originals(part: RecordRange) -> RecordRange:
@@ -130,5 +129,5 @@ class Rewriter:
         }
 
     def _note_inserts(self, entity_id: str, deltas: Iterable[Any], offset: float) -> None:
-        if any(delta["operation"] in _CONTRIBUTING for delta in deltas):
+        if any(delta["operation"] in CONTRIBUTING for delta in deltas):
             self._inserted_at[entity_id] = offset

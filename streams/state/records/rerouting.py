@@ -14,7 +14,7 @@ from connectors.log import Headers, LogRecord, NewRecord
 from schemas.changes import DRIFT_MS_MAX, LATE, LATE_BLIND, StateChange, check_change
 from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
 from schemas.errors import WrongRegionError
-from schemas.field_writes import needs_seen
+from schemas.field_writes import CONTRIBUTING, needs_seen
 from schemas.lifetimes import split_lifetime
 from schemas.registry import encode_event
 from streams.state.crdt.bases import RESCUE_COUNT_MIN
@@ -27,7 +27,6 @@ RESENT_HEADER: Final = "dwcp-resent"
 CLOCKS_MS: Final = 3_600_000  # how far the clock that dated a change may be ahead of our Kafka's
 
 _STAMP_STEP: Final = 2  # a change's amendment takes the stamp in between
-_CONTRIBUTING: Final = frozenset({"insert", "concurrent"})
 
 
 class Misplaced(NamedTuple):
@@ -60,7 +59,7 @@ class Misplaced(NamedTuple):
     @property
     def contributes(self) -> bool:
         """Whether it adds what a later discard or concurrent write has to see."""
-        return any(delta["operation"] in _CONTRIBUTING for delta in self.change["deltas"])
+        return any(delta["operation"] in CONTRIBUTING for delta in self.change["deltas"])
 
 
 class LastStamps(NamedTuple):
