@@ -2,7 +2,8 @@
 
 Changes are batched per partition: one append is under way per partition at a time, and what comes
 meanwhile travels in the next. The order of calls is the order that last-writer-wins sees. Stamps
-come from the broker's clock, never from this host's: `connectors.producing.batch_sender`.
+come from the broker's clock, never from this host's: `connectors.producing.batch_sender`. Only a
+change with an `event_time` is ordered by that instead: `schemas.event_times`.
 
 Example:
     async with StateProducer(log, name="scheduler") as states:
@@ -17,6 +18,7 @@ import os
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
+from datetime import datetime
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -50,6 +52,7 @@ from schemas.changes import (
 )
 from schemas.clocks import STAMP_MAX, stamp_wall_ms
 from schemas.errors import ClockTooFarError, ConfigError, DwcpError
+from schemas.event_times import EVENT_TIME, TIMED, event_time_error, is_timed, with_event_time
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.ids import Dot
 from schemas.lifetimes import TTL, lifetime_deltas
@@ -227,21 +230,25 @@ class StateProducer:
         *,
         entity_type: str = "",
         ttl_s: float | None = None,
+        event_time: datetime | str | None = None,
     ) -> asyncio.Future[Dot]:
         """Write a whole document; waits only when too much is pending.
 
         `ttl_s` gives the entity a lifetime. Under merge rules 1 that makes a dead letter.
+        With `event_time`, the later event wins, in whatever order the changes are sent.
 
         Returns:
             A future of the change's place, done when it is durable, or its `LogError`. It has
-            `ClockTooFarError` if the broker's clock was set back behind what the change overwrites.
+            `ClockTooFarError` if the broker's clock was set back behind what the change overwrites,
+            and `InvalidChangeError` if `event_time` is too far from that clock.
 
         Raises:
             InvalidChangeError: The change cannot be.
         """
         text = dump_document(document)
         change = self._draft("put", entity_id, entity_type, document=text)
-        return await self.send(change if ttl_s is None else _with_lifetime(change, {TTL: ttl_s}))
+        lifetime = {} if ttl_s is None else {TTL: ttl_s}
+        return await self.send(_with_times(change, {**lifetime, EVENT_TIME: event_time}))
 
     async def patch(
         self,
@@ -250,11 +257,11 @@ class StateProducer:
         *,
         remove: tuple[str, ...] = (),
         entity_type: str = "",
+        event_time: datetime | str | None = None,
     ) -> asyncio.Future[Dot]:
         """Set single fields by JSON Pointer, and remove others; see `put`."""
-        return await self.write_fields(
-            entity_id, {"patch": fields, "remove": remove}, entity_type=entity_type
-        )
+        written = {"patch": fields, "remove": remove, EVENT_TIME: event_time}
+        return await self.write_fields(entity_id, written, entity_type=entity_type)
 
     async def add(self, entity_id: str, amounts: Mapping[str, float]) -> asyncio.Future[Dot]:
         """Add numbers to counters, by JSON Pointer; see `put`."""
@@ -286,17 +293,20 @@ class StateProducer:
         Args:
             entity_id: The entity.
             written: By operation, as `POST /state` takes it: {"add": {"/n": 1}, "remove": ["/x"]}.
-                It may have `ttl_s`, too.
+                It may have `ttl_s` and `event_time`, too.
             entity_type: Its type; empty keeps it.
             token: What was read before: `discard` and `concurrent` change only what it covers, and
                 what was written in this region.
         """
         patch = self._draft_patch(entity_id, entity_type, field_deltas(written), token)
-        return await self.send(_with_lifetime(patch, written))
+        return await self.send(_with_times(patch, written))
 
-    async def delete(self, entity_id: str, *, entity_type: str = "") -> asyncio.Future[Dot]:
+    async def delete(
+        self, entity_id: str, *, entity_type: str = "", event_time: datetime | str | None = None
+    ) -> asyncio.Future[Dot]:
         """Delete an entity; see `put`."""
-        return await self.send(self._draft("delete", entity_id, entity_type))
+        change = self._draft("delete", entity_id, entity_type)
+        return await self.send(with_event_time(change, {EVENT_TIME: event_time}))
 
     def draft(self, written: Mapping[str, Any], content: Content | None = None) -> StateChange:
         """Return a change as `POST /state` takes it in the form for `send`; nothing is written.
@@ -310,16 +320,16 @@ class StateProducer:
         text, deltas = content or Content.of(written)
         if "document" not in written:
             patch = self._draft_patch(entity_id, entity_type, [*deltas], written.get("token", ""))
-            return _with_lifetime(patch, written)
+            return _with_times(patch, written)
         if text is None:
-            return self._draft("delete", entity_id, entity_type)
-        return _with_lifetime(self._draft("put", entity_id, entity_type, document=text), written)
+            return with_event_time(self._draft("delete", entity_id, entity_type), written)
+        return _with_times(self._draft("put", entity_id, entity_type, document=text), written)
 
     async def check_size(self, change: StateChange) -> None:
         """Raise `RecordTooLargeError` if the topic would not take a drafted change."""
         largest: Any = {
             **change,
-            "change_id": f"{self._name}/{STAMP_MAX}",
+            "change_id": self._change_id(change, STAMP_MAX),
             **dict.fromkeys(("hybrid_timestamp", "base_version"), STAMP_MAX),
         }
         record = batch_record(self._name, [largest], [traceparent.get()])
@@ -340,8 +350,28 @@ class StateProducer:
         name = f"{self._name}+fenced"  # a put under our own name would end a chain of patches
         for change in changes:
             self._sequence += 1
-            change["change_id"] = f"{self._name}/{self._sequence}"
+            change["change_id"] = self._change_id(change, self._sequence)
         return batch_record(name, changes, [trace])
+
+    def is_timely(self, change: StateChange) -> bool:
+        """Tell whether a drafted change passes `check_event_time` without asking Kafka."""
+        if not is_timed(change):
+            return True
+        clock = self._senders[self._partition_of(change["entity_id"])].clock
+        return clock.is_fresh and not any(event_time_error(change, ms) for ms in clock.now())
+
+    async def check_event_time(self, change: StateChange) -> None:
+        """Check a drafted change's `event_time`, if any, against the broker's clock.
+
+        Raises:
+            InvalidChangeError: It is too far from that.
+            LogError: Kafka did not tell its time.
+        """
+        if self.is_timely(change):
+            return
+        clock = self._senders[self._partition_of(change["entity_id"])].clock
+        if error := event_time_error(change, await clock.mark()):
+            raise error
 
     def is_past(self, change: StateChange, stamp: int) -> bool:
         """Tell whether a drafted change would win over a stamp without `wait_past`."""
@@ -375,6 +405,8 @@ class StateProducer:
                 this producer's last change of the entity.
         """
         self._check_open()
+        if is_timed(change):
+            return await self._queue(change, 0)
         if self._observed:
             async with self._in_order:
                 await self._pass_observed(change)
@@ -420,6 +452,9 @@ class StateProducer:
         drafted: StateChange = change
         return drafted
 
+    def _change_id(self, change: StateChange, sequence: int) -> str:
+        return f"{self._name}/{sequence}{TIMED if is_timed(change) else ''}"
+
     def _partition_of(self, entity_id: str) -> int:
         return partition_of(entity_id, len(self._pending))
 
@@ -451,7 +486,7 @@ class StateProducer:
             self._room.release()
             raise
         self._sequence += 1
-        change["change_id"] = f"{self._name}/{self._sequence}{LATE if old_stamp else ''}"
+        change["change_id"] = self._change_id(change, self._sequence) + (LATE if old_stamp else "")
         self.last_change = change
         stored: asyncio.Future[Dot] = asyncio.get_running_loop().create_future()
         stored.add_done_callback(self._settle)
@@ -491,7 +526,8 @@ class StateProducer:
             await self._senders[partition].send(pending.take())
 
 
-def _with_lifetime(change: StateChange, written: Mapping[str, Any]) -> StateChange:
-    """Add `ttl_s` after the encryption, because nodes without keys have to read it."""
+def _with_times(change: StateChange, written: Mapping[str, Any]) -> StateChange:
+    """Add `event_time` and `ttl_s` after the encryption: nodes without keys have to read them."""
+    change = with_event_time(change, written)
     change["deltas"] += lifetime_deltas(written)
     return change

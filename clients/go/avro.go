@@ -44,6 +44,7 @@ type event struct {
 	operation          int64
 	document           json.RawMessage
 	deltas             []delta
+	stamp              int64 // the hybrid timestamp; with 0 the broker's clock counts, so ours may be wrong
 }
 
 type delta struct {
@@ -60,6 +61,9 @@ func (a avro) null() avro         { return a.long(0) }
 func (a avro) endArray() avro     { return a.long(0) }
 
 func (e event) encode(changeID, region string) []byte {
+	if e.stamp != 0 {
+		changeID += timedSuffix
+	}
 	out := avro(eventHeader).text(changeID).text(e.entity).text(e.entityType).text("default").long(e.operation)
 	if e.document == nil {
 		out = out.null()
@@ -72,10 +76,13 @@ func (e event) encode(changeID, region string) []byte {
 	for _, d := range e.deltas {
 		out = out.text(d.path).long(d.operation).value(d.value)
 	}
-	return out.endArray().
-		null(). // base_version
-		null(). // hybrid_timestamp: the broker's clock counts, so ours may be wrong
-		text(region).
+	out = out.endArray().null() // base_version
+	if e.stamp == 0 {
+		out = out.null()
+	} else {
+		out = out.long(1).long(e.stamp)
+	}
+	return out.text(region).
 		null().    // trace_id
 		endArray() // seen
 }

@@ -176,13 +176,20 @@ func (p *Producer) Region() string { return p.region }
 // After an error from Kafka some may be stored, even later, and repeating an Add would count it twice.
 // Until the region follows merge rules 2, a change with a TTL becomes a dead letter.
 func (p *Producer) Send(ctx context.Context, changes ...Change) (Token, error) {
-	records := make([]*kgo.Record, len(changes))
+	events := make([]event, len(changes))
 	for i, change := range changes {
-		e, err := change.event()
-		if err == nil {
-			err = p.seal(ctx, &e)
+		var err error
+		if events[i], err = change.event(); err != nil {
+			return "", err
 		}
-		if err != nil {
+	}
+	return p.send(ctx, events)
+}
+
+func (p *Producer) send(ctx context.Context, events []event) (Token, error) {
+	records := make([]*kgo.Record, len(events))
+	for i, e := range events {
+		if err := p.seal(ctx, &e); err != nil {
 			return "", err
 		}
 		id := fmt.Sprintf("%s/%d", p.config.Name, p.sequence.Add(1))

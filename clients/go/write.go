@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 var idempotencyKey = regexp.MustCompile(`^[ -~]{0,255}$`)
@@ -74,8 +75,13 @@ func (c *Client) WriteWith(ctx context.Context, change Change, options WriteOpti
 
 // Submit is [Client.WriteWith], and also tells whether the change was stored unreviewed.
 func (c *Client) Submit(ctx context.Context, change Change, options WriteOptions) (WriteResult, error) {
+	return c.submit(ctx, TimedChange{Change: change}, options)
+}
+
+// submit takes a zero Time for none.
+func (c *Client) submit(ctx context.Context, change TimedChange, options WriteOptions) (WriteResult, error) {
 	header, err := options.header()
-	if err := errors.Join(change.check(), err); err != nil {
+	if err := errors.Join(change.Change.check(), err); err != nil {
 		return WriteResult{}, err
 	}
 	isDemanded := len(header) > 0
@@ -118,7 +124,8 @@ func (o WriteOptions) header() (http.Header, error) {
 	return header, nil
 }
 
-func writeRequest(change Change, after Token, header http.Header) request {
+func writeRequest(timed TimedChange, after Token, header http.Header) request {
+	change := timed.Change
 	if change.Delete {
 		change = Change{Entity: change.Entity, Document: json.RawMessage("null")}
 	}
@@ -126,8 +133,9 @@ func writeRequest(change Change, after Token, header http.Header) request {
 		Change
 		Token Token           `json:"token,omitempty"`
 		TTL   json.RawMessage `json:"ttl_s,omitempty"`
+		Time  time.Time       `json:"event_time,omitzero"`
 		// Older nodes ignore the headers, but refuse a change with this field.
 		Guarded bool `json:"guarded,omitempty"`
-	}{change, after, change.ttlJSON(), len(header) > 0}
+	}{change, after, change.ttlJSON(), timed.Time.UTC(), len(header) > 0}
 	return request{path: "/state", body: body, header: header, isIdempotent: header.Get("Idempotency-Key") != ""}
 }

@@ -7,6 +7,8 @@ and loses to all that is written afterwards.
 
 The append time shows whether the broker's clock has jumped in between. Then what can be repeated is
 sent again without a stamp, and what stays hidden fails.
+
+A timed change keeps its event's time whatever happens, and is acknowledged even if it loses.
 """
 
 import math
@@ -29,6 +31,7 @@ from schemas.errors import (
     OutcomeUnknownError,
     RecordTooLargeError,
 )
+from schemas.event_times import event_time_error, is_timed
 from schemas.ids import Dot
 from schemas.registry import encode_event
 
@@ -84,12 +87,15 @@ class BatchSender:
     async def send(self, taken: Sequence[Waiting], *, is_repeat: bool = False) -> None:
         """Append changes, and settle the future of each."""
         try:
+            if not (taken := await self._without_untimely(taken)):
+                return
             changes = await self._stamped(taken) if not is_repeat else [w.change for w in taken]
             jumps = self.clock.jumps
             appended = await self._append(changes, [waiting.trace for waiting in taken])
         except DwcpError as error:
             await self._after_error(taken, error, is_repeat=is_repeat)
             return
+        _fail_if_overtaken(taken, appended.time_ms)
         stamps = [change["hybrid_timestamp"] or pack_stamp(appended.time_ms) for change in changes]
         unsound = _unsound(taken, changes, appended.time_ms, has_jumped=self.clock.jumps > jumps)
         hiding = self._hiding(taken, stamps)
@@ -104,6 +110,22 @@ class BatchSender:
         if again:
             await self.send([w for w in taken if w.change["entity_id"] in again], is_repeat=True)
 
+    async def _without_untimely(self, taken: Sequence[Waiting]) -> Sequence[Waiting]:
+        """Fail the timed changes that are too far from the broker's clock, and return the rest."""
+        timed = [waiting.change for waiting in taken if is_timed(waiting.change)]
+        bounds = self.clock.now() if timed and self.clock.is_fresh else (math.inf,)
+        if not any(event_time_error(change, ms) for change in timed for ms in bounds):
+            return taken
+        now_ms = await self.clock.mark()
+        timely = []
+        for waiting in taken:
+            error = event_time_error(waiting.change, now_ms) if is_timed(waiting.change) else None
+            if error is None:
+                timely.append(waiting)
+            elif not waiting.stored.done():
+                waiting.stored.set_exception(error)
+        return timely
+
     async def _stamped(self, taken: Sequence[Waiting]) -> list[StateChange]:
         """Stamp the changes of entities that only get whole documents: those can be repeated."""
         changes = [waiting.change for waiting in taken]
@@ -111,6 +133,7 @@ class BatchSender:
             return changes
         chained = {change["entity_id"] for change in changes if change["operation"] == "put"}
         chained -= {change["entity_id"] for change in changes if change["operation"] == "patch"}
+        chained -= {change["entity_id"] for change in changes if is_timed(change)}
         if chained and not self.clock.is_fresh:
             await self.clock.mark()
         now = self.clock.now()
@@ -178,7 +201,7 @@ class BatchSender:
         change, stored = waiting.change, waiting.stored
         entity_id = change["entity_id"]
         change["hybrid_timestamp"] = stamp
-        if overwrites(change):
+        if overwrites(change) and not (is_timed(change) and stored.done()):
             if entity_id in hiding and stamp < (after := self._after(waiting)):
                 what = f"the change is stored, but entity {entity_id!r}"
                 if not stored.done():
@@ -191,13 +214,23 @@ class BatchSender:
             stored.set_result(dot)
 
 
+def _fail_if_overtaken(taken: Sequence[Waiting], time_ms: int) -> None:
+    """Fail the timed changes that a jump of the broker's clock has put beyond their limits."""
+    for waiting in taken:
+        change, stored = waiting.change, waiting.stored
+        error = event_time_error(change, time_ms, AGE_MS_MAX) if is_timed(change) else None
+        if error and not stored.done():
+            text = f"Kafka's clock jumped, so the change is stored without its order: {error}"
+            stored.set_exception(ClockTooFarError(text))
+
+
 def _unsound(
     taken: Sequence[Waiting], changes: Sequence[StateChange], time_ms: int, *, has_jumped: bool
 ) -> set[str]:
     """Return the entities with a stamp that makes a dead letter, or that a jump has outdated."""
     unsound = set()
     for waiting, change in zip(taken, changes, strict=True):
-        if (stamp := change["hybrid_timestamp"]) is not None:
+        if (stamp := change["hybrid_timestamp"]) is not None and not is_timed(change):
             ahead_ms = stamp_wall_ms(stamp) - time_ms
             is_outdated = has_jumped and ahead_ms < 0 and not waiting.old_stamp
             if is_outdated or not -AGE_MS_MAX <= ahead_ms <= DRIFT_MS_MAX:

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 
 from schemas.changes import AGE_MS_MAX, FieldDelta, StateChange
 from schemas.clocks import pack_stamp
+from schemas.event_times import is_timed
 from schemas.patching import diff_texts
 
 WORTH_IT: Final = 0.5  # a patch larger than this share of its document is none
@@ -94,7 +95,8 @@ class Differ:
             return change  # it sets fields; the chain goes on behind it
         has_lifetime = bool(change["deltas"])  # merge rules 1 reject it, so it cannot be a base
         base = self._staged.pop(entity_id, self._known.get(entity_id))
-        if text is None or stamp is None or has_lifetime or len(text) > self._bytes_max:
+        is_unfit = has_lifetime or is_timed(change)  # a chain's stamps have to rise
+        if text is None or stamp is None or is_unfit or len(text) > self._bytes_max:
             self._staged[entity_id] = None
             return change
         self._last_stamp = max(self._last_stamp, stamp)

@@ -8,10 +8,12 @@ from connectors.encryption import KEYS_TOPIC, Encryption
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryCluster, MemoryLog
 from dwcp.config.encryption import read_master_keys
+from schemas.event_times import event_stamp, is_timed
 from schemas.partitioning import partition_of
 from schemas.registry import decode_event
 from schemas.tokens import write_token
 from schemas.written_changes import read_written
+from streams.erasure.stamps import is_erasing
 from tests.harness.repository import ROOT
 
 FOLDER = ROOT / "clients" / "go" / "testdata"
@@ -25,6 +27,15 @@ def test_avro_means_the_same_as_the_change_in_json(vector):
 
     assert {field: change[field] for field in expected} == expected
     assert partition_of(change["entity_id"], 12) == vector["partition_of_12"]
+
+
+def test_an_event_time_is_a_late_stamp_below_those_of_erasures():
+    _, change = decode_event(bytes.fromhex(VECTORS["timed"]["avro"]))
+
+    assert change["hybrid_timestamp"] == event_stamp(VECTORS["timed"]["event_time"])
+    assert divmod(change["hybrid_timestamp"], 1 << 16) == (1_798_902_245_123, 31_249)
+    assert not is_erasing(change["hybrid_timestamp"])
+    assert is_timed(change)
 
 
 def test_token():

@@ -4,6 +4,7 @@ import abc
 import math
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime
 from typing import Any, TypedDict, Unpack
 
 from ._values import Document, invalid
@@ -22,12 +23,15 @@ class WriteOptions(TypedDict, total=False):
         if_match: Only if the entity still has this `etag`, or `content_etag`.
         idempotency_key: Replaces the automatic key. With it you may repeat the call yourself, in
             the same region and within ten minutes.
+        event_time: When the event happened that a put, patch or delete reports, with its time
+            zone; a text is in RFC 3339. The later event wins, whatever the order of sending.
     """
 
     ttl_s: float | None
     if_absent: bool
     if_match: str
     idempotency_key: str
+    event_time: datetime | str | None
 
 
 class UnreviewedToken(str):
@@ -149,6 +153,8 @@ class Writes(abc.ABC):
             change["token"] = token
         if (ttl_s := options.get("ttl_s")) is not None:
             change["ttl_s"] = None if ttl_s == math.inf else ttl_s
+        if (when := options.get("event_time")) is not None:
+            change["event_time"] = when.isoformat() if isinstance(when, datetime) else when
         return await self._post_change(change, _headers(options))
 
     @abc.abstractmethod

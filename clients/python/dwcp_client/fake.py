@@ -12,6 +12,7 @@ from types import TracebackType
 from typing import Any, Final, NamedTuple, Self
 
 from dwcp_client._documents import DOUBLE_OVERFLOW, Delta, LayeredEntity, PlainEntity, has_value
+from dwcp_client._event_order import OrderedEntity, event_time_s
 from dwcp_client._reads import filter_params
 from dwcp_client._tables import Confirmation, LiveTable, Table
 from dwcp_client._values import DwcpError, Entity, OnStale, Progress, invalid
@@ -50,7 +51,7 @@ class FakeClient(Writes):
             raise ValueError(f"merge_rules = {merge_rules!r}: give 1 or 2")
         self.state: dict[str, Entity] = {}
         self._new_entity = LayeredEntity if merge_rules == 1 else PlainEntity
-        self._entities: dict[str, LayeredEntity | PlainEntity] = {}
+        self._entities: dict[str, OrderedEntity] = {}
         self._changes: list[Entity] = []
         self._changed = asyncio.Event()
         self._now_s: float = int(time.time())
@@ -206,6 +207,8 @@ class FakeClient(Writes):
         change.pop("token", None)  # it changes nothing here, for nobody else writes
         self._check(change)
         entity, deltas, text = change["entity"], _deltas_of(change), json.dumps(change)
+        when = change.get("event_time")
+        time_s = None if when is None else event_time_s(when, deltas, self._now_s)
         key = headers.get("Idempotency-Key", "")
         earlier = self._keyed_writes.get((entity, key))
         if earlier and self._now_s < earlier.at_s + _KEY_WINDOW_S:
@@ -217,8 +220,8 @@ class FakeClient(Writes):
         if headers.get("If-Match") not in etags or (current and "If-None-Match" in headers):
             raise DwcpError("PreconditionFailed", f"{entity!r} is not as expected", 412)
         token = str(len(self._changes))
-        if self._has_effect(entity, change, deltas):
-            self._apply(entity, change, deltas)
+        if self._has_effect(entity, change, deltas) or time_s is not None:
+            self._apply(entity, change, deltas, time_s)
             token = self._show(entity, change.get("type", ""))
             if current and change == {"entity": entity, "ttl_s": current.ttl_s}:
                 self._content_etags[entity] = current.content_etag
@@ -242,22 +245,28 @@ class FakeClient(Writes):
 
     def _has_effect(self, entity: str, change: dict[str, Any], deltas: Sequence[Delta]) -> bool:
         """Removing or discarding from an unknown entity has none, and it cannot be renewed."""
-        if "document" in change or not self._entities.get(entity, self._new_entity()).is_unknown:
+        stored = self._entities.get(entity)
+        if "document" in change or (stored and not stored.current.is_unknown):
             return True
         operations = {delta.operation for delta in deltas}
         if "ttl_s" in change and operations <= {"remove"}:
             raise DwcpError("Conflict", f"entity = {entity!r}: there is none to renew; put it", 409)
         return "ttl_s" in change or not operations <= {"remove", "discard"}
 
-    def _apply(self, entity: str, change: dict[str, Any], deltas: Sequence[Delta]) -> None:
-        stored = self._entities.setdefault(entity, self._new_entity())
+    def _apply(
+        self, entity: str, change: dict[str, Any], deltas: Sequence[Delta], time_s: float | None
+    ) -> None:
+        stored = self._entities.setdefault(entity, OrderedEntity(self._new_entity))
+        is_late = stored.is_late(time_s)
         if "document" in change:
-            if change["document"] is None or self._has_expired(entity):
-                stored.put(None)
+            if not is_late and (change["document"] is None or self._has_expired(entity)):
+                stored.put(None, time_s)
                 self._lifetimes.pop(entity, None)
-            stored.put(_as_sent("document", change["document"]))
+            stored.put(_as_sent("document", change["document"]), time_s)
         else:
-            stored.patch(deltas)
+            stored.patch(deltas, time_s)
+        if is_late:
+            return
         lifetime = self._lifetimes.pop(entity, None)
         if ttl_s := change.get("ttl_s", lifetime and lifetime.ttl_s):
             self._lifetimes[entity] = _Lifetime(ttl_s, self._now_s + ttl_s)
@@ -267,7 +276,7 @@ class FakeClient(Writes):
 
     def _show(self, entity: str, kind: str = "") -> str:
         known, lifetime = self.state.get(entity), self._lifetimes.get(entity)
-        document = None if self._has_expired(entity) else self._entities[entity].read()
+        document = None if self._has_expired(entity) else self._entities[entity].current.read()
         shown = Entity(entity, document, kind or (known.type if known else ""))
         if document is None:
             shown = replace(shown, absence="expired" if self._has_expired(entity) else "deleted")

@@ -10,9 +10,10 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from schemas.amendments import CORRECTION_ID, Step, Undo, step
-from schemas.changes import LATE, LATE_BLIND, StateChange
+from schemas.changes import LATE, LATE_BLIND, StateChange, only_overwrites
 from schemas.clocks import pack_stamp, stamp_wall_ms
 from schemas.errors import ConflictError, EventError
+from schemas.event_times import is_timed
 from schemas.ids import Version
 from schemas.lifetimes import TTL
 from streams.state.crdt.entity import Entity
@@ -100,7 +101,8 @@ class Amending:
             and LIFETIME in before.fields
             and self._has_expired(self.view(entity), change, version)
         )
-        if not has_expired and is_self_sufficient(before, change, version):
+        is_sufficient = not has_expired and is_self_sufficient(before, change, version)
+        if is_sufficient or _is_hidden_event(before, change, version):
             return apply()
         is_late = self._is_late(before, change, version)
         is_late |= self.unseen.may_have_missed(offset, before.newest)
@@ -273,6 +275,8 @@ class Amending:
     def _is_late(self, entity: Entity, change: StateChange, version: Version) -> bool:
         """Tell whether the change was written before some that stand ahead of it in the log."""
         newest = entity.newest
+        if is_timed(change):
+            return True
         if self.converted_ms is None or newest is None or newest.region != self._region:
             return change["change_id"].endswith(LATE)
         return stamp_wall_ms(version.stamp) < stamp_wall_ms(newest.stamp) <= self.converted_ms
@@ -283,6 +287,18 @@ class Amending:
         for key, field in entity.fields.items():
             if isinstance(field, Sum) and own in field.slots and own not in field.live():
                 yield reset(key, field, self._region, field.slots[own][1:3])
+
+
+def _is_hidden_event(entity: Entity, change: StateChange, version: Version) -> bool:
+    """Tell whether a later put or a tombstone hides all of a timed patch.
+
+    That is no reason to refuse it. After a tombstone, an earlier event's put may yet arrive.
+    """
+    if not is_timed(change) or change["operation"] != "patch" or TTL in change:
+        return False
+    if entity.version is None or not only_overwrites(change):
+        return False
+    return version < entity.version or version.stamp <= entity.hidden_until
 
 
 def _deleting_expired(entity: Entity, horizon: int) -> list[Draft]:

@@ -11,6 +11,7 @@ from typing import Any
 
 from schemas.changes import FieldDelta
 from schemas.errors import ConflictError
+from schemas.event_times import EVENT_TIME
 from schemas.field_writes import field_deltas
 from schemas.patching import Missing, has_index, lay_value, plain_value, pointer, segments, value_at
 from streams.state.crdt.entity import Entity
@@ -92,7 +93,8 @@ def translate(entity: Entity, change: Written, cipher: Cipher | None) -> Written
         return change
     operations = [op for op in operations if not is_within_any(op[1], arrays)]
     operations += [("set", array, value_at(editor.document, array)) for array in sorted(arrays)]
-    common: Written = {name: change[name] for name in ("entity", "type", "token") if name in change}
+    names = ("entity", "type", "token", EVENT_TIME)
+    common: Written = {name: change[name] for name in names if name in change}
     return common | _written(operations)
 
 

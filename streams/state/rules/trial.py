@@ -7,6 +7,7 @@ from typing import Any, Final
 from schemas.changes import StateChange
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import ConflictError, InvalidChangeError
+from schemas.event_times import EVENT_TIME, with_event_time
 from schemas.field_writes import field_deltas
 from schemas.ids import Version
 from schemas.lifetimes import NEEDS_RULES_2, TTL
@@ -74,6 +75,7 @@ class Trial:
             InvalidChangeError: It needs merge rules 2.
         """
         given = written
+        may_omit &= EVENT_TIME not in written  # an earlier event may yet create the entity
         if TTL in written and self._rules == 1:
             raise InvalidChangeError(TTL, written[TTL], NEEDS_RULES_2)
         if may_omit and self._only_takes_away(written) and self._is_unknown():
@@ -107,7 +109,10 @@ class Trial:
         was_deleted = entity.version is not None and entity.document is None
         if entity is not self._original or was_deleted:
             return False
-        return is_self_sufficient(entity, change, self._version)
+        return is_self_sufficient(entity, change, self._version_of(change))
+
+    def _version_of(self, change: StateChange) -> Version:
+        return self._version._replace(stamp=change["hybrid_timestamp"] or self._version.stamp)
 
     def _only_takes_away(self, written: Written) -> bool:
         """Tell whether a change only removes or discards what has arrived here."""
@@ -141,8 +146,8 @@ class Trial:
 
     def _apply(self, change: StateChange) -> None:
         entity = self._writable(change)
-        version = self._version
-        self._version = version._replace(change_index=version.change_index + 1)
+        version = self._version_of(change)
+        self._version = self._version._replace(change_index=version.change_index + 1)
         apply: Callable[[], int | None] = partial(
             entity.apply, change, version, self._vector, self._rules
         )
@@ -171,6 +176,7 @@ def _as_change(written: Written, content: Content) -> StateChange:
         else "delete",
         "document": document,
         "deltas": [*content.deltas],
+        "hybrid_timestamp": None,
     }
     typed: StateChange = change | {TTL: written[TTL]} if TTL in written else change
-    return typed
+    return with_event_time(typed, written)

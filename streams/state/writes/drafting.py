@@ -7,6 +7,7 @@ from connectors.log import NewRecord
 from connectors.producer import StateProducer
 from connectors.tracing import traceparent
 from schemas.errors import RecordTooLargeError
+from schemas.event_times import EVENT_TIME
 from streams.state.partitions.context import PartitionContext
 from streams.state.rules.translation import Written
 from streams.state.writes.appending import Drafted, Drafts, Part
@@ -55,6 +56,7 @@ class Drafter:
                     await self._producer.check_size(change)
                 except RecordTooLargeError as error:
                     raise RecordTooLargeError(f"entity {change['entity_id']!r}: {error}") from error
+            await self._producer.check_event_time(change)
             await self._producer.wait_past(change, after or 0)
 
     def divide(self, write: Write, decision: Decision, drafts: Drafts) -> list[Part]:
@@ -83,9 +85,13 @@ class Drafter:
         return NewRecord(record.key, record.value, (*record.headers, *plan.headers))
 
     def _wins_now(self, draft: Drafted) -> bool:
+        if not self._producer.is_timely(draft.change):
+            return False
         return not draft.after or self._producer.is_past(draft.change, draft.after)
 
     def _newest_stamp(self, change: Change) -> int | None:
+        if EVENT_TIME in change.written:  # it is meant to lose to a later event
+            return 0
         state = self._view.store.partitions.get(change.partition)
         if state is None:
             return None

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from schemas.errors import InvalidChangeError
+from schemas.event_times import EVENT_TIME, check_timed_deltas, event_stamp
 from schemas.partitioning import partition_of
 from schemas.tokens import read_tokens, write_token
 from schemas.written_changes import Content, Dump, check_form
@@ -36,8 +37,7 @@ def request_of(
     for written in posted:
         if type(written) is dict and GUARDED in written:
             _take_guarded(written, guards)
-        check_form(written)
-        content = Content.of(written, dump)
+        content = _checked_content(written, dump)
         token = common
         if own_text := written.get("token"):
             token = read_tokens([*tokens, own_text], partition_count)
@@ -48,6 +48,18 @@ def request_of(
         partition = partition_of(entity_id, partition_count)
         changes.append(Change(written, entity_id, partition, content, token))
     return WriteRequest(changes, guards)
+
+
+def _checked_content(written: Any, dump: Dump) -> Content:
+    """Check a change, which unlike one in `dwcp.state` may have its event's time."""
+    if type(written) is not dict or EVENT_TIME not in written:
+        check_form(written)
+        return Content.of(written, dump)
+    event_stamp(written[EVENT_TIME])
+    untimed = {name: value for name, value in written.items() if name != EVENT_TIME}
+    content = _checked_content(untimed, dump)
+    check_timed_deltas(content.deltas)
+    return content
 
 
 def _take_guarded(written: dict[str, Any], guards: Guards) -> None:

@@ -43,6 +43,8 @@ class _AnyChange(TypedDict, total=False):
     entity: Required[str]
     type: str
     token: str
+    event_time: str
+    """When the event happened, in RFC 3339. The later event wins, whatever the order of sending"""
     guarded: Literal[True]
     """Makes a node refuse the change if it would ignore Idempotency-Key, If-Match or
     If-None-Match"""

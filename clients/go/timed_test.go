@@ -1,0 +1,59 @@
+package dwcp
+
+import (
+	"encoding/hex"
+	"encoding/json"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+func TestTimedChangeMatchesPython(t *testing.T) {
+	var vectors struct {
+		Timed struct {
+			EventTime time.Time `json:"event_time"`
+			Avro      string
+		}
+	}
+	check(t, json.Unmarshal(must(os.ReadFile("testdata/vectors.json")), &vectors))
+	at := vectors.Timed.EventTime
+	equal(t, hex.EncodeToString(must(powerOn.At(at).event(at)).encode("json/0", "east")), vectors.Timed.Avro)
+}
+
+func TestTimedChangesThatCannotBeOrderedAreRefused(t *testing.T) {
+	now := time.Now()
+	for remedy, change := range map[string]TimedChange{
+		"Time is not set": {Change: powerOn},
+		"500 ms ahead":    powerOn.At(now.Add(time.Minute)),
+		"last seven days": powerOn.At(now.Add(-7 * 24 * time.Hour)),
+		"without a time":  Change{Entity: "a", Add: map[string]float64{"/n": 1}}.At(now),
+		"whole array":     Change{Entity: "a", Remove: []string{"/disks/0"}}.At(now),
+		"set one of":      Change{Entity: "a"}.At(now),
+	} {
+		if _, err := new(Producer).SendTimed(t.Context(), change); err == nil || !strings.Contains(err.Error(), remedy) {
+			t.Errorf("got %v, want %q in it", err, remedy)
+		}
+	}
+}
+
+func TestSubmitTimedNeverDropsTheTimeForAnOlderNode(t *testing.T) {
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if !strings.Contains(string(must(io.ReadAll(r.Body))), `"event_time":"2027-01-02T15:04:05.000000032Z"`) {
+			io.WriteString(w, `{"token": "0.east.1"}`)
+			return
+		}
+		w.WriteHeader(http.StatusBadRequest)
+		io.WriteString(w, `{"error": {"reason": "InvalidChange", "message": "event_time = '2027': known are entity"}}`)
+	}))
+	defer node.Close()
+	client := &Client{URL: node.URL}
+
+	_, err := client.SubmitTimed(t.Context(), powerOn.At(time.Date(2027, 1, 2, 15, 4, 5, 32, time.UTC)), WriteOptions{})
+
+	equal(t, Reason(err), "ModuleOff")
+	equal(t, must(client.Submit(t.Context(), powerOn, WriteOptions{})).Token, "0.east.1")
+}
