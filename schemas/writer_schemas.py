@@ -8,7 +8,7 @@ from typing import Any, Final, NamedTuple, Self
 
 from fastavro.schema import SchemaParseException, parse_schema
 
-from schemas.datum_reader import NAMED, DatumReader, Type
+from schemas.datum_reader import NAMED, DatumReader, Type, View
 from schemas.errors import MalformedEventError
 from schemas.registry import DECODE_ERRORS, fingerprint_of
 
@@ -68,20 +68,24 @@ class Parsed(NamedTuple):
     root: Type
     definitions: Mapping[str, Type]
     fingerprint: bytes
+    reader: DatumReader
+
+    def with_view(self, view: View) -> Self:
+        """Return the schema with a `read` that converts values as a view says."""
+        return self._replace(reader=DatumReader(self.root, self.definitions, view))
 
     def read(self, payload: bytes) -> Any:
         """Decode exactly one datum; raises `UnfitDataError`.
 
         Logical types keep their underlying values. A named type in a union is (full name, value).
         """
-        reader = DatumReader(payload, self.definitions)
         try:
-            datum = reader.read(self.root)
+            datum, size_bytes = self.reader.read(payload)
         except DECODE_ERRORS as error:
             raise UnfitDataError(
                 f"{len(payload):,} bytes do not decode with it: {type(error).__name__} {error}"
             ) from error
-        if rest := len(payload) - reader.position:
+        if rest := len(payload) - size_bytes:
             raise UnfitDataError(f"{rest:,} bytes follow the record")
         return datum
 
@@ -95,7 +99,8 @@ def parse(writer: WriterSchema) -> Parsed:
     try:
         root = _inlined(json.loads(writer.text), "", definitions, set())
         checked = parse_schema(json.loads(writer.text, object_hook=_without_annotations))
-        return Parsed(root, definitions, fingerprint_of(checked))
+        reader = DatumReader(root, definitions, View())
+        return Parsed(root, definitions, fingerprint_of(checked), reader)
     except _SCHEMA_ERRORS as error:
         raise UnfitDataError(f"it is no valid Avro schema: {error}") from error
 

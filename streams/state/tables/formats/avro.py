@@ -1,0 +1,78 @@
+"""Avro data as the JSON values of rows."""
+
+import functools
+import json
+from collections.abc import Sequence
+from typing import Any
+
+from schemas.datum_reader import Conversion, Type, View, defined
+from schemas.writer_schemas import UnfitDataError, WriterSchema, parse
+from streams.state.tables.formats.avro_writing import Compiler
+from streams.state.tables.formats.codecs import CODECS_MAX, SCHEMA_ERRORS, Outline
+from streams.state.tables.formats.scalars import scalar_of
+from streams.state.tables.formats.unions import RECORDS, Union, only_branch
+
+
+class _JsonView(View):
+    def of_scalar(self, type_: Type, /) -> Conversion | None:
+        return scalar_of(type_).to_json
+
+    def of_branches(self, branches: Sequence[Type], /) -> Sequence[Conversion | None]:
+        if only_branch(branches) is not None:
+            return [None] * len(branches)
+        union = Union(branches)
+        return [union.to_json(index) for index in range(len(branches))]
+
+
+class AvroCodec:
+    """The `Codec` of an Avro schema. `decode` raises `UnfitDataError`."""
+
+    def __init__(self, writer: WriterSchema) -> None:
+        self._writer = writer
+        self._parsed = parse(writer).with_view(_JsonView())
+        self._put = Compiler(self._parsed.definitions).compiled(self._parsed.root)
+        self._top = self._without_null(self._parsed.root)
+        self.outline = self._outline()
+
+    def decode(self, data: bytes, /) -> Any:
+        """Read exactly one datum."""
+        return self._parsed.read(data)
+
+    def encode(self, value: Any, /) -> bytes:
+        """Write a value; raises `MisfitError`."""
+        out = bytearray()
+        self._put(value, out)
+        return bytes(out)
+
+    def record_in(self, name: str) -> WriterSchema | None:
+        """Return the schema of a field, without null, if it is a record."""
+        for field in self._top["fields"] if self.outline.fields else ():
+            type_ = self._without_null(field["type"])
+            if field["name"] == name and type_["type"] in RECORDS:
+                return WriterSchema.of(json.dumps(type_["name"]), [self._writer.text])
+        return None
+
+    def _outline(self) -> Outline:
+        if self._top["type"] not in RECORDS:
+            return Outline(is_object=self._top["type"] == "map")
+        types = {field["name"]: self._branches(field["type"]) for field in self._top["fields"]}
+        required = [name for name in types if all(one["type"] != "null" for one in types[name])]
+        return Outline(is_object=True, fields=tuple(types), required=tuple(required))
+
+    def _branches(self, type_: Type) -> list[Type]:
+        branches = type_ if isinstance(type_, list) else [type_]
+        return [defined(branch, self._parsed.definitions) for branch in branches]
+
+    def _without_null(self, type_: Type) -> Type:
+        branches = self._branches(type_)
+        only = only_branch(branches)
+        return {"type": "union"} if only is None else branches[only]
+
+
+@functools.lru_cache(maxsize=CODECS_MAX)
+def avro_codec(text: str) -> AvroCodec:
+    """Return the codec for the text of a `WriterSchema`; raises `UnfitDataError`."""
+    try:
+        return AvroCodec(WriterSchema(text))
+    except SCHEMA_ERRORS as error:
+        raise UnfitDataError(f"it is no valid Avro schema: {error}") from error

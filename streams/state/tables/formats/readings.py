@@ -1,0 +1,101 @@
+"""Reads the keys and values that have a schema, in a registry or in Connect's envelope."""
+
+from typing import Any, NamedTuple
+
+from schemas.errors import EventError, UnknownSchemaError
+from schemas.framing import Framing, Headers, framings
+from schemas.input_forms import SchemasOf
+from schemas.writer_schemas import Format, UnfitDataError, WriterSchema
+from streams.state.tables.formats import exact_json
+from streams.state.tables.formats.avro import avro_codec
+from streams.state.tables.formats.connect import connect_codec
+from streams.state.tables.formats.errors import MisfitError, unreadable
+from streams.state.tables.formats.exact_json import JSON_ERRORS
+from streams.state.tables.formats.shapes import Encoding, Shape, Trait, shape_of
+
+
+class Reading(NamedTuple):
+    """A JSON value, and how it was written."""
+
+    value: Any
+    shape: Shape
+
+
+def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) -> Reading | bytes:
+    """Read a "key" or "value" if it is Avro; else return it without any framing.
+
+    Raises:
+        EventError: Its schema is unknown or unusable, or the schemas that it may name disagree.
+    """
+    ways = framings(data, headers, is_key=part == "key")
+    if not ways or _is_json_object(data):  # a header may be left over from another record
+        return data
+    readings: list[Reading | bytes] = []
+    misfit: EventError | None = None
+    for way in ways:
+        for writer in schemas_of(way.schema):
+            try:
+                readings.append(_read(way.payload, writer))
+            except UnfitDataError as error:
+                misfit = _misfit(way, writer, part, error)
+    if not readings:
+        raise misfit or UnknownSchemaError(
+            f"the {part} names a schema that this region's registry does not know: register it, "
+            f"or write the {part} as JSON{' or text' if part == 'key' else ''}"
+        )
+    if len(readings) > 1 and len({*map(_content, readings)}) > 1:
+        raise unreadable(
+            f"{ways[0].schema} stands for several schemas, which read the {part} differently: "
+            "register the producer's schema under a new id, for example with another doc"
+        )
+    return readings[0]
+
+
+def read_payload(schema: str, payload: Any, part: str) -> Reading:
+    """Read the payload of a Connect schema; raises `EventError`."""
+    codec = connect_codec(schema)
+    try:
+        value = codec.read(payload)
+    except MisfitError as misfit:
+        raise unreadable(
+            f"the {part} does not fit the Connect schema beside it: correct the producer",
+            misfit.describe("the payload"),
+        ) from None
+    traits = [Trait.NUMERIC_DECIMALS] if codec.finds_numeric_decimals(payload) else []
+    return Reading(value, shape_of(Encoding.CONNECT, schema, None, *traits))
+
+
+def _read(payload: bytes, writer: WriterSchema) -> Reading | bytes:
+    if writer.format is Format.AVRO:
+        value = avro_codec(writer.text).decode(payload)
+        return Reading(value, shape_of(Encoding.AVRO, writer.text))
+    if writer.format is Format.JSON and _is_json(payload):
+        return payload
+    raise UnfitDataError
+
+
+def _misfit(way: Framing, writer: WriterSchema, part: str, error: UnfitDataError) -> EventError:
+    if writer.format is Format.OTHER:
+        return unreadable(
+            f"the {part}'s {way.schema} is Protobuf, or no valid Avro, and a table cannot read "
+            "it: write Avro or JSON"
+        )
+    text = f"the {part} cannot be read with its {way.schema}: check the producer's registry"
+    return unreadable(text, str(error))
+
+
+def _content(reading: Reading | bytes) -> bytes:
+    """Return a reading as bytes, in which 1, 1.0 and true differ."""
+    return reading if isinstance(reading, bytes) else exact_json.dump(reading.value)
+
+
+def _is_json_object(data: bytes) -> bool:
+    return data.startswith(b"{") and _is_json(data)
+
+
+def _is_json(data: bytes) -> bool:
+    try:
+        exact_json.load(data.decode())
+    except JSON_ERRORS:
+        return False
+    return True
