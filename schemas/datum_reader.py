@@ -180,7 +180,13 @@ def _take(cursor: _Cursor, size_bytes: int) -> bytes:
 
 
 def _string(cursor: _Cursor) -> str:
-    return _take(cursor, _long(cursor)).decode()
+    payload, start = cursor.payload, cursor.position + 1
+    zigzag = payload[start - 1]
+    end = start + (zigzag >> 1)
+    if zigzag & (_MORE | 1) or end > len(payload):  # most strings are short, and need no calls
+        return _take(cursor, _long(cursor)).decode()
+    cursor.position = end
+    return payload[start:end].decode()
 
 
 def _floating(layout: struct.Struct) -> _Read:

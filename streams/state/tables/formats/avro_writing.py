@@ -114,6 +114,7 @@ class _Record:
     """Writes a record. A member may be missing, or have an earlier name of its field."""
 
     def __init__(self) -> None:
+        self._names: set[str] = set()
         self._puts: dict[str, Put] = {}
         self._defaults: dict[str, Callable[[], bytes]] = {}
         self._by_alias: dict[str, str] = {}
@@ -122,6 +123,7 @@ class _Record:
         name, aliases = field["name"], field.get("aliases")
         if name in self._puts:
             raise ValueError("two fields of a record have one name")
+        self._names.add(name)
         self._puts[name], self._defaults[name] = put, functools.cache(default)
         if isinstance(aliases, list):
             self._by_alias |= dict.fromkeys(map(str, aliases), name)
@@ -129,7 +131,7 @@ class _Record:
     def put(self, value: Any, out: bytearray) -> None:
         if type(value) is not dict:
             raise MisfitError("is no object")
-        if not value.keys() <= self._puts.keys():
+        if not self._names.issuperset(value):
             value = self._renamed(value)
         try:
             for name, put in self._puts.items():
@@ -224,7 +226,10 @@ def _put_string(value: Any, out: bytearray) -> None:
     if type(value) is not str:
         raise MisfitError("is no string")
     data = value.encode()
-    _put_long(len(data), out)
+    if (zigzag := len(data) << 1) < _MORE:  # most strings are short, and need no call
+        out.append(zigzag)
+    else:
+        _put_long(len(data), out)
     out += data
 
 

@@ -11,11 +11,12 @@ from streams.state.tables.formats.codecs import CODECS_MAX
 from streams.state.tables.formats.scalars import scalar_of
 from streams.state.tables.formats.shapes import Shape, Trait
 
-# Avro also reads strings as bytes, and the reverse. A row has bytes in base64, so it would change.
 _PROMOTIONS: Final = {
     "int": ("long", "float", "double"),
     "long": ("float", "double"),
     "float": ("double",),
+    "string": ("bytes",),
+    "bytes": ("string",),
 }
 
 
@@ -46,7 +47,7 @@ def is_compatible(one: Shape, other: Shape) -> bool:
 
 def _schema_of(shape: Shape) -> _Schema:
     if shape.schema is None:
-        return _Schema(connect.as_avro(exact_json.load(shape.definition)), {})
+        return _Schema(connect.as_avro(exact_json.load(shape.definition.encode())), {})
     parsed = parse(shape.schema)
     return _Schema(parsed.root, parsed.definitions)
 
@@ -83,7 +84,7 @@ class _Resolution:
             case "enum":
                 return "default" in reader or {*writer["symbols"]} <= {*reader["symbols"]}
         has_size = kind != "fixed" or reader["size"] == writer["size"]
-        return has_size and scalar_of(writer).meaning in ("", scalar_of(reader).meaning)
+        return has_size and _keeps_meaning(reader, writer)
 
     def _reads_record(self, reader: Type, writer: Type) -> bool:
         pair = id(reader), id(writer)
@@ -96,6 +97,12 @@ class _Resolution:
     def _reads_field(self, field: Type, written: Mapping[str, Type]) -> bool:
         name = next((name for name in _names(field) if name in written), None)
         return "default" in field if name is None else self._reads(field["type"], written[name])
+
+
+def _keeps_meaning(reader: Type, writer: Type) -> bool:
+    """A reader with another scale or unit of time would take a number for a different one."""
+    meanings = {scalar_of(reader).meaning, scalar_of(writer).meaning}
+    return len(meanings) == 1 or ("" in meanings and reader["type"] == writer["type"])
 
 
 def _names(named: Type) -> list[str]:

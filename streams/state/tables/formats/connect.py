@@ -51,11 +51,11 @@ def opened(data: bytes) -> Message | None:
     try:
         # Most of each record is its schema, which is thus parsed only once.
         if head.startswith(_START) and rest.endswith(b"}") and (schema := _schema_text(head)):
-            return Message(schema, exact_json.load(rest[:-1].decode()))
+            return Message(schema, exact_json.load(rest[:-1]))
     except JSON_ERRORS:
         pass
     try:
-        whole = exact_json.load(data.decode())
+        whole = exact_json.load(data)
         if type(whole) is not dict or whole.keys() != {"schema", "payload"}:
             return None
         schema = _schema_text(_START + exact_json.dump(whole["schema"]))
@@ -79,7 +79,7 @@ class ConnectCodec:
 
     def __init__(self, text: str, *, has_numeric_decimals: bool) -> None:
         self._text = text.encode()
-        self._schema = exact_json.load(text)
+        self._schema = exact_json.load(self._text)
         self._has_numeric_decimals = has_numeric_decimals
         self.read, self._write = self._compiled(self._schema)
         is_struct = self._schema["type"] == "struct"
@@ -208,7 +208,7 @@ def _avro_scalar(schema: Any) -> Type:
 def _schema_text(head: bytes) -> str | None:
     """Return the schema with which an envelope begins; None if it is none of Connect's."""
     try:
-        text = exact_json.Style().dump(exact_json.load(head.removeprefix(_START).decode()))
+        text = exact_json.Style().dump(exact_json.load(head.removeprefix(_START)))
         if text != NO_SCHEMA:
             connect_codec(text)
     except SCHEMA_ERRORS:

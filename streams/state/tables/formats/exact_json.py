@@ -1,4 +1,4 @@
-"""JSON in which no number is rounded: one that a float would print differently is a `Decimal`."""
+"""JSON in which no number is rounded: one with other digits than its float is a `Decimal`."""
 
 import json
 import re
@@ -9,7 +9,6 @@ import orjson
 
 JSON_ERRORS: Final = (ValueError, ArithmeticError, RecursionError)
 NUMBERS: Final = frozenset({int, float, Decimal})
-SPACE: Final = " \t\r\n"
 _TO_NEXT_VALUE: Final = re.compile(r"[ \t\r\n]*[{:,}][ \t\r\n]*")
 
 
@@ -22,21 +21,30 @@ class Style(NamedTuple):
 
     def dump(self, value: Any) -> str:
         """Write a value, with numbers that do not depend on the version of a library."""
-        comma, colon = (", ", ": ") if self.has_spaces else (",", ":")
+        if type(value) in NUMBERS:
+            return str(value)
+        quote = _QUOTE[self.has_escapes]
         if type(value) is str:
-            return _QUOTE[self.has_escapes](value)
+            return quote(value)
+        comma, colon = (", ", ": ") if self.has_spaces else (",", ":")
         if type(value) is dict:
             names = sorted(value) if self.is_sorted else value
-            members = [self.dump(name) + colon + self.dump(value[name]) for name in names]
+            members = [quote(name) + colon + self.dump(value[name]) for name in names]
             return f"{{{comma.join(members)}}}"
         if type(value) is list:
             return f"[{comma.join(map(self.dump, value))}]"
-        return str(value) if type(value) in NUMBERS else json.dumps(value)
+        return json.dumps(value)
 
 
-def load(text: str) -> Any:
+def load(data: bytes) -> Any:
     """Read one value; raises one of `JSON_ERRORS`."""
-    return _DECODER.decode(text)
+    try:
+        value = orjson.loads(data)
+        if orjson.dumps(value) == data:  # so it has rounded nothing
+            return value
+    except (orjson.JSONDecodeError, orjson.JSONEncodeError):
+        pass
+    return _DECODER.decode(data.decode())
 
 
 def dump(value: Any) -> bytes:
@@ -47,9 +55,9 @@ def dump(value: Any) -> bytes:
         return Style().dump(value).encode()
 
 
-def member_text(text: str, name: str) -> str:
+def member_text(data: bytes, name: str) -> bytes:
     """Return the exact text of a member that a valid JSON object has."""
-    found, position = "", 0
+    text, found, position = data.decode(), "", 0
     while (gap := _TO_NEXT_VALUE.match(text, position)) and gap.end() < len(text):
         member, position = _DECODER.raw_decode(text, gap.end())
         gap = _TO_NEXT_VALUE.match(text, position)
@@ -57,12 +65,16 @@ def member_text(text: str, name: str) -> str:
         _, position = _DECODER.raw_decode(text, gap.end())
         if member == name:
             found = text[gap.end() : position]
-    return found
+    return found.encode()
 
 
 def _fraction(text: str) -> float | Decimal:
     number = float(text)
-    return number if repr(number) == text else Decimal(text)
+    if repr(number) == text:
+        return number
+    exact = Decimal(text)
+    has_exponent = "e" in text or "E" in text or "e" in repr(number)  # printers differ in these
+    return number if has_exponent and Decimal(repr(number)) == exact else exact
 
 
 def _refuse_constant(name: str) -> NoReturn:

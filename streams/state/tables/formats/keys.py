@@ -5,11 +5,12 @@ sorted names and without its null members, so a new optional field changes no ke
 """
 
 import contextlib
-from collections.abc import Iterator
+import re
 from typing import Any, Final
 
 from schemas.framing import Headers
 from schemas.input_forms import SchemasOf
+from schemas.writer_schemas import UnfitDataError
 from streams.state.tables.formats import connect, exact_json
 from streams.state.tables.formats.codecs import Codec, Outline
 from streams.state.tables.formats.errors import MisfitError, UnfitRowError, unreadable
@@ -18,8 +19,16 @@ from streams.state.tables.formats.readings import Reading, read_payload, unframe
 from streams.state.tables.formats.shapes import TEXT, Encoding, Shape, Trait, shape_of
 
 _SORTED: Final = Style(is_sorted=True)
-_BINARY_STARTS: Final = frozenset(map(chr, range(ord(" ")))) - {*exact_json.SPACE}
-_NO_OUTLINE: Final = Outline(is_object=False)
+_BINARY_STARTS: Final = frozenset(map(chr, range(ord(" ")))) - {*"\t\r\n"}
+_JSON_STARTS: Final = (*"-0123456789{[", "true", "false")
+_ESCAPE: Final = re.compile(r"\\u(?!00[01])")  # every writer escapes control characters
+_BINARY_KEY: Final = (
+    "the key is binary, or nested too deep: write it as text, JSON, or Avro with a registry"
+)
+_NULL_KEY: Final = (
+    "the record's key is null, so it names no row: give each record a key. With Debezium, give the "
+    "source table a primary key, or set message.key.columns"
+)
 
 
 def read_key(data: bytes | None, headers: Headers, schemas_of: SchemasOf) -> tuple[str, Shape]:
@@ -28,17 +37,13 @@ def read_key(data: bytes | None, headers: Headers, schemas_of: SchemasOf) -> tup
     Raises:
         EventError: It is null or cannot be read; `UnknownSchemaError` if its schema is missing.
     """
+    if data is None:
+        raise unreadable(_NULL_KEY)
     try:
-        if data is not None and (headers or data < b" "):
-            found = unframed(data, headers, schemas_of, "key")
-            if isinstance(found, Reading):
-                return _named(found)
-            data = found
-        return _named(Reading(None, TEXT)) if data is None else _read_unframed(data)
+        found = unframed(data, headers, schemas_of, "key")
+        return _typed_key(found) if isinstance(found, Reading) else _read_unframed(found)
     except JSON_ERRORS:
-        raise unreadable(
-            "the key is binary or nested too deep: write it as text, JSON, or Avro with a registry"
-        ) from None
+        raise unreadable(_BINARY_KEY) from None
 
 
 def write_key(text: str, shape: Shape) -> bytes:
@@ -46,80 +51,88 @@ def write_key(text: str, shape: Shape) -> bytes:
     try:
         if shape.encoding is Encoding.TEXT:
             return text.encode()
-        return _write_typed(text, shape.codec) if shape.codec else _write_json(text, shape)
+        return _write_typed(text, shape, shape.codec) if shape.codec else _write_json(text, shape)
     except MisfitError as misfit:
         fault = misfit.describe("the key")
-    except JSON_ERRORS:
+    except (*JSON_ERRORS, UnfitDataError):
         fault = "the key is no valid Unicode, or is nested too deep"
     raise UnfitRowError(f"{fault}: give the keys the same fields and types in all regions")
 
 
 def _read_unframed(data: bytes) -> tuple[str, Shape]:
     text = data.decode()
-    if text[:1] in _BINARY_STARTS:  # as of Kafka's serializers for numbers
-        raise ValueError
+    if text[:1] in _BINARY_STARTS:  # as from Kafka's serializers for numbers
+        raise unreadable(_BINARY_KEY)
     if not text.startswith("{"):
         return text, TEXT
     if message := connect.opened(data):
         if message.schema != connect.NO_SCHEMA:
-            return _named(read_payload(message.schema, message.payload, "key"))
-        return _named(_untyped(message.payload, text, Encoding.CONNECT, message.schema))
+            return _typed_key(read_payload(message.schema, message.payload, "key"))
+        return _untyped_key(message.payload, text, Encoding.CONNECT, message.schema)
     try:
-        return _named(_untyped(exact_json.load(text), text, Encoding.JSON, ""))
+        return _untyped_key(exact_json.load(data), text, Encoding.JSON, "")
     except JSON_ERRORS:
         return text, TEXT
 
 
-def _untyped(value: Any, written: str, encoding: Encoding, definition: str) -> Reading:
+def _typed_key(reading: Reading) -> tuple[str, Shape]:
+    value, shape = reading
+    outline = _outline(shape)
+    if _is_string(value, outline):
+        shape = shape_of(shape.encoding, shape.definition, None, *shape.traits, Trait.STRING)
+    return _checked_text(value, outline), shape
+
+
+def _untyped_key(value: Any, written: str, encoding: Encoding, schema: str) -> tuple[str, Shape]:
     members = tuple(value) if type(value) is dict else None
-    only = value[members[0]] if members and len(members) == 1 else value
-    traits = [Trait.STRING] if type(only) is str else []
+    "".join(members or ()).encode()  # JSON lets in half a surrogate pair
+    outline = Outline(members is not None, members)
+    traits = [Trait.STRING] if _is_string(value, outline) else []
     has_spaces = written.partition('":')[2].startswith(" ")
     if has_spaces:
         traits.append(Trait.SPACES)
     # A key in ASCII does not show its writer's way. It then gets that of `json.dumps`, or Java's.
-    if written.isascii() and (has_spaces or "\\u" in written):
+    if written.isascii() and (has_spaces or _ESCAPE.search(written)):
         traits.append(Trait.ESCAPES)
-    "".join(members or ()).encode()  # JSON lets in half a surrogate pair
-    return Reading(value, shape_of(encoding, definition, members, *traits))
-
-
-def _named(reading: Reading) -> tuple[str, Shape]:
-    text = _text_of(reading.value, _outline(reading.shape))
-    if text is None:
-        raise unreadable(
-            "the record's key is null, so it names no row: give each record a key. With Debezium, "
-            "give the source table a primary key, or set message.key.columns"
-        )
-    text.encode()  # JSON lets in half a surrogate pair
-    return text, reading.shape
+    return _checked_text(value, outline), shape_of(encoding, schema, members, *traits)
 
 
 def _outline(shape: Shape) -> Outline:
-    if shape.codec:
-        return shape.codec.outline
-    return _NO_OUTLINE if shape.members is None else Outline(is_object=True, fields=shape.members)
-
-
-def _text_of(value: Any, outline: Outline) -> str | None:
-    if type(value) is dict:
-        members = {name: member for name, member in value.items() if member is not None}
-        if value and not members:
-            return None
-        only = members.get(_main_field(outline)) if len(members) == 1 else None  # type: ignore[arg-type]
-        value = members if only is None or type(only) in (dict, list) else only
-    return value if value is None or type(value) is str else _SORTED.dump(value)
+    return shape.codec.outline if shape.codec else Outline(shape.members is not None, shape.members)
 
 
 def _main_field(outline: Outline) -> str | None:
-    """Return the field that a scalar text stands for."""
+    """Return the field that the text of a scalar stands for."""
     names = outline.required or outline.fields or ()
     return names[0] if len(names) == 1 else None
 
 
-def _write_typed(text: str, codec: Codec) -> bytes:
+def _is_string(value: Any, outline: Outline) -> bool:
+    main = _main_field(outline)
+    return type(value if main is None or value is None else value[main]) is str
+
+
+def _checked_text(value: Any, outline: Outline) -> str:
+    text = _text_of(value, outline)
+    if text is None:
+        raise unreadable(_NULL_KEY)
+    text.encode()
+    return text
+
+
+def _text_of(value: Any, outline: Outline) -> str | None:
+    """Return the text of a key; None if it is null, or all its members are."""
+    if outline.fields and value is not None:
+        value = {name: member for name, member in value.items() if member is not None} or None
+        if value and len(value) == 1:
+            only = value.get(_main_field(outline))
+            value = value if only is None or type(only) in (dict, list) else only
+    return value if value is None or type(value) is str else _SORTED.dump(value)
+
+
+def _write_typed(text: str, shape: Shape, codec: Codec) -> bytes:
     misfit = None
-    for value in _candidates(text, codec.outline, is_string=False):
+    for value in _candidates(text, shape, codec.outline):
         try:
             data = codec.encode(value)
         except MisfitError as error:
@@ -131,11 +144,9 @@ def _write_typed(text: str, codec: Codec) -> bytes:
 
 
 def _write_json(text: str, shape: Shape) -> bytes:
-    outline, style = (
-        _outline(shape),
-        Style(Trait.SPACES in shape.traits, Trait.ESCAPES in shape.traits),
-    )
-    for value in _candidates(text, outline, is_string=Trait.STRING in shape.traits):
+    outline = _outline(shape)
+    style = Style(Trait.SPACES in shape.traits, Trait.ESCAPES in shape.traits)
+    for value in _candidates(text, shape, outline):
         has_members = shape.members is None or tuple(value) == shape.members
         if has_members and _text_of(value, outline) == text:
             if shape.encoding is Encoding.CONNECT:
@@ -144,18 +155,18 @@ def _write_json(text: str, shape: Shape) -> bytes:
     raise MisfitError("has other members than the keys here")
 
 
-def _candidates(text: str, outline: Outline, *, is_string: bool) -> Iterator[Any]:
-    """Yield the values that a text may stand for, the likeliest first."""
+def _candidates(text: str, shape: Shape, outline: Outline) -> list[Any]:
+    """Return the values that a text may stand for, the likeliest first."""
     meanings = [text]
-    if not is_string and text[:1] in "-0123456789tf{[":
+    may_be_several = text.startswith("{") and len(outline.fields or ()) > 1
+    if may_be_several or (Trait.STRING not in shape.traits and text.startswith(_JSON_STARTS)):
         with contextlib.suppress(*JSON_ERRORS):
-            meanings.insert(0, exact_json.load(text))
+            meanings.insert(0, exact_json.load(text.encode()))
     if outline.fields is None:
-        yield from meanings
-        return
+        return meanings
     nulls, main = dict.fromkeys(outline.fields), _main_field(outline)
-    for meaning in meanings:
-        if type(meaning) is dict:
-            yield nulls | meaning
-        elif main is not None:
-            yield nulls | {main: meaning}
+    return [
+        nulls | (meaning if type(meaning) is dict else {main: meaning})
+        for meaning in meanings
+        if type(meaning) is dict or main is not None
+    ]

@@ -27,6 +27,8 @@ def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) ->
     Raises:
         EventError: Its schema is unknown or unusable, or the schemas that it may name disagree.
     """
+    if not headers and data >= b" ":  # each framing begins with a control character
+        return data
     ways = framings(data, headers, is_key=part == "key")
     if not ways or _is_json_object(data):  # a header may be left over from another record
         return data
@@ -39,10 +41,7 @@ def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) ->
             except UnfitDataError as error:
                 misfit = _misfit(way, writer, part, error)
     if not readings:
-        raise misfit or UnknownSchemaError(
-            f"the {part} names a schema that this region's registry does not know: register it, "
-            f"or write the {part} as JSON{' or text' if part == 'key' else ''}"
-        )
+        raise misfit or _unknown(ways[0], part)
     if len(readings) > 1 and len({*map(_content, readings)}) > 1:
         raise unreadable(
             f"{ways[0].schema} stands for several schemas, which read the {part} differently: "
@@ -74,6 +73,15 @@ def _read(payload: bytes, writer: WriterSchema) -> Reading | bytes:
     raise UnfitDataError
 
 
+def _unknown(way: Framing, part: str) -> EventError:
+    """Logs do not get the id, since it may be the beginning of a binary key or value."""
+    text = (
+        f"the {part} is binary, or names a schema that this region's registry does not know: "
+        f"register the schema, or write the {part} as {'text or ' if part == 'key' else ''}JSON"
+    )
+    return UnknownSchemaError(f"{text} ({way.schema})").logged_as(text)
+
+
 def _misfit(way: Framing, writer: WriterSchema, part: str, error: UnfitDataError) -> EventError:
     if writer.format is Format.OTHER:
         return unreadable(
@@ -90,12 +98,12 @@ def _content(reading: Reading | bytes) -> bytes:
 
 
 def _is_json_object(data: bytes) -> bool:
-    return data.startswith(b"{") and _is_json(data)
+    return data.lstrip().startswith(b"{") and _is_json(data)
 
 
 def _is_json(data: bytes) -> bool:
     try:
-        exact_json.load(data.decode())
+        exact_json.load(data)
     except JSON_ERRORS:
         return False
     return True

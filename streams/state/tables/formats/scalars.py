@@ -33,7 +33,7 @@ class Scalar(NamedTuple):
     Attributes:
         to_json: None if the values are JSON already.
         from_json: Raises `MisfitError` for what the type cannot hold exactly.
-        meaning: What the JSON stands for, unless it is the underlying value.
+        meaning: Its logical type with any scale; empty if it has no valid one.
     """
 
     to_json: Conversion | None
@@ -69,7 +69,11 @@ def integer_of(bits: int) -> Conversion:
 
 def decimal_text(scale: int, data: bytes) -> str:
     """Return the digits of a decimal, with as many places as its scale says."""
-    return f"{Decimal(f'{int.from_bytes(data, signed=True)}e{-scale}'):f}"
+    unscaled = int.from_bytes(data, signed=True)
+    if scale <= 0:
+        return str(unscaled * _power_of_ten(-scale))
+    digits = str(abs(unscaled)).zfill(scale + 1)
+    return f"{'-' if unscaled < 0 else ''}{digits[:-scale]}.{digits[-scale:]}"
 
 
 def decimal_bytes(precision: int, scale: int, size: int | None, value: Any) -> bytes:
@@ -109,12 +113,12 @@ def _binary(type_: Type, size: int | None) -> Scalar:
     match type_.get("logicalType"), size:
         case "decimal", _ if _is_decimal(precision, scale, size):
             from_json = functools.partial(decimal_bytes, min(precision, DIGITS_MAX), scale, size)
-            return Scalar(functools.partial(decimal_text, scale), from_json, "decimal")
+            return Scalar(functools.partial(decimal_text, scale), from_json, f"decimal {scale}")
         case "uuid", 16:
             return Scalar(lambda data: str(uuid.UUID(bytes=data)), _uuid_bytes, "uuid")
         case "duration", 12:
             return Scalar(times.duration_text, times.duration_bytes, "duration")
-    return Scalar(base64_text, functools.partial(base64_bytes, size), "base64")
+    return Scalar(base64_text, functools.partial(base64_bytes, size))
 
 
 def _is_decimal(precision: Any, scale: Any, size: int | None) -> bool:
@@ -181,9 +185,10 @@ def _counted(kind: str, meaning: str, text: Conversion, count: Callable[[str], i
     return Scalar(text, lambda one: integer(count(one) if type(one) is str else one), meaning)
 
 
-def _time(kind: str, unit_ns: int) -> Scalar:
-    text, count = times.time_text, times.time_count
-    return _counted(kind, "time", *(functools.partial(way, unit_ns) for way in (text, count)))
+def _time(kind: str, unit: str) -> Scalar:
+    text = functools.partial(times.time_text, _UNITS_NS[unit])
+    count = functools.partial(times.time_count, _UNITS_NS[unit])
+    return _counted(kind, f"time-{unit}", text, count)
 
 
 def _timestamp(name: str, unit_ns: int, zone: str) -> Scalar:
@@ -200,10 +205,10 @@ _PRIMITIVES: Final = {
 }
 _TIMES: Final = {
     ("int", "date"): _counted("int", "date", times.date_text, times.date_count),
-    ("int", "time-millis"): _time("int", _UNITS_NS["millis"]),
-    ("long", "time-micros"): _time("long", _UNITS_NS["micros"]),
+    ("int", "time-millis"): _time("int", "millis"),
+    ("long", "time-micros"): _time("long", "micros"),
     **{
-        ("long", f"{name}-{unit}"): _timestamp(name, unit_ns, zone)
+        ("long", f"{name}-{unit}"): _timestamp(f"{name}-{unit}", unit_ns, zone)
         for name, zone in (("timestamp", "Z"), ("local-timestamp", ""))
         for unit, unit_ns in _UNITS_NS.items()
     },

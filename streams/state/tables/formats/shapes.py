@@ -31,7 +31,7 @@ class Trait(enum.StrEnum):
     """What a shape remembers beside a schema. The values are stored."""
 
     WRAPPED = "wrapped"  # a value without a schema is the member "value" of its row
-    STRING = "string"  # a key without a schema, or its only member, is a JSON string
+    STRING = "string"  # a key, or the member that its text stands for, is a JSON string
     SPACES = "spaces"  # follow the colons and commas of a key
     ESCAPES = "escapes"  # stand for a key's characters beyond ASCII
     NUMERIC_DECIMALS = "numeric_decimals"  # Connect wrote them as numbers, not as base64

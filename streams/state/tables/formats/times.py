@@ -14,6 +14,10 @@ from streams.state.tables.formats.errors import MisfitError
 _SECOND_NS: Final = 10**9
 _DAY_NS: Final = 86_400 * _SECOND_NS
 _EPOCH: Final = dt.date(1970, 1, 1).toordinal()
+_MICROSECOND_NS: Final = 1_000
+_MICROSECOND: Final = dt.timedelta(microseconds=1)
+_EPOCHS: Final = {zone: dt.datetime.fromisoformat(f"1970-01-01T00:00{zone}") for zone in ("", "Z")}
+_DATETIME_MIN_US, _DATETIME_END_US = -62_135_596_800 * 10**6, 253_402_300_800 * 10**6
 _CYCLE_YEARS, _CYCLE_DAYS = 400, 146_097  # after which the calendar repeats
 _YEAR_MAX: Final = 9_999
 _DATES_KEPT: Final = 4_096
@@ -24,6 +28,7 @@ _TIME: Final = re.compile(rf"(-?)(\d{{2,12}}){_AFTER_HOUR}", re.ASCII)
 _TIMESTAMP: Final = re.compile(
     rf"([\d+-]{{10,19}})[T ]([01]\d|2[0-3]){_AFTER_HOUR}(Z|[+-][0-2]\d:[0-5]\d)?", re.ASCII
 )
+_USUAL_TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d{1,6})?Z?", re.ASCII)
 _DURATION: Final = re.compile(
     r"P(?=.)(?:(\d{1,10})M)?(?:(\d{1,10})D)?(?:T(\d{1,10})(?:\.(\d{1,3}))?S)?", re.ASCII
 )
@@ -40,6 +45,7 @@ def date_text(days: int) -> str:
     return digits + date.isoformat()[4:]
 
 
+@functools.lru_cache(maxsize=_DATES_KEPT)  # it keeps no text that it refuses
 def date_count(text: str) -> int:
     """Reverse `date_text`; raises `MisfitError`."""
     if not (parts := _DATE.fullmatch(text)):
@@ -68,12 +74,22 @@ def time_count(unit_ns: int, text: str) -> int:
 
 def timestamp_text(unit_ns: int, zone: str, count: int) -> str:
     """Return a date and a time. `zone` is "Z", or empty for local time."""
+    time_us, rest_ns = divmod(count * unit_ns, _MICROSECOND_NS)
+    if not rest_ns and _DATETIME_MIN_US <= time_us < _DATETIME_END_US:
+        return (_EPOCHS[""] + _MICROSECOND * time_us).isoformat() + zone
     days, time_ns = divmod(count * unit_ns, _DAY_NS)
     return f"{date_text(days)}T{_clock(time_ns)}{zone}"
 
 
 def timestamp_count(unit_ns: int, zone: str, text: str) -> int:
     """Reverse `timestamp_text`, also for other offsets from UTC; raises `MisfitError`."""
+    if _USUAL_TIMESTAMP.fullmatch(text):
+        try:
+            time_us = (dt.datetime.fromisoformat(text) - _EPOCHS[zone]) // _MICROSECOND
+        except (TypeError, ValueError):
+            pass  # the slower way names the fault
+        else:
+            return _in_units(time_us * _MICROSECOND_NS, unit_ns)
     parts = _TIMESTAMP.fullmatch(text)
     if not parts or bool(parts[6]) != bool(zone):
         raise MisfitError(f"is no timestamp such as 2024-12-31T23:59:00{zone}")

@@ -10,7 +10,7 @@ from schemas.kernel.selection import kernel
 from streams.state.tables.declarations import Envelope
 from streams.state.tables.formats import connect, debezium, exact_json
 from streams.state.tables.formats.errors import MisfitError, UnfitRowError, unreadable
-from streams.state.tables.formats.exact_json import JSON_ERRORS, SPACE
+from streams.state.tables.formats.exact_json import JSON_ERRORS
 from streams.state.tables.formats.readings import Reading, read_payload, unframed
 from streams.state.tables.formats.shapes import JSON, Encoding, Shape, Trait, shape_of
 
@@ -40,7 +40,7 @@ def read_value(
     if data is None:
         return None
     try:
-        found = unframed(data, headers, schemas_of, "value") if headers or data < b" " else data
+        found = unframed(data, headers, schemas_of, "value")
         if envelope is Envelope.NONE:
             return _read_row(found)
         row = _read_avro_event(found) if isinstance(found, Reading) else _read_json_event(found)
@@ -58,15 +58,14 @@ def read_value(
 def write_value(document: str, shape: Shape) -> bytes:
     """Return a row in a shape, without framing; raises `UnfitRowError`."""
     try:
+        data = document.encode()
         if codec := shape.codec:
-            row = exact_json.load(document)
+            row = exact_json.load(data)
             return codec.encode(row if codec.outline.is_object else _unwrapped(row))
         if Trait.WRAPPED in shape.traits:
-            _unwrapped(exact_json.load(document))
-            document = exact_json.member_text(document, _VALUE)
-        if shape.encoding is Encoding.CONNECT:
-            return connect.enveloped(shape.definition.encode(), document.encode())
-        return document.encode()
+            _unwrapped(exact_json.load(data))
+            data = exact_json.member_text(data, _VALUE)
+        return connect.enveloped(connect.NO_SCHEMA.encode(), data) if shape.definition else data
     except MisfitError as misfit:
         fault = misfit.describe("the row")
     except JSON_ERRORS:
@@ -79,13 +78,11 @@ def _read_row(found: Reading | bytes) -> Row | None:
         return _typed_row(found)
     message = connect.opened(found)
     if message is None:
-        if kernel.is_plain_object(found):
-            return found.decode(), JSON
-        return _untyped_row(found.decode(), JSON)
+        return _untyped_row(found, JSON)
     if message.payload is None:  # Connect hands it to sinks as a tombstone
         return None
     if message.schema == connect.NO_SCHEMA:
-        payload = exact_json.member_text(found.decode(), "payload")
+        payload = exact_json.member_text(found, "payload")
         return _untyped_row(payload, shape_of(Encoding.CONNECT, message.schema))
     return _typed_row(read_payload(message.schema, message.payload, "value"))
 
@@ -101,15 +98,13 @@ def _read_json_event(found: bytes) -> Row | None:
     message = connect.opened(found)
     if message and message.payload is None:
         return None
-    row = debezium.row_in(message.payload if message else exact_json.load(found.decode()))
+    row = debezium.row_in(message.payload if message else exact_json.load(found))
     if row is None:
         return None
     if message is None:
-        return _untyped_row(exact_json.member_text(found.decode(), "after"), JSON)
+        return _untyped_row(exact_json.member_text(found, "after"), JSON)
     if message.schema == connect.NO_SCHEMA:
-        return _untyped_row(
-            exact_json.dump(row).decode(), shape_of(Encoding.CONNECT, message.schema)
-        )
+        return _untyped_row(exact_json.dump(row), shape_of(Encoding.CONNECT, message.schema))
     return _typed_row(read_payload(debezium.connect_row_schema(message.schema), row, "value"))
 
 
@@ -118,18 +113,21 @@ def _typed_row(reading: Reading) -> Row | None:
     assert shape.codec
     if not shape.codec.outline.is_object:
         value = {_VALUE: value}
-    return None if value is None else (_checked(exact_json.dump(value).decode()), shape)
+    return None if value is None else (_document(exact_json.dump(value)), shape)
 
 
-def _untyped_row(text: str, shape: Shape) -> Row:
-    if text.lstrip(SPACE).startswith("{"):
-        return _checked(text), shape
-    exact_json.load(text)  # on its own, or it could add members to the row
+def _untyped_row(data: bytes, shape: Shape) -> Row:
+    if data.lstrip().startswith(b"{"):
+        return _document(data), shape
+    exact_json.load(data)  # on its own, or it could add members to the row
     wrapped = shape_of(shape.encoding, shape.definition, None, Trait.WRAPPED)
-    return _checked(f'{{"{_VALUE}":{text.strip(SPACE)}}}'), wrapped
+    return _document(b'{"%b":%b}' % (_VALUE.encode(), data.strip())), wrapped
 
 
-def _checked(document: str) -> str:
+def _document(data: bytes) -> str:
+    document = data.decode()
+    if kernel.is_plain_object(data):
+        return document
     try:
         check_change({**_PUT, "document": document}, 0)
     except MalformedEventError as fault:
