@@ -357,6 +357,10 @@ class TaskGraphError(ConfigError):
     text_without_values = "the task graph cannot be placed"
 
 
+class TableError(DwcpError):
+    """A topic cannot be a table, or not as it was asked for."""
+
+
 class PlannerError(DwcpError):
     """The process that places tasks gave no answer."""
 

@@ -28,6 +28,7 @@ WANTED: Final = "dwcp.wanted"  # whole documents that a node asks producers for
 LOG: Final = "dwcp.log"  # entries of consensus groups, one group a partition
 LOG_SNAPSHOTS: Final = "dwcp.log.snapshots"
 SERVICE_LOGS: Final = "dwcp.wal."  # prefix of the consensus logs of services
+TABLES: Final = "dwcp.table."  # prefix of the merged rows of users' topics
 SAVED_TAIL: Final = ".stranded."  # follows a log's name in the topics of its stranded entries
 
 APPLIED: Final = (STATE, REPLICA)  # what entities are made of
@@ -131,8 +132,8 @@ def service_log_spec(topic: str, replication_factor: int) -> TopicSpec:
     return TopicSpec(topic, 1, replication_factor, settings, dispensable=costs)
 
 
-def merged_spec(settings: TopicSettings) -> TopicSpec:
-    """Return the topic of merged entities, which exists only with `state.merged_topic`."""
+def merged_spec(settings: TopicSettings, name: str = MERGED) -> TopicSpec:
+    """Return the topic of `state.merged_topic`, or with a name the output of a table."""
     own = {
         "max.message.bytes": str(2 * SHIPPED_BYTES_MAX),
         **_SOON_COMPACTED,
@@ -140,12 +141,12 @@ def merged_spec(settings: TopicSettings) -> TopicSpec:
         "delete.retention.ms": str(settings.retention_hours * _HOUR_MS),
     }
     copies = settings.replication_factor
-    return TopicSpec(MERGED, settings.partition_count, copies, _COMPACTED | own | _durable(copies))
+    return TopicSpec(name, settings.partition_count, copies, _COMPACTED | own | _durable(copies))
 
 
 def is_own(topic: str) -> bool:
     """Tell whether DWCP makes a topic of this name."""
-    return topic.startswith(SERVICE_LOGS) or topic in _own_names()
+    return topic.startswith((SERVICE_LOGS, TABLES)) or topic in _own_names()
 
 
 @cache

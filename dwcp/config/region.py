@@ -35,6 +35,7 @@ from dwcp.config.presets import Preset, with_preset
 from dwcp.config.residency import ResidencyConfig
 from dwcp.config.rule_names import key_space_problems
 from dwcp.config.state_registry import StateRegistryConfig
+from dwcp.config.tables import TableConfig, table_problems
 from schemas.addresses import ALL_HOSTS, join_address
 from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
@@ -151,6 +152,9 @@ class StateConfig(Section):
     merged_topic: bool = Field(
         default=False, description="true: write every merged entity to the topic dwcp.merged"
     )
+    tables: tuple[TableConfig, ...] = Field(
+        (), description="topics that regions share as tables, as by `dwcp table add`"
+    )
     indexes: list[str] = Field(
         [], max_length=16, description="fields that this node indexes for queries, such as /host"
     )
@@ -195,6 +199,7 @@ class StateConfig(Section):
     def problems(self) -> Iterator[ConfigError]:
         """See `Section`."""
         yield from key_space_problems("state.drop_excluded", self.drop_excluded)
+        yield from table_problems(self.tables)
         for path in self.indexes:
             if not path.startswith("/") or "=" in path:
                 yield ConfigError(

@@ -58,6 +58,7 @@ class ProblemKind(StrEnum):
     CLOCK_SKEW = auto()
     MERGE_RULES = auto()
     MERGED_TOPIC = auto()
+    TABLE_TROUBLE = auto()
     CLEAR_TEXT = auto()
     CHANGES_MISPLACED = auto()
     REGISTRY_UNAVAILABLE = auto()
@@ -120,6 +121,7 @@ _USUAL_REMEDIES: Final = {
     ProblemKind.OPEN_TRANSACTION: "see Writes in docs/rare-cases/state.md",
     ProblemKind.MERGE_RULES: "see Switching to merge rules 2 in docs/upgrading.md",
     ProblemKind.MERGED_TOPIC: "check the topic dwcp.merged, and `state.merged_topic` at each node",
+    ProblemKind.TABLE_TROUBLE: "see `dwcp table list`",
     ProblemKind.CLEAR_TEXT: "give that writer the encryption keys, and write the entities again",
     ProblemKind.REGISTRY_UNAVAILABLE: "check the Schema Registry, and `state.schema_registry`",
     ProblemKind.TOPIC_NOT_MIRRORED: "see `dwcp mirror status`",

@@ -33,8 +33,9 @@ NOTES_REVIEWS: Final = "notes-reviews"  # in `dwcp.state`, for peers that read i
 UNEVEN_BUCKETS: Final = "uneven-buckets"  # loads snapshots with a vector for each key-space
 ERASES: Final = "erases"  # carries out requests to erase
 REROUTES: Final = "reroutes"  # appends misplaced changes to their own partitions
+TABLES: Final = "tables"  # loads and publishes shared tables
 CAPABILITIES: Final = frozenset(
-    {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS, UNEVEN_BUCKETS, ERASES, REROUTES}
+    {MIRROR_SHARES, LOG_FAILOVER, NOTES_REVIEWS, UNEVEN_BUCKETS, ERASES, REROUTES, TABLES}
 )  # what this release announces
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
 NEW_LOGS: Final = "new-logs"  # can begin a new log under merge rules 2

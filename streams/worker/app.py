@@ -80,7 +80,7 @@ class AgentMonitor(faust.Monitor):  # type: ignore[misc] # faust is untyped
     def on_stream_event_in(self, tp: Any, offset: int, stream: Any, event: Any) -> Any:
         """Count an event; an agent's streams have its name as their prefix."""
         state = super().on_stream_event_in(tp, offset, stream, event)
-        count = event.value.record_count if isinstance(event.value, TopicRound) else 1
+        count = getattr(event.value, "record_count", 1)
         self.events_by_agent[stream.prefix] += count
         self.events_total += count - 1
         self.events_by_stream[self.stream_lookup[stream]] += count - 1

@@ -34,7 +34,7 @@ KEYS_SHOWN: Final = 5
 SHOWN_MS: Final = 24 * 3_600_000  # the operator may not want a lost setting back
 _KEYS_MAX: Final = 1_000
 _PAUSE_S: Final = 1.0  # between writes, while commands come in bulk
-_REPEATABLE: Final = ("peer/", "group/", "mirror/", "mirror-extended/", "mirror-options/")
+_REPEATABLE: Final = ("peer/", "group/", "mirror/", "mirror-extended/", "mirror-options/", "table/")
 _NOTES: Final = (  # no command stores these: nodes write them when they start, or need them no more
     LOSS_KEY,
     "beginning/",
@@ -55,6 +55,8 @@ _NOTES: Final = (  # no command stores these: nodes write them when they start, 
     "source-cluster/",
     "source-verified/",
     "surplus/",
+    "table-shape/",
+    "table-verdict/",
     "topic-order/",
 )
 

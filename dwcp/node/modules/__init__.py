@@ -68,11 +68,12 @@ def _with_state_and_links(node: Node) -> list[Module]:
     from dwcp.node.modules.move import MoveModule
     from dwcp.node.modules.services import ServicesModule
     from dwcp.node.modules.state import StateModule
+    from dwcp.node.modules.tables import TablesModule
 
     config = node.config
     mirroring = placement = forecast = None
     state, move = StateModule(node), MoveModule(node)
-    consensus = ConsensusModule(node, state)
+    consensus, tables = ConsensusModule(node, state), TablesModule(node, state)
     if config.mirror.enabled:
         from dwcp.node.modules.mirror import MirrorModule
 
@@ -90,5 +91,16 @@ def _with_state_and_links(node: Node) -> list[Module]:
     services = ServicesModule(node, state, links.exchange, consensus.keys, mirror)
     erasure = ErasureModule(node, state, links.exchange, services, consensus.keys, mirror)
     # What links carry stops after they do, and the mirror hands over before state does.
-    modules = (state, move, links, placement, forecast, services, erasure, mirroring, consensus)
+    modules = (
+        state,
+        tables,
+        move,
+        links,
+        placement,
+        forecast,
+        services,
+        erasure,
+        mirroring,
+        consensus,
+    )
     return [module for module in modules if module is not None]

@@ -50,6 +50,7 @@ class StateModule(Module):
         producer: Writes the changes that come over HTTP, from `start` on.
         global_keys: Entities seen as keys, from `routes` on.
         on_moved: Told whenever the partitions that are held have changed.
+        followers: Told that first; they work for each of those partitions.
     """
 
     health_name = "state"
@@ -75,6 +76,7 @@ class StateModule(Module):
         self.producer: StateProducer
         self.global_keys: GlobalKeys
         self.on_moved: Callable[[], None] = lambda: None
+        self.followers = [self._merged.follow_partitions]
         self._node = node
         self._owners: Callable[[], Mapping[int, Owner]] = dict
         self._nodes: Callable[[], Mapping[str, Sequence[Owner]]] = dict
@@ -248,5 +250,6 @@ class StateModule(Module):
         holds = self.partitions.announced
         log.info("partitions.held", region=self._node.config.region, holds=sorted(holds))
         self._node.rebalances.happened()
-        self._merged.follow_partitions()
+        for follow_partitions in self.followers:
+            follow_partitions()
         self.on_moved()

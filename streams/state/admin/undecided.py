@@ -12,7 +12,7 @@ from streams import topics
 from streams.state.records.dead_letter_writer import DeadLetterWriter
 from streams.state.records.dead_letters import Place
 from streams.state.records.rerouting import RESENT_HEADER
-from streams.state.snapshots.store import DETOUR_PREFIX
+from streams.state.snapshots.store import PROGRESS_PREFIXES
 
 GROUP_OFFSETS: Final = "__consumer_offsets"
 
@@ -27,7 +27,7 @@ async def read_undecided(log_: Log, transactional_id: str) -> UndecidedRecords:
 async def end_undecided(log_: Log, records: UndecidedRecords, outcome: Outcome) -> None:
     """Aborted records of `dwcp.state` first become dead letters, so that they can be replayed."""
     # Without its note, a detour writes its copies again.
-    is_repeated = any(_is_detour_note(one, record) for one in records for record in records[one])
+    is_repeated = any(_is_progress_note(one, record) for one in records for record in records[one])
     letters = [
         (Place(*undecided.transaction.tp, record.offset), record, undecided.error())
         for undecided in records
@@ -40,9 +40,9 @@ async def end_undecided(log_: Log, records: UndecidedRecords, outcome: Outcome) 
     await log_.decide_transactions(records, outcome)
 
 
-def _is_detour_note(undecided: Undecided, record: LogRecord) -> bool:
+def _is_progress_note(undecided: Undecided, record: LogRecord) -> bool:
     is_snapshot = undecided.transaction.tp[0] == topics.SNAPSHOTS
-    return is_snapshot and (record.key or b"").startswith(DETOUR_PREFIX)
+    return is_snapshot and (record.key or b"").startswith(PROGRESS_PREFIXES)
 
 
 async def _find(log_: Log, transactional_id: str) -> list[Undecided]:

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import json
 import time
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
 from connectors.batches.record_batch import read_records
@@ -110,7 +110,7 @@ class Source:
         view: StateView,
         siblings: Siblings,
         survey: StatusSurvey,
-        status: Callable[[], dict[str, Any] | None],
+        status: Callable[[], Mapping[str, Any] | None],
     ) -> None:
         self.region = view.region
         self._log = log_
@@ -183,7 +183,7 @@ class Source:
         others, _ = await self._survey()  # a silent one leaves its partitions uncovered
         return [status for other in others if (status := other.get("merged_topic"))]
 
-    def _cover_topic(self, statuses: Iterable[dict[str, Any]]) -> bool:
+    def _cover_topic(self, statuses: Iterable[Mapping[str, Any]]) -> bool:
         filled = {partition for status in statuses for partition in status["publishing"]}
         return len(filled) == self._view.store.partition_count
 

@@ -1,4 +1,6 @@
-"""Keeps one partition of `dwcp.merged` equal to the entities that this node holds.
+"""Keeps one partition of a compacted topic equal to the entities that this node holds.
+
+The topic is `dwcp.merged` or the output of a table. An `Output` says what its records are.
 
 Nothing is queued. Applying only notes the ids that changed, and each round writes the entities as
 they are then. After any failure all is forgotten: the next attempt compares the topic with the
@@ -26,7 +28,7 @@ only reported: our tombstone for it would delete a live entity from consumers' t
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -45,25 +47,9 @@ from connectors.log import (
 )
 from connectors.retries import Retries
 from connectors.shared_transactions import SharedTransactions
-from schemas.absence import Absence
-from schemas.errors import (
-    DwcpError,
-    LogError,
-    LogUnavailableError,
-    SchemaRegistryError,
-    WriterFencedError,
-)
-from schemas.safe_text import safe_text
-from streams.security.kafka_access import group_of
-from streams.state.merged.comparison import Comparison
-from streams.state.merged.records import (
-    RESERVED_VERSIONS,
-    Encode,
-    entity_id_of,
-    home_of,
-    merged_record,
-    merged_value,
-)
+from schemas.errors import DwcpError, LogError, LogUnavailableError, WriterFencedError
+from streams.state.merged.output import Contents, Delete, LeftOutError, Output
+from streams.state.merged.records import RESERVED_VERSIONS, home_of
 from streams.state.merged.rounds import Rounds
 from streams.state.merged.takeover import (
     POLL_S,
@@ -75,10 +61,7 @@ from streams.state.merged.takeover import (
 )
 from streams.state.partitions.lifecycle import Phase
 from streams.state.partitions.partition import OwnedPartition
-from streams.state.partitions.view import StateView
-from streams.state.records.own_schemas import OwnSchemas
 from streams.state.snapshots.format import MergedNote
-from streams.topics import MERGED
 
 log = structlog.get_logger(__name__)
 
@@ -92,29 +75,22 @@ BATCH_CPU_S: Final = 0.000_5  # a partition's share of a transaction
 BYTE_CPU_S: Final = 8e-9  # to pack, compress and send it
 
 
-def id_prefix(region: str) -> str:
-    """Return how the transactional ids begin that write to the topic."""
-    return f"{group_of(region)}-merged-"
-
-
 @dataclass(slots=True)
 class Publishing:
-    """What the publishers of a node share.
+    """What a node's publishers of one topic share.
 
     Attributes:
-        reading: Held while a partition's contents are in memory.
-        framing: Has the schema id, if `encode` writes one.
+        id_prefix: How the transactional ids begin that write to the topic.
+        reading: Held while a partition is compared with its entities.
         written: Records, since the start.
     """
 
-    view: StateView
     log: Log
     spec: TopicSpec
+    id_prefix: str
     rounds: Rounds
     transactions: SharedTransactions
     reading: asyncio.Semaphore
-    encode: Encode
-    framing: OwnSchemas | None = None
     written: int = 0
 
 
@@ -128,13 +104,9 @@ class MergedPublisher:
         left_out: Why an entity cannot be written, by id. Its last record stays.
     """
 
-    def __init__(
-        self, shared: Publishing, owned: OwnedPartition, prepared: Comparison | None = None
-    ) -> None:
+    def __init__(self, shared: Publishing, owned: OwnedPartition, output: Output) -> None:
         self.owned = owned
-        self._prepared = (
-            prepared  # before the takeover; it listens to the entities until it is used
-        )
+        self.output = output
         # An attempt proves that the partition is still ours before it opens a writer.
         self.retries = Retries(
             "merged.failed", on=(DwcpError, WriterFencedError), partition=owned.number
@@ -145,8 +117,9 @@ class MergedPublisher:
         self._shared = shared
         self._log = shared.log
         self._partition = owned.number
-        self._tp = (MERGED, owned.number)
-        self._transactional_id = f"{id_prefix(shared.view.region)}{owned.number}"
+        self._topic = shared.spec.name
+        self._tp = (self._topic, owned.number)
+        self._transactional_id = f"{shared.id_prefix}{owned.number}"
         self._changed: set[str] = set()
         self._changed_since_s = 0.0
         self._round_ids: list[str] = []  # that the current round has yet to write
@@ -155,13 +128,12 @@ class MergedPublisher:
         self._needs_task = asyncio.Event()
         self._version = 0  # the last one used
         self._topic_id = ""
-        self._schema_id: int | None = None  # with which the topic was compared
         self._offsets = range(0)  # that the partition had, as far as we know
         self._unchecked = range(0)  # since the last check, if nobody else has written
         self._uncommitted = range(0)  # at the last check
         self._abort_count = shared.transactions.abort_count  # when records were last superseded
         self._limit_bytes = 0
-        self._last_delete: tuple[str, float] | None = None  # id and Unix time
+        self._last_delete: Delete | None = None
 
     async def run(self) -> None:
         """Publish until cancelled, or until the partition is lost."""
@@ -172,34 +144,27 @@ class MergedPublisher:
                 self.is_filled = False
                 if self.behind_since_s is None:
                     self.behind_since_s = asyncio.get_running_loop().time()
-                self._take_prepared()  # by the next attempt, compaction may have removed tombstones
+                self.output.forget()  # by the next attempt, compaction may have removed tombstones
                 await self.retries.pause(RETRY_S)
 
-    def _take_prepared(self) -> Comparison | None:
-        prepared, self._prepared = self._prepared, None
-        if prepared is not None:
-            self.owned.state.listeners.remove(prepared.doubt)
-        return prepared
-
     async def _attempt(self) -> None:
-        if framing := self._shared.framing:
-            self._schema_id = await framing.confirmed_id()
+        await self.output.begin()
         await prepare_topic(self._log, self._shared.spec, self._note)
-        self._topic_id = (await self._log.topic_ids([MERGED]))[MERGED]
+        self._topic_id = (await self._log.topic_ids([self._topic]))[self._topic]
         if self._topic_id != self._note.topic_id:
-            await check_not_foreign(self._log)
-        await self.owned.note_merged(self._note)
+            await check_not_foreign(self._log, self._topic)
+        await self.output.store_note(self._note)
         writer = await self._log.open_writer(self._transactional_id)
         try:
             self._shared.transactions.take_over(self._partition)
-            self._limit_bytes = await writer.check_partition(MERGED, self._partition)
+            self._limit_bytes = await writer.check_partition(self._topic, self._partition)
             await catch_up(self._log, self.owned)
             with self._following():
                 async with self._shared.reading:
                     await self._compare()
                 await self._write_round(writer)
                 if self._note.aborted_from is not None:
-                    await self.owned.note_merged(self._note._replace(aborted_from=None))
+                    await self.output.store_note(self._note._replace(aborted_from=None))
                 self.retries.clear()
                 self.is_filled = True
                 await self._follow(writer)
@@ -209,16 +174,14 @@ class MergedPublisher:
 
     @property
     def _note(self) -> MergedNote:
-        return self.owned.merged_note
+        return self.output.note
 
     @contextlib.contextmanager
     def _following(self) -> Iterator[None]:
-        listeners = self.owned.state.listeners
-        listeners.append(self._on_changed)
         try:
-            yield
+            with self.output.following(self._on_changed):
+                yield
         finally:
-            listeners.remove(self._on_changed)
             self._changed.clear()
             self._round_ids.clear()
             self.left_out.clear()
@@ -233,54 +196,49 @@ class MergedPublisher:
 
     async def _compare(self) -> None:
         """Reserve versions, and note as changed whatever the topic has wrong."""
-        comparison = await self._read()
-        contents, note = comparison.contents, self._note
+        contents, note = await self._read(), self._note
         self._last_delete = contents.last_delete
         is_known = note.topic_id == self._topic_id
         if contents.has_foreign_records and not is_known:
-            raise foreign_error(self._partition)
+            raise foreign_error(self._topic, self._partition)
         aborted_from = contents.next_offset
         if is_known and note.aborted_from is not None:
             aborted_from = max(self._offsets.start, min(aborted_from, note.aborted_from))
         keys = await self._log.written_keys(
-            MERGED, self._partition, aborted_from, self._offsets.stop
+            self._topic, self._partition, aborted_from, self._offsets.stop
         )
         self._version = max(note.reserved, contents.highest_version, time.time_ns() // 1_000)
         reserved = self._version + RESERVED_VERSIONS
-        await self.owned.note_merged(
+        await self.output.store_note(
             MergedNote(reserved, self._topic_id, aborted_from if keys else None)
         )
         for key in keys:
-            self._on_changed(entity_id_of(key))
-        merges, encode = self._shared.view.merges, self._shared.encode
-        for entity_id in await comparison.outdated_ids(self.owned.state, merges, encode):
+            self._on_changed(self.output.doubt(key))
+        for entity_id in await self.output.outdated_ids():
             self._on_changed(entity_id)
 
-    async def _read(self) -> Comparison:
+    async def _read(self) -> Contents:
         bounds = self._own(await self._log.partition_offsets([self._tp]))
         start, stable, end, _ = bounds
         if stable < end:
             await self._end_hanging()  # the next attempt finds its marker
             raise LogUnavailableError(
-                f"{MERGED}/{self._partition} has an open transaction at offset {stable}"
+                f"{self._topic}/{self._partition} has an open transaction at offset {stable}"
             )
         self._offsets = range(start, end)
         self._unchecked = range(end, end)
-        comparison = self._take_prepared()
-        if comparison is None or not comparison.can_resume(self._topic_id, bounds, self._schema_id):
-            comparison = Comparison(self.owned.state, self._topic_id, bounds)
-        await comparison.read(self._log, end)
-        return comparison
+        return await self.output.read(self._topic_id, bounds)
 
     async def _end_hanging(self) -> None:
-        prefix = id_prefix(self._shared.view.region)
+        prefix = self._shared.id_prefix
         if not await self._log.end_hanging_transactions({self._tp: None}, prefix):
             return
         if undecided := await self._log.undecided_transactions([self._tp], prefix):
             # Nothing is lost: the next attempt writes whatever the topic lacks of the entities.
             await self._log.decide_transactions(undecided, Outcome.ABORT)
             raise LogUnavailableError(
-                f"{MERGED}/{self._partition} has lost a transaction's marker, and is filled again"
+                f"{self._topic}/{self._partition} has lost a transaction's marker, and is "
+                "filled again"
             )
 
     def _own(
@@ -329,7 +287,7 @@ class MergedPublisher:
         self._begin_round()
         must_wait = self._lacks_versions or owned.has_unsaved_merges or owned.lacks_verdicts
         try:
-            if not must_wait and self._is_schema_fresh and (records := self._take_records()):
+            if not must_wait and self.output.is_confirmed and (records := self._take_records()):
                 self._appending = self._submit(writer, records)
         except Exception as error:  # noqa: BLE001 - our own task raises it, and the others go on
             self._appending = asyncio.get_running_loop().create_future()
@@ -358,26 +316,25 @@ class MergedPublisher:
         Kafka compacts only closed segments, and closes one only when a record arrives.
         """
         now_s = time.time_ns() / 1e9
-        if self._changed or not self._last_delete or now_s < self._last_delete[1] + CLOSE_S:
+        last = self._last_delete
+        if self._changed or last is None or now_s < last.time_s + CLOSE_S:
             return
-        (entity_id, _), self._last_delete = self._last_delete, None
-        entity = self.owned.state.read(entity_id)
-        is_repeat = entity is None or not entity.is_visible
-        self._on_changed(entity_id)
+        self._last_delete = None
+        self._on_changed(self.output.doubt(last.key))
         await self._write_round(writer)
-        if is_repeat:
+        if self._last_delete is not None and self._last_delete.key == last.key:
             self._last_delete = None
 
     async def _check_topic(self, writer: AtomicWriter) -> None:
         """Notice what an idle writer would not: losses, foreign records, a raised size limit."""
-        await self._confirm_schema()
+        await self.output.confirm()
         check = await self._shared.rounds.check(self._partition)
         if check.topic_id != self._topic_id:
-            raise LogUnavailableError(f"{MERGED} was recreated, and is filled again")
+            raise LogUnavailableError(f"{self._topic} was recreated, and is filled again")
         start, stable, end, _ = self._own(check.offsets)
         if start > self._offsets.start or end < self._offsets.stop:
             raise LogUnavailableError(
-                f"{MERGED}/{self._partition} has lost records, and is filled again"
+                f"{self._topic}/{self._partition} has lost records, and is filled again"
             )
         uncommitted_before, self._uncommitted = self._uncommitted, range(stable, end)
         if stable < end and self._uncommitted == uncommitted_before:
@@ -388,7 +345,9 @@ class MergedPublisher:
             self._unchecked = range(end, end)
         if self.left_out:
             before = self._limit_bytes
-            self._limit_bytes = await writer.check_partition(MERGED, self._partition, before + 1)
+            self._limit_bytes = await writer.check_partition(
+                self._topic, self._partition, before + 1
+            )
             for entity_id in self.left_out if self._limit_bytes > before else ():
                 self._on_changed(entity_id)
 
@@ -398,10 +357,12 @@ class MergedPublisher:
         if abort_count == self._abort_count:  # else they may be our own
             log.warning("merged.foreign_records", partition=self._partition, after=offsets.start)
         self._abort_count = abort_count
-        keys = await self._log.written_keys(MERGED, self._partition, offsets.start, offsets.stop)
+        keys = await self._log.written_keys(
+            self._topic, self._partition, offsets.start, offsets.stop
+        )
         self._unchecked = range(offsets.stop, offsets.stop)
         for key in keys:
-            self._on_changed(entity_id_of(key))
+            self._on_changed(self.output.doubt(key))
 
     async def _write_round(self, writer: AtomicWriter) -> None:
         """Write all that has changed so far."""
@@ -416,8 +377,8 @@ class MergedPublisher:
         while self._round_ids:
             if self._lacks_versions:
                 reserved = self._version + RESERVED_VERSIONS
-                await self.owned.note_merged(self._note._replace(reserved=reserved))
-            await self._confirm_schema()
+                await self.output.store_note(self._note._replace(reserved=reserved))
+            await self.output.confirm()
             await self._save_repairs()
             if records := self._take_records():
                 await self.owned.store_verdicts()  # a successor might review differently
@@ -432,18 +393,6 @@ class MergedPublisher:
     @property
     def _lacks_versions(self) -> bool:
         return self._version + TRANSACTION_RECORDS > self._note.reserved
-
-    @property
-    def _is_schema_fresh(self) -> bool:
-        framing = self._shared.framing
-        return framing is None or (framing.is_fresh and framing.merged_id == self._schema_id)
-
-    async def _confirm_schema(self) -> None:
-        framing = self._shared.framing
-        if framing is not None and await framing.confirmed_id() != self._schema_id:
-            raise SchemaRegistryError(
-                f"the registry has lost its data, so {MERGED} is filled again"
-            )
 
     def _take_records(self) -> list[NewRecord]:
         began_s = time.thread_time()
@@ -476,48 +425,44 @@ class MergedPublisher:
 
     def _next_records(self, entity_ids: list[str]) -> list[NewRecord]:
         """Take the entities of one transaction from the list, and return their records."""
-        merges = self._shared.view.merges
         records: list[NewRecord] = []
         size_bytes, last_version = 0, self._version + TRANSACTION_RECORDS
         while entity_ids and self._version < last_version and size_bytes < TRANSACTION_BYTES:
             entity_id = entity_ids.pop()
-            value: bytes | Absence
             self._version += 1
-            entity = self.owned.state.read(entity_id)
-            if entity is not None and entity.is_visible:
-                try:
-                    value = merged_value(entity, self._version, merges, self._shared.encode)
-                except (TypeError, ValueError, RecursionError) as error:
-                    why = f"is no JSON ({safe_text(error)}): correct state.merges"
-                    self.left_out[entity_id] = why
-                    continue
-            elif entity is None and (why := self._misplaced(entity_id)):
-                self.left_out[entity_id] = why
+            try:
+                written = self._records_of(entity_id)
+                for record in written:
+                    record_bytes = record.size_bytes + FRAMING_BYTES
+                    size_bytes += record_bytes
+                    self._check_size(record_bytes)
+            except LeftOutError as error:
+                self.left_out[entity_id] = str(error)
                 continue
-            else:
-                value = self.owned.state.expiry.absence(entity)
-                self._last_delete = entity_id, time.time_ns() / 1e9
-            record = merged_record(entity_id, value, self._version)
-            record_bytes = record.size_bytes + FRAMING_BYTES
-            size_bytes += record_bytes
-            if record_bytes > self._limit_bytes:
-                self.left_out[entity_id] = (
-                    f"has {record_bytes:,} bytes: split it, or raise max.message.bytes of "
-                    f"{MERGED} ({self._limit_bytes:,})"
-                )
-            else:
-                self.left_out.pop(entity_id, None)
-                records.append(record)
+            self.left_out.pop(entity_id, None)
+            self.output.note_taken(entity_id, written)
+            records += written
+            if written and written[0].value is None:
+                self._last_delete = Delete(written[0].key or b"", time.time_ns() / 1e9)
         return records
 
-    def _misplaced(self, entity_id: str) -> str:
-        home = home_of(entity_id, self._shared.spec.partition_count)
-        if home in (None, self._partition):
-            return ""
-        return (
-            f"belongs in partition {home}, but another producer wrote it here: delete {MERGED}, "
-            "which is then filled again"
-        )
+    def _records_of(self, entity_id: str) -> Sequence[NewRecord]:
+        entity = self.owned.state.read(entity_id)
+        if entity is None:
+            home = home_of(entity_id, self._shared.spec.partition_count)
+            if home not in (None, self._partition):
+                raise LeftOutError(
+                    f"belongs in partition {home}, but another producer wrote it here: delete "
+                    f"{self._topic}, which is then filled again"
+                )
+        return self.output.records(entity_id, entity, self._version)
+
+    def _check_size(self, record_bytes: int) -> None:
+        if record_bytes > self._limit_bytes:
+            raise LeftOutError(
+                f"has {record_bytes:,} bytes: split it, or raise max.message.bytes of "
+                f"{self._topic} ({self._limit_bytes:,})"
+            )
 
 
 def _next_check_s() -> float:

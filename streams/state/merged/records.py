@@ -23,6 +23,7 @@ from streams.state.crdt.documents import compact_text
 from streams.state.crdt.entity import Entity
 from streams.state.crdt.field_types import Merges
 from streams.state.merged.encrypted import in_parts
+from streams.state.merged.output import Delete
 
 VERSION_HEADER: Final = "dwcp.version"
 RESERVED_VERSIONS: Final = 1_000_000  # at once; the clock passes them in a second
@@ -107,7 +108,7 @@ class TopicContents:
         highest_version: Of all records.
         next_offset: After the last record.
         has_foreign_records: Some were not written by DWCP.
-        last_delete: Id and Unix time of the last tombstone whose document is not compacted yet.
+        last_delete: The last tombstone whose document is not compacted yet.
     """
 
     def __init__(self, start_offset: int, held: Mapping[str, Entity]) -> None:
@@ -117,7 +118,7 @@ class TopicContents:
         self.highest_version = 0
         self.next_offset = start_offset
         self.has_foreign_records = False
-        self.last_delete: tuple[str, float] | None = None
+        self.last_delete: Delete | None = None
 
     def add(self, record: LogRecord) -> str:
         """Take the next record, and return its entity's id."""
@@ -130,7 +131,7 @@ class TopicContents:
             if absence := absence_in(record.headers):
                 self.absences[entity_id] = absence
             if self.entities.pop(entity_id, None) is not None:
-                self.last_delete = entity_id, record.record_time_ms / 1_000
+                self.last_delete = Delete(record.key or b"", record.record_time_ms / 1_000)
         else:
             entity, value_hash = self._held.get(entity_id), xxhash.xxh3_64_intdigest(record.value)
             published = (-1 if version is None else version) * _HASHES + value_hash

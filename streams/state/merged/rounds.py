@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 from connectors.log import Log, PartitionOffsets, TopicPartition
 from schemas.errors import LogError
-from streams.topics import MERGED
 from transport.aio.pace import Pace
 from transport.aio.shared_question import SharedQuestion
 
@@ -19,7 +18,7 @@ GATHERING_S: Final = 0.01  # for the publishers whose checks are due together
 
 
 class TopicCheck(NamedTuple):
-    """What Kafka says about `dwcp.merged`."""
+    """What Kafka says about a published topic."""
 
     topic_id: str
     offsets: Mapping[TopicPartition, PartitionOffsets | LogError]
@@ -32,11 +31,13 @@ class Rounds:
 
     Args:
         log_: The region's Kafka.
+        topic: The one that is published.
         fetch_round_s: Time between the node's fetches. Waiting writers hurry those, but not these.
     """
 
-    def __init__(self, log_: Log, fetch_round_s: float) -> None:
+    def __init__(self, log_: Log, topic: str, fetch_round_s: float) -> None:
         self._log = log_
+        self._topic = topic
         self._round_s = min(ROUND_S, 2 * fetch_round_s)
         self._least_s = FOLLOWING_SHARE * fetch_round_s
         self._pace = Pace(credit_s=2 * ROUND_S, pause_max_s=PAUSE_MAX_S)
@@ -69,7 +70,7 @@ class Rounds:
 
     async def check(self, partition: int) -> TopicCheck:
         """Ask about the topic and a partition; raises `LogError`."""
-        self._checked.add((MERGED, partition))
+        self._checked.add((self._topic, partition))
         return await self._next_check()
 
     def _begin_writes(self) -> None:
@@ -80,5 +81,5 @@ class Rounds:
 
     async def _check_all(self) -> TopicCheck:
         partitions, self._checked = self._checked, set()
-        topic_id = (await self._log.topic_ids([MERGED]))[MERGED]
+        topic_id = (await self._log.topic_ids([self._topic]))[self._topic]
         return TopicCheck(topic_id, await self._log.partition_offsets(partitions))

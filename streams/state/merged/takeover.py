@@ -1,4 +1,4 @@
-"""What a publisher makes sure of before it compares `dwcp.merged` with its entities."""
+"""What a publisher makes sure of before it compares its topic with its entities."""
 
 import asyncio
 import contextlib
@@ -15,34 +15,33 @@ from streams.topics import APPLIED, MERGED
 
 WAIT_S: Final = 60.0  # for records to be applied, or for a snapshot
 POLL_S: Final = 0.1
-_REMEDY: Final = "delete the topic if nobody needs it, or turn state.merged_topic off"
 
 
 async def prepare_topic(log_: Log, spec: TopicSpec, note: MergedNote) -> None:
     """Create or check the topic. Partitions that were added to ours stay empty."""
-    for topic in await log_.describe_topics([MERGED]):
+    for topic in await log_.describe_topics([spec.name]):
         is_ours = topic.topic_id == note.topic_id and note.reserved > 0
         if is_ours and topic.partition_count > spec.partition_count:
             spec = replace(spec, partition_count=topic.partition_count)
         # The remedy that `create_topics` gives for this would harm state.
         if topic.partition_count != spec.partition_count:
             raise TopicMismatchError(
-                f"{MERGED} has {topic.partition_count} partitions and needs "
-                f"{spec.partition_count}: {_REMEDY}"
+                f"{spec.name} has {topic.partition_count} partitions and needs "
+                f"{spec.partition_count}: {_remedy(spec.name)}"
             )
     await log_.create_topics([spec])
 
 
-async def check_not_foreign(log_: Log) -> None:
+async def check_not_foreign(log_: Log, topic: str) -> None:
     """Look at the first record of every partition: ours may be empty in a stranger's topic."""
-    starts, ends = await log_.start_offsets(MERGED), await log_.end_offsets(MERGED)
+    starts, ends = await log_.start_offsets(topic), await log_.end_offsets(topic)
     for partition, start in starts.items():
         async with contextlib.aclosing(
-            records_until(log_, MERGED, {partition: start}, ends)
+            records_until(log_, topic, {partition: start}, ends)
         ) as records:
             first = await anext(records, None)
         if first is not None and version_of(first[1].headers) is None:
-            raise foreign_error(partition)
+            raise foreign_error(topic, partition)
 
 
 async def catch_up(log_: Log, owned: OwnedPartition) -> None:
@@ -61,6 +60,13 @@ async def catch_up(log_: Log, owned: OwnedPartition) -> None:
             raise LogUnavailableError(f"{topic}/{owned.number} is not applied to its end")
 
 
-def foreign_error(partition: int) -> TopicMismatchError:
+def foreign_error(topic: str, partition: int) -> TopicMismatchError:
     """Return the error for a topic that is not ours."""
-    return TopicMismatchError(f"{MERGED}/{partition} has records of another application: {_REMEDY}")
+    return TopicMismatchError(
+        f"{topic}/{partition} has records of another application: {_remedy(topic)}"
+    )
+
+
+def _remedy(topic: str) -> str:
+    other = "turn state.merged_topic off" if topic == MERGED else "remove the table"
+    return f"delete the topic if nobody needs it, or {other}"

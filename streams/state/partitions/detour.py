@@ -48,7 +48,7 @@ from streams.state.records.rerouting import (
     in_log_order,
     rerouted,
 )
-from streams.state.snapshots.store import SnapshotStore
+from streams.state.snapshots.store import DETOUR_NOTE, SnapshotStore
 from streams.topics import SHIPPED_BYTES_MAX, STATE
 
 ROUND_BYTES: Final = 256 << 10  # of the log, for one transaction
@@ -86,6 +86,7 @@ class Detour:
         self._log = self._context.log
         self._region = self._context.view.region
         self._source = source
+        self._note_name = f"{DETOUR_NOTE}{source}"
         self._decode = decode
         self.next_offset = 0
         self._end = 0  # of the backlog
@@ -119,7 +120,7 @@ class Detour:
 
     def load(self, log_end: int) -> None:
         """Go on from the stored note, once the snapshot is loaded."""
-        if text := self._snapshots.detour_note(self._source):
+        if text := self._snapshots.note(self._note_name):
             note = DetourNote.decode(text)
             if note.topic_id != self._snapshots.topic_ids[STATE]:
                 note = DetourNote()
@@ -341,7 +342,7 @@ class Detour:
         appends = [Append(STATE, n, some, topic_id=topic_id) for n, some in by_target.items()]
         note = DetourNote(next_offset, self._end, self._latest_ms, stamps, topic_id)
         with self._lifecycle.writing():
-            offsets = await self._snapshots.note_detour(self._source, note.encode(), appends)
+            offsets = await self._snapshots.store_note(self._note_name, note.encode(), appends)
         self._note, self.next_offset = note, next_offset
         ends = {target: some[-1] + 1 for target, some in zip(by_target, offsets, strict=True)}
         self._seen_ends.note_landed([change for change, _ in copies], ends)

@@ -422,6 +422,23 @@ class OwnedPartition:
         with self._lifecycle.writing():
             await self._snapshots.note_merged(note)
 
+    async def record_limit_bytes(self, wanted_bytes: int) -> int:
+        """Return the size of the largest batch that our log takes; see `check_partition`."""
+        return await self._writer.check_partition(STATE, self.number, wanted_bytes)
+
+    def note(self, name: str) -> str | None:
+        """Return what this owner or an earlier one has stored with `store_note`."""
+        return self._snapshots.note(name)
+
+    async def store_note(self, name: str, note: bytes, records: Sequence[NewRecord] = ()) -> None:
+        """Store a note for later owners, in one transaction with records of our log."""
+        self._lifecycle.require_active()
+        append = Append(STATE, self.number, records, topic_id=self.log_id(self._region))
+        with self._lifecycle.writing():
+            offsets = await self._snapshots.store_note(name, note, [append] if records else [])
+        if records:
+            self._amender.note_written(offsets[0])
+
     async def check_logs(
         self, topic_ids: Mapping[str, str], ends: Mapping[str, int], positions: Mapping[str, int]
     ) -> None:

@@ -7,17 +7,19 @@ records that are at most a second newer. While the registry is away, those with 
 import asyncio
 import contextlib
 import math
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
 from connectors.log import LogRecord
 from connectors.retries import Retries
 from connectors.timing import now_s, wait_for_event, wall_ms
 from schemas.errors import EventError, MalformedEventError, SchemaRegistryError, UnknownSchemaError
 from schemas.framing import IdKind, SchemaName, framings
-from schemas.input_forms import CHANGE_EVENTS, Form, form_of, read_record
+from schemas.input_forms import CHANGE_EVENTS, Form, SchemasOf, form_of, read_record
 from schemas.registry import Record
+from schemas.writer_schemas import WriterSchema
 from streams.settings_topic import SettingsView
 from streams.state.records.known_schemas import BY_FILE, KnownSchemas
 from streams.state.records.own_schemas import FRESH_S, LAG_S, OwnSchemas, SchemaSource
@@ -25,6 +27,8 @@ from streams.state.records.own_schemas import FRESH_S, LAG_S, OwnSchemas, Schema
 RETRY_S: Final = 2.0
 CONFIRM_S: Final = 0.5  # a silent registry delays records with known ids by no more
 IDS_MAX: Final = 1_024
+
+_T = TypeVar("_T")
 
 
 @dataclass(slots=True)
@@ -59,11 +63,12 @@ class SchemaIds:
     """A node's dealings with the registry.
 
     Attributes:
+        source: The registry.
         own: The ids of our schemas.
     """
 
     def __init__(self, source: SchemaSource, settings: SettingsView) -> None:
-        self._source = source
+        self.source = source
         self._known = KnownSchemas(settings)
         self.own = OwnSchemas(source, self._known)
         self._lookups: dict[SchemaName, _Lookup] = {}
@@ -95,20 +100,34 @@ class SchemaIds:
 
     async def read(self, record: LogRecord, region: str) -> tuple[str, Record]:
         """Decode a record of the form `FRAMED`; raises as `read_original`."""
+        read = partial(read_record, record.value or b"", record.headers, region)
+        return await self.decode(record, _names(record), read)
+
+    async def confirm(self, record: LogRecord, names: Sequence[SchemaName]) -> None:
+        """Have an answer about each name that is recent enough for a record."""
         await self._known.load()
-        names = _names(record)
         is_readable = any(name in self._known for name in names)
         for name in names:
             await self._confirm(name, record, is_readable=is_readable)
+
+    def schemas_at(self, record_time_ms: int, name: SchemaName) -> list[WriterSchema]:
+        """See `KnownSchemas`."""
+        return self._known.schemas_at(record_time_ms, name)
+
+    async def decode(
+        self, record: LogRecord, names: Sequence[SchemaName], read: Callable[[SchemasOf], _T]
+    ) -> _T:
+        """Call `read` with the schemas that a key or value names; raises as `read_original`."""
+        await self.confirm(record, names)
         try:
-            return self._decode(record, names, region)
+            return self._decode(record, names, read)
         except EventError:
             outdated = [name for name in names if self._may_have_changed(name, record)]
             if not outdated:
                 raise
         for name in outdated:
             await self._look_up_unless_silent(name)
-        return self._decode(record, names, region)
+        return self._decode(record, names, read)
 
     def _may_have_changed(self, name: SchemaName, record: LogRecord) -> bool:
         """Tell whether a name may have been given out just before a record that we would refuse."""
@@ -117,13 +136,12 @@ class SchemaIds:
         return is_forgotten or lookup.age_s(record) >= 0
 
     def _decode(
-        self, record: LogRecord, names: list[SchemaName], region: str
-    ) -> tuple[str, Record]:
+        self, record: LogRecord, names: Sequence[SchemaName], read: Callable[[SchemasOf], _T]
+    ) -> _T:
         if failure := self._failure(names):
             raise SchemaRegistryError(failure)
-        schemas_of = partial(self._known.schemas_at, record.record_time_ms)
         try:
-            return read_record(record.value or b"", record.headers, region, schemas_of)
+            return read(partial(self._known.schemas_at, record.record_time_ms))
         except EventError as error:
             if self._may_lag(names, record):
                 raise SchemaRegistryError(
@@ -160,7 +178,7 @@ class SchemaIds:
         if age_s >= FRESH_S and (left_s := lookup.wanted_s + CONFIRM_S - now_s()) > 0:
             await wait_for_event(lookup.asked, left_s)
 
-    def _failure(self, names: list[SchemaName]) -> str:
+    def _failure(self, names: Sequence[SchemaName]) -> str:
         """Return why a record cannot be read without the registry; empty if it can."""
         is_any_known = any(name in self._known for name in names)
         for name in names:
@@ -170,7 +188,7 @@ class SchemaIds:
                 return lookup.failure
         return ""
 
-    def _may_lag(self, names: list[SchemaName], record: LogRecord) -> bool:
+    def _may_lag(self, names: Sequence[SchemaName], record: LogRecord) -> bool:
         """Old records share one wait, or each unknown id in a backlog would take its own."""
         lookups = [self._lookups.get(name, _Lookup()) for name in names]
         is_recent = wall_ms() - record.record_time_ms < LAG_S * 1_000
@@ -194,7 +212,7 @@ class SchemaIds:
     async def _look_up(self, name: SchemaName) -> _Lookup:
         lookup, asked_s = self._lookup_of(name), now_s()
         try:
-            schema = await self._source.schema(name)
+            schema = await self.source.schema(name)
             if schema is not None and not self._known.has(name, schema):
                 await self.own.check()  # a loss has to be noted before what follows it
                 await self._known.remember(name, schema)

@@ -15,7 +15,7 @@ key                 value
 ==================  ======================================================================
 
 The keys ``origin/#receipts/N`` belong to `snapshots.receipts`, ``origin/#detour/N`` to
-`partitions.detour`, and ``preview/...`` to `snapshots.previews`.
+`partitions.detour`, ``origin/#table-...`` to `tables`, and ``preview/...`` to `snapshots.previews`.
 
 Buckets may be newer than the manifest, so each has its own version vector.
 

@@ -1,0 +1,44 @@
+"""Configuration of shared tables."""
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from pydantic import Field, model_validator
+
+from dwcp.config.access import Section
+from schemas.errors import ConfigError, TableError
+from streams.state.tables.declarations import Envelope, Table, check_topic
+
+
+class TableConfig(Section):
+    """A topic that all regions share as a table; its name alone will do."""
+
+    topic: str = Field(description="the keyed topic that your producers write")
+    envelope: Envelope = Field(
+        Envelope.NONE, description="debezium: the row is the `after` of a change event"
+    )
+    read_only: bool = Field(
+        default=False, description="true: publish the other regions' rows, and load none here"
+    )
+
+    @model_validator(mode="before")
+    @classmethod
+    def _from_name(cls, value: Any) -> Any:
+        return {"topic": value} if isinstance(value, str) else value
+
+    @property
+    def table(self) -> Table:
+        """What it declares."""
+        return Table(self.topic, self.envelope, self.read_only)
+
+
+def table_problems(tables: Sequence[TableConfig]) -> Iterator[ConfigError]:
+    """Yield what is wrong with `state.tables`."""
+    for topic, count in Counter(table.topic for table in tables).items():
+        if count > 1:
+            yield ConfigError("state.tables", topic, "name each topic once")
+        try:
+            check_topic(topic)
+        except TableError as error:
+            yield ConfigError("state.tables", topic, str(error).partition(": ")[2])

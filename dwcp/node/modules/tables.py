@@ -1,0 +1,81 @@
+"""The module that shares users' topics as tables."""
+
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
+
+from connectors.supervisor import supervised
+from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.modules.state import StateModule
+from streams.monitoring.problems import Problem
+from streams.ownership.assignment import Member
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.tables import Tables
+from streams.topics import TopicSettings
+from streams.worker.app import members
+
+
+class TablesModule(Module):
+    """It works for the state partitions that the node holds."""
+
+    health_name = "state"
+
+    def __init__(self, node: Node, state: StateModule) -> None:
+        self._node = node
+        round_s = node.config.state.round_ms / 1_000
+        self.tables = Tables(
+            TableContext(
+                state.partitions,
+                node.settings,
+                self._topic_settings,
+                round_s,
+                self._key_space_refusal,
+                node.fail,
+            )
+        )
+        state.followers.append(self.tables.follow_partitions)
+
+    async def start(self, stack: AsyncExitStack) -> None:
+        """See `Module`."""
+        stack.push_async_callback(self.tables.close)
+
+    def routes(self, server: Server) -> None:
+        """See `Module`."""
+        app = server.app
+
+        async def on_assigned(*_: object, **__: object) -> None:
+            self.tables.assign(app.transport.assignor.assignment, members(app))
+
+        app.on_partitions_assigned.connect(on_assigned)
+        self.tables.context.agent.add_to(app)
+        app.task(supervised(self.tables.run))
+
+    def announce(self, member: Member) -> Member:
+        """See `Module`."""
+        roles = {one.table.role for one in self._node.config.state.tables}
+        return member._replace(roles=member.roles | roles)
+
+    def status(self) -> Json:
+        """See `Module`."""
+        return {"tables": self.tables.status()}
+
+    def problems(self) -> Iterator[Problem]:
+        """See `Module`."""
+        return self.tables.problems()
+
+    def _topic_settings(self) -> TopicSettings:
+        state, copies = self._node.config.state, self._node.replication_factor
+        return TopicSettings(state.partition_count, copies, state.retention_hours)
+
+    def _key_space_refusal(self, key_space: str) -> str:
+        config, residency = self._node.config, self._node.restrictions.residency
+        if key_space in config.encryption.key_spaces or key_space in residency.clear_text:
+            return (
+                f"the key-space {key_space} is encrypted, but a table's rows are clear text: take "
+                "it out of encryption.key_spaces, or use a topic with another name"
+            )
+        if key_space in config.consensus.scopes:
+            return (
+                f"the key-space {key_space} holds the keys of `dwcp kv`: take it out of "
+                "consensus.scopes, or use a topic with another name"
+            )
+        return ""

@@ -1,0 +1,128 @@
+"""The `Output` of `dwcp.merged`, which has one record for every entity."""
+
+import contextlib
+from collections.abc import Callable, Iterable, Iterator, Sequence
+
+from connectors.log import Log, NewRecord, PartitionOffsets
+from schemas.errors import SchemaRegistryError
+from schemas.safe_text import safe_text
+from streams.state.crdt.entity import Entity
+from streams.state.crdt.field_types import Merges
+from streams.state.merged.comparison import Comparison
+from streams.state.merged.output import Contents, LeftOutError
+from streams.state.merged.records import encode_value, entity_id_of, merged_record, merged_value
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.records.own_schemas import OwnSchemas
+from streams.state.snapshots.format import MergedNote
+from streams.topics import MERGED
+
+
+class EntityOutput:
+    """See `Output`.
+
+    Args:
+        log_: The region's Kafka.
+        owned: The partition.
+        merges: The services' own merge functions.
+        framing: Has the schema id, if records begin with one.
+        prepared: From before the takeover; it listens to the entities until it is used.
+    """
+
+    is_waiting = False
+
+    def __init__(
+        self,
+        log_: Log,
+        owned: OwnedPartition,
+        merges: Merges,
+        framing: OwnSchemas | None,
+        prepared: Comparison | None,
+    ) -> None:
+        self._log = log_
+        self._owned = owned
+        self._state = owned.state
+        self._merges = merges
+        self._framing = framing
+        self._encode = framing.frame_merged if framing else encode_value
+        self._prepared = prepared
+        self._comparison: Comparison | None = None
+        self._schema_id: int | None = None  # with which the topic was compared
+
+    @property
+    def note(self) -> MergedNote:
+        """See `Output`."""
+        return self._owned.merged_note
+
+    @property
+    def is_confirmed(self) -> bool:
+        """See `Output`."""
+        framing = self._framing
+        return framing is None or (framing.is_fresh and framing.merged_id == self._schema_id)
+
+    async def store_note(self, note: MergedNote) -> None:
+        """See `Output`."""
+        await self._owned.note_merged(note)
+
+    async def begin(self) -> None:
+        """See `Output`."""
+        if self._framing is not None:
+            self._schema_id = await self._framing.confirmed_id()
+
+    async def confirm(self) -> None:
+        """See `Output`."""
+        if self._framing is not None and await self._framing.confirmed_id() != self._schema_id:
+            raise SchemaRegistryError(
+                f"the registry has lost its data, so {MERGED} is filled again"
+            )
+
+    def forget(self) -> None:
+        """See `Output`."""
+        self._take_prepared()
+        self._comparison = None
+
+    @contextlib.contextmanager
+    def following(self, on_changed: Callable[[str], None]) -> Iterator[None]:
+        """See `Output`."""
+        self._state.listeners.append(on_changed)
+        try:
+            yield
+        finally:
+            self._state.listeners.remove(on_changed)
+
+    async def read(self, topic_id: str, bounds: PartitionOffsets) -> Contents:
+        """See `Output`."""
+        comparison = self._take_prepared()
+        if comparison is None or not comparison.can_resume(topic_id, bounds, self._schema_id):
+            comparison = Comparison(self._state, topic_id, bounds)
+        await comparison.read(self._log, bounds.high_watermark)
+        self._comparison = comparison
+        return comparison.contents
+
+    async def outdated_ids(self) -> Iterable[str]:
+        """See `Output`."""
+        comparison, self._comparison = self._comparison, None
+        assert comparison is not None, "the topic is read first"
+        return await comparison.outdated_ids(self._state, self._merges, self._encode)
+
+    def doubt(self, key: bytes) -> str:
+        """See `Output`."""
+        return entity_id_of(key)
+
+    def records(self, entity_id: str, entity: Entity | None, version: int) -> Sequence[NewRecord]:
+        """See `Output`."""
+        if entity is None or not entity.is_visible:
+            return (merged_record(entity_id, self._state.expiry.absence(entity), version),)
+        try:
+            value = merged_value(entity, version, self._merges, self._encode)
+        except (TypeError, ValueError, RecursionError) as error:
+            raise LeftOutError(f"is no JSON ({safe_text(error)}): correct state.merges") from error
+        return (merged_record(entity_id, value, version),)
+
+    def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
+        """See `Output`."""
+
+    def _take_prepared(self) -> Comparison | None:
+        prepared, self._prepared = self._prepared, None
+        if prepared is not None:
+            self._state.listeners.remove(prepared.doubt)
+        return prepared

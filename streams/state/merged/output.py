@@ -1,0 +1,102 @@
+"""What a publisher has to know of the topic that it writes. Pure."""
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AbstractContextManager
+from typing import NamedTuple, Protocol
+
+from typing_extensions import TypedDict
+
+from connectors.log import NewRecord, PartitionOffsets
+from schemas.errors import DwcpError
+from streams.state.crdt.entity import Entity
+from streams.state.snapshots.format import MergedNote
+
+
+class LeftOutError(DwcpError):
+    """An entity cannot be written. The message follows its name, and holds none of its values."""
+
+
+class Delete(NamedTuple):
+    """A tombstone's key, and the Unix time at which it was written."""
+
+    key: bytes
+    time_s: float
+
+
+class PublishingStatus(TypedDict):
+    """How far a node's partitions are published."""
+
+    publishing: list[int]
+    waiting: list[int]
+    behind_s: float
+    left_out: int
+    written: int
+    troubles: list[str]
+
+
+class Contents(Protocol):
+    """What was read of a partition; see `TopicContents`."""
+
+    highest_version: int
+    next_offset: int
+    has_foreign_records: bool
+    last_delete: Delete | None
+
+
+class Output(Protocol):
+    """Turns the entities of one partition into records. Its coroutines raise `DwcpError`."""
+
+    @property
+    def note(self) -> MergedNote:
+        """What the partition's owners have last stored about the topic."""
+        ...
+
+    @property
+    def is_confirmed(self) -> bool:
+        """Whether `confirm` would return at once."""
+        ...
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether entities are left out for something that should come in a moment."""
+        ...
+
+    async def store_note(self, note: MergedNote) -> None:
+        """Replace `note`, which also proves that the partition is still ours."""
+        ...
+
+    async def begin(self) -> None:
+        """Begin an attempt."""
+        ...
+
+    async def confirm(self) -> None:
+        """Raise if the topic has to be compared with the entities again."""
+        ...
+
+    def forget(self) -> None:
+        """Drop what was read of the topic, after an attempt has failed."""
+        ...
+
+    def following(self, on_changed: Callable[[str], None]) -> AbstractContextManager[None]:
+        """Report each entity whose records may have to change, during a block."""
+        ...
+
+    async def read(self, topic_id: str, bounds: PartitionOffsets) -> Contents:
+        """Read the partition to its end."""
+        ...
+
+    async def outdated_ids(self) -> Iterable[str]:
+        """Return the entities whose records may differ from those that were read."""
+        ...
+
+    def doubt(self, key: bytes) -> str:
+        """Have a key written again even if it seems right, and return its entity's id."""
+        ...
+
+    def records(self, entity_id: str, entity: Entity | None, version: int) -> Sequence[NewRecord]:
+        """Return what makes the topic right for an entity; raises `LeftOutError`."""
+        ...
+
+    def note_taken(self, entity_id: str, records: Sequence[NewRecord]) -> None:
+        """Note that the result of `records` will be written, or else the attempt fails."""
+        ...

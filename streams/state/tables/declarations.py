@@ -1,0 +1,84 @@
+"""What an operator says of a table, and the names that follow from it. Pure."""
+
+import enum
+import re
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple, Self
+
+from schemas.errors import TableError
+from streams import topics
+from streams.ownership.assignment import Member
+
+PREFIX: Final = "table/"  # of the declarations that commands store in `dwcp.settings`
+_ROLE: Final = "table:"  # by which a node tells its group of a table in its file
+_TOPIC_CHARACTERS_MAX: Final = 249
+
+
+class Envelope(enum.StrEnum):
+    """What surrounds the row in a record's value."""
+
+    NONE = "none"
+    DEBEZIUM = "debezium"
+
+
+class Table(NamedTuple):
+    """A topic whose records are the rows of the key-space with its name.
+
+    Attributes:
+        read_only: This region publishes the others' rows, and adds none of its own.
+    """
+
+    topic: str
+    envelope: Envelope = Envelope.NONE
+    read_only: bool = False
+
+    @classmethod
+    def from_setting(cls, topic: str, value: Mapping[str, Any]) -> Self:
+        """Read what `to_setting` wrote; raises `LookupError`, `TypeError` or `ValueError`."""
+        return cls(topic, Envelope(value["envelope"]), bool(value["read_only"]))
+
+    def to_setting(self) -> dict[str, Any]:
+        """Return what is stored under `PREFIX` and the topic's name."""
+        return {"envelope": self.envelope.value, "read_only": self.read_only}
+
+    @property
+    def output(self) -> str:
+        """The topic of its merged rows, and the key-space of their schemas."""
+        return topics.TABLES + self.topic
+
+    @property
+    def role(self) -> str:
+        """What a node announces if its file has this table."""
+        return f"{_ROLE}{self.topic}:{self.envelope}:{int(self.read_only)}"
+
+
+def tables_in_files(members: Iterable[Member]) -> dict[str, set[Table]]:
+    """Return what the files of a region's running nodes declare, by topic."""
+    tables: dict[str, set[Table]] = {}
+    for role in (role for member in members for role in member.roles):
+        match role.split(":"):
+            case ["table", topic, envelope, read_only] if envelope in {*Envelope}:
+                table = Table(topic, Envelope(envelope), read_only == "1")
+                tables.setdefault(topic, set()).add(table)
+    return tables
+
+
+def check_topic(topic: str) -> None:
+    """Raise `TableError` unless a topic of this name can be a table."""
+    length_max = _TOPIC_CHARACTERS_MAX - len(topics.TABLES)
+    if not re.fullmatch(r"[A-Za-z0-9._-]+", topic) or topic in (".", ".."):
+        raise TableError(
+            f"topic = {topic!r:.100}: give a name of letters, digits, '.', '_' and '-'"
+        )
+    if len(topic) > length_max:
+        raise TableError(
+            f"topic = {topic[:20]}...: the output's name would be too long for Kafka, so give "
+            f"at most {length_max} characters"
+        )
+    parts = topic.split(".")
+    for original in (".".join(parts[start:]) for start in range(len(parts))):
+        if topics.is_own(original):
+            raise TableError(
+                f"topic = {topic}: DWCP writes {original} itself, so its records would loop. "
+                "Give the topic that your producers write"
+            )

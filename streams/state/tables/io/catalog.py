@@ -1,0 +1,164 @@
+"""Tells all nodes and regions the shapes of a table's rows, and registers their schemas.
+
+A region notes a shape in `dwcp.settings` before its first row. It reaches other regions as an
+entity in the key-space that is named like the output. That entity's owner copies both ways.
+"""
+
+import json
+from collections.abc import Callable, Iterable
+from typing import Any, Final
+
+import structlog
+
+from schemas.changes import dump_text
+from schemas.errors import EventError, MalformedEventError, SchemaRegistryError
+from schemas.framing import IdKind, SchemaName
+from schemas.partitioning import partition_of
+from schemas.writer_schemas import WriterSchema, is_same_encoding
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.tables.formats import Shape
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.rows import Row, row_change, state_records
+from streams.state.tables.shapes import SHAPES_MAX, Part, Shapes, UsedShape
+from streams.topics import TABLES
+
+log = structlog.get_logger(__name__)
+
+PREFIX: Final = "table-shape/"  # in `dwcp.settings`; then the topic and `UsedShape.name`
+ENTITY_TYPE: Final = "dwcp.shape"
+_UNREADABLE: Final = (EventError, LookupError, TypeError, ValueError)
+
+
+class ShapeCatalog:
+    """The shapes of one table. Its coroutines raise `DwcpError`.
+
+    Attributes:
+        shapes: By part.
+        listeners: Called when the shapes or their ids have changed.
+    """
+
+    def __init__(self, context: TableContext, topic: str) -> None:
+        self.listeners: list[Callable[[], None]] = []
+        self._context = context
+        self._topic = topic
+        self._output = TABLES + topic
+        self._used: dict[str, UsedShape] = {}
+        self._ids: dict[tuple[Part, WriterSchema], int] = {}
+        self.shapes = self._indexed()
+
+    def learn(self, name: str, value: Any) -> None:
+        """Apply a setting, named as `UsedShape.name`."""
+        if value is None:
+            self._used.pop(name, None)
+        else:
+            try:
+                self._used[name] = UsedShape.from_json(value)
+            except EventError as error:
+                raise ValueError(error.reason) from error
+        self._on_shapes_changed()
+
+    def forget(self) -> None:
+        """Drop all shapes, because the settings are read anew."""
+        self._used.clear()
+        self._on_shapes_changed()
+
+    def is_own(self, part: Part, shape: Shape) -> bool:
+        """Tell whether rows of a shape can be written without `note_own`."""
+        return shape.name in self.shapes[part].own
+
+    async def note_own(self, part: Part, shape: Shape, time_ms: int) -> None:
+        """Note a shape of our input; raises `EventError` if there are too many."""
+        if len(self.shapes[part].own) >= SHAPES_MAX:
+            raise MalformedEventError(
+                f"its {part} has a schema beyond the {SHAPES_MAX:,} that a table may have: use "
+                "one of the earlier ones"
+            )
+        await self._save([UsedShape(self._context.region, part, shape, time_ms)])
+
+    def schema_id(self, part: Part, schema: WriterSchema) -> int | None:
+        """Return a schema's id in our registry; None until `register` has got one."""
+        return self._ids.get((part, schema))
+
+    async def exchange(self, owned: OwnedPartition, entity_ids: Iterable[str]) -> None:
+        """Note the shapes that some entities hold, and write ours if a partition lacks them."""
+        unknown_ids = (one for one in entity_ids if one.partition("/")[2] not in self._used)
+        await self._save(filter(None, (self._held_by(owned, one) for one in unknown_ids)))
+        rows = [
+            Row(entity_id, ENTITY_TYPE, dump_text(used.to_json()))
+            for used in self._used.values()
+            if used.region == self._context.region and not used.is_universal
+            if self._is_missing(owned, entity_id := f"{self._output}/{used.name}")
+        ]
+        if rows:
+            changes = [row_change(row, 0, self._context.region, "shape") for row in rows]
+            for change in changes:
+                change["hybrid_timestamp"] = None
+            await owned.append_fenced([*state_records(changes)])
+            await owned.catch_up()
+
+    async def register(self, *, confirms: bool) -> None:
+        """Get an id for each schema that the output may use.
+
+        Args:
+            confirms: Also ask whether the registry still has the ids that it gave.
+        """
+        for part, shapes in self.shapes.items():
+            for shape in shapes.known.values():
+                if shape.schema is None:
+                    continue
+                is_due = (part, shape.schema) not in self._ids or confirms
+                if is_due and shapes.is_publishable(shape):
+                    await self._register(part, shape.schema)
+
+    async def _register(self, part: Part, schema: WriterSchema) -> None:
+        ids = self._context.manager.context.schema_ids
+        if ids is None:
+            raise SchemaRegistryError("its rows have Avro schemas: set state.schema_registry.url")
+        subject, known_id = f"{self._output}-{part}", self._ids.get((part, schema))
+        if known_id is not None:
+            stored = await ids.source.schema(SchemaName(IdKind.ID, str(known_id)))
+            if stored is not None and is_same_encoding(stored, schema):
+                return
+        schema_id = await ids.source.publish(subject, schema.text)
+        if schema_id is None:
+            registered = await ids.source.schemas_under(subject)
+            schema_id = next((n for n, one in registered.items() if one == schema), None)
+        if schema_id is None:
+            raise SchemaRegistryError(
+                f"the registry denies new schemas: let this account write the subject {subject}"
+            )
+        if schema_id != known_id:
+            self._ids[part, schema] = schema_id
+            self._tell_listeners()
+
+    def _indexed(self) -> dict[Part, Shapes]:
+        return {part: Shapes(self._context.region, part, self._used.values()) for part in Part}
+
+    def _on_shapes_changed(self) -> None:
+        self.shapes = self._indexed()
+        self._tell_listeners()
+
+    def _tell_listeners(self) -> None:
+        for listener in self.listeners:
+            listener()
+
+    async def _save(self, shapes: Iterable[UsedShape]) -> None:
+        settings = {f"{PREFIX}{self._topic}/{used.name}": used.to_json() for used in shapes}
+        await self._context.settings.save(settings)
+
+    def _is_missing(self, owned: OwnedPartition, entity_id: str) -> bool:
+        if partition_of(entity_id, owned.state.partition_count) != owned.number:
+            return False
+        entity = owned.state.read(entity_id)
+        return entity is None or not entity.is_visible
+
+    def _held_by(self, owned: OwnedPartition, entity_id: str) -> UsedShape | None:
+        entity = owned.state.read(entity_id)
+        if entity is None or entity.document is None or entity.entity_type != ENTITY_TYPE:
+            return None
+        try:
+            used = UsedShape.from_json(json.loads(entity.document))
+        except _UNREADABLE as error:  # its rows are then named in health
+            log.warning("table.shape_unreadable", table=self._topic, error=type(error).__name__)
+            return None
+        return None if used.name in self._used else used

@@ -1,0 +1,49 @@
+"""What the tables of a node share."""
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, field
+
+from connectors.supervisor import Fail
+from streams.settings_topic import SettingsView
+from streams.state.partitions.manager import PartitionManager
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.tables.io.agent import LoadingAgent
+from streams.topics import TopicSettings
+
+
+@dataclass(frozen=True, slots=True)
+class TableContext:
+    """The collaborators of all tables.
+
+    Attributes:
+        topic_settings: Of the outputs.
+        round_s: Time between the node's fetches.
+        key_space_refusal: Says why this node's file keeps a key-space from tables; else empty.
+        before_rows: Awaited with a topic before each round of its rows. They raise `DwcpError`.
+        locks: By topic and state partition; held from stamping rows until their commit has ended.
+    """
+
+    manager: PartitionManager
+    settings: SettingsView
+    topic_settings: Callable[[], TopicSettings]
+    round_s: float
+    key_space_refusal: Callable[[str], str]
+    fail: Fail
+    agent: LoadingAgent = field(default_factory=LoadingAgent)
+    before_rows: list[Callable[[str], Awaitable[None]]] = field(default_factory=list)
+    locks: defaultdict[tuple[str, int], asyncio.Lock] = field(
+        default_factory=lambda: defaultdict(asyncio.Lock)
+    )
+
+    @property
+    def region(self) -> str:
+        """Our region."""
+        return self.manager.view.region
+
+    @property
+    def held(self) -> dict[int, OwnedPartition]:
+        """The state partitions that this node works for."""
+        announced = self.manager.announced
+        return {n: owned for n, owned in self.manager.active.items() if n in announced}

@@ -1,0 +1,250 @@
+"""Follows one table's input for the state partitions that a node holds."""
+
+import asyncio
+import contextlib
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple
+
+import structlog
+
+from connectors.errors import LogDivergedError, TopicIdChangedError
+from connectors.log import LogRecord, RecordRange
+from connectors.retries import Retries
+from connectors.timing import now_s, wall_ms
+from schemas.errors import (
+    DwcpError,
+    LogError,
+    OffsetOutOfRangeError,
+    SchemaRegistryError,
+    WriterFencedError,
+)
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.records.dead_letters import Place
+from streams.state.tables.declarations import Table
+from streams.state.tables.io.catalog import ShapeCatalog
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.partition import TablePartition
+from streams.state.tables.io.reader import FetchedRows, NoRegistryError, RowReader
+from streams.topics import SHIPPED_BYTES_MAX
+
+log = structlog.get_logger(__name__)
+
+CHECK_S: Final = 2.0  # between looks at the input
+KNOWN_S: Final = 15.0  # after that, its last look says nothing about the lag
+FETCH_BYTES: Final = 1 << 20
+LETTERS_AT_ONCE: Final = 100
+UNREGISTERED_MAX: Final = 100  # if a fetch has only so many Avro records, the topic is Avro
+BACKLOG_RECORDS: Final = 1_000  # after a smaller fetch, the next one waits and gathers more
+_JSON_GROWTH: Final = 8  # of a value, at which the limit of `dwcp.state` is asked for again
+
+
+class InputRecordsLostError(DwcpError):
+    """Kafka has deleted records of an input before they were loaded."""
+
+
+class _Input(NamedTuple):
+    """The input at one look. Offsets are by partition."""
+
+    topic_id: str
+    starts: Mapping[int, int]
+    ends: Mapping[int, int]
+    high_watermarks: Mapping[int, int]
+    is_only_compacted: bool
+    seen_s: float
+
+
+class TableInput:
+    """Runs for one set of partitions.
+
+    Attributes:
+        partitions: By their numbers.
+        retries: Has the last error, until the input is followed again.
+        is_absent: Kafka has said that there is no such topic.
+        letter_count: The dead letters that it has written.
+    """
+
+    def __init__(
+        self,
+        context: TableContext,
+        table: Table,
+        catalog: ShapeCatalog,
+        held: Mapping[int, OwnedPartition],
+    ) -> None:
+        self.partitions = {n: TablePartition(context, table.topic, one) for n, one in held.items()}
+        # Only the partitions' own writers are used, and a fenced one is given up.
+        retried = (Exception, WriterFencedError)
+        self.retries = Retries("table.failed", on=retried, has_own_status=True, table=table.topic)
+        self.is_absent = False
+        self.letter_count = 0
+        self._context = context
+        self._log = context.manager.context.log
+        self._table = table
+        self._topic = table.topic
+        self._catalog = catalog
+        self._input: _Input | None = None
+        self._awaited: _Input | None = None  # the earliest look whose ends are not reached
+
+    @property
+    def lag(self) -> int | None:
+        """The offsets that are left to read; None if that is not known."""
+        if (seen := self._input) is None or now_s() > seen.seen_s + KNOWN_S:
+            return None
+        offsets = self._offsets(seen)
+        return sum(max(0, end - offsets[number]) for number, end in seen.ends.items())
+
+    @property
+    def size(self) -> int | None:
+        """The offsets that the input spans; None if that is not known."""
+        seen = self._input
+        return None if seen is None else sum(seen.ends.values()) - sum(seen.starts.values())
+
+    @property
+    def behind_s(self) -> float:
+        """For how long the oldest unread record has waited, at least."""
+        awaited = self._awaited
+        return 0.0 if awaited is None or self._has_reached(awaited) else now_s() - awaited.seen_s
+
+    async def run(self) -> None:
+        """Load rows until cancelled."""
+        with self.retries:
+            while True:
+                with self.retries.attempt():
+                    await self._follow()
+                await self.retries.pause()
+
+    async def reader(self, records: Iterable[LogRecord]) -> RowReader:
+        """Return a reader for the records of one fetch; raises `DwcpError`."""
+        wanted_bytes = _JSON_GROWTH * max((len(one.value or b"") for one in records), default=0)
+        owners = (partition.owned for partition in self.partitions.values())
+        limits = [await owned.record_limit_bytes(wanted_bytes) for owned in owners]
+        limit_bytes = min(SHIPPED_BYTES_MAX, *limits)
+        return RowReader(self._context, self._table, self._catalog, limit_bytes)
+
+    async def _follow(self) -> None:
+        """Return when the input has changed, so that reading has to begin again."""
+        if (seen := await self._look()) is None:
+            await asyncio.sleep(CHECK_S)
+            return
+        for partition in self.partitions.values():
+            await partition.resume(seen.topic_id, self._table.envelope, seen.high_watermarks)
+        await self._pass_deleted(seen)
+        self._note_input(seen)
+        async with asyncio.TaskGroup() as tasks:
+            reading = tasks.create_task(self._read(seen))
+            watching = tasks.create_task(self._watch(seen))
+            await asyncio.wait({reading, watching}, return_when=asyncio.FIRST_COMPLETED)
+            reading.cancel()
+            watching.cancel()
+
+    async def _look(self) -> _Input | None:
+        asked_s = now_s()
+        description = (await self._log.inspect_topics([self._topic])).get(self._topic)
+        if isinstance(description, LogError):
+            raise description
+        self.is_absent = description is None
+        if description is None:
+            self._input = self._awaited = None
+            return None
+        tps = [(self._topic, number) for number in range(description.info.partition_count)]
+        starts, ends, high_watermarks = {}, {}, {}
+        for (_, number), bounds in (await self._log.partition_offsets(tps)).items():
+            if isinstance(bounds, LogError):
+                raise bounds
+            starts[number], ends[number], high_watermarks[number], _ = bounds
+        is_only_compacted = description.effective_settings.get("cleanup.policy") == "compact"
+        topic_id = description.info.topic_id
+        return _Input(topic_id, starts, ends, high_watermarks, is_only_compacted, asked_s)
+
+    async def _watch(self, first: _Input) -> None:
+        while True:
+            await asyncio.sleep(CHECK_S)
+            try:
+                seen = await self._look()
+            except LogError as error:  # the other partitions can still be read
+                self.retries.note_failure(error)
+                continue
+            if seen is None or (seen.topic_id, len(seen.ends)) != (first.topic_id, len(first.ends)):
+                return
+            self._note_input(seen)
+            if self._has_reached(seen):
+                self.retries.clear()
+            for partition in self.partitions.values():
+                await partition.store_idle()
+
+    def _note_input(self, seen: _Input) -> None:
+        is_other = self._input is None or self._input.topic_id != seen.topic_id
+        self._input = seen
+        if self._awaited is None or is_other or self._has_reached(self._awaited):
+            self._awaited = seen
+
+    async def _read(self, seen: _Input) -> None:
+        tail = self._log.tail(self._topic, self._offsets(seen), bytes_max=FETCH_BYTES)
+        try:
+            async with contextlib.aclosing(tail):
+                async for ranges in tail:
+                    await self._load(ranges)
+        except LogDivergedError:
+            log.warning("table.input_truncated", table=self._topic)
+            for partition in self.partitions.values():
+                await partition.start_anew()
+        except (OffsetOutOfRangeError, TopicIdChangedError) as error:  # the next look tells why
+            log.info("table.input_changed", table=self._topic, reason=error.reason)
+            await asyncio.sleep(CHECK_S)
+
+    async def _load(self, ranges: Sequence[RecordRange]) -> None:
+        for prepare in self._context.before_rows:
+            await prepare(self._topic)
+        for partition in self.partitions.values():  # here, so that other tables have the agent
+            await partition.until_applied()
+        record_count = sum(len(part.records) for part in ranges)
+        await self._context.agent.load(partial(self._load_rows, ranges), record_count)
+        self.retries.clear()
+        if record_count < BACKLOG_RECORDS:
+            await asyncio.sleep(2 * self._context.round_s)
+
+    async def _load_rows(self, ranges: Sequence[RecordRange]) -> None:
+        reader = await self.reader(record for part in ranges for record in part.records)
+        offsets = {number: partition.offsets for number, partition in self.partitions.items()}
+        fetched = await reader.read(ranges, offsets)
+        _check_registry(fetched)
+        for start in range(0, len(fetched.letters), LETTERS_AT_ONCE):
+            await self._write_letters(fetched.letters[start : start + LETTERS_AT_ONCE])
+        async with asyncio.TaskGroup() as commits:
+            for number, partition in self.partitions.items():
+                commits.create_task(partition.load(fetched.rows[number], fetched.ends))
+        if fetched.failure is not None:
+            raise fetched.failure
+
+    async def _pass_deleted(self, seen: _Input) -> None:
+        """Go on from the input's start, with a dead letter if records before it were not read."""
+        for number, start in () if seen.is_only_compacted else seen.starts.items():
+            offset = min(one.offsets.get(number, start) for one in self.partitions.values())
+            if offset < start:
+                error = InputRecordsLostError(
+                    f"offsets {offset} to {start - 1} of {self._topic}/{number} were deleted "
+                    "before they were loaded: produce those rows again"
+                )
+                lost = LogRecord(offset, wall_ms(), None, None, ())
+                await self._write_letters([(Place(self._topic, number, offset), lost, error)])
+        for partition in self.partitions.values():
+            await partition.load((), seen.starts)
+
+    async def _write_letters(self, letters: Sequence[tuple[Place, LogRecord, DwcpError]]) -> None:
+        await self._context.manager.context.letters.write_all(letters)
+        self.letter_count += len(letters)
+
+    def _offsets(self, seen: _Input) -> dict[int, int]:
+        """Return, by the input's partition, the first offset that one of ours still needs."""
+        each = [partition.offsets for partition in self.partitions.values()]
+        return {n: min(one.get(n, start) for one in each) for n, start in seen.starts.items()}
+
+    def _has_reached(self, seen: _Input) -> bool:
+        return all(offset >= seen.ends[number] for number, offset in self._offsets(seen).items())
+
+
+def _check_registry(fetched: FetchedRows) -> None:
+    """Wait for a registry, rather than turn a whole Avro topic into dead letters."""
+    count = sum(isinstance(error, NoRegistryError) for _, _, error in fetched.letters)
+    if count >= UNREGISTERED_MAX and not any(fetched.rows.values()):
+        raise SchemaRegistryError("its records name schemas: set state.schema_registry.url")

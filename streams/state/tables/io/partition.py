@@ -1,0 +1,185 @@
+"""Stamps the rows of one table in one state partition, and commits them with their offsets."""
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from typing import Final, NamedTuple
+
+from schemas.changes import DRIFT_MS_MAX, StateChange
+from schemas.clocks import stamp_wall_ms
+from schemas.errors import ClockTooFarError, NotYetError
+from streams.state.partitions.lifecycle import Phase, not_active
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.snapshots.store import TABLE_INPUT_NOTE
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.positions import InputNote, Position
+from streams.state.tables.rows import Row, row_change, state_records
+from streams.state.tables.stamps import Current, Timing, lane_of, row_stamp
+
+IDLE_NOTE_S: Final = 5.0  # between notes, while the input has no rows for this partition
+
+Commit = Callable[[InputNote, Iterable[StateChange]], Awaitable[None]]
+
+
+class InputRow(NamedTuple):
+    """A row, and the record that it was read from."""
+
+    row: Row
+    partition: int
+    offset: int
+    time_ms: int
+
+
+class TablePartition:
+    """One table's part of an owned partition. Its coroutines raise `DwcpError`.
+
+    Attributes:
+        note: How far the input is loaded. It is ahead of the stored one only by others' rows.
+    """
+
+    def __init__(self, context: TableContext, topic: str, owned: OwnedPartition) -> None:
+        self.owned = owned
+        self.note = InputNote()
+        self._context = context
+        self._region = context.region
+        self._note_name = TABLE_INPUT_NOTE + topic
+        self._lock = context.locks[topic, owned.number]
+        self._stored = InputNote()
+        self._stored_s = time.monotonic()
+
+    @property
+    def offsets(self) -> dict[int, int]:
+        """The next offset to load, by the input's partition."""
+        return {number: position.offset for number, position in self.note.positions.items()}
+
+    async def resume(self, topic_id: str, envelope: str, ends: Mapping[int, int]) -> None:
+        """Go on from the stored note, unless the input is no longer what was read."""
+        async with self._lock:
+            note = self._stored = self._stored_note
+        is_same = (note.topic_id, note.envelope) == (topic_id, envelope)
+        is_whole = all(one.offset <= ends.get(n, 0) for n, one in note.positions.items())
+        self.note = note if is_same and is_whole else note.anew(topic_id, envelope)
+
+    async def start_anew(self) -> None:
+        """Have the input read from its start, because it has lost records that were read."""
+        async with self.writing() as commit:
+            await commit(self.note.anew(self.note.topic_id, self.note.envelope), ())
+
+    async def until_applied(self) -> None:
+        """Return when the entities show all rows that were committed."""
+        owned = self.owned
+        if not owned.has_settled:
+            await owned.settle(with_amendments=False)
+        end = owned.written_end
+        await self._context.manager.view.progress.until(
+            lambda: owned.has_applied(end - 1) or owned.phase is not Phase.ACTIVE, None
+        )
+        if owned.phase is not Phase.ACTIVE:
+            raise not_active(owned.number)
+
+    async def load(self, rows: Sequence[InputRow], ends: Mapping[int, int]) -> None:
+        """Commit all rows that the input's partitions have for this one, up to `ends`."""
+        positions = dict(self.note.positions)
+        for number, end in ends.items():
+            offset, latest_ms = positions.get(number, Position(0))
+            positions[number] = Position(max(offset, end), latest_ms)
+        if not rows:
+            self.note = self.note._replace(positions=positions)
+            return
+        async with self.writing() as commit:
+            changes = self._changes(rows, positions, await self.now_ms(), is_in_order=True)
+            note = self.note._replace(positions=positions)
+            await commit(note, changes)
+            self.note = note
+
+    async def replay(self, rows: Sequence[InputRow]) -> set[str]:
+        """Commit the rows of dead letters, and return the entities for which they were not late."""
+        async with self.writing() as commit:
+            changes = self._changes(rows, {}, await self.now_ms(), is_in_order=False)
+            await commit(self._stored, changes)
+        return {change["entity_id"] for change in changes}
+
+    async def store_idle(self) -> None:
+        """Store the note now and then, or a successor would read the others' rows again."""
+        is_due = time.monotonic() >= self._stored_s + IDLE_NOTE_S
+        if is_due and not self._lock.locked() and self.note != self._stored:
+            async with self.writing() as commit:
+                await commit(self.note, ())
+
+    async def now_ms(self) -> int:
+        """Return a time that the partition's leader has reached."""
+        clock = self._context.manager.view.staleness.clock(self.owned.number)
+        if not clock.is_fresh:
+            await self.owned.mark()
+        return int(clock.now().earliest_ms)
+
+    @contextlib.asynccontextmanager
+    async def writing(self) -> AsyncIterator[Commit]:
+        """Be the only one who stamps rows here, with all earlier ones applied.
+
+        A commit goes on if its caller is cancelled, and the next writer waits for its end.
+        """
+        committing: asyncio.Future[None] | None = None
+
+        async def commit(note: InputNote, changes: Iterable[StateChange]) -> None:
+            nonlocal committing
+            if self._stored_note != self._stored:
+                raise NotYetError("an earlier reader of the input has committed rows meanwhile")
+            records = [*state_records(changes)]
+            store = self.owned.store_note(self._note_name, note.encode(), records)
+            committing = asyncio.ensure_future(store)
+            await asyncio.shield(committing)
+            self._stored, self._stored_s = note, time.monotonic()
+
+        await self._lock.acquire()
+        try:
+            await self.until_applied()
+            yield commit
+        finally:
+            if committing is None or committing.done():
+                self._lock.release()
+            else:
+                committing.add_done_callback(self._on_abandoned)
+
+    @property
+    def _stored_note(self) -> InputNote:
+        return InputNote.decode(self.owned.note(self._note_name))
+
+    def _on_abandoned(self, committing: "asyncio.Future[None]") -> None:
+        self._lock.release()
+        if not committing.cancelled():
+            committing.exception()  # the partition is lost then, which its own status shows
+
+    def _changes(
+        self,
+        rows: Sequence[InputRow],
+        positions: dict[int, Position],
+        now_ms: int,
+        *,
+        is_in_order: bool,
+    ) -> list[StateChange]:
+        """Return each key's last change, and note the rows' times in `positions`."""
+        region, read, reading = self._region, self.owned.state.read, self.note.reading
+        latest_ms = {number: position.latest_ms for number, position in positions.items()}
+        changes: dict[str, StateChange] = {}
+        highest = 0
+        for row, partition, offset, time_ms in rows:
+            current = None
+            if earlier := changes.get(row.entity_id):
+                current = Current(earlier["hybrid_timestamp"] or 0, is_own=True)
+            elif (entity := read(row.entity_id)) and (version := entity.version):
+                current = Current(version.stamp, version.region == region)
+            previous_ms = latest_ms.get(partition, 0)
+            timing = Timing(time_ms, lane_of(reading, partition), previous_ms, is_in_order)
+            if time_ms > previous_ms:
+                latest_ms[partition] = min(time_ms, now_ms)
+            if (stamp := row_stamp(timing, current, now_ms)) is not None:
+                changes[row.entity_id] = row_change(row, stamp, region, f"{partition}/{offset}")
+                highest = max(highest, stamp)
+        if (ahead_ms := stamp_wall_ms(highest) - now_ms) > DRIFT_MS_MAX:
+            cause = f"Kafka's clock has gone back, so rows wait for {ahead_ms / 1_000:,.0f} s"
+            raise ClockTooFarError(cause).logged_as(cause)
+        for number, position in positions.items():
+            positions[number] = position._replace(latest_ms=latest_ms[number])
+        return [*changes.values()]

@@ -1,0 +1,172 @@
+"""Reads the rows of an input's records that belong to this node's state partitions."""
+
+import asyncio
+import contextlib
+from collections import defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, TypeVar
+
+from connectors.log import LogRecord, RecordRange
+from connectors.timing import wall_ms
+from schemas.changes import ENTITY_ID_BYTES_MAX
+from schemas.errors import (
+    DwcpError,
+    EventError,
+    MalformedEventError,
+    RecordTooLargeError,
+    SchemaRegistryError,
+    UnknownSchemaError,
+)
+from schemas.framing import SchemaName, framings
+from schemas.input_forms import SchemasOf
+from schemas.partitioning import partition_of
+from schemas.writer_schemas import WriterSchema
+from streams.state.records.dead_letters import Place
+from streams.state.tables.declarations import Table
+from streams.state.tables.formats import Shape, read_key, read_value
+from streams.state.tables.io.catalog import ShapeCatalog
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.partition import InputRow
+from streams.state.tables.rows import CHANGE_BYTES, Row, entity_type_of, is_echo
+from streams.state.tables.shapes import Part
+from streams.topics import STATE
+
+STEP_RECORDS: Final = 500  # in one turn of the event loop
+_UTF8_BYTES_MAX: Final = 4
+
+_T = TypeVar("_T")
+
+
+class NoRegistryError(UnknownSchemaError):
+    """A record names a schema, and the node has no registry to ask."""
+
+
+@dataclass(slots=True)
+class FetchedRows:
+    """What a fetch has for this node.
+
+    Attributes:
+        rows: By state partition.
+        ends: By the input's partition, the offset up to which it was read.
+        failure: Why the rest of the fetch has to wait.
+    """
+
+    rows: defaultdict[int, list[InputRow]] = field(default_factory=lambda: defaultdict(list))
+    ends: dict[int, int] = field(default_factory=dict)
+    letters: list[tuple[Place, LogRecord, DwcpError]] = field(default_factory=list)
+    failure: SchemaRegistryError | None = None
+
+
+class RowReader:
+    """Serves one fetch, so that each schema is confirmed once for all of its records.
+
+    Args:
+        context: Of the node.
+        table: Whose input it is.
+        catalog: Takes the shapes that are new.
+        limit_bytes: Of a record of `dwcp.state`.
+    """
+
+    def __init__(
+        self, context: TableContext, table: Table, catalog: ShapeCatalog, limit_bytes: int
+    ) -> None:
+        self._table = table
+        self._catalog = catalog
+        self._limit_bytes = limit_bytes
+        self._ids = context.manager.context.schema_ids
+        self._partition_count = context.manager.view.store.partition_count
+        self._confirmed: defaultdict[SchemaName, Sequence[WriterSchema]] = defaultdict(tuple)
+        self._oldest_ms = 0
+
+    async def read(
+        self, ranges: Sequence[RecordRange], offsets: Mapping[int, Mapping[int, int]]
+    ) -> FetchedRows:
+        """Read a fetch; `offsets` has the first that each of our state partitions wants."""
+        fetched = FetchedRows()
+        times_ms = (record.record_time_ms for part in ranges for record in part.records)
+        self._oldest_ms = min(times_ms, default=0)
+        for partition, _, end, records in ranges:
+            wanted = {number: by_input.get(partition, 0) for number, by_input in offsets.items()}
+            for count, record in enumerate(records, start=1):
+                try:
+                    await self._take(record, partition, wanted, fetched)
+                except SchemaRegistryError as error:
+                    fetched.ends[partition], fetched.failure = record.offset, error
+                    return fetched
+                if count % STEP_RECORDS == 0:
+                    await asyncio.sleep(0)
+            fetched.ends[partition] = end
+        return fetched
+
+    async def _take(
+        self, record: LogRecord, partition: int, wanted: Mapping[int, int], fetched: FetchedRows
+    ) -> None:
+        number = partition % self._partition_count  # writes the letter of an unreadable key
+        offset, time_ms, key, value, headers = record
+        try:
+            try:
+                key_text, key_shape = read_key(key, headers, self._confirmed.__getitem__)
+            except EventError:
+                read = partial(read_key, key, headers)
+                key_text, key_shape = await self._decode(record, Part.KEY, read)
+            entity_id = f"{self._table.topic}/{key_text}"
+            number = partition_of(entity_id, self._partition_count)
+            if offset < wanted.get(number, offset + 1):
+                return
+            if not (headers and is_echo(entity_id, value, headers)):
+                row = await self._row(record, entity_id, key_shape)
+                fetched.rows[number].append(InputRow(row, partition, offset, time_ms))
+        except (EventError, RecordTooLargeError) as error:
+            if offset >= wanted.get(number, offset + 1):
+                fetched.letters.append((Place(self._table.topic, partition, offset), record, error))
+
+    async def _row(self, record: LogRecord, entity_id: str, key_shape: Shape) -> Row:
+        value, headers, envelope = record.value, record.headers, self._table.envelope
+        try:
+            content = read_value(value, headers, self._confirmed.__getitem__, envelope)
+        except EventError:
+            content = await self._decode(
+                record, Part.VALUE, lambda schemas: read_value(value, headers, schemas, envelope)
+            )
+        document, value_shape = content or (None, None)
+        self._check_size(entity_id, document or "")
+        if not self._catalog.is_own(Part.KEY, key_shape):
+            await self._catalog.note_own(Part.KEY, key_shape, record.record_time_ms)
+        if value_shape is not None and not self._catalog.is_own(Part.VALUE, value_shape):
+            await self._catalog.note_own(Part.VALUE, value_shape, record.record_time_ms)
+        value_name = "" if value_shape is None else value_shape.name
+        return Row(entity_id, entity_type_of(key_shape.name, value_name), document)
+
+    async def _decode(self, record: LogRecord, part: Part, read: Callable[[SchemasOf], _T]) -> _T:
+        """Read a key or value again, after asking the registry."""
+        data = record.key if part is Part.KEY else record.value
+        found = framings(data, record.headers, is_key=part is Part.KEY) if data is not None else []
+        if not (names := [framing.schema for framing in found]):
+            return read(self._confirmed.__getitem__)
+        if self._ids is None:
+            raise NoRegistryError(
+                f"its {part} names {names[0]} of a registry: set state.schema_registry.url"
+            )
+        # A record's own time may be an event's, and so says nothing of when its id was given out.
+        await self._ids.confirm(record._replace(record_time_ms=wall_ms()), names)
+        result = await self._ids.decode(record, names, read)
+        with contextlib.suppress(UnknownSchemaError):  # it holds only for the later records
+            self._confirmed |= {name: self._ids.schemas_at(self._oldest_ms, name) for name in names}
+        return result
+
+    def _check_size(self, entity_id: str, document: str) -> None:
+        if len(entity_id) * _UTF8_BYTES_MAX > ENTITY_ID_BYTES_MAX:
+            id_bytes = len(entity_id.encode())
+            if id_bytes > ENTITY_ID_BYTES_MAX:
+                raise MalformedEventError(
+                    f"its key and the topic's name take {id_bytes:,} bytes as text: use a key "
+                    f"that keeps them within {ENTITY_ID_BYTES_MAX:,}"
+                )
+        room_bytes = self._limit_bytes - CHANGE_BYTES - ENTITY_ID_BYTES_MAX
+        if len(document) * _UTF8_BYTES_MAX > room_bytes and len(document.encode()) > room_bytes:
+            raise RecordTooLargeError(
+                f"its row has {len(document.encode()):,} bytes as JSON: raise max.message.bytes "
+                f"of {STATE} ({self._limit_bytes:,}), and replay it"
+            )

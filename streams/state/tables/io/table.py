@@ -1,0 +1,126 @@
+"""One table on one node: its input, its shapes and its output."""
+
+import asyncio
+from collections.abc import Callable, Mapping
+from typing import Final, NoReturn
+
+from connectors.retries import Retries
+from connectors.supervisor import Work, vital
+from connectors.timing import Wakeup, now_s
+from schemas.errors import WriterFencedError
+from streams.security.kafka_access import group_of
+from streams.state.merged.publishers import BEHIND_S, Publishers
+from streams.state.partitions.partition import OwnedPartition
+from streams.state.tables.declarations import Table
+from streams.state.tables.io.catalog import ShapeCatalog
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.input import TableInput
+from streams.state.tables.io.key_spaces import KeySpaceListeners, ids_in
+from streams.state.tables.io.output import RowOutput
+from streams.topics import merged_spec
+
+CONFIRM_S: Final = 5.0  # between questions whether the registry still has the output's ids
+
+
+class RunningTable:
+    """Runs until `close`.
+
+    Attributes:
+        input: None while the node holds no partition, or the table is read-only.
+    """
+
+    def __init__(self, context: TableContext, table: Table, catalog: ShapeCatalog) -> None:
+        self.table = table
+        self.input: TableInput | None = None
+        spec = merged_spec(context.topic_settings(), table.output)
+        id_prefix = f"{group_of(context.region)}-table:{table.topic}:"
+        log_ = context.manager.context.log
+        self.publishers = Publishers(log_, spec, id_prefix, context.round_s, context.fail)
+        self._context = context
+        self._catalog = catalog
+        self._held: Mapping[int, OwnedPartition] = {}
+        self._earlier_letter_count = 0
+        self._shape_ids: dict[int, set[str]] = {}  # ids of entities, by partition
+        self._stops: list[Callable[[], None]] = []
+        self._shapes_changed = Wakeup()
+        # Only the partitions' own writers are used, and a fenced one is given up.
+        retried = (Exception, WriterFencedError)
+        self._retries = Retries("table.failed", on=retried, has_own_status=True, table=table.topic)
+        self._confirmed_s = now_s()
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._loading: asyncio.Task[None] | None = None
+        catalog.listeners.append(self._shapes_changed.set)
+        self._spawn(self._keep_shapes)
+
+    @property
+    def letter_count(self) -> int:
+        """The dead letters that this node has written for it."""
+        return self._earlier_letter_count + (self.input.letter_count if self.input else 0)
+
+    def follow(self, held: Mapping[int, OwnedPartition]) -> None:
+        """Work for these partitions, and no others."""
+        if held == self._held:
+            return
+        self._held = held
+        self._listen_for_shapes()
+        context, topic = self._context, self.table.topic
+        self.publishers.follow(held, lambda owned: RowOutput(context, topic, self._catalog, owned))
+        if self._loading is not None:
+            self._loading.cancel()
+        self._earlier_letter_count, self.input = self.letter_count, None
+        if held and not self.table.read_only:
+            self.input = TableInput(context, self.table, self._catalog, held)
+            self._loading = self._spawn(self.input.run)
+
+    def troubles(self) -> list[str]:
+        """Say what keeps rows from being loaded, or their schemas from being registered."""
+        troubles = [f"its schemas wait: {self._retries.trouble}"] if self._retries.error else []
+        if self.input is not None and self.input.retries.error:
+            troubles.append(f"{self.table.topic} is not loaded: {self.input.retries.trouble}")
+        elif self.input is not None and self.input.behind_s > BEHIND_S:
+            troubles.append(f"{self.table.topic} is loaded {self.input.behind_s:.0f} s behind")
+        return troubles
+
+    async def close(self) -> None:
+        """Stop; nothing is deleted."""
+        self.follow({})
+        self._catalog.listeners.remove(self._shapes_changed.set)
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self.publishers.close()
+
+    def _listen_for_shapes(self) -> None:
+        while self._stops:
+            self._stops.pop()()
+        key_space = self.table.output
+        self._shape_ids = {n: {*ids_in(one.state, key_space)} for n, one in self._held.items()}
+        for number, owned in self._held.items():
+
+            def on_changed(entity_id: str, number: int = number) -> None:
+                self._shape_ids[number].add(entity_id)
+                self._shapes_changed.set()
+
+            self._stops.append(KeySpaceListeners.listen(owned.state, key_space, on_changed))
+        self._shapes_changed.set()
+
+    async def _keep_shapes(self) -> NoReturn:
+        await self._retries.repeat(self._update_shapes, CONFIRM_S, sleep=self._shapes_changed.sleep)
+
+    async def _update_shapes(self) -> None:
+        for number, owned in self._held.items():
+            await self._catalog.exchange(owned, [*self._shape_ids.get(number, ())])
+        if confirms := now_s() >= self._confirmed_s + CONFIRM_S:
+            self._confirmed_s = now_s()
+        if self._held:
+            await self._catalog.register(confirms=confirms)
+
+    def _spawn(self, work: Work) -> "asyncio.Task[None]":
+        async def run() -> None:
+            with vital(self._context.fail):
+                await work()
+
+        task = asyncio.ensure_future(run())
+        task.add_done_callback(self._tasks.discard)
+        self._tasks.add(task)
+        return task

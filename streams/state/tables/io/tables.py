@@ -1,0 +1,181 @@
+"""Runs the tables that a region has declared, on the partitions that this node holds."""
+
+from collections.abc import Collection, Iterator
+from typing import Any, Final, NoReturn
+
+from connectors.retries import Retries
+from connectors.timing import Wakeup
+from schemas.errors import DwcpError, TableError, WriterFencedError
+from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.ownership.assignment import TABLES, Assignment, Member
+from streams.state.tables import declarations
+from streams.state.tables.declarations import Table, check_topic, tables_in_files
+from streams.state.tables.io import admission, catalog
+from streams.state.tables.io.admission import Admission
+from streams.state.tables.io.catalog import ShapeCatalog
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.guard import OldRowGuard
+from streams.state.tables.io.output import RowOutput
+from streams.state.tables.io.table import RunningTable
+from streams.state.tables.status import Stage, TableStatus
+
+TICK_S: Final = 5.0
+
+
+class Tables:
+    """A node's tables. A table is declared by a command, or in the file of any running node.
+
+    Attributes:
+        running: By topic.
+        stored: What commands have declared, by topic.
+        in_files: What the files of the region's nodes declare, by topic.
+    """
+
+    def __init__(self, context: TableContext) -> None:
+        self.context = context
+        self.admission = Admission(context)
+        self.running: dict[str, RunningTable] = {}
+        self.stored: dict[str, Table] = {}
+        self.in_files: dict[str, set[Table]] = {}
+        self._catalogs: dict[str, ShapeCatalog] = {}
+        self._is_agreed: bool | None = None  # None until the node has joined its group
+        self._changed = Wakeup()
+        # Only the partitions' own writers are used, and a fenced one is given up.
+        self._retries = Retries("tables.unchecked", on=(DwcpError, WriterFencedError))
+        settings = context.settings
+        settings.subscribe(declarations.PREFIX, self._on_declaration, self.stored.clear)
+        settings.subscribe(catalog.PREFIX, self._on_shape, self._forget_shapes)
+        settings.subscribe(admission.PREFIX, lambda _name, _verdict: self._changed.set())
+        context.manager.context.guards.append(OldRowGuard(context))
+
+    def declared(self) -> dict[str, set[Table]]:
+        """Return the declarations of each topic; several contradict each other."""
+        declared = {topic: {*tables} for topic, tables in self.in_files.items()}
+        for topic, table in self.stored.items():
+            declared.setdefault(topic, set()).add(table)
+        return dict(sorted(declared.items()))
+
+    def assign(self, assignment: Assignment, members: Collection[Member]) -> None:
+        """Follow a rebalance of the node's consumer group."""
+        self._is_agreed = TABLES in assignment.capabilities
+        self.in_files = tables_in_files(members)
+        self._changed.set()
+
+    def follow_partitions(self) -> None:
+        """Follow a change of the partitions that the node holds."""
+        for running in self.running.values():
+            running.follow(self.context.held)
+        self._changed.set()
+
+    async def run(self) -> NoReturn:
+        """Start and stop tables, until cancelled."""
+        await self.context.settings.load()
+        await self._retries.repeat(self._reconcile, TICK_S, sleep=self._changed.sleep)
+
+    async def close(self) -> None:
+        """Stop all tables."""
+        self._is_agreed = None
+        while self.running:
+            await self.running.popitem()[1].close()
+
+    def refusal(self, topic: str) -> str:
+        """Return why a declared table cannot run; empty if no reason is known."""
+        if len(self.declared().get(topic, ())) > 1:
+            return (
+                "its options differ between `dwcp table add` and the nodes' state.tables: make "
+                "them equal"
+            )
+        if self._is_agreed is False:
+            return "it waits until every node of the region is upgraded"
+        return self.admission.refusal(topic)
+
+    def status(self) -> list[TableStatus]:
+        """Return this node's share of each table."""
+        return [self._status(min(tables)) for tables in self.declared().values()]
+
+    def problems(self) -> Iterator[Problem]:
+        """Say which tables are refused, behind or incomplete."""
+        for status in self.status():
+            for trouble in status["troubles"]:
+                cause = f"table {status['topic']}: {trouble}"
+                yield Problem("state", ProblemKind.TABLE_TROUBLE, Severity.DEGRADED, cause)
+
+    async def _reconcile(self) -> None:
+        declared = self.declared()
+        wanted = {
+            topic: min(tables)
+            for topic, tables in declared.items()
+            if self._is_agreed and len(tables) == 1 and self.admission.is_admitted(topic)
+        }
+        for topic, running in [*self.running.items()]:
+            if wanted.get(topic) != running.table:
+                await self.running.pop(topic).close()
+        for topic in sorted(wanted.keys() - self.running.keys()) if self._is_agreed else ():
+            self.running[topic] = RunningTable(self.context, wanted[topic], self._catalog(topic))
+        for running in self.running.values():
+            running.follow(self.context.held)
+        if self._is_agreed:
+            await self.admission.judge(declared)
+
+    def _status(self, table: Table) -> TableStatus:
+        topic, running = table.topic, self.running.get(table.topic)
+        status: TableStatus = {
+            "topic": topic,
+            "output": table.output,
+            "envelope": table.envelope.value,
+            "read_only": table.read_only,
+            "in_file": topic in self.in_files,
+            "partitions": sorted(self.context.held),
+            "stage": Stage.STARTING,
+            "lag": None,
+            "input_size": None,
+            "behind_s": 0.0,
+            "rows": 0,
+            "dead_letters": 0,
+            "publishing": None,
+            "troubles": [],
+        }
+        if refusal := self.refusal(topic):
+            status["stage"], status["troubles"] = Stage.REFUSED, [refusal]
+        elif running is not None:
+            _add_progress(status, running, self.context.manager.announced)
+        return status
+
+    def _catalog(self, topic: str) -> ShapeCatalog:
+        if topic not in self._catalogs:
+            self._catalogs[topic] = ShapeCatalog(self.context, topic)
+        return self._catalogs[topic]
+
+    def _on_declaration(self, topic: str, value: Any) -> None:
+        self._changed.set()
+        if value is None:
+            self.stored.pop(topic, None)
+            return
+        try:
+            check_topic(topic)
+        except TableError as error:
+            raise ValueError(error.reason) from error
+        self.stored[topic] = Table.from_setting(topic, value)
+
+    def _on_shape(self, key: str, value: Any) -> None:
+        topic, _, name = key.partition("/")
+        self._catalog(topic).learn(name, value)
+
+    def _forget_shapes(self) -> None:
+        for shapes in self._catalogs.values():
+            shapes.forget()
+
+
+def _add_progress(status: TableStatus, running: RunningTable, held: frozenset[int]) -> None:
+    publishing = status["publishing"] = running.publishers.status(held)
+    outputs = (publisher.output for publisher in running.publishers.by_partition.values())
+    status["rows"] = sum(one.published.row_count for one in outputs if isinstance(one, RowOutput))
+    status["dead_letters"] = running.letter_count
+    status["troubles"] = [*running.troubles(), *publishing["troubles"]]
+    source = running.input
+    if running.table.read_only or (source is not None and source.is_absent):
+        status["stage"] = Stage.READING
+    elif source is not None and source.lag is not None:
+        status["stage"] = Stage.LOADING
+        status["lag"], status["input_size"] = source.lag, source.size
+        status["behind_s"] = round(source.behind_s, 3)

@@ -1,0 +1,45 @@
+"""How far a state partition has loaded a table's input. Pure."""
+
+import json
+from collections.abc import Mapping
+from typing import NamedTuple, Self
+
+
+class Position(NamedTuple):
+    """The next offset of an input's partition, and the greatest time of the rows before it."""
+
+    offset: int
+    latest_ms: int = 0
+
+
+class InputNote(NamedTuple):
+    """What the owners of a state partition tell their successors about one input.
+
+    Attributes:
+        topic_id: Of the input.
+        envelope: With which its records were read.
+        reading: How often it has been read from its start before.
+        positions: By its partitions; one that is missing is read from its start.
+    """
+
+    topic_id: str = ""
+    envelope: str = ""
+    reading: int = 0
+    positions: Mapping[int, Position] = {}
+
+    @classmethod
+    def decode(cls, text: str | None) -> Self:
+        """Read what `encode` wrote, in this release or a later one."""
+        if not text:
+            return cls()
+        fields = json.loads(text)
+        positions = {int(n): Position(*one[:2]) for n, one in fields["positions"].items()}
+        return cls(fields["topic_id"], fields["envelope"], fields["reading"], positions)
+
+    def encode(self) -> bytes:
+        """Write it as JSON."""
+        return json.dumps(self._asdict(), separators=(",", ":")).encode()
+
+    def anew(self, topic_id: str, envelope: str) -> Self:
+        """Return the note with which an input is read from its start."""
+        return type(self)(topic_id, envelope, self.reading + bool(self.topic_id))

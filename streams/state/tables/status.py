@@ -1,0 +1,45 @@
+"""What a node reports of a table. Pure."""
+
+import enum
+
+from typing_extensions import TypedDict
+
+from streams.state.merged.output import PublishingStatus
+
+
+class Stage(enum.StrEnum):
+    """What a node does for a table."""
+
+    STARTING = "starting"  # or its input's state is not known
+    REFUSED = "refused"
+    LOADING = "loading"  # it follows the input, and publishes
+    READING = "reading"  # it only publishes: the table is read-only, or the region lacks the topic
+
+
+class TableStatus(TypedDict):
+    """A node's share of a table.
+
+    Attributes:
+        in_file: A node's `state.tables` declares it.
+        partitions: The state partitions that the node holds.
+        lag: Offsets of the input that the node has yet to read; None if unknown.
+        input_size: Offsets that the input spans; None if unknown.
+        behind_s: For how long the oldest of those has waited, at least.
+        rows: In the node's partitions of the output.
+        dead_letters: Since the table started on the node.
+    """
+
+    topic: str
+    output: str
+    envelope: str
+    read_only: bool
+    in_file: bool
+    partitions: list[int]
+    stage: Stage
+    lag: int | None
+    input_size: int | None
+    behind_s: float
+    rows: int
+    dead_letters: int
+    publishing: PublishingStatus | None
+    troubles: list[str]
