@@ -25,6 +25,10 @@ _MORE: Final = 0x80  # in each byte of a number but its last
 class View:
     """What a reader makes of the values that it decodes. None stands for no conversion."""
 
+    def weight(self, _type: Type, /) -> int:
+        """Return for how many more values each one of a definition counts against the limit."""
+        return 0
+
     def of_scalar(self, _type: Type, /) -> Conversion | None:
         """Keep the underlying value of a logical type."""
         return None
@@ -80,6 +84,9 @@ class DatumReader:
         if isinstance(type_, list):
             return self._union([defined(branch, self._definitions) for branch in type_])
         type_ = defined(type_, self._definitions)
+        return _weighted(self._definition(type_), self._view.weight(type_))
+
+    def _definition(self, type_: Type) -> _Read:
         match type_["type"]:
             case "record" | "error":
                 return self._records.get(type_["name"]) or self._record(type_)
@@ -129,6 +136,14 @@ def _pair(name: str, datum: Any) -> tuple[str, Any]:
 
 def _converted(read: _Read, convert: Conversion | None) -> _Read:
     return read if convert is None else lambda cursor: convert(read(cursor))
+
+
+def _weighted(read: _Read, weight: int) -> _Read:
+    def counting(cursor: _Cursor) -> Any:
+        cursor.count(weight)
+        return read(cursor)
+
+    return counting if weight else read
 
 
 def _scalar(type_: Type) -> _Read:

@@ -3,17 +3,32 @@
 import functools
 import json
 from collections.abc import Sequence
-from typing import Any
+from typing import Any, Final
 
 from schemas.datum_reader import Conversion, Type, View, defined
 from schemas.writer_schemas import UnfitDataError, WriterSchema, parse
 from streams.state.tables.formats.avro_writing import Compiler
 from streams.state.tables.formats.codecs import CODECS_MAX, SCHEMA_ERRORS, Outline
-from streams.state.tables.formats.scalars import scalar_of
+from streams.state.tables.formats.scalars import SCALE_MAX, scalar_of
 from streams.state.tables.formats.unions import RECORDS, Union, only_branch
+
+_CHARACTERS_PER_VALUE: Final = 64
 
 
 class _JsonView(View):
+    def weight(self, type_: Type, /) -> int:
+        """Count long names and scales, which a document repeats although the data lacks them."""
+        match type_:
+            case {"type": "record" | "error"}:
+                lengths = [len(type_["name"]), *(len(field["name"]) for field in type_["fields"])]
+            case {"type": "enum"}:
+                lengths = [len(type_["name"]), max(map(len, type_["symbols"]), default=0)]
+            case {"logicalType": "decimal", "scale": int(scale)} if 0 < scale <= SCALE_MAX:
+                lengths = [len(str(type_.get("name"))), scale]
+            case _:
+                lengths = [len(str(type_.get("name")))]
+        return sum(length // _CHARACTERS_PER_VALUE for length in lengths)
+
     def of_scalar(self, type_: Type, /) -> Conversion | None:
         return scalar_of(type_).to_json
 

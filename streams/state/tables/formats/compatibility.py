@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from schemas.datum_reader import NAMED, Type, defined
 from schemas.writer_schemas import parse
-from streams.state.tables.formats import connect, exact_json
+from streams.state.tables.formats import connect_types, exact_json
 from streams.state.tables.formats.codecs import CODECS_MAX
 from streams.state.tables.formats.scalars import scalar_of
 from streams.state.tables.formats.shapes import Shape, Trait
@@ -47,7 +47,7 @@ def is_compatible(one: Shape, other: Shape) -> bool:
 
 def _schema_of(shape: Shape) -> _Schema:
     if shape.schema is None:
-        return _Schema(connect.as_avro(exact_json.load(shape.definition.encode())), {})
+        return _Schema(connect_types.as_avro(exact_json.load(shape.definition.encode())), {})
     parsed = parse(shape.schema)
     return _Schema(parsed.root, parsed.definitions)
 

@@ -44,6 +44,8 @@ class Scalar(NamedTuple):
 def scalar_of(type_: Type) -> Scalar:
     """Return the conversions of a definition. As in Avro, an invalid logical type is ignored."""
     kind, logical = type_["type"], type_.get("logicalType")
+    if kind == "fixed" and (type(type_["size"]) is not int or type_["size"] < 0):
+        raise ValueError("a fixed type needs a size")
     if kind in ("bytes", "fixed"):
         return _binary(type_, type_["size"] if kind == "fixed" else None)
     if kind == "enum":
@@ -122,9 +124,9 @@ def _binary(type_: Type, size: int | None) -> Scalar:
 
 
 def _is_decimal(precision: Any, scale: Any, size: int | None) -> bool:
-    if type(precision) is not int or type(scale) is not int:
+    if type(precision) is not int or type(scale) is not int or (size or 0) > DIGITS_MAX:
         return False
-    digits_max = math.inf if size is None else (8 * min(size, DIGITS_MAX) - 1) * math.log10(2)
+    digits_max = math.inf if size is None else (8 * size - 1) * math.log10(2)
     return 0 < precision <= digits_max and 0 <= scale <= min(precision, SCALE_MAX)
 
 
@@ -180,7 +182,7 @@ def _floating(kind: str, value: Any) -> float:
 
 
 def _counted(kind: str, meaning: str, text: Conversion, count: Callable[[str], int]) -> Scalar:
-    """A number counts as the underlying value, as when Avro reads a long as a timestamp."""
+    """Take a number as the underlying value, as when Avro reads a long as a timestamp."""
     integer = integer_of(_BITS[kind])
     return Scalar(text, lambda one: integer(count(one) if type(one) is str else one), meaning)
 
