@@ -65,6 +65,18 @@ func (c *Client) Connect(ctx context.Context, region string, addresses ...string
 	return err
 }
 
+// ConnectTentatively is [Client.Connect] for a region that may not exist. It is dialled, but
+// counts for no read, expiry or log until it first answers, and only then is it among
+// [Federation.Regions]. A region that counts already goes on counting, as all do at a node up to 0.6.0.
+func (c *Client) ConnectTentatively(ctx context.Context, region string, addresses ...string) error {
+	body := object{"region": region, "addresses": append([]string{}, addresses...), "is_tentative": true}
+	_, err := call[object](ctx, c, "/federation/join", body)
+	if isUnknownField(err, "is_tentative") {
+		return c.Connect(ctx, region, addresses...)
+	}
+	return err
+}
+
 // Evict removes a region that is gone for good, so that nothing waits for it. Its name cannot be
 // used again; for a region that may return, use [Client.HandlePartition].
 func (c *Client) Evict(ctx context.Context, region string) error {

@@ -44,14 +44,21 @@ def federation() -> None:
 @click.option(
     "--from-file", is_flag=True, help="Forget stored addresses, and use those in `peers`."
 )
+@click.option(
+    "--tentative",
+    "is_tentative",
+    is_flag=True,
+    help="Let no read or log wait for a new region until it first answers.",
+)
 @asks_node
-def join(
+def join(  # noqa: PLR0913 - one for each option
     region: str,
     addresses: tuple[str, ...],
     url: str,
     access: NodeAccess,
     *,
     from_file: bool,
+    is_tentative: bool,
     as_json: bool,
 ) -> None:
     """Link with REGION at HOST:PORT, or at its previous addresses.
@@ -65,6 +72,8 @@ def join(
     body: dict[str, object] = {"region": region, "addresses": list(addresses)}
     if from_file:  # earlier releases refuse the field
         body["from_file"] = True
+    if is_tentative:
+        body["is_tentative"] = True
     _report(asyncio.run(post_json(url, "/federation/join", body, access)), as_json=as_json)
 
 
@@ -166,8 +175,9 @@ def list_(url: str, access: NodeAccess, *, as_json: bool) -> None:
     table = Table("region", "state", "address", "link", box=None)
     for peer in found["peers"]:
         links = peer["links"] or [{"address": ", ".join(peer["addresses"]), "state": "-"}]
+        state = f"{peer['state']}, tentative" if peer.get("is_tentative") else peer["state"]
         for link in links:
-            table.add_row(peer["region"], peer["state"], link["address"], link["state"])
+            table.add_row(peer["region"], state, link["address"], link["state"])
     peers = {peer["region"] for peer in found["peers"]}
     for row in found.get("regions", ()):
         if row["region"] not in peers:

@@ -97,6 +97,7 @@ def rule_problems(config: RegionConfig, exchange: Exchange) -> Iterator[Problem]
     yield from federation_problems(config.region, own, others)
     read_directly = {*config.fallback.kafka, *config.mirror.sources}
     known = {config.region, *exchange.standings, *read_directly, *config.web.regions}
+    known |= exchange.uncounted
     yield from name_problems(own, known)
 
 

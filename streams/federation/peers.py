@@ -5,7 +5,7 @@ A command stores only what it was given. So the file's addresses count until a `
 
 import re
 from collections.abc import Collection, Iterable, Mapping
-from dataclasses import asdict, dataclass, replace
+from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from schemas.errors import ConfigError, InvalidChangeError
@@ -19,6 +19,7 @@ STATES: Final = (LINKED, LEFT, EVICTED)
 _ADDRESS: Final = re.compile(r"([^\s:,]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})")
 _PORT_MAX: Final = 65_535
 _IS_COPY: Final = "is_copy"
+_IS_TENTATIVE: Final = "is_tentative"
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,14 +29,17 @@ class Peer:
     Attributes:
         addresses: Where its nodes listen for links, `host:port`.
         state: `linked`; `left`: there are no links with it, either way; `evicted`: for ever.
+        is_tentative: It counts for nothing until it first answers. Older nodes count it at once.
     """
 
     addresses: tuple[str, ...] = ()
     state: str = LINKED
+    is_tentative: bool = False
 
     def to_json(self) -> dict[str, Any]:
         """Return it as JSON values."""
-        return asdict(self)
+        mark = {_IS_TENTATIVE: True} if self.is_tentative else {}
+        return {"addresses": self.addresses, "state": self.state, **mark}
 
 
 class Peers:
@@ -88,9 +92,19 @@ class Peers:
         """The only ones that may come in; None for all that have not left."""
         return frozenset(self.linked) if self.members_only else None
 
+    @property
+    def tentative(self) -> frozenset[str]:
+        """Those that have joined tentatively, and that the file does not vouch for."""
+        marked = (name for name, stored in self._stored.items() if stored.is_tentative)
+        return frozenset(marked).difference(self.configured)
+
     def stored_addresses(self, name: str) -> tuple[str, ...]:
         """Return the addresses that a command gave a region; they override the file's."""
         return self._stored.get(name, Peer()).addresses
+
+    def in_state(self, name: str, state: str) -> Peer:
+        """Return what to store of a region that leaves or returns, and otherwise stays the same."""
+        return replace(self._stored.get(name, Peer()), state=state)
 
     def in_effect(self, name: str, stored: Peer) -> Peer:
         """Return what a command's result means at this node."""
@@ -122,7 +136,8 @@ class Peers:
         if setting["state"] not in STATES:
             raise ValueError(f"state = {setting['state']}: upgrade this node")
         addresses = () if setting.get(_IS_COPY) else tuple(setting["addresses"])
-        stored = self._stored[name] = Peer(addresses, setting["state"])
+        is_tentative = bool(setting.get(_IS_TENTATIVE))
+        stored = self._stored[name] = Peer(addresses, setting["state"], is_tentative)
         if addresses or stored.state != LINKED or name in self.configured:
             self.known[name] = self.in_effect(name, stored)
         else:
@@ -149,7 +164,7 @@ class Peers:
             remedy = "it was evicted: start it with an empty Kafka, under another name"
             raise InvalidChangeError("region", name, remedy)
         if addresses == [] and (name in self.known or name in distant):
-            return Peer(self.stored_addresses(name))
+            return self.in_state(name, LINKED)
         if not addresses:
             raise InvalidChangeError("addresses", addresses, "give a list of host:port")
         try:
@@ -168,7 +183,7 @@ class Peers:
         if name not in self.configured:
             remedy = "this node's file does not list it: add it to `peers` and restart"
             raise InvalidChangeError("region", name, remedy)
-        return replace(self.joined(name, []), addresses=())
+        return replace(self.joined(name, []), addresses=(), is_tentative=False)
 
     def get(self, name: str) -> Peer:
         """Return a region.

@@ -1,6 +1,7 @@
 """Serves the operations that list, join, leave and evict regions."""
 
 from collections.abc import Collection
+from dataclasses import replace
 from typing import Any
 
 import structlog
@@ -30,18 +31,17 @@ def add_routes(
     async def show(_: Call) -> object:
         return {
             "region": region,
-            "peers": [_row(name, peer, senders) for name, peer in sorted(peers.known.items())],
+            "peers": [
+                _row(name, peer, senders, is_tentative=name in exchange.uncounted)
+                for name, peer in sorted(peers.known.items())
+            ],
             "taking_state": exchange.transfers.to_json(),
             "giving_state": [progress.to_json() for progress in exchange.transfers.giving()],
             "regions": directory_json(exchange),
         }
 
     async def join(call: Call[Query, api.JoinRequest]) -> object:
-        name, addresses = call.body.region, call.body.addresses
-        if call.body.from_file:
-            peer = peers.joined_from_file(name, addresses)
-        else:
-            peer = peers.joined(name, addresses, exchange.standings.keys() - exchange.evicted())
+        name, peer = call.body.region, _joined(call.body, exchange)
         if not can_link:
             remedy = "this region has no link port: set link.listen and link.tls, and restart"
             raise InvalidChangeError("region", name, remedy)
@@ -51,7 +51,7 @@ def add_routes(
         name = call.body.region
         if _known(name, peers, exchange.standings).state == EVICTED:
             raise InvalidChangeError("region", name, "it was evicted already")
-        return await change(name, Peer(peers.stored_addresses(name), LEFT))
+        return await change(name, peers.in_state(name, LEFT))
 
     async def evict(call: Call[Query, api.EvictionRequest]) -> object:
         name = call.body.region
@@ -75,14 +75,24 @@ def add_routes(
     bind(app, api.EVICT, evict)
 
 
-def _row(name: str, peer: Peer, senders: PeerSenders) -> dict[str, Any]:
+def _joined(asked: api.JoinRequest, exchange: Exchange) -> Peer:
+    """Return what to store of a region that joins. One that counts already goes on counting."""
+    peers, name = exchange.peers, asked.region
+    if asked.from_file:
+        return peers.joined_from_file(name, asked.addresses)
+    peer = peers.joined(name, asked.addresses, exchange.standings.keys() - exchange.evicted())
+    counted = exchange.standings.keys() | (peers.known.keys() - peers.tentative)
+    return replace(peer, is_tentative=True) if asked.is_tentative and name not in counted else peer
+
+
+def _row(name: str, peer: Peer, senders: PeerSenders, *, is_tentative: bool) -> dict[str, Any]:
     statuses = (sender.status for sender in senders.senders if sender.status.peer == name)
     links: list[api.PeerLink] = [
         {"address": link.address, "state": link.state, "error": link.error} for link in statuses
     ]
     return {
         "region": name,
-        **peer.to_json(),
+        **replace(peer, is_tentative=is_tentative).to_json(),
         "stored_addresses": senders.peers.stored_addresses(name),
         "file_addresses": senders.peers.configured.get(name, ()),
         "links": links,

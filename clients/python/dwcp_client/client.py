@@ -156,9 +156,16 @@ class Client(Reads, Writes, Logs):
         """Return what the node's region knows of each other region."""
         return {one["region"]: one for one in (await self._ask("/federation"))["peers"]}
 
-    async def join(self, region: str, addresses: Sequence[str]) -> None:
-        """Link the node's region with another one, whose nodes listen at `host:port`."""
-        body = {"region": region, "addresses": list(addresses)}
+    async def join(
+        self, region: str, addresses: Sequence[str], *, is_tentative: bool = False
+    ) -> None:
+        """Link the node's region with another one, whose nodes listen at `host:port`.
+
+        With `is_tentative`, a new region counts for no read or log until it first answers.
+        """
+        body: dict[str, Any] = {"region": region, "addresses": list(addresses)}
+        if is_tentative:  # earlier releases refuse the field
+            body["is_tentative"] = True
         await self._ask("/federation/join", body)
 
     async def leave(self, region: str) -> None:

@@ -60,7 +60,11 @@ class ServicesModule(Module):
         if (mirror := self._mirror) is not None:
             accepts = node.config.consensus.accept_logs
             directory = Directory(
-                self._others, exchange.evicted, self._behind, mirror.status.departures
+                self._others,
+                exchange.evicted,
+                self._behind,
+                mirror.status.departures,
+                lambda: exchange.unanswered,
             )
             self._logs = ServiceLogs(mirror, exchange.tunnels, queries, directory, accepts=accepts)
             ServiceLogRoutes(self._logs).add_to(server.web)

@@ -20,8 +20,8 @@ from transport.frame import FrameType
 
 TUNNELS_MAX: Final = 4_096  # of one session
 UNREAD_BYTES_MAX: Final = 32 << 20  # of one tunnel; its reader does not wait for anything else
-# Their callers keep a tunnel open for ever, and go on with a new one when it closes.
-STANDING_SERVICES: Final = frozenset({"mirror", "service-log-watch"})
+# Their callers may keep a tunnel open for ever, and go on with a new one when it closes.
+STANDING_SERVICES: Final = frozenset({"mirror", "service-log-watch", "state offsets"})
 
 
 class Tunnel:
@@ -53,6 +53,16 @@ class Tunnel:
             raise body
         self._unread_bytes -= 1 + len(body)
         return body
+
+    async def receive_json(self, timeout_s: float) -> Any:
+        """Wait for a message in JSON; raises `LinkClosedError` or `MalformedMessageError`."""
+        try:
+            async with asyncio.timeout(timeout_s):
+                return json.loads(await self.receive())
+        except TimeoutError:
+            raise LinkClosedError(f"no answer within {timeout_s:g} s") from None
+        except ValueError as error:
+            raise MalformedMessageError(f"the answer of {self.path[-1]}: {error}") from error
 
     def close(self, reason: str = "the conversation is over") -> None:
         """Close both ends."""
@@ -180,13 +190,7 @@ class Tunnels:
             DwcpError: No answer came; it says where the way ended.
         """
         with contextlib.closing(self.open(region, service, partition)) as tunnel:
-            try:
-                async with asyncio.timeout(timeout_s):
-                    return json.loads(await tunnel.receive())
-            except TimeoutError:
-                raise LinkClosedError(f"no answer within {timeout_s:g} s") from None
-            except ValueError as error:
-                raise MalformedMessageError(f"the answer of {region}: {error}") from error
+            return await tunnel.receive_json(timeout_s)
 
     async def serve(self, tunnel: Tunnel, peer: str) -> None:
         """Answer a tunnel that a neighbour opened, or pass it on. Errors go to its caller."""

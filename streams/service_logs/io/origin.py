@@ -40,7 +40,8 @@ class Origin:
             await self._settings.catch_up()
         directory = self._member.directory
         members = self._settings.membership(name).members - {self._region, *directory.evicted()}
-        others = [*dict.fromkeys([*directory.others(), *sorted(members)])]
+        named_peers = [region for region in regions or () if region in directory.unanswered()]
+        others = [*dict.fromkeys([*directory.others(), *sorted(members), *named_peers])]
         gate = self._catalog.gate
         refusals = {region: gate.refusal(topic, region, Use.MIRROR) for region in others}
         if regions is None and members:
@@ -211,8 +212,11 @@ class Origin:
         if is_forced:
             return survey
         for region, reason in survey.unreachable.items():
+            remedy = "Wait for it, or evict it if it is gone for good"
+            if region in self._member.directory.unanswered():
+                remedy = f"{region} has never answered: check its address, or name other `regions`"
             raise RegionUnreachableError(
                 f"all targets must answer to opt in or add one, and {region} does not: {reason}"
-                ". Wait for it, or evict it if it is gone for good"
+                f". {remedy}"
             )
         return survey

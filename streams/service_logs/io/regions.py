@@ -18,12 +18,15 @@ class Directory(NamedTuple):
     Attributes:
         behind: Given two regions, those that the first reaches only through the second.
         departures: Only for the status. A region stays a member of its logs until it is evicted.
+        unanswered: Peers that have never answered. A tentative one is not among `others`, and
+            becomes a target only if an append names it.
     """
 
     others: Callable[[], Collection[str]] = list
     evicted: Callable[[], Collection[str]] = list
     behind: Callable[[str, str], Collection[str]] = lambda _region, _via: ()
     departures: Callable[[], Departures] = dict
+    unanswered: Callable[[], Collection[str]] = list
 
 
 class Tunnels(Protocol):

@@ -27,17 +27,34 @@ class Evidence(NamedTuple):
         live: Origins that a neighbour receives now, or has more of than we do.
         seen: Origins that were live at some time since this node started.
         legacy: Peers on a release without the directory; an entry of theirs is out of date.
+        met: Regions that this node has had a session with, in either direction.
     """
 
     live: AbstractSet[str] = frozenset()
     seen: AbstractSet[str] = frozenset()
     legacy: AbstractSet[str] = frozenset()
+    met: AbstractSet[str] = frozenset()
+
+
+def unanswered(peers: Peers, directory: Directory, evidence: Evidence) -> frozenset[str]:
+    """Return the peers that have never answered.
+
+    A first session brings a region's entry. That is stored, so all our nodes know it for ever.
+    """
+    return peers.members - directory.entries.keys() - evidence.seen - evidence.met
+
+
+def uncounted(region: str, peers: Peers, directory: Directory, evidence: Evidence) -> set[str]:
+    """Return the tentative peers that have never answered, and that no other region links with."""
+    others = (entry for name, entry in directory.entries.items() if name != region)
+    linked_elsewhere = {name for entry in others for name in entry.neighbours}
+    return {*peers.tentative & unanswered(peers, directory, evidence)} - linked_elsewhere
 
 
 def standings(
     region: str, peers: Peers, directory: Directory, evidence: Evidence
 ) -> dict[str, Standing]:
-    """Return the standing of every other region that is known.
+    """Return the standing of every other region that is known, except the `uncounted`.
 
     Our own `leave` and `evict` always hold. Otherwise a region counts as long as configured links
     lead to it, up or down, so it is enough that its neighbours evict it.
@@ -60,4 +77,5 @@ def standings(
         return Standing.ACTIVE
 
     known = present | entries.keys() | peers.known.keys()
-    return {name: standing(name) for name in sorted(known - {region})}
+    known -= {region, *uncounted(region, peers, directory, evidence)}
+    return {name: standing(name) for name in sorted(known)}

@@ -1,9 +1,11 @@
-"""What `federation sync` and `state verify` ask of regions that are not neighbours."""
+"""What `federation sync` and `state verify` ask of other regions."""
 
+import contextlib
 import json
+from collections.abc import Mapping
 from typing import Any, Final
 
-from schemas.errors import MalformedMessageError
+from schemas.errors import LinkClosedError, MalformedMessageError
 from streams.links.io.tunnels import Tunnel
 from streams.state.gossip.exchange import Exchange
 from streams.state.repair.verifier import Verifier
@@ -22,9 +24,21 @@ class RemoteState:
         self._verifier = verifier
         exchange.tunnels.services |= {OFFSETS: self._tell_offsets, VERIFY: self._tell_verdict}
 
-    async def offsets(self, region: str, partition: int) -> dict[str, int]:
-        """Return how far a region has applied each origin; raises `DwcpError` without an answer."""
-        return dict(await self.exchange.tunnels.ask(region, OFFSETS, partition, OFFSETS_S))
+    async def offsets(
+        self, region: str, partition: int, wanted: Mapping[str, int] | None = None
+    ) -> dict[str, int]:
+        """Return how far a region has applied each origin; raises `DwcpError` without an answer.
+
+        A region answers at once. If that falls short of `wanted`, it answers again when it gets
+        there, or gives up after a while. Releases up to 0.6.0 close the tunnel instead.
+        """
+        with contextlib.closing(self.exchange.tunnels.open(region, OFFSETS, partition)) as tunnel:
+            tunnel.send(json.dumps(wanted or {}).encode())
+            vector = await tunnel.receive_json(OFFSETS_S)
+            if not covers(vector, wanted or {}):
+                with contextlib.suppress(LinkClosedError):
+                    vector = await tunnel.receive_json(OFFSETS_S)
+        return dict(vector)
 
     async def verify(self, region: str, partition: int) -> dict[str, Any]:
         """Let a region compare its state with the next region on the way to us.
@@ -38,12 +52,26 @@ class RemoteState:
         return {**verdict, "peer": region}
 
     async def _tell_offsets(self, tunnel: Tunnel) -> None:
-        _, vector = self.exchange.partitions.get(_partition(tunnel)).applied()
-        tunnel.send(json.dumps(vector).encode())
+        def applied() -> dict[str, int]:
+            return self.exchange.partitions.get(_partition(tunnel)).state.vector
+
+        told = dict(applied())
+        tunnel.send(json.dumps(told).encode())
+        wanted = await tunnel.receive_json(OFFSETS_S)
+        if not isinstance(wanted, dict) or any(type(end) is not int for end in wanted.values()):
+            raise MalformedMessageError(f"{OFFSETS} needs an offset for each region")
+        if not covers(told, wanted):
+            await self.exchange.view.progress.until(lambda: covers(applied(), wanted), OFFSETS_S)
+            tunnel.send(json.dumps(applied()).encode())
 
     async def _tell_verdict(self, tunnel: Tunnel) -> None:
         verdict = await self._verifier.verify_partition(tunnel.path[-2], _partition(tunnel))
         tunnel.send(json.dumps(verdict).encode())
+
+
+def covers(vector: Mapping[str, int], wanted: Mapping[str, int]) -> bool:
+    """Tell whether a version vector has reached some offsets."""
+    return all(vector.get(region, 0) >= offset for region, offset in wanted.items())
 
 
 def _partition(tunnel: Tunnel) -> int:

@@ -24,7 +24,9 @@ class StateView:
         merges: The services' own merge functions.
         opened: Decrypts values; None if this node has no keys.
         regions: The active regions, ours too. A fresh read has to show their writes.
-        members: These and the regions that may come back. Tombstones are kept for them.
+        members: These and the regions that may come back. Expiry waits for them.
+        possible_origins: These and tentative peers, which may hold old writes too. Tombstones are
+            kept for them, because dropping one cannot be undone.
         watchers: Called with the entities that changed.
         record_watchers: Called with the origin of each new record, and the record.
     """
@@ -36,7 +38,7 @@ class StateView:
         self.region = store.region
         self.merges = merges
         self.opened = opened
-        self.regions = self.members = frozenset({store.region})
+        self.regions = self.members = self.possible_origins = frozenset({store.region})
         self.progress = Progress()
         self.staleness = Staleness(log_)
         self.watchers: set[Callable[[list[Entity]], None]] = set()
@@ -61,10 +63,13 @@ class StateView:
         places = list(entity.places or ())[-count:] if count else []
         return await last_writes(self._log, self.region, partition, places)
 
-    def set_regions(self, active: set[str], away: set[str]) -> None:
+    def set_regions(
+        self, active: set[str], away: set[str], tentative: frozenset[str] = frozenset()
+    ) -> None:
         """Follow the other regions of the federation."""
         self.regions = frozenset({self.region, *active})
         self.members = self.regions | away
+        self.possible_origins = self.members | tentative
 
     def notify(self, changed: list[Entity]) -> None:
         """Call the watchers, if any entity changed."""

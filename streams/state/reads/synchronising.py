@@ -1,6 +1,7 @@
 """Waits until other regions have applied the newest write of an entity."""
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable, Mapping
 from typing import Any, Final
@@ -17,14 +18,16 @@ from streams.state.crdt.entity import Entity
 from streams.state.crdt.entity_records import entity_record
 from streams.state.crdt.locations import unpack_location
 from streams.state.gossip.origins import PRESENT
-from streams.state.gossip.remote import RemoteState
+from streams.state.gossip.remote import RemoteState, covers
 from streams.state.gossip.routes import OriginPartition
 from streams.state.partitions.view import StateView
 from streams.state.reads.entity import NotFoundError
 from streams.state.repair.digests import Gossip
 from streams.state.repair.filtering import clear_writes
 
-_LOOK_S: Final = 0.1  # peers say what they hold with each heartbeat
+_FIRST_PAUSE_S: Final = 0.01  # between questions to a region that does not wait for the write
+_PAUSE_S_MAX: Final = 0.1
+_NOT_APPLIED: Final = "not applied yet"
 
 
 class EntitySync:
@@ -49,14 +52,14 @@ class EntitySync:
 
     def _regions(self, named: list[str]) -> list[str]:
         """Return the named regions, or else all; raises `InvalidChangeError` for an unknown one."""
-        standings = self._remote.exchange.standings
-        present = [region for region, standing in standings.items() if standing in PRESENT]
+        exchange = self._remote.exchange
+        present = [region for region, standing in exchange.standings.items() if standing in PRESENT]
         linked = sorted({*self._peers.linked, *present})
         for region in named:
             if region not in linked:
                 remedy = f"linked regions are {', '.join(linked) or 'none'}"
                 raise InvalidChangeError("regions", region, remedy)
-        return named or linked
+        return named or [region for region in linked if region not in exchange.uncounted]
 
     async def wait(self, name: str, named: list[str], wait_s: float) -> list[str]:
         """Wait for an entity of this node, and return the regions that have its newest write.
@@ -75,16 +78,11 @@ class EntitySync:
         if named and withheld:
             raise InvalidChangeError("regions", *min(withheld.items()))
         wanted = self._offsets_of(entity, partition)
-        lacking = dict.fromkeys(regions, "")
-        while True:
-            causes = await asyncio.gather(*(self._lacks(r, partition, wanted) for r in lacking))
-            lacking = {r: cause for r, cause in zip(lacking, causes, strict=True) if cause}
-            if not lacking:
-                return [region for region in regions if region not in withheld]
-            if time.monotonic() - began_s > wait_s:
-                why = "; ".join(self._why(r) or f"{r}, {cause}" for r, cause in lacking.items())
-                raise NotYetError(f"{name} is not there after {wait_s:g} s: {why}")
-            await asyncio.sleep(_LOOK_S)
+        waits = (self._wait_for(region, partition, wanted, began_s + wait_s) for region in regions)
+        causes = zip(regions, await asyncio.gather(*waits), strict=True)
+        if why := "; ".join(self._why(region, cause) for region, cause in causes if cause):
+            raise NotYetError(f"{name} is not there after {wait_s:g} s: {why}")
+        return [region for region in regions if region not in withheld]
 
     def _withheld_from(self, regions: list[str], entity: Entity, origin: str) -> dict[str, str]:
         """Return the regions whose offsets pass a write that they never get, each with a remedy."""
@@ -113,16 +111,21 @@ class EntitySync:
         return any(write.region == self._view.region for write in writes)
 
     async def _apply_all(self, partition: int, wait_s: float) -> None:
-        """Apply what was written here before; a mark of time follows within a second."""
+        """Apply what was written here before.
+
+        The version vector would not tell: it passes a transaction's marker only with the next mark.
+        """
         end = (await self._log.end_offsets(topics.STATE, [partition]))[partition]
+        partitions = self._remote.exchange.partitions
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                await self._view.progress.until(lambda: partition in partitions.active, None)
+                if not (owned := partitions.get(partition)).has_reached(end):
+                    await owned.catch_up(end)
+                if owned.has_reached(end):  # unless it is paused
+                    return
         region = self._view.region
-
-        def is_applied() -> bool:
-            state = self._store.partitions.get(partition)
-            return state is not None and state.vector.get(region, 0) >= end
-
-        if not await self._view.progress.until(is_applied, wait_s):
-            raise NotYetError(f"{region} itself has not applied all of partition {partition} yet")
+        raise NotYetError(f"{region} itself has not applied all of partition {partition} yet")
 
     def _offsets_of(self, entity: Entity, partition: int) -> dict[str, int]:
         """Return the offsets that cover an entity's last write; a clock may hide which that is."""
@@ -134,28 +137,47 @@ class EntitySync:
         own_end = max((one.offset + 1 for one in locations if not one.is_copy), default=0)
         return join_positions({newest.region: newest.offset + 1}, {self._view.region: own_end})
 
-    async def _lacks(self, region: str, partition: int, wanted: Mapping[str, int]) -> str:
+    async def _wait_for(
+        self, region: str, partition: int, wanted: Mapping[str, int], deadline_s: float
+    ) -> str:
+        """Return why a region is not known to reach some offsets in time; empty if it does."""
+        cause = _NOT_APPLIED
+        if not self._remote.exchange.has_link(OriginPartition(region, partition)):
+            # No heartbeat tells of such a region, so it is asked once, however short the wait.
+            cause = await self._lacks(region, partition, wanted, waits=False)
+        pause_s = _FIRST_PAUSE_S
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(deadline_s - time.monotonic()):
+                while cause and (cause := await self._lacks(region, partition, wanted, waits=True)):
+                    await asyncio.sleep(pause_s)
+                    pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+        return "" if self._has_reported(region, partition, wanted) else cause
+
+    async def _lacks(
+        self, region: str, partition: int, wanted: Mapping[str, int], *, waits: bool
+    ) -> str:
         """Return why a region is not known to have reached some offsets; empty if it has."""
+        if self._has_reported(region, partition, wanted):
+            return ""
+        try:
+            offsets = await self._remote.offsets(region, partition, wanted if waits else None)
+        except DwcpError as error:
+            return str(error)
+        return "" if covers(offsets, wanted) else _NOT_APPLIED
+
+    def _has_reported(self, region: str, partition: int, wanted: Mapping[str, int]) -> bool:
+        """Tell whether a heartbeat has covered some offsets. It comes over a one-way link too."""
         digest = self._gossip.peers.get(region)
         known = None if digest is None else digest.partitions.get(partition)
-        if known is not None and _covers(known.vector, wanted):
-            return ""
-        offsets: dict[str, int] = {}
-        if not self._remote.exchange.has_link(OriginPartition(region, partition)):
-            try:
-                offsets = await self._remote.offsets(region, partition)
-            except DwcpError as error:
-                return str(error)
-        return "" if _covers(offsets, wanted) else "not applied yet"
+        return known is not None and covers(known.vector, wanted)
 
-    def _why(self, region: str) -> str:
-        links = self._status()["links_out"]
-        return "; ".join(
+    def _why(self, region: str, cause: str) -> str:
+        links = [
             f"{region}, link {link['state']} {link['error']}".strip()
-            for link in links
+            for link in self._status()["links_out"]
             if link["peer"] == region
-        )
-
-
-def _covers(vector: Mapping[str, int], wanted: Mapping[str, int]) -> bool:
-    return all(vector.get(region, 0) >= offset for region, offset in wanted.items())
+        ]
+        causes = links or [f"{region}, {cause}"]
+        if region in self._remote.exchange.unanswered:
+            causes.append(f"{region} has never answered: check its address")
+        return "; ".join(causes)

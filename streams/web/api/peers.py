@@ -1,6 +1,6 @@
 """The operations by which a region chooses its peers. All its nodes follow."""
 
-from typing import Final, Literal
+from typing import Final, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -29,6 +29,8 @@ class Peer(_Membership):
     stored_addresses: list[str]
     file_addresses: list[str]
     links: list[PeerLink]
+    is_tentative: NotRequired[Literal[True]]
+    """It has joined tentatively and never answered, so it is not among `regions`"""
 
 
 _In = TypedDict("_In", {"in": str})
@@ -78,6 +80,8 @@ class JoinRequest(NamedRegion):
 
     addresses: Items[str]
     from_file: bool = False
+    is_tentative: bool = False
+    """A new region is dialled, but counts for no read or log until it first answers"""
 
 
 class EvictionRequest(NamedRegion):

@@ -56,6 +56,7 @@ class StateReceiver(Channel):
     async def admit(self, log_id: str) -> None:
         """Refuse a peer whose log is not the one that our offsets refer to."""
         await self._exchange.note_origin(self._port.peer, log_id)
+        self._exchange.note_answer(self._port.peer)
 
     async def open(self) -> Mapping[int, int]:
         """Return the offsets from which we want the peer's log."""
