@@ -51,7 +51,7 @@ from schemas.changes import (
     seen_positions,
 )
 from schemas.clocks import STAMP_MAX, stamp_wall_ms
-from schemas.errors import ClockTooFarError, ConfigError, DwcpError
+from schemas.errors import ClockTooFarError, ConfigError, DwcpError, OutcomeUnknownError
 from schemas.event_times import EVENT_TIME, TIMED, event_time_error, is_timed, with_event_time
 from schemas.field_writes import field_deltas, needs_seen
 from schemas.ids import Dot
@@ -61,6 +61,7 @@ from schemas.tokens import read_token
 from schemas.written_changes import Content
 
 _LAST_STAMPS_MAX: Final = 50_000  # entities whose own last write a change is checked against
+_STALLED_S: Final = 1.0  # without an acknowledgement; then a cancelled producer gives up
 _OBSERVED: Final = "what was observed"
 OBSERVED_MS_MAX: Final = DRIFT_MS_MAX - 100  # deprecated and unused; released programs import it
 
@@ -156,10 +157,32 @@ class StateProducer:
         trace: TracebackType | None,
     ) -> None:
         self._close()
-        await asyncio.gather(*self._flushers)
-        if self._answering is not None:
-            self._answering.cancel()
-            await asyncio.gather(self._answering, return_exceptions=True)
+        try:
+            if isinstance(error, asyncio.CancelledError):
+                await self._drain()
+            else:
+                await asyncio.gather(*self._flushers)
+        finally:
+            await self._give_up()
+
+    async def _drain(self) -> None:
+        """Wait only while Kafka takes changes: the cancellation may be the caller's timeout."""
+        while True:
+            unsettled_count = len(self._unsettled)
+            _, running = await asyncio.wait(self._flushers, timeout=_STALLED_S)
+            if not running or len(self._unsettled) == unsettled_count:
+                return
+
+    async def _give_up(self) -> None:
+        """End all tasks, and fail the changes that are left."""
+        tasks = [task for task in (*self._flushers, self._answering) if task is not None]
+        for task in tasks:
+            task.cancel()
+        for stored in list(self._unsettled):
+            if not stored.done():
+                text = "the producer was cancelled before Kafka had acknowledged the change"
+                stored.set_exception(OutcomeUnknownError(text))
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _learn(self) -> None:
         """Learn from Kafka where we are, and how many partitions there are.

@@ -209,7 +209,7 @@ func (r *keyring) create(ctx context.Context, subject string) (key, error) {
 	content, _ := json.Marshal(storedKey{subject, secret, float64(time.Now().UnixMilli()) / 1000})
 	record := &kgo.Record{Topic: keysTopic, Key: []byte(id), Value: []byte(masters[0].encrypt(content))}
 	client := r.client()
-	if err := r.sender.send(ctx, client, record); err != nil {
+	if _, err := r.sender.send(ctx, client, record); err != nil {
 		if client != r.client() {
 			return r.create(ctx, subject)
 		}

@@ -18,6 +18,7 @@ const (
 	lockWait     = 20 * time.Second
 	lockHold     = 5 * time.Second // how long a node may keep a waiter's request
 	leaveTimeout = time.Second
+	leaveGrace   = 100 * time.Millisecond // of that time, how much a caller waits past its deadline
 
 	keyOutage          = 17500 * time.Millisecond // keys can be away for 17 s while Kafka replaces a broker
 	minRenewalInterval = 2500 * time.Millisecond
@@ -143,13 +144,26 @@ func (k *Keys) askInTurn(ctx context.Context, key string, command object, place 
 // leaveQueue repeats a cancelled request without a wait, to learn whether it has taken the lock.
 // It reports whether the lock is known not to be ours; otherwise a lease may have to run out.
 func (k *Keys) leaveQueue(ctx context.Context, key string, last request) bool {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
-	defer cancel()
-	taken, err := k.send(ctx, key, last)
-	if err == nil {
-		_, err = k.CompareAndSwap(ctx, key, taken.Version, nil, 0)
+	hasLeft := make(chan bool, 1)
+	go func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), leaveTimeout)
+		defer cancel()
+		taken, err := k.send(ctx, key, last)
+		if err == nil {
+			_, err = k.CompareAndSwap(ctx, key, taken.Version, nil, 0)
+		}
+		hasLeft <- err == nil || Reason(err) == "Conflict"
+	}()
+	var overdue <-chan time.Time
+	if deadline, ok := ctx.Deadline(); ok {
+		overdue = time.After(time.Until(deadline) + leaveGrace)
 	}
-	return err == nil || Reason(err) == "Conflict"
+	select {
+	case isKnown := <-hasLeft:
+		return isKnown
+	case <-overdue:
+		return false
+	}
 }
 
 func (k *Keys) take(ctx context.Context, key string, options LockOptions, place *waiter) (*Lock, int64, error) {

@@ -172,8 +172,8 @@ func readRegion(ctx context.Context, client *kgo.Client) (string, int, error) {
 // Region returns the region that the Kafka cluster belongs to.
 func (p *Producer) Region() string { return p.region }
 
-// Send writes changes in order and waits until they are durable. If one is invalid, none is sent.
-// After an error from Kafka some may be stored, even later, and repeating an Add would count it twice.
+// Send writes changes in order and waits until they are durable or ctx ends. If one is invalid, none is sent.
+// After [ErrOutcomeUnknown] some may be stored, even later, and repeating an Add would count it twice.
 // Until the region follows merge rules 2, a change with a TTL becomes a dead letter.
 func (p *Producer) Send(ctx context.Context, changes ...Change) (Token, error) {
 	events := make([]event, len(changes))
@@ -195,8 +195,8 @@ func (p *Producer) send(ctx context.Context, events []event) (Token, error) {
 		id := fmt.Sprintf("%s/%d", p.config.Name, p.sequence.Add(1))
 		records[i] = &kgo.Record{Topic: stateTopic, Key: []byte(e.entity), Value: e.encode(id, p.region)}
 	}
-	if err := p.sender.send(ctx, p.kafka, records...); err != nil {
-		return "", fmt.Errorf("dwcp: writing to %s: %w", stateTopic, err)
+	if mayBeStored, err := p.sender.send(ctx, p.kafka, records...); err != nil {
+		return "", withOutcome(fmt.Errorf("dwcp: writing to %s: %w", stateTopic, err), mayBeStored)
 	}
 	return tokenOf(p.region, records), nil
 }
@@ -246,7 +246,7 @@ func (p *Producer) Decrypt(ctx context.Context, subject, text string) ([]byte, e
 	return decrypt(text, func(id string) (key, error) { return p.keys.find(ctx, subject, id) })
 }
 
-// Close releases all connections.
+// Close releases all connections. It does not wait for changes that Send has given up on.
 func (p *Producer) Close() {
 	p.kafka.Close()
 	if p.keys != nil {

@@ -1,18 +1,18 @@
 package dwcp
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"slices"
 	"sync"
-	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-const refusalPoll = 50 * time.Millisecond
-
-// sender writes to one topic, and honours deadlines while connections are refused. franz-go alone
-// would not: it takes a request to such a connection for one that may have arrived.
+// sender writes to one topic, and honours deadlines. franz-go alone would not: it keeps a record
+// that may have arrived until a broker answers, so as not to write it twice.
 type sender struct {
 	cluster        *ownCluster
 	partitionCount int      // 0 if unknown
@@ -20,35 +20,31 @@ type sender struct {
 }
 
 // send waits until records are durable. Those that it gives up on may still be written later.
-func (s *sender) send(ctx context.Context, client *kgo.Client, records ...*kgo.Record) error {
+func (s *sender) send(ctx context.Context, client *kgo.Client, records ...*kgo.Record) (mayBeStored bool, err error) {
 	partitions := s.partitionsOf(records)
-	if err := s.awaitAbandoned(ctx, partitions); err != nil {
-		return s.cluster.explain(err)
+	if err := cmp.Or(ctx.Err(), s.awaitAbandoned(ctx, partitions)); err != nil {
+		return false, s.cluster.explain(err)
 	}
-	var err error
+	var results kgo.ProduceResults
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		err = client.ProduceSync(ctx, records...).FirstErr()
+		results = client.ProduceSync(ctx, records...)
 	}()
 	select {
 	case <-done:
-		return s.cluster.explain(err)
+		return slices.ContainsFunc(results, isNotRefused), s.cluster.explain(results.FirstErr())
 	case <-ctx.Done():
-	}
-	for {
-		select {
-		case <-done:
-			return s.cluster.explain(err)
-		case <-time.After(refusalPoll):
+		for partition := range partitions {
+			s.abandoned.Store(partition, done)
 		}
-		if cause := s.cluster.refused(); cause != nil {
-			for partition := range partitions {
-				s.abandoned.Store(partition, done)
-			}
-			return errors.Join(ctx.Err(), cause)
-		}
+		return true, s.cluster.explain(ctx.Err())
 	}
+}
+
+func isNotRefused(result kgo.ProduceResult) bool {
+	var refusal *kerr.Error
+	return !errors.As(result.Err, &refusal) || refusal.Retriable || refusal == kerr.UnknownServerError
 }
 
 // awaitAbandoned keeps records from queueing behind expired ones, with which they would fail.

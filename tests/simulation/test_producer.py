@@ -265,6 +265,32 @@ async def test_closing_ends_well_when_a_change_fails() -> None:
     assert isinstance(stored.exception(), LogUnavailableError)
 
 
+@pytest.mark.parametrize("is_waiting_in_body", [True, False])
+async def test_a_timeout_around_it_holds_while_kafka_is_silent(is_waiting_in_body):
+    log, stored = GatedLog(), []
+    log.gate.clear()
+
+    async def write():
+        async with asyncio.timeout(2), producer_on(log) as states:
+            stored.append(await states.put("vm", {}))
+            if is_waiting_in_body:
+                await states.flush()
+
+    writing = asyncio.ensure_future(write())
+    await asyncio.sleep(3.5)
+
+    assert isinstance(writing.exception(), TimeoutError)
+    assert isinstance(stored[0].exception(), OutcomeUnknownError)
+
+
+async def test_a_cancelled_program_still_sends_what_is_pending():
+    with pytest.raises(TimeoutError):  # noqa: PT012 - the block is what is cancelled
+        async with asyncio.timeout(1), producer_on(GatedLog(), linger_ms=5_000) as states:
+            stored = await states.put("vm", {})
+            await asyncio.sleep(2)
+    assert isinstance(stored.result(), Dot)
+
+
 async def test_a_producer_that_is_not_open_takes_nothing() -> None:
     states = producer_on(GatedLog())
     with pytest.raises(DwcpError, match="not open"):
