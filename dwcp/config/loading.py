@@ -95,7 +95,7 @@ def _read(path: Path) -> tuple[dict[str, Any], list[ConfigError]]:
 def validate(model: type[S], written: dict[str, Any]) -> Report[S]:
     """Translate older keys, validate, and report all problems."""
     content, warnings = translate_config(_without_empty_sections(model, written))
-    novacron = translate_novacron(content)
+    novacron = translate_novacron(model, content)
     try:
         config, problems, invalid = model.model_validate(novacron.content), [], []
     except ValidationError as error:
@@ -108,6 +108,8 @@ def validate(model: type[S], written: dict[str, Any]) -> Report[S]:
         for problem in islice(_problems(config), PROBLEMS_MAX)
         if not any(_follows_from(problem, location) for location in invalid)
     ]
+    if not invalid:  # else a protection may be missing only because its setting was left out
+        novacron.enforce(config)
     warnings += [text for _, section in sections_of(config) for text in section.warnings()]
     problems = [*novacron.problems, *map(novacron.traced, problems)]
     return Report(config, problems, warnings + novacron.warnings)

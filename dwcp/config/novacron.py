@@ -1,101 +1,64 @@
-"""Loads NovaCron's original `dwcp:` block, as the table in `original_keys` describes."""
+"""Loads a file of NovaCron's: its `dwcp:` block, and the sections beside that.
+
+A key is translated, or gets a warning. It is refused if ignoring it could turn a safeguard off.
+"""
 
 import copy
 import difflib
-import math
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any, Final
+from itertools import islice
+from typing import Any, Final, NamedTuple
 
-from dwcp.config.messages import redacted
+from dwcp.config import novacron_values as read
+from dwcp.config.access import Section
+from dwcp.config.messages import redacted, section_type
+from dwcp.config.novacron_keys import ADVICE, ALIASES, FOREIGN_SECTIONS, SHARED_SECTIONS, snake_case
+from dwcp.config.novacron_security import DEMANDS, Demand, is_protective, protective_keys
 from dwcp.config.original_keys import ORIGINAL_KEYS
 from schemas.errors import ConfigError
 
-_UNITS_S: Final = {"ns": 1e-9, "us": 1e-6, "µs": 1e-6, "ms": 1e-3, "s": 1, "m": 60, "h": 3_600}
-_DURATION: Final = rf"(\d++(?:\.\d++)?)({'|'.join(_UNITS_S)})"
-_SECTIONS: Final = {key.partition(".")[0] for key in ORIGINAL_KEYS if "." in key}
-
-
-def _same(value: Any) -> Any:
-    return value
-
-
-def _flag(value: Any) -> bool:
-    if not isinstance(value, bool):
-        raise TypeError("write true or false")
-    return value
-
-
-def _count(value: Any) -> int:
-    if type(value) is not int or value < 0:
-        raise ValueError("write a whole number from 0 up")
-    return value
-
-
-def _seconds(value: Any) -> float:
-    if not re.fullmatch(f"0|(?:{_DURATION})+", str(value)):
-        raise ValueError("write a duration with its unit, such as 200ms, 30s or 1h30m")
-    return sum(float(number) * _UNITS_S[unit] for number, unit in re.findall(_DURATION, str(value)))
-
-
-def _milliseconds(value: Any) -> int:
-    return round(_seconds(value) * 1_000)
-
-
-def _zstd_level(value: Any) -> int:
-    levels = {"0": 0, "1": 1, "2": 3, "3": 9, "none": 0, "fast": 1, "balanced": 3, "max": 9}
-    if str(value) not in levels:
-        raise ValueError("write 0 (none), 1 (fast), 2 (balanced) or 3 (max)")
-    return levels[str(value)]
-
-
-def _peers(endpoints: Any) -> dict[str, Any]:
-    try:
-        return {
-            region: f"{at['address']}:{at['port']}" if isinstance(at, dict) else at
-            for region, at in endpoints.items()
-        }
-    except (AttributeError, KeyError) as error:
-        raise ValueError("write {us-east: {address: host, port: 7400}}") from error
-
-
 # Where several keys lead to one setting, the first of them here wins.
 _CONVERSIONS: Final[dict[str, tuple[str, Callable[[Any], Any]]]] = {
-    "enabled": ("link.enabled", _flag),
-    "cluster_id": ("region", _same),
-    "cluster_endpoints": ("peers", _peers),
-    "hde_enabled": ("hde.enabled", _flag),
-    "compression.enabled": ("hde.enabled", _flag),
-    "log_compression": ("hde.enabled", _flag),
-    "dictionary_size": ("baselines.size_kib", lambda size: math.ceil(_count(size) / 1_024)),
-    "baseline_interval": ("baselines.interval_s", _seconds),
-    "compression.baseline_interval": ("baselines.interval_s", _seconds),
-    "compression.dictionary_update_interval": ("baselines.interval_s", _seconds),
-    "compression.max_delta_chain": ("baselines.chain_max", _count),
-    "compression_level": ("hde.compression_level", _count),
-    "compression.level": ("hde.compression_level", _zstd_level),
-    "bandwidth_threshold": ("hde.bandwidth_threshold", _same),
-    "data_streams": ("link.data_streams_max", _count),
-    "transport.max_streams": ("link.data_streams_max", _count),
-    "transport.min_streams": ("link.data_streams_min", _count),
-    "transport.initial_streams": ("link.data_streams_min", _count),
-    "transport.congestion_algorithm": ("link.congestion_control", _same),
-    "transport.pacing_rate": ("link.pacing_mbit_s", lambda rate: _count(rate) * 8 / 1e6),
-    "connection_timeout": ("link.connect_ms", _milliseconds),
-    "transport.connect_timeout": ("link.connect_ms", _milliseconds),
-    "transport.read_timeout": ("link.silence_ms", _milliseconds),
-    "transport.write_timeout": ("link.stall_ms", _milliseconds),
-    "tls_enabled": ("link.plain", lambda enabled: not _flag(enabled)),
-    "certificate_path": ("link.tls.cert", _same),
-    "private_key_path": ("link.tls.key", _same),
-    "ca_path": ("link.tls.ca", _same),
-    "prediction.enabled": ("forecast.enabled", _flag),
-    "sync.enabled": ("state.replicated", _flag),
-    "consensus.enabled": ("consensus.enabled", _flag),
-    "partition.enabled": ("placement.enabled", _flag),
-    "partition.rebalance_threshold": ("placement.rebalance_above", _same),
-    "partition.rebalance_interval": ("placement.interval_s", _seconds),
+    "enabled": ("link.enabled", read.flag),
+    "cluster_id": ("region", read.same),
+    "cluster_endpoints": ("peers", read.peers),
+    "hde_enabled": ("hde.enabled", read.flag),
+    "compression.enabled": ("hde.enabled", read.flag),
+    "log_compression": ("hde.enabled", read.flag),
+    "dictionary_size": ("baselines.size_kib", read.kibibytes),
+    "baseline_interval": ("baselines.interval_s", read.seconds),
+    "compression.baseline_interval": ("baselines.interval_s", read.seconds),
+    "compression.dictionary_update_interval": ("baselines.interval_s", read.seconds),
+    "compression.delta_encoding.baseline_interval_sec": ("baselines.interval_s", read.count),
+    "compression.dictionary.update_interval_sec": ("baselines.interval_s", read.count),
+    "compression.max_delta_chain": ("baselines.chain_max", read.count),
+    "compression_level": ("hde.compression_level", read.count),
+    "compression.level": ("hde.compression_level", read.zstd_level),
+    "bandwidth_threshold": ("hde.bandwidth_threshold", read.same),
+    "data_streams": ("link.data_streams_max", read.count),
+    "transport.max_streams": ("link.data_streams_max", read.count),
+    "transport.min_streams": ("link.data_streams_min", read.count),
+    "transport.initial_streams": ("link.data_streams_min", read.count),
+    "transport.congestion_algorithm": ("link.congestion_control", read.same),
+    "transport.pacing_rate": ("link.pacing_mbit_s", read.megabits),
+    "transport.packet_pacing.rate_limit_mbps": ("link.pacing_mbit_s", read.same),
+    "connection_timeout": ("link.connect_ms", read.milliseconds),
+    "transport.connect_timeout": ("link.connect_ms", read.milliseconds),
+    "transport.read_timeout": ("link.silence_ms", read.milliseconds),
+    "transport.write_timeout": ("link.stall_ms", read.milliseconds),
+    "tls_enabled": ("link.plain", lambda enabled: not read.flag(enabled)),
+    "certificate_path": ("link.tls.cert", read.path),
+    "private_key_path": ("link.tls.key", read.path),
+    "ca_path": ("link.tls.ca", read.path),
+    "prediction.enabled": ("forecast.enabled", read.flag),
+    "sync.enabled": ("state.replicated", read.flag),
+    "consensus.enabled": ("consensus.enabled", read.flag),
+    "partition.enabled": ("placement.enabled", read.flag),
+    "partition.rebalance_threshold": ("placement.rebalance_above", read.same),
+    "partition.rebalance_interval": ("placement.interval_s", read.seconds),
+    "partition.rebalance_interval_sec": ("placement.interval_s", read.count),
 }
 # What `false` sets. These go before the conversions.
 _SWITCHES: Final[dict[str, dict[str, int]]] = {
@@ -114,7 +77,32 @@ _CEILINGS: Final = {
     "baselines.chain_max": 100,
 }
 # These decide what leaves the region and how, so a contradiction is an error.
-_SAFEGUARDS: Final = ("link.plain", "link.enabled", "state.replicated")
+_SAFEGUARDS: Final = ("link.plain", "link.enabled", "link.members_only", "state.replicated")
+_ZSTD_LEVEL_MAX: Final = 19
+
+_EFFECTIVE: Final = {*_SWITCHES, *_CONVERSIONS, *DEMANDS}
+_KEYS: Final = {*_EFFECTIVE, *ORIGINAL_KEYS, *ALIASES, *ADVICE}
+_SECTIONS: Final = {key[: dot.start()] for key in _KEYS for dot in re.finditer(r"\.", key)}
+# A slip in one of these names would lose a setting.
+_WEIGHTY: Final = {*_EFFECTIVE, *_SECTIONS, *(key for key in ALIASES if ALIASES[key] in _EFFECTIVE)}
+_RELEASED: Final = {*ORIGINAL_KEYS, "consensus.enabled"}
+_MISPLACED: Final = ("residency", "compliance", "encryption", "link")
+_BESIDE: Final = "DWCP's own settings go beside `dwcp:`, without indentation"
+_ENTRIES_MAX: Final = 2 * len(_KEYS)
+_NAMED_MAX: Final = 20
+
+
+class Entry(NamedTuple):
+    """A setting of NovaCron's.
+
+    Attributes:
+        origin: Its dotted name as written.
+        key: Its name in the tables.
+    """
+
+    origin: str
+    key: str
+    value: Any
 
 
 @dataclass
@@ -125,6 +113,22 @@ class Translation:
     problems: list[ConfigError] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
     origins: dict[str, str] = field(default_factory=dict)
+    demands: dict[Demand, Entry] = field(default_factory=dict)
+    is_released_form: bool = False
+
+    def enforce(self, config: Section) -> None:
+        """Refuse the security settings that the resulting configuration does not keep."""
+        for demand, entry in self.demands.items():
+            if demand.is_met(config):
+                continue
+            if self.is_released_form:  # its node must still start after an upgrade
+                self.warnings.append(f"{entry.origin} is not kept: {demand.remedy}")
+            else:
+                self.refuse(entry, f"this protection is not kept: {demand.remedy}")
+
+    def refuse(self, entry: Entry, remedy: str) -> None:
+        """Add an error about a setting."""
+        self.problems.append(ConfigError(entry.origin, redacted(entry.origin, entry.value), remedy))
 
     def traced(self, problem: ConfigError) -> ConfigError:
         """Name the key that the user wrote, in an error about a translated setting."""
@@ -153,62 +157,162 @@ class Translation:
             self.warnings.append(f"{origin} has no effect: {winner} takes precedence")
 
 
-def translate_novacron(content: dict[str, Any]) -> Translation:
-    """Translate a `dwcp:` block, and the original keys beside it.
+def translate_novacron(model: type[Section], content: dict[str, Any]) -> Translation:
+    """Translate a `dwcp:` block, and NovaCron's keys beside it, into the settings of a model.
 
     Without that block nothing is translated: a stray `enabled: false` is an indentation slip.
     """
     if not isinstance(content.get("dwcp", ""), dict | None):
         return Translation(content)
     translation = Translation(copy.deepcopy(content))
+    entries = list(_take_entries(translation.content))
+    if len(entries) > _ENTRIES_MAX:  # suggesting a key for each would take long
+        remedy = f"give at most {_ENTRIES_MAX} of NovaCron's keys"
+        translation.problems.append(ConfigError("dwcp", None, remedy))
+        entries = []
+    foreign = _take_foreign_sections(translation)
+    entries += (entry for entry in foreign if entry.key in DEMANDS)
+    translation.is_released_form = not foreign and all(
+        entry.origin.removeprefix("dwcp.") in _RELEASED for entry in entries
+    )
     order = {key: at for at, key in enumerate([*_SWITCHES, *_CONVERSIONS])}
-    entries = list(_take_original_keys(translation.content))
-    entries.sort(key=lambda entry: order.get(entry[0].removeprefix("dwcp."), len(order)))
-    for origin, value in entries:
+    for entry in sorted(entries, key=lambda entry: order.get(entry.key, len(order))):
         try:
-            _translate(translation, origin, value)
+            _translate(translation, model, entry)
         except (ValueError, TypeError, OverflowError) as error:
-            translation.problems.append(ConfigError(origin, redacted(origin, value), str(error)))
-        if len(translation.problems) > len(ORIGINAL_KEYS):
-            break  # not such a block at all; suggesting a key for each entry takes long
+            translation.refuse(entry, str(error))
     return translation
 
 
-def _take_original_keys(content: dict[str, Any]) -> Iterator[tuple[str, Any]]:
-    """Remove the original keys from the settings, and yield them by their dotted names."""
+def _take_entries(content: dict[str, Any]) -> Iterator[Entry]:
+    """Remove the keys that concern a node from the settings, and yield them."""
     for name, value in (content.pop("dwcp") or {}).items():
-        if name in _SECTIONS and isinstance(value, dict | None):
-            yield from ((f"dwcp.{name}.{key}", child) for key, child in (value or {}).items())
-        else:
-            yield f"dwcp.{name}", value
+        yield from _entries(f"dwcp.{name}", snake_case(name), value)
+    for name in SHARED_SECTIONS:
+        yield from _entries(name, name, content.pop(name, None))
     for key in ORIGINAL_KEYS:
         parent, _, name = key.rpartition(".")
         section = content.get(parent) if parent else content
         if isinstance(section, dict) and name in section:
-            yield key, section.pop(name)
+            yield Entry(key, key, section.pop(name))
             if parent and not section:
                 del content[parent]
 
 
-def _translate(translation: Translation, origin: str, value: Any) -> None:
-    key = origin.removeprefix("dwcp.")
+def _entries(origin: str, key: str, value: Any) -> Iterator[Entry]:
+    if key in _SECTIONS and isinstance(value, dict | None):
+        for name, child in (value or {}).items():
+            yield from _entries(f"{origin}.{name}", f"{key}.{snake_case(name)}", child)
+    else:
+        yield Entry(origin, ALIASES.get(key, key), value)
+
+
+def _take_foreign_sections(translation: Translation) -> list[Entry]:
+    """Remove what configures NovaCron's own processes, warn of it, and return it."""
+    content = translation.content
+    sections = {name: content.pop(name) for name in [*content] if _is_foreign(name)}
+    if not sections:
+        return []
+    translation.warnings.append(f"these configure NovaCron, and no node: {', '.join(sections)}")
+    entries: list[Entry] = []
+    protective: list[str] = []
+    for name, value in sections.items():
+        entries += _entries(name, snake_case(name), value)
+        protective += [name] if is_protective(name) else protective_keys(name, value)
+        for own in _MISPLACED:
+            if isinstance(value, dict) and own in value:
+                translation.refuse(Entry(f"{name}.{own}", own, value[own]), _BESIDE)
+    kept = {entry.origin.rpartition(".")[0] for entry in entries if entry.key in DEMANDS}
+    if protective := [name for name in protective if name not in kept]:
+        names = ", ".join(protective[:_NAMED_MAX]) + (", ..." if protective[_NAMED_MAX:] else "")
+        translation.warnings.append(
+            f"these protect NovaCron, and no node (see docs/security.md for those): {names}"
+        )
+    return entries
+
+
+def _is_foreign(name: object) -> bool:
+    return snake_case(name) in FOREIGN_SECTIONS
+
+
+def _translate(translation: Translation, model: type[Section], entry: Entry) -> None:
+    origin, key, value = entry
+    demands = DEMANDS[key](value) if key in DEMANDS else ()
     if key in _SWITCHES:
-        if not _flag(value):
+        if not read.flag(value):
             for setting, off in _SWITCHES[key].items():
                 translation.put(origin, setting, off)
     elif key in _CONVERSIONS:
-        setting, convert = _CONVERSIONS[key]
-        translation.put(origin, setting, convert(value))
+        _convert(translation, entry)
     elif key in ORIGINAL_KEYS:
         translation.warnings.append(f"{origin} has no effect; {ORIGINAL_KEYS[key]}")
+    elif key not in DEMANDS or key in ADVICE:
+        _pass_over(translation, model, entry)
+    elif not demands:
+        translation.warnings.append(f"{origin} has no effect; it turns no protection of a node off")
+    if key == "security.zero_trust" and demands:
+        translation.put(origin, "link.members_only", value=True)
+    for demand in demands:
+        translation.demands.setdefault(demand, entry)
+
+
+def _convert(translation: Translation, entry: Entry) -> None:
+    origin, key, value = entry
+    warn = translation.warnings.append
+    if (key, value) == ("compression.level", "high_performance"):
+        warn(f"{origin} has no effect; NovaCron defines no such level: write fast, balanced or max")
+        return
+    setting, convert = _CONVERSIONS[key]
+    converted = convert(value)
+    if setting == "hde.compression_level" and _ZSTD_LEVEL_MAX < converted <= read.ZSTD_LEVEL_MAX:
+        converted = _ZSTD_LEVEL_MAX
+        warn(f"{origin} is lowered: {setting} is at most {converted}")
+    translation.put(origin, setting, converted)
+    if translation.origins.get(setting) != origin or not converted:
+        return
+    if key == "transport.pacing_rate":  # NovaCron's code says bytes, and its examples say bits
+        warn(f"{origin} is read as bytes a second: {converted:,g} Mbit/s; or write `{setting}`")
+    elif setting == "link.plain":
+        warn(f"{origin} is false, so links are neither encrypted nor authenticated")
+
+
+def _pass_over(translation: Translation, model: type[Section], entry: Entry) -> None:
+    """Warn of a key that sets nothing. Raise `ValueError` if it is probably a slip."""
+    origin, key, value = entry
+    if key not in ADVICE:
+        _require_no_slip(model, key)
+    if is_protective(key):
+        protective = [] if key in ADVICE else [origin]
     else:
-        near = difflib.get_close_matches(key, ORIGINAL_KEYS, 1, cutoff=0.8)
-        hint = f"did you mean {near[0]!r}?" if near else "DWCP's own settings go beside `dwcp:`"
-        raise ValueError(f"NovaCron has no such key: {hint}")
+        protective = list(islice(protective_keys(origin, value), _NAMED_MAX))
+    remedy = (
+        "this looks like a security setting, and DWCP cannot tell whether it keeps it: set the "
+        "node's own as docs/security.md describes, and remove this key"
+    )
+    translation.problems += (ConfigError(name, "***", remedy) for name in protective)
+    if not protective:
+        advice = ADVICE.get(key, "DWCP does not read this key")
+        translation.warnings.append(f"{origin} has no effect; {advice}")
+
+
+def _require_no_slip(model: type[Section], key: str) -> None:
+    if key in _SECTIONS:
+        raise ValueError("this is a section, with its settings below it")
+    parent, _, name = key.rpartition(".")
+    section = section_type(model, parent) if parent else model
+    if section is not None and name in section.model_fields:
+        raise ValueError(_BESIDE)
+    siblings = sorted(
+        one.rpartition(".")[2] for one in _WEIGHTY if one.rpartition(".")[0] == parent
+    )
+    near = [one for one in siblings if sorted(one) == sorted(name)]
+    near += difflib.get_close_matches(name[:100], siblings, 1, cutoff=0.85)
+    if near:
+        raise ValueError(f"DWCP does not read this key: did you mean {near[0]!r}?")
 
 
 def original_table() -> str:
-    """Return the table of `docs/novacron.md`; a test fails when the page is stale."""
+    """Return the reference's table of translated keys; a test fails when that page is stale."""
     rows = [
         f"| {key} | {advice.removeprefix('write ')} |"
         for key, advice in ORIGINAL_KEYS.items()

@@ -47,7 +47,7 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "live_migration": "remove it: `dwcp move` moves running guests",
     "migration_timeout": "remove it: `dwcp move` resumes after any interruption",
     "tls_enabled": "write `link.tls`; without encryption `link.plain`",
-    "mutual_tls": _ALWAYS,
+    "mutual_tls": "remove it: links with `link.tls` always check both certificates",
     "certificate_path": "write `link.tls.cert`",
     "private_key_path": "write `link.tls.key`",
     "ca_path": "write `link.tls.ca`",

@@ -302,4 +302,4 @@ def test_the_table_of_settings_is_the_configuration_s_own() -> None:
     rows = [line for line in table.splitlines() if line.startswith("| `")]
 
     assert rows == list(settings(RegionConfig))
-    assert original_table() in (ROOT / "docs/novacron.md").read_text()
+    assert original_table() in document
