@@ -111,6 +111,7 @@ def test_a_value_that_is_no_record_is_wrapped_and_a_null_record_deletes():
     ("type_", "text", "datum"),
     [
         (MONEY, "1.5", Decimal("1.50")),
+        (MONEY, '"12345.00"', Decimal(12_345)),  # fastavro's precision counts no trailing zeros
         (MONEY, '"-999.9900"', Decimal("-999.99")),
         (logical("bytes", "decimal", precision=30, scale=20), "0.1" + "0" * 18 + "1", None),
         (MILLIS, '"1970-01-01T01:00:00.5+01:00"', 500),
@@ -132,7 +133,8 @@ def test_json_of_another_region_is_written_in_the_type(type_, text, datum):
     ("type_", "text"),
     [
         (MONEY, '"7.771"'),
-        (MONEY, "7777"),
+        (MONEY, "7777.77"),
+        (fixed(1, "decimal", precision=2), "7700"),
         (MONEY, "7e999999999"),
         (MILLIS, '"1977-01-01T00:00:00.0001Z"'),
         (MILLIS, '"1977-01-01T00:00:00"'),

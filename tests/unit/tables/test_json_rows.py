@@ -57,7 +57,7 @@ def change(data, *schemas):
     ],
 )
 def test_an_object_is_its_own_document(data):
-    assert row_of(data) == (data.decode(), JSON)
+    assert row_of(data) == row_of(b"\xef\xbb\xbf" + data) == (data.decode(), JSON)
     assert write_value(data.decode(), JSON) == data
 
 

@@ -157,7 +157,7 @@ def _write_json(text: str, shape: Shape) -> bytes:
 
 def _candidates(text: str, shape: Shape, outline: Outline) -> list[Any]:
     """Return the values that a text may stand for, the likeliest first."""
-    meanings = [text]
+    meanings: list[Any] = [text]
     may_be_several = text.startswith("{") and len(outline.fields or ()) > 1
     if may_be_several or (Trait.STRING not in shape.traits and text.startswith(_JSON_STARTS)):
         with contextlib.suppress(*JSON_ERRORS):

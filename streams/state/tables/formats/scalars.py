@@ -73,7 +73,7 @@ def decimal_text(scale: int, data: bytes) -> str:
     """Return the digits of a decimal, with as many places as its scale says."""
     unscaled = int.from_bytes(data, signed=True)
     if scale <= 0:
-        return str(unscaled * _power_of_ten(-scale))
+        return str(unscaled * 10**-scale)
     digits = str(abs(unscaled)).zfill(scale + 1)
     return f"{'-' if unscaled < 0 else ''}{digits[:-scale]}.{digits[-scale:]}"
 
@@ -88,10 +88,11 @@ def decimal_bytes(precision: int, scale: int, size: int | None, value: Any) -> b
     whole, fraction = parts.groups("")
     unscaled, shift = int(whole + fraction), scale - len(fraction)
     unscaled, rest = (unscaled * 10**shift, 0) if shift >= 0 else divmod(unscaled, 10**-shift)
-    if rest or abs(unscaled) >= _power_of_ten(precision):
+    size_min = max(unscaled, ~unscaled).bit_length() // 8 + 1
+    digits = len((whole + fraction).strip("-0"))  # as fastavro counts, so that its rows fit
+    if rest or digits > precision or size_min > (size or size_min):
         raise MisfitError(f"has more digits than decimal({precision}, {scale}) holds")
-    size = size or max(unscaled, ~unscaled).bit_length() // 8 + 1
-    return unscaled.to_bytes(size, signed=True)
+    return int.to_bytes(unscaled, size or size_min, signed=True)
 
 
 def base64_text(data: bytes) -> str:
@@ -114,7 +115,7 @@ def _binary(type_: Type, size: int | None) -> Scalar:
     precision, scale = type_.get("precision"), type_.get("scale", 0)
     match type_.get("logicalType"), size:
         case "decimal", _ if _is_decimal(precision, scale, size):
-            from_json = functools.partial(decimal_bytes, min(precision, DIGITS_MAX), scale, size)
+            from_json = functools.partial(decimal_bytes, precision, scale, size)
             return Scalar(functools.partial(decimal_text, scale), from_json, f"decimal {scale}")
         case "uuid", 16:
             return Scalar(lambda data: str(uuid.UUID(bytes=data)), _uuid_bytes, "uuid")
@@ -128,11 +129,6 @@ def _is_decimal(precision: Any, scale: Any, size: int | None) -> bool:
         return False
     digits_max = math.inf if size is None else (8 * size - 1) * math.log10(2)
     return 0 < precision <= digits_max and 0 <= scale <= min(precision, SCALE_MAX)
-
-
-@functools.cache
-def _power_of_ten(digits: int) -> int:
-    return int(10**digits)
 
 
 def _uuid_bytes(value: Any) -> bytes:

@@ -1,5 +1,6 @@
 """A record's value as the document of its row, and back."""
 
+from codecs import BOM_UTF8
 from typing import Any, Final
 
 from schemas.changes import DEPTH_MAX, StateChange, check_change
@@ -41,6 +42,8 @@ def read_value(
         return None
     try:
         found = unframed(data, headers, schemas_of, "value")
+        if isinstance(found, bytes):
+            found = found.removeprefix(BOM_UTF8)  # .NET's writers add it
         if envelope is Envelope.NONE:
             return _read_row(found)
         row = _read_avro_event(found) if isinstance(found, Reading) else _read_json_event(found)
