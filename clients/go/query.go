@@ -168,6 +168,7 @@ type LiveQuery struct {
 	Filter      Filter
 	OnChange    func(map[string]Entity) // as in [Client.Follow]
 	KeepUnheard bool                    // as in [Client.FollowWithUnheard]
+	OnWrite     func(id string)         // optional; names each entry of the table that is set or removed, before OnChange
 
 	table     map[string]Entity
 	position  Position
@@ -219,7 +220,11 @@ func (q *LiveQuery) watch(ctx context.Context, c *Client) (hasAdvanced bool, err
 		}
 		silence.Reset(watchSilence)
 		hasAdvanced = true
-		if q.apply(entity) && isCaughtUp {
+		isChanged := q.apply(entity)
+		if isChanged && q.OnWrite != nil {
+			q.OnWrite(entity.ID)
+		}
+		if isChanged && isCaughtUp {
 			q.OnChange(q.table)
 		}
 	}

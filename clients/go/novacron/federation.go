@@ -4,15 +4,14 @@
 package novacron
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"example.com/dwcp"
@@ -21,17 +20,12 @@ import (
 const (
 	defaultWait = 30 * time.Second
 	maxWait     = 50 * time.Second // the nodes'
-	pollPause   = 250 * time.Millisecond
-)
 
-// ErrNotReached means that the node has no working link to a cluster.
-var ErrNotReached = errors.New("novacron: the cluster is not reached")
+	maxBaselineBytes = 1 << 20 // the nodes'
+)
 
 // ErrNotAdapting means that a link does not compress more as it fills.
 var ErrNotAdapting = errors.New("novacron: the link's compression does not follow its load")
-
-// To the client, no targets mean all regions, and a log's targets are for good.
-var errNoTargets = errors.New("novacron: targets is empty: name at least one cluster")
 
 // Config supplies what NovaCron's calls do not say. Only Wait is optional.
 type Config struct {
@@ -43,19 +37,27 @@ type Config struct {
 	EntityOf func(source string, state []byte) string
 }
 
-// State is the document that [Adapter.SyncClusterState] writes.
-type State struct {
-	Source string `json:"source"`
-	Data   []byte `json:"data"`
+// Options are all optional.
+type Options struct {
+	// FailWhileDown treats a cluster whose link is down as one that was taken out: a call for it
+	// stores its write, and then fails at once with [ErrNotReached].
+	FailWhileDown bool
+
+	// Failover opts Config.Log in to failover, for good. An entry may then have 10 MB in place of
+	// 1 MB, and another cluster can take the log over. No other cluster may write a log of that
+	// name, and a target must be reachable when it is first named.
+	Failover bool
 }
 
 // Adapter has NovaCron's federation calls. It is safe for concurrent use.
 type Adapter[L ConsensusLog[T], T ~string] struct {
-	config Config
+	config  Config
+	options Options
 
-	mutex         sync.Mutex
-	lastMetrics   dwcp.Metrics
-	failedMetrics Count
+	failedSyncs, otherFailures atomic.Uint64
+
+	mutex       sync.Mutex
+	lastMetrics dwcp.Metrics
 }
 
 // New takes NovaCron's type of log entries, as in New[shared.ConsensusLog](config).
@@ -63,11 +65,19 @@ func New[L ConsensusLog[T], T ~string](config Config) (*Adapter[L, T], error) {
 	if config.Client == nil || config.Log == "" || config.EntityOf == nil {
 		return nil, errors.New("novacron: set Config.Client, Config.Log and Config.EntityOf")
 	}
+	return NewWith[L](config, Options{})
+}
+
+// NewWith is [New] with options. Config.EntityOf is needed only for [Adapter.SyncClusterState].
+func NewWith[L ConsensusLog[T], T ~string](config Config, options Options) (*Adapter[L, T], error) {
+	if config.Client == nil || config.Log == "" {
+		return nil, errors.New("novacron: set Config.Client and Config.Log")
+	}
 	if config.Wait < 0 || config.Wait > maxWait {
 		return nil, fmt.Errorf("novacron: Config.Wait = %s: give up to %s", config.Wait, maxWait)
 	}
 	config.Wait = cmp.Or(config.Wait, defaultWait)
-	return &Adapter[L, T]{config: config}, nil
+	return &Adapter[L, T]{config: config, options: options}, nil
 }
 
 // bound ends a call to a silent node: NovaCron holds its lock meanwhile, and may give no deadline.
@@ -78,7 +88,8 @@ func (a *Adapter[L, T]) bound(ctx context.Context) (context.Context, context.Can
 
 // ConnectCluster returns once the link is up. The endpoint is the link address of each of the
 // cluster's nodes, with commas between them. NovaCron's region, a group of clusters, is not used.
-func (a *Adapter[L, T]) ConnectCluster(ctx context.Context, cluster, endpoint, _ string) error {
+func (a *Adapter[L, T]) ConnectCluster(ctx context.Context, cluster, endpoint, _ string) (err error) {
+	defer countFailure(&a.otherFailures, &err)
 	ctx, cancel := context.WithTimeout(ctx, a.config.Wait)
 	defer cancel()
 	federation, err := a.config.Client.Federation(ctx)
@@ -92,7 +103,7 @@ func (a *Adapter[L, T]) ConnectCluster(ctx context.Context, cluster, endpoint, _
 	mayBeMistyped := len(peer.FileAddresses) == 0 && checkLink(federation, cluster) != nil
 	switch {
 	case len(peer.Addresses) == 0, hasNew && mayBeMistyped:
-		err = a.config.Client.Connect(ctx, cluster, addresses...)
+		err = a.config.Client.ConnectTentatively(ctx, cluster, addresses...)
 	case hasNew: // it would replace the addresses at all of our nodes
 		const remedy = "give one of those, or change them with `dwcp federation join`"
 		err = fmt.Errorf("novacron: endpoint = %q, but %q is at %q: %s", endpoint, cluster, peer.Addresses, remedy)
@@ -105,51 +116,28 @@ func (a *Adapter[L, T]) ConnectCluster(ctx context.Context, cluster, endpoint, _
 	return a.await(ctx, cluster, checkLink)
 }
 
-// SyncClusterState writes a [State], and returns once the targets have applied that write. Like
-// any entity, it also goes to the other regions.
-func (a *Adapter[L, T]) SyncClusterState(ctx context.Context, source string, targets []string, state []byte) error {
-	if len(targets) == 0 {
-		return errNoTargets
-	}
-	if slices.Contains(targets, "") {
-		return fmt.Errorf("novacron: targets = %q: name each cluster", targets)
-	}
-	ctx, cancel := a.bound(ctx)
-	defer cancel()
-	id := a.config.EntityOf(source, state)
-	change := dwcp.Change{Entity: id, Document: State{source, state}}
-	result, err := a.config.Client.Submit(ctx, change, dwcp.WriteOptions{})
-	if err != nil {
-		return err
-	}
-	if result.Unreviewed { // if it became a dead letter, Sync would confirm an earlier write
-		entity, err := a.config.Client.Get(ctx, id, dwcp.ReadOptions{Token: result.Token})
-		var stored State
-		if err != nil || json.Unmarshal(entity.Document, &stored) != nil || !bytes.Equal(stored.Data, state) {
-			return fmt.Errorf("novacron: %q does not show this state: %w", id, errors.Join(dwcp.ErrOutcomeUnknown, err))
-		}
-	}
-	return a.config.Client.Sync(ctx, id, a.config.Wait, targets...)
-}
-
 // PropagateBaseline returns once this region has stored a compression baseline for all its links.
 // It does not wait for peers: a link uses a baseline only after its peer has acknowledged it.
-func (a *Adapter[L, T]) PropagateBaseline(ctx context.Context, id string, data []byte) error {
+// Of longer data, the last MiB is used: a baseline only helps to compress, and nobody reads it.
+func (a *Adapter[L, T]) PropagateBaseline(ctx context.Context, id string, data []byte) (err error) {
+	defer countFailure(&a.otherFailures, &err)
 	ctx, cancel := a.bound(ctx)
 	defer cancel()
-	_, err := a.config.Client.PropagateBaseline(ctx, id, data)
+	_, err = a.config.Client.PropagateBaseline(ctx, id, data[max(0, len(data)-maxBaselineBytes):])
 	return err
 }
 
 // HandlePartition takes clusters out until [Adapter.RecoverFromPartition]. Their backlog stays in Kafka.
-func (a *Adapter[L, T]) HandlePartition(ctx context.Context, clusters []string) error {
+func (a *Adapter[L, T]) HandlePartition(ctx context.Context, clusters []string) (err error) {
+	defer countFailure(&a.otherFailures, &err)
 	ctx, cancel := a.bound(ctx)
 	defer cancel()
 	return forEach(clusters, func(cluster string) error { return a.config.Client.HandlePartition(ctx, cluster) })
 }
 
 // RecoverFromPartition returns once each cluster is reached again. Its backlog may still be under way.
-func (a *Adapter[L, T]) RecoverFromPartition(ctx context.Context, clusters []string) error {
+func (a *Adapter[L, T]) RecoverFromPartition(ctx context.Context, clusters []string) (err error) {
+	defer countFailure(&a.otherFailures, &err)
 	ctx, cancel := context.WithTimeout(ctx, a.config.Wait)
 	defer cancel()
 	return forEach(clusters, func(cluster string) error {
@@ -174,7 +162,8 @@ func forEach(clusters []string, handle func(cluster string) error) (failures err
 
 // OptimizeBandwidth succeeds only if the link's compression follows its load. NovaCron makes that
 // choice in this call. A node makes it every second, so the call has nothing to change.
-func (a *Adapter[L, T]) OptimizeBandwidth(cluster string) error {
+func (a *Adapter[L, T]) OptimizeBandwidth(cluster string) (err error) {
+	defer countFailure(&a.otherFailures, &err)
 	ctx, cancel := a.bound(context.Background())
 	defer cancel()
 	links, err := a.config.Client.Links(ctx)
@@ -192,52 +181,4 @@ func (a *Adapter[L, T]) OptimizeBandwidth(cluster string) error {
 		}
 	}
 	return nil
-}
-
-func (a *Adapter[L, T]) await(ctx context.Context, cluster string, check func(dwcp.Federation, string) error) error {
-	var obstacle error
-	for {
-		federation, err := a.config.Client.Federation(ctx)
-		if err != nil {
-			return errors.Join(obstacle, err)
-		}
-		if obstacle = check(federation, cluster); obstacle == nil {
-			return nil
-		}
-		select {
-		case <-ctx.Done():
-			return errors.Join(obstacle, ctx.Err())
-		case <-time.After(pollPause):
-		}
-	}
-}
-
-func peerOf(federation dwcp.Federation, cluster string) dwcp.Peer {
-	for _, peer := range federation.Peers {
-		if peer.Region == cluster {
-			return peer
-		}
-	}
-	return dwcp.Peer{}
-}
-
-func checkLink(federation dwcp.Federation, cluster string) error {
-	peer := peerOf(federation, cluster)
-	for _, link := range peer.Links {
-		if peer.State == "linked" && link.State == "up" {
-			return nil
-		}
-	}
-	return fmt.Errorf("%w: the links to %q are %q: see `dwcp federation list`", ErrNotReached, cluster, peer.Links)
-}
-
-// checkRoute also accepts gossip, for a cluster that is not dialled.
-func checkRoute(federation dwcp.Federation, cluster string) error {
-	isDistant := len(peerOf(federation, cluster).Addresses) == 0
-	for _, known := range federation.Regions {
-		if isDistant && known.Region == cluster && known.HasRoute {
-			return nil
-		}
-	}
-	return checkLink(federation, cluster)
 }

@@ -82,6 +82,9 @@ func TestNoCallWaitsForEverForASilentNode(t *testing.T) {
 		adapter.ReplicateLogs(ctx, []logFields[string]{{Term: 1, Index: 1}}, targets),
 		adapter.ConnectCluster(ctx, "west", "", ""),
 		adapter.SyncClusterState(ctx, "east", targets, nil),
+		adapter.SendState(ctx, targets, Update{Entity: "vm", State: 1, Time: time.Now()}),
+		adapter.SendState(ctx, targets, Update{Entity: "vm"}),
+		adapter.SendState(ctx, targets, Update{}),
 		adapter.PropagateBaseline(ctx, "vms", nil),
 		adapter.HandlePartition(ctx, targets),
 		adapter.RecoverFromPartition(ctx, targets),
@@ -89,5 +92,8 @@ func TestNoCallWaitsForEverForASilentNode(t *testing.T) {
 		adapter.GetMetrics().Err,
 	} {
 		expectError(t, err, context.DeadlineExceeded)
+	}
+	if metrics := adapter.GetMetrics(); metrics.SyncFailures != 4 || metrics.ErrorCount != 8 {
+		t.Fatalf("the failures were counted as %+v", metrics)
 	}
 }

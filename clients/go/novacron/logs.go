@@ -1,9 +1,12 @@
 package novacron
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"strings"
+	"time"
 
 	"example.com/dwcp"
 )
@@ -11,6 +14,8 @@ import (
 const (
 	maxBatchBytes = 900_000 // an append takes 1,000,000
 	framingBytes  = 100     // of an entry, at most
+
+	logPause = time.Second // each look for a log that has not arrived lists Kafka's topics
 )
 
 type logFields[T ~string] struct {
@@ -31,11 +36,14 @@ type ConsensusLog[T ~string] interface {
 // ReplicateLogs appends committed entries, and returns once all targets hold them. It is safe to
 // repeat with the same bytes. An entry that differs from the stored one is refused, whatever its
 // term. The stored data of each is its Type, a newline, and its Data.
-func (a *Adapter[L, T]) ReplicateLogs(ctx context.Context, logs []L, targets []string) error {
+//
+// A log goes whole to every cluster that any call has named.
+func (a *Adapter[L, T]) ReplicateLogs(ctx context.Context, logs []L, targets []string) (err error) {
+	defer countFailure(&a.otherFailures, &err)
 	if len(targets) == 0 {
 		return errNoTargets
 	}
-	options := dwcp.LogOptions{Regions: targets, Timeout: a.config.Wait}
+	options := dwcp.LogOptions{Regions: targets, Timeout: a.config.Wait, Failover: a.options.Failover}
 	var entries []dwcp.LogEntry
 	for _, log := range logs {
 		entry := logFields[T](log)
@@ -51,15 +59,65 @@ func (a *Adapter[L, T]) ReplicateLogs(ctx context.Context, logs []L, targets []s
 		if entries = entries[len(batch):]; len(entries) == 0 {
 			options.Wait = dwcp.WaitAll // a target confirms the whole log
 		}
-		bounded, cancel := a.bound(ctx)
-		_, err := a.config.Client.ReplicateCommitted(bounded, a.config.Log, batch, options)
-		cancel()
-		if err != nil {
+		if err := a.appendBatch(ctx, batch, options); err != nil {
 			return err
 		}
 		options.PreviousTerm = batch[len(batch)-1].Term
 	}
 	return nil
+}
+
+func (a *Adapter[L, T]) appendBatch(ctx context.Context, batch []dwcp.LogEntry, options dwcp.LogOptions) error {
+	ctx, cancel := a.bound(ctx)
+	defer cancel()
+	send := func(ctx context.Context) error {
+		_, err := a.config.Client.ReplicateCommitted(ctx, a.config.Log, batch, options)
+		return err
+	}
+	if options.Wait != dwcp.WaitAll {
+		return send(ctx)
+	}
+	err := a.unlessAway(ctx, options.Regions, send)
+	if !errors.Is(err, ErrNotReached) {
+		return err
+	}
+	options.Wait = dwcp.WaitNone // the wait may have ended before the entries were stored
+	if refusal := send(ctx); refusal != nil {
+		return refusal
+	}
+	return err
+}
+
+// ReceiveLogs calls handle for each entry that a cluster has given to [Adapter.ReplicateLogs], in
+// order, from an index on. It waits for a log that has not arrived yet. Leave the origin empty for
+// a log with [Options.Failover], to follow it through takeovers.
+//
+// It returns only with an error: that of ctx, of handle, or of [dwcp.Client.FollowLog].
+func (a *Adapter[L, T]) ReceiveLogs(ctx context.Context, origin, log string, from uint64, handle func(L) error) error {
+	for hasBegun := false; ; {
+		for page, err := range a.config.Client.FollowLog(ctx, log, dwcp.FollowLogOptions{Origin: origin, From: from}) {
+			if dwcp.Reason(err) == "NotFound" && !hasBegun {
+				break
+			}
+			if err != nil {
+				return a.endOfReceiving(ctx, err)
+			}
+			hasBegun = true
+			for _, entry := range page.Entries {
+				kind, data, hasKind := bytes.Cut(entry.Data, []byte("\n"))
+				if !hasKind {
+					const remedy = "ReplicateLogs did not write it: read this log with the client's FollowLog"
+					return a.endOfReceiving(ctx, fmt.Errorf("novacron: entry %d of %q has no Type: %s", entry.Index, log, remedy))
+				}
+				if err := handle(L(logFields[T]{entry.Term, entry.Index, T(kind), data})); err != nil {
+					return err
+				}
+			}
+		}
+		if err := sleep(ctx, logPause); err != nil {
+			return err
+		}
+	}
 }
 
 func firstBatch(entries []dwcp.LogEntry) []dwcp.LogEntry {

@@ -3,6 +3,7 @@ package novacron
 import (
 	"context"
 	"math"
+	"sync/atomic"
 )
 
 // Count is read as NovaCron reads its atomic counters.
@@ -15,9 +16,9 @@ func (c Count) Load() uint64 { return uint64(c) }
 type FederationMetrics struct {
 	TotalBytesSent, TotalBytesReceived   Count
 	CompressionRatio                     Count // times 100; 0 until something was sent
-	SyncOperations, SyncFailures         Count
+	SyncOperations, SyncFailures         Count // the failures include the adapter's failed syncs of state
 	BaselineRefreshes, DeltaApplications Count
-	ErrorCount                           Count // includes the calls of GetMetrics that failed
+	ErrorCount                           Count // includes the adapter's other failed calls
 
 	// Err says why no node has answered. The counts are then the last ones known.
 	Err error
@@ -33,21 +34,37 @@ func (a *Adapter[L, T]) GetMetrics() FederationMetrics {
 	if err == nil {
 		a.lastMetrics = answer
 	} else {
-		a.failedMetrics++
+		a.otherFailures.Add(1)
 	}
 	counters := a.lastMetrics.Counters
 	metrics := FederationMetrics{
 		TotalBytesSent:     Count(counters.BytesSent),
 		TotalBytesReceived: Count(counters.BytesReceived),
 		SyncOperations:     Count(counters.SyncOperations),
-		SyncFailures:       Count(counters.SyncFailures),
+		SyncFailures:       Count(counters.SyncFailures + a.failedSyncs.Load()),
 		BaselineRefreshes:  Count(counters.BaselineRefreshes),
 		DeltaApplications:  Count(counters.DeltaApplications),
-		ErrorCount:         Count(counters.Errors) + a.failedMetrics,
+		ErrorCount:         Count(counters.Errors + a.otherFailures.Load()),
 		Err:                err,
 	}
 	if ratio := counters.CompressionRatio; ratio != nil {
 		metrics.CompressionRatio = Count(math.Round(*ratio * 100))
 	}
 	return metrics
+}
+
+// countFailure is deferred by a call, with the address of its result.
+func countFailure(failures *atomic.Uint64, err *error) {
+	if *err != nil {
+		failures.Add(1)
+	}
+}
+
+// endOfReceiving counts the error that ends a receiver, unless its caller has stopped it.
+func (a *Adapter[L, T]) endOfReceiving(ctx context.Context, err error) error {
+	if ctx.Err() != nil {
+		return ctx.Err()
+	}
+	a.otherFailures.Add(1)
+	return err
 }

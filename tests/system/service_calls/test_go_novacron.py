@@ -1,4 +1,4 @@
-"""NovaCron's federation calls link two regions that have never met."""
+"""NovaCron's federation calls link two regions that have never met, and carry its messages."""
 
 import asyncio
 import os
@@ -6,7 +6,7 @@ import subprocess
 
 from tests.harness.repository import ROOT
 from tests.harness.simulated.nodes.seams import Timers
-from tests.harness.web_node import web_world
+from tests.harness.web_node import ON, web_world
 
 
 async def test_go_novacron_connects_new_peers():
@@ -14,7 +14,8 @@ async def test_go_novacron_connects_new_peers():
         variables = dict(os.environ)
         for region in world:
             (address,) = region.link_addresses
-            region.configure(link={"plain": True, "listen": address})
+            region.configure(link={"plain": True, "listen": address}, mirror=ON)
+            region.configure(state={"merge_rules": 2, "merged_topic": True})
             variables[f"{region.name.upper()}_URL"] = region.urls[0]
             variables[f"{region.name.upper()}_LINK"] = address
         world["west"].configure(hde={"enabled": False})
