@@ -26,6 +26,7 @@ _SECTIONS: Final = {
     "Replicate": {
         "mirror": "Mirror topics, fail consumer groups over, replace MirrorMaker.",
         "state": "Read, change, watch or dump shared state.",
+        "table": "Share a keyed topic as a table between regions.",
         "produce": "Write entity documents (JSONL) into a region.",
         "log": "List, read and take over the consensus logs of services.",
         "move": "Move disk images and running guests to another region.",
@@ -173,6 +174,7 @@ def _suggestion(error: click.UsageError) -> str:
 
 \b
   Share state between regions   dwcp state
+  Share a topic as a table      dwcp table
   Fail a Raft service over      dwcp log
   Lock, and elect leaders       dwcp lock, dwcp kv
   Move and place VMs            dwcp move, dwcp place

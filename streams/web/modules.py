@@ -19,6 +19,7 @@ from streams.web.api import (
     resources,
     state,
     state_regions,
+    tables,
 )
 from streams.web.api.fields import Query
 from streams.web.api.operation import AnyOperation
@@ -73,7 +74,7 @@ def add_stateless_routes(app: web.Application, region: str, status: Callable[[],
     refuse = dispatcher_of(app).refuse_below
     # Not 404, by which these say that there is no such entity or key.
     no_state = AnsweredError(503, "PartitionNotHeld", f"state is {_ONLY_MIRRORS}")
-    refuse(no_state, state.LIST_ENTITIES, state.WATCH_ENTITIES)
+    refuse(no_state, state.LIST_ENTITIES, state.WATCH_ENTITIES, tables.LIST_TABLES)
     refuse(no_state, state_regions.SYNC_ENTITY, resources.SHOW_ACCOUNT)
     no_consensus = AnsweredError(503, "Unavailable", f"consensus is {_ONLY_MIRRORS}")
     refuse(no_consensus, keys.LIST_KEYS, keys.OPEN_SESSION)

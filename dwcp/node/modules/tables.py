@@ -11,6 +11,7 @@ from streams.ownership.assignment import Member
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.tables import Tables
 from streams.topics import TopicSettings
+from streams.web.tables import add_routes
 from streams.worker.app import members
 
 
@@ -48,6 +49,7 @@ class TablesModule(Module):
         app.on_partitions_assigned.connect(on_assigned)
         self.tables.context.agent.add_to(app)
         app.task(supervised(self.tables.run))
+        add_routes(server.web, self.tables, server.forwarder)
 
     def announce(self, member: Member) -> Member:
         """See `Module`."""

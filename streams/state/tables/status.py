@@ -25,6 +25,7 @@ class TableStatus(TypedDict):
         lag: Offsets of the input that the node has yet to read; None if unknown.
         input_size: Offsets that the input spans; None if unknown.
         behind_s: For how long the oldest of those has waited, at least.
+        loaded_age_s: All that the input held this long ago is applied; None if unknown.
         rows: In the node's partitions of the output.
         dead_letters: Since the table started on the node.
     """
@@ -39,6 +40,7 @@ class TableStatus(TypedDict):
     lag: int | None
     input_size: int | None
     behind_s: float
+    loaded_age_s: float | None
     rows: int
     dead_letters: int
     publishing: PublishingStatus | None

@@ -33,6 +33,7 @@ _MODULES_BY_AREA = {  # idle modules cost time
     "mirror": ("mirror",),
     "cutover": ("mirror",),
     "failover": ("mirror",),
+    "tables": (),
 }
 _QUIET_LINK = {
     "data_streams_max": 1,

@@ -33,6 +33,15 @@ class Admission:
         refusals = (str(verdict) for verdict in self._verdicts_of(topic) if verdict)
         return self._context.key_space_refusal(topic) or next(refusals, "")
 
+    async def preview(self, topic: str) -> dict[int, str]:
+        """Return our partitions' verdicts on a topic, and store none; raises `DwcpError`."""
+        return {n: await self._verdict(topic, owned) for n, owned in self._context.held.items()}
+
+    async def forget(self, topic: str) -> None:
+        """Have a topic judged anew, since its verdicts may be old; raises `LogError`."""
+        names = [name for name in self._verdicts if name.rpartition("/")[0] == topic]
+        await self._context.settings.delete([PREFIX + name for name in names])
+
     async def judge(self, topics: Collection[str]) -> None:
         """Store our partitions' verdicts on these tables, and drop others; raises `DwcpError`."""
         held, settings = self._context.held, self._context.settings

@@ -84,6 +84,8 @@ class TableInput:
         self._catalog = catalog
         self._input: _Input | None = None
         self._awaited: _Input | None = None  # the earliest look whose ends are not reached
+        self._reached_s: float | None = None  # when the look before that one was taken
+        self._applied_s: float | None = None  # the same, of a look whose rows are applied too
 
     @property
     def lag(self) -> int | None:
@@ -104,6 +106,19 @@ class TableInput:
         """For how long the oldest unread record has waited, at least."""
         awaited = self._awaited
         return 0.0 if awaited is None or self._has_reached(awaited) else now_s() - awaited.seen_s
+
+    @property
+    def loaded_age_s(self) -> float | None:
+        """How long ago the input held no more than the entities show; None if that is unknown."""
+        is_applied = all(partition.is_applied for partition in self.partitions.values())
+        seen_s = self._committed_s if is_applied else self._applied_s
+        return None if seen_s is None else round(now_s() - seen_s, 3)
+
+    @property
+    def _committed_s(self) -> float | None:
+        looks = (self._input, self._awaited)
+        reached_s = (look.seen_s for look in looks if look and self._has_reached(look))
+        return next(reached_s, self._reached_s)
 
     async def run(self) -> None:
         """Load rows until cancelled."""
@@ -174,6 +189,7 @@ class TableInput:
 
     def _note_input(self, seen: _Input) -> None:
         is_other = self._input is None or self._input.topic_id != seen.topic_id
+        self._reached_s = None if is_other else self._committed_s
         self._input = seen
         if self._awaited is None or is_other or self._has_reached(self._awaited):
             self._awaited = seen
@@ -197,6 +213,7 @@ class TableInput:
             await prepare(self._topic)
         for partition in self.partitions.values():  # here, so that other tables have the agent
             await partition.until_applied()
+        self._applied_s = self._committed_s
         record_count = sum(len(part.records) for part in ranges)
         await self._context.agent.load(partial(self._load_rows, ranges), record_count)
         self.retries.clear()

@@ -47,6 +47,12 @@ class TablePartition:
         self._lock = context.locks[topic, owned.number]
         self._stored = InputNote()
         self._stored_s = time.monotonic()
+        self._committed_end = 0  # of our last rows in `dwcp.state`
+
+    @property
+    def is_applied(self) -> bool:
+        """Whether the entities show all rows that it has committed."""
+        return self.owned.has_applied(self._committed_end - 1)
 
     @property
     def offsets(self) -> dict[int, int]:
@@ -131,6 +137,7 @@ class TablePartition:
             committing = asyncio.ensure_future(store)
             await asyncio.shield(committing)
             self._stored, self._stored_s = note, time.monotonic()
+            self._committed_end = self.owned.written_end
 
         await self._lock.acquire()
         try:

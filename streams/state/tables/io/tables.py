@@ -48,6 +48,11 @@ class Tables:
         settings.subscribe(admission.PREFIX, lambda _name, _verdict: self._changed.set())
         context.manager.context.guards.append(OldRowGuard(context))
 
+    @property
+    def is_agreed(self) -> bool | None:
+        """Whether all nodes of the region know tables; None until this one has joined them."""
+        return self._is_agreed
+
     def declared(self) -> dict[str, set[Table]]:
         """Return the declarations of each topic; several contradict each other."""
         declared = {topic: {*tables} for topic, tables in self.in_files.items()}
@@ -93,6 +98,12 @@ class Tables:
         """Return this node's share of each table."""
         return [self._status(min(tables)) for tables in self.declared().values()]
 
+    def left_out(self, topic: str) -> Iterator[tuple[str, str]]:
+        """Yield each row of our partitions that cannot be published, and why."""
+        running = self.running.get(topic)
+        for publisher in running.publishers.by_partition.values() if running else ():
+            yield from publisher.left_out.items()
+
     def problems(self) -> Iterator[Problem]:
         """Say which tables are refused, behind or incomplete."""
         for status in self.status():
@@ -130,6 +141,7 @@ class Tables:
             "lag": None,
             "input_size": None,
             "behind_s": 0.0,
+            "loaded_age_s": None,
             "rows": 0,
             "dead_letters": 0,
             "publishing": None,
@@ -137,7 +149,7 @@ class Tables:
         }
         if refusal := self.refusal(topic):
             status["stage"], status["troubles"] = Stage.REFUSED, [refusal]
-        elif running is not None:
+        elif running is not None and running.table == table:
             _add_progress(status, running, self.context.manager.announced)
         return status
 
@@ -179,3 +191,4 @@ def _add_progress(status: TableStatus, running: RunningTable, held: frozenset[in
         status["stage"] = Stage.LOADING
         status["lag"], status["input_size"] = source.lag, source.size
         status["behind_s"] = round(source.behind_s, 3)
+        status["loaded_age_s"] = source.loaded_age_s

@@ -1,0 +1,132 @@
+"""Adds and removes a region's tables for an operator. A refused table leaves no declaration."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from connectors.timing import now_s
+from schemas.errors import LogError, NotYetError, TableError, TopicMismatchError
+from streams.state.merged.takeover import check_not_foreign, prepare_topic
+from streams.state.snapshots.format import MergedNote
+from streams.state.tables.declarations import PREFIX, Table
+from streams.state.tables.io.tables import Tables
+from streams.topics import merged_spec
+
+ADMISSION_S: Final = 20.0  # shorter than a command's patience with a silent node
+POLL_S: Final = 0.05
+
+
+class Declaring:
+    """Its coroutines raise `TableError` for a refusal, and else any `DwcpError`.
+
+    Args:
+        tables: Of this node.
+        ask_owners: Returns why the owners of all partitions would refuse a topic; else empty.
+    """
+
+    def __init__(self, tables: Tables, ask_owners: Callable[[str], Awaitable[str]]) -> None:
+        self._tables = tables
+        self._ask_owners = ask_owners
+        self._context = tables.context
+        self._settings = tables.context.settings
+        self._log = tables.context.manager.context.log
+        self._lock = asyncio.Lock()
+
+    async def add(self, table: Table, *, is_dry_run: bool) -> Table | None:
+        """Declare a table, and wait until it is admitted; return what was declared before."""
+        async with self._lock:
+            await self._settings.catch_up()
+            previous = min(self._tables.declared().get(table.topic, ()), default=None)
+            await self._check(table)
+            if not is_dry_run:
+                await self._declare(table)
+            elif refusal := await self._ask_owners(table.topic):
+                raise _refused(table, refusal)
+        return previous
+
+    async def remove(self, topic: str, *, is_dry_run: bool) -> bool:
+        """Delete a declaration, and nothing else; tell whether there was one."""
+        async with self._lock:
+            await self._settings.catch_up()
+            self._check_group()
+            if topic in self._tables.in_files:
+                raise TableError(
+                    f"topic = {topic}: a node's file declares this table. Take it out of "
+                    "state.tables, and restart that node"
+                )
+            is_declared = topic in self._tables.stored
+            if is_declared and not is_dry_run:
+                await self._settings.delete([PREFIX + topic])
+        return is_declared
+
+    async def has_input(self, table: Table) -> bool | None:
+        """Tell whether this region has the topic; None if the table would not read it."""
+        if table.read_only:
+            return None
+        description = (await self._log.inspect_topics([table.topic])).get(table.topic)
+        if isinstance(description, LogError):
+            raise description if description.is_retryable else _refused(table, str(description))
+        return description is not None
+
+    async def _check(self, table: Table) -> None:
+        """Refuse what this node can tell by itself."""
+        self._check_group()
+        if not self._tables.is_agreed:
+            raise _refused(table, "some nodes of this region are too old for tables: upgrade them")
+        if self._tables.in_files.get(table.topic, {table}) != {table}:
+            raise _refused(table, "a node's state.tables has it with other options: change those")
+        if refusal := self._context.key_space_refusal(table.topic):
+            raise _refused(table, refusal)
+        if table.topic in self._tables.running:  # its publishers watch the output
+            return
+        try:
+            await self._check_output(table)
+        except (LogError, TopicMismatchError) as error:
+            if error.is_retryable:
+                raise
+            raise _refused(table, str(error)) from error
+
+    def _check_group(self) -> None:
+        if self._tables.is_agreed is None:
+            raise NotYetError("this node has not joined its region's group yet: try again")
+
+    async def _check_output(self, table: Table) -> None:
+        """Create and change nothing: a topic of that name may be another application's."""
+        for topic in await self._log.describe_topics([table.output]):
+            await check_not_foreign(self._log, topic.name)
+            is_ours = any((await self._log.end_offsets(topic.name)).values())
+            note = MergedNote(1, topic.topic_id) if is_ours else MergedNote()
+            spec = merged_spec(self._context.topic_settings(), topic.name)
+            await prepare_topic(self._log, spec, note)
+
+    async def _declare(self, table: Table) -> None:
+        topic, key, tables = table.topic, PREFIX + table.topic, self._tables
+        stored = tables.stored.get(topic)
+        if not (topic in tables.declared() and tables.admission.is_admitted(topic)):
+            await tables.admission.forget(topic)
+        if stored != table:
+            await self._settings.save({key: table.to_setting()})
+        try:
+            await self._until_admitted(table)
+        except (TableError, NotYetError):
+            if stored is None:
+                await self._settings.delete([key])
+            elif stored != table:
+                await self._settings.save({key: stored.to_setting()})
+            raise
+
+    async def _until_admitted(self, table: Table) -> None:
+        deadline_s = now_s() + ADMISSION_S
+        while not self._tables.admission.is_admitted(table.topic):
+            if refusal := self._tables.refusal(table.topic):
+                raise _refused(table, refusal)
+            if now_s() > deadline_s:
+                raise NotYetError(
+                    f"nothing was changed, because not every partition's owner has checked the "
+                    f"key-space {table.topic}: see `dwcp status`, and try again"
+                )
+            await asyncio.sleep(POLL_S)
+
+
+def _refused(table: Table, why: str) -> TableError:
+    return TableError(f"{table.topic} cannot be a table: {why}")

@@ -1,0 +1,132 @@
+"""The operations on shared tables."""
+
+from typing import Annotated, Final, NotRequired
+
+from pydantic import Field
+from typing_extensions import TypedDict
+
+from schemas.errors import TableError
+from streams.state.tables.declarations import Envelope
+from streams.state.tables.overview import TableRow
+from streams.web.api.fields import Body, Internal, Query
+from streams.web.api.operation import Answer, Answerer, DryRun, Operation, Shown, refusal
+
+LEFT_OUT_MAX: Final = 10_000
+
+
+class NamedTable(Body, extra="forbid"):
+    """A table, by the topic that its producers write."""
+
+    topic: str
+
+
+class NewTable(NamedTable):
+    """A table and its options."""
+
+    envelope: Annotated[Envelope, Field(strict=False)] = Envelope.NONE
+    """With `debezium`, the row is the `after` of a change event"""
+    read_only: bool = False
+    """Publish the other regions' rows, and load none here"""
+
+
+class TablesQuery(Query):
+    """With `candidate`, a node says why its partitions would refuse that topic."""
+
+    candidate: Internal[str | None] = None
+
+
+class LeftOutQuery(Query):
+    """Whose rows to name, and how many."""
+
+    topic: str
+    limit: int = Field(100, ge=1, le=LEFT_OUT_MAX)
+
+
+class TableOptions(TypedDict):
+    """What is declared of a table."""
+
+    envelope: str
+    read_only: bool
+
+
+class TableAdded(TableOptions):
+    """A table that every partition's owner has admitted."""
+
+    region: str
+    topic: str
+    output: str
+    has_input: bool | None
+    """Whether this region has the topic; null if the table is read-only"""
+    previous: TableOptions | None
+    """Null if the table is new"""
+    is_dry_run: NotRequired[bool]
+
+
+class TableRemoved(TypedDict):
+    """`removed` says whether the table was declared. Its rows and its output stay."""
+
+    region: str
+    topic: str
+    output: str
+    removed: bool
+    is_dry_run: NotRequired[bool]
+
+
+class RegionTables(TypedDict):
+    """A region's tables, and its nodes that gave no answer."""
+
+    region: str
+    tables: list[TableRow]
+    silent: list[str]
+
+
+class LeftOutRow(TypedDict):
+    """A row that is in state, but whose last record in the output is outdated or missing."""
+
+    entity: str
+    reason: str
+
+
+class LeftOutRows(TypedDict):
+    """The first rows by id, and the nodes that gave no answer."""
+
+    rows: list[LeftOutRow]
+    silent: list[str]
+
+
+LIST_TABLES: Final = Operation(
+    "GET",
+    "/tables",
+    "This region's shared tables, with their lag and trouble",
+    query=TablesQuery,
+    answers={200: Answer(RegionTables)},
+    answerer=Answerer.STATE_NODES,
+)
+ADD_TABLE: Final = Operation(
+    "POST",
+    "/tables",
+    "Share a keyed topic as a table, or change its options",
+    description="A refusal changes nothing. With another envelope, the topic is read again.",
+    body=NewTable,
+    example={"topic": "orders"},
+    dry_run=DryRun.IN_URL,
+    answers={200: Answer(TableAdded), 409: refusal("`Table`", raised=TableError)},
+)
+REMOVE_TABLE: Final = Operation(
+    "POST",
+    "/tables/remove",
+    "Stop loading and publishing a table in this region; no data is deleted",
+    body=NamedTable,
+    example={"topic": "orders"},
+    dry_run=DryRun.IN_URL,
+    answers={200: Answer(TableRemoved), 409: refusal("`Table`", raised=TableError)},
+)
+LIST_LEFT_OUT: Final = Operation(
+    "GET",
+    "/tables/left-out",
+    "The rows of a table that cannot be published, and why",
+    query=LeftOutQuery,
+    answers={200: Answer(LeftOutRows), 404: refusal("`NotFound`")},
+    shows=Shown.ENTITIES,
+    answerer=Answerer.STATE_NODES,
+)

@@ -1,0 +1,114 @@
+"""Handlers of shared tables; see docs/tables.md."""
+
+import heapq
+from typing import Any
+
+from aiohttp import web
+
+from schemas.errors import InvalidChangeError, NotYetError, TableError
+from streams.monitoring.problems import name_partitions
+from streams.state.tables.declarations import Table, check_topic
+from streams.state.tables.io.declaring import Declaring
+from streams.state.tables.io.tables import Tables
+from streams.state.tables.overview import joined_tables
+from streams.web.api import tables as api
+from streams.web.api.fields import Query
+from streams.web.server.call import Call
+from streams.web.server.dispatcher import bind
+from streams.web.server.forwarding import KNOWN_S, Forwarder
+from streams.web.server.statuses import AnsweredError
+
+
+def add_routes(app: web.Application, tables: Tables, forwarder: Forwarder) -> None:
+    """Add the routes."""
+    handlers = _Handlers(tables, forwarder)
+    bind(app, api.LIST_TABLES, handlers.show)
+    bind(app, api.ADD_TABLE, handlers.add)
+    bind(app, api.REMOVE_TABLE, handlers.remove)
+    bind(app, api.LIST_LEFT_OUT, handlers.show_left_out)
+
+
+class _Handlers:
+    def __init__(self, tables: Tables, forwarder: Forwarder) -> None:
+        self._tables = tables
+        self._forwarder = forwarder
+        self._region = tables.context.region
+        self._declaring = Declaring(tables, self._ask_owners)
+
+    @property
+    def _partition_count(self) -> int:
+        return self._tables.context.manager.view.store.partition_count
+
+    async def show(self, call: Call[api.TablesQuery]) -> api.RegionTables | dict[str, Any]:
+        if call.is_forwarded:
+            topic = call.query.candidate
+            return {"shares": self._tables.status()} if topic is None else await self._judge(topic)
+        others, silent = await self._forwarder.survey(api.LIST_TABLES, within_s=KNOWN_S)
+        shares = [*self._tables.status(), *(one for other in others for one in other["shares"])]
+        rows = joined_tables(shares, self._partition_count)
+        return api.RegionTables(region=self._region, tables=rows, silent=silent)
+
+    async def add(self, call: Call[Query, api.NewTable]) -> api.TableAdded:
+        table = Table(_checked(call.body.topic), call.body.envelope, call.body.read_only)
+        has_input = await self._declaring.has_input(table)
+        previous = await self._declaring.add(table, is_dry_run=call.is_dry_run)
+        answer: api.TableAdded = {
+            "region": self._region,
+            "topic": table.topic,
+            "output": table.output,
+            **_options(table),
+            "has_input": has_input,
+            "previous": None if previous is None else _options(previous),
+        }
+        if call.is_dry_run:
+            answer["is_dry_run"] = True
+        return answer
+
+    async def remove(self, call: Call[Query, api.NamedTable]) -> api.TableRemoved:
+        topic = _checked(call.body.topic)
+        answer: api.TableRemoved = {
+            "region": self._region,
+            "topic": topic,
+            "output": Table(topic).output,
+            "removed": await self._declaring.remove(topic, is_dry_run=call.is_dry_run),
+        }
+        if call.is_dry_run:
+            answer["is_dry_run"] = True
+        return answer
+
+    async def show_left_out(self, call: Call[api.LeftOutQuery]) -> api.LeftOutRows:
+        topic, limit = call.query.topic, call.query.limit
+        if topic not in self._tables.declared():
+            raise AnsweredError(404, "NotFound", f"{topic!r:.100} is no table: see GET /tables")
+        first = heapq.nsmallest(limit, self._tables.left_out(topic))
+        rows = [api.LeftOutRow(entity=entity_id, reason=why) for entity_id, why in first]
+        if call.is_forwarded:
+            return {"rows": rows, "silent": []}
+        query = {"topic": topic, "limit": limit}
+        others, silent = await self._forwarder.survey(api.LIST_LEFT_OUT, query, within_s=KNOWN_S)
+        rows += (row for other in others for row in other["rows"])
+        return {"rows": sorted(rows, key=lambda row: row["entity"])[:limit], "silent": silent}
+
+    async def _judge(self, topic: str) -> dict[str, Any]:
+        return {"verdicts": [*(await self._tables.admission.preview(topic)).items()]}
+
+    async def _ask_owners(self, topic: str) -> str:
+        others, _ = await self._forwarder.survey(api.LIST_TABLES, {"candidate": topic})
+        answers = [await self._judge(topic), *others]
+        verdicts = dict(pair for answer in answers for pair in answer["verdicts"])
+        refusal: str = next(filter(None, verdicts.values()), "")
+        if not refusal and (unknown := set(range(self._partition_count)) - verdicts.keys()):
+            raise NotYetError(f"no node has checked state {name_partitions(unknown)}: try again")
+        return refusal
+
+
+def _checked(topic: str) -> str:
+    try:
+        check_topic(topic)
+    except TableError as error:
+        raise InvalidChangeError("topic", topic, str(error).partition(": ")[2]) from error
+    return topic
+
+
+def _options(table: Table) -> api.TableOptions:
+    return {"envelope": table.envelope.value, "read_only": table.read_only}

@@ -1,0 +1,17 @@
+setup:
+  - topic: east/orders
+  - POST /tables: {topic: orders}
+  - wait_s: 3
+GET /tables: {shows: [state]}
+GET /tables/left-out?topic=orders: {parameters: {limit: 5}}
+POST /tables:
+  before: [POST /tables/remove: {topic: stock}]
+  body: {topic: stock}
+  parameters: {dry_run: true}
+  fields: {envelope: debezium, read_only: true}
+  shows: [has_input]
+POST /tables/remove:
+  before: [POST /tables: {topic: stock}]
+  body: {topic: stock}
+  parameters: {dry_run: true}
+  shows: [removed]
