@@ -56,14 +56,16 @@ SAME_KEYS = {
     ],
     "1970-01-02": [
         (b"1970-01-02",),
-        (enveloped(struct(day=DAY), {"day": 1}),),
+        (enveloped(struct(id=DAY), {"id": 1}),),
         avro(logical("int", "date"), dt.date(1970, 1, 2)),
     ],
     "1.10": [
-        (b'{"n":1.10}',),
+        (b'{"id":1.10}',),
         (enveloped(connect_decimal(2), "bg=="),),
         (b"\2n", logical("bytes", "decimal", precision=3, scale=2)),
     ],
+    "user=7": [(b'{"user":7}',), (b'{"user": "7"}',), avro(record(user="int"), {"user": 7})],
+    "order=7": [(b'{"order":7}',), (enveloped(struct(order="int32"), {"order": 7}),)],
     '{"id":[1]}': [(b'{"id":[1]}',), (compact({"id": '{"id":[1]}'}),)],
     "{no json": [(b"{no json",), avro("string", "{no json")],
     "": [(b"",), (b'{"id":""}',)],

@@ -1,7 +1,8 @@
 """The text of a row's key, which is the same in each format that can hold that key.
 
-A scalar is its own text, and so is the only member of a record. Any other key is compact JSON with
-sorted names and without its null members, so a new optional field changes no key.
+A scalar is its own text, and so is the only member of a record if its name is `id`. Another name
+precedes it, as in `user=17`, because one topic may have keys of several kinds. Any other key is
+compact JSON with sorted names and without its null members, so a new optional field changes no key.
 """
 
 import contextlib
@@ -126,8 +127,15 @@ def _text_of(value: Any, outline: Outline) -> str | None:
         value = {name: member for name, member in value.items() if member is not None} or None
         if value and len(value) == 1:
             only = value.get(_main_field(outline))
-            value = value if only is None or type(only) in (dict, list) else only
+            if only is not None and type(only) not in (dict, list):
+                return _label(outline) + (only if type(only) is str else _SORTED.dump(only))
     return value if value is None or type(value) is str else _SORTED.dump(value)
+
+
+def _label(outline: Outline) -> str:
+    """Return what precedes the text of a record's only member."""
+    main = _main_field(outline)
+    return "" if main in (None, "id") else f"{main}="
 
 
 def _write_typed(text: str, shape: Shape, codec: Codec) -> bytes:
@@ -157,6 +165,7 @@ def _write_json(text: str, shape: Shape) -> bytes:
 
 def _candidates(text: str, shape: Shape, outline: Outline) -> list[Any]:
     """Return the values that a text may stand for, the likeliest first."""
+    text = text.removeprefix(_label(outline))
     meanings: list[Any] = [text]
     may_be_several = text.startswith("{") and len(outline.fields or ()) > 1
     if may_be_several or (Trait.STRING not in shape.traits and text.startswith(_JSON_STARTS)):

@@ -106,6 +106,8 @@ class RowReader:
         number = partition % self._partition_count  # writes the letter of an unreadable key
         offset, time_ms, key, value, headers = record
         try:
+            if key is None:  # Debezium's truncate has none, and its value tells the cause
+                await self._content(record)
             try:
                 key_text, key_shape = read_key(key, headers, self._confirmed.__getitem__)
             except EventError:
@@ -122,15 +124,17 @@ class RowReader:
             if offset >= wanted.get(number, offset + 1):
                 fetched.letters.append((Place(self._table.topic, partition, offset), record, error))
 
-    async def _row(self, record: LogRecord, entity_id: str, key_shape: Shape) -> Row:
+    async def _content(self, record: LogRecord) -> tuple[str, Shape] | None:
         value, headers, envelope = record.value, record.headers, self._table.envelope
         try:
-            content = read_value(value, headers, self._confirmed.__getitem__, envelope)
+            return read_value(value, headers, self._confirmed.__getitem__, envelope)
         except EventError:
-            content = await self._decode(
+            return await self._decode(
                 record, Part.VALUE, lambda schemas: read_value(value, headers, schemas, envelope)
             )
-        document, value_shape = content or (None, None)
+
+    async def _row(self, record: LogRecord, entity_id: str, key_shape: Shape) -> Row:
+        document, value_shape = await self._content(record) or (None, None)
         self._check_size(entity_id, document or "")
         if not self._catalog.is_own(Part.KEY, key_shape):
             await self._catalog.note_own(Part.KEY, key_shape, record.record_time_ms)
