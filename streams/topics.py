@@ -149,6 +149,11 @@ def is_own(topic: str) -> bool:
     return topic.startswith((SERVICE_LOGS, TABLES)) or topic in _own_names()
 
 
+def table_of(topic: str) -> str:
+    """Return the table whose output a topic is, or a copy of it over any regions; else empty."""
+    return f".{topic}".partition(f".{TABLES}")[2]
+
+
 @cache
 def _own_names() -> frozenset[str]:
     specs = (*topic_specs(TopicSettings()), *log_specs(1, 1), merged_spec(TopicSettings()))

@@ -15,6 +15,7 @@ from dwcp.cli.client import asks_node
 from dwcp.cli.output import FAILED, console, emit_json
 from dwcp.client.http import NodeAccess, get_json, get_lines, post_json
 from schemas.errors import NodeError
+from schemas.partitioning import key_space_of
 from streams import topics
 
 _POLL_S: Final = 0.5
@@ -118,11 +119,22 @@ def _print_remains(report: dict[str, Any]) -> None:
         if any((row["topic"] or "").endswith("dwcp.merged") for row in report["readable"]):
             console.print("dwcp.merged and its copies forget them only while they are written:")
             console.print("delete those that no longer are")
+        _print_table_remains(key_space_of(report["subject"]), report["readable"])
         if any(topics.LOG in row["topic"] for row in report["readable"]):
             console.print("dwcp.log forgets them after 1 GiB of later entries, within two months:")
             console.print("to delete them sooner, see docs/rare-cases/operations.md")
     elif not report["unsearched"]:
         console.print("nothing readable in state topics, or under its key in mirrored topics")
+
+
+def _print_table_remains(table: str, readable: list[dict[str, Any]]) -> None:
+    names = {row["topic"] or "" for row in readable}
+    if any(map(topics.table_of, names)):
+        console.print(f"{topics.TABLES}{table} and its copies forget them while the table runs:")
+        console.print("after `dwcp table remove`, add the table again or delete that topic")
+    if table in names:
+        console.print(f"{table} is your topic, and DWCP deletes nothing from it:")
+        console.print("if it is compacted, produce a tombstone for the key")
 
 
 async def _request(subject: str, url: str, access: NodeAccess) -> dict[str, Any]:

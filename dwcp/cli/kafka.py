@@ -4,7 +4,7 @@ import asyncio
 import dataclasses
 import os
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -182,6 +182,7 @@ def _report(
     epilog="""\b
 Examples:
   dwcp kafka acls --region eu-west --user dwcp-eu-west
+  dwcp kafka acls --region eu-west --user dwcp-eu-west --table orders
   dwcp kafka acls --service --user billing | sh      # needs kafka-acls.sh
 """
 )
@@ -193,6 +194,15 @@ Examples:
 @click.option("--copied", multiple=True, help="Local topic that other regions mirror.")
 @click.option("--follow-acls", is_flag=True, help="Include what `mirror add --follow-acls` needs.")
 @click.option("--merged-topic", is_flag=True, help="Include what `state.merged_topic` needs.")
+@click.option(
+    "--table", "tables", multiple=True, help="Topic that is a table; a service reads its output."
+)
+@click.option(
+    "--config",
+    "config_path",
+    type=click.Path(path_type=Path, dir_okay=False),
+    help="A region's YAML, whose `state.tables` are included.",
+)
 @click.option("--service-logs", is_flag=True, help="Include this region's service logs.")
 @click.option(
     "--trim-logs", is_flag=True, help="Include DELETE on service logs and copies, to trim them."
@@ -210,6 +220,8 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
         node_access,
         producer_access,
         service_log_access,
+        table_access,
+        table_reader_access,
         trimming_access,
     )
 
@@ -221,6 +233,8 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
         if region is None
         else node_access(region, merged_topic=merged_topic)
     )
+    tables = _tables_of(copying.pop("tables"), copying.pop("config_path"))
+    wanted += table_reader_access(tables) if region is None else table_access(tables)
     trims_logs = copying.pop("trim_logs")
     if copying.pop("service_logs") or trims_logs:  # a trim saves stranded entries, also of a copy
         wanted += service_log_access()
@@ -233,6 +247,17 @@ def acls(region: str | None, user: str, *, service: bool, as_json: bool, **copyi
     grant = {"principal": f"User:{user}", "host": "*", "is_allowed": True}
     for access in wanted:
         console.print(acl_command(grant | dataclasses.asdict(access) | {"resource": access.kind}))
+
+
+def _tables_of(named: Sequence[str], config_path: Path | None) -> list[str]:
+    from dwcp.config.loading import load  # noqa: PLC0415
+    from dwcp.config.region import RegionConfig  # noqa: PLC0415
+    from streams.state.tables.declarations import check_topic  # noqa: PLC0415
+
+    for topic in named:
+        check_topic(topic)
+    in_file = load(RegionConfig, config_path).state.tables if config_path else ()
+    return [*dict.fromkeys([*(one.topic for one in in_file), *named])]
 
 
 def _add_tool(name: str, class_name: str) -> None:

@@ -12,12 +12,16 @@ from dwcp.client.http import NodeAccess, get_json, get_lines
 from dwcp.config.region import RegionConfig
 from dwcp.inputs.documents import EntityDocument, read_jsonl
 from schemas.errors import ConfigError, InvalidChangeError, NodeError
+from schemas.partitioning import key_space_of
+from streams.security.io.lease import NOTICE_S
+from streams.security.io.table_marks import TableMarks
 from streams.security.residency import Residency
 from streams.settings_topic import SettingsView
 from streams.state.admin.backup import TypedField
 from streams.state.admin.dump_matching import DELETED, WritePolicy, digest_of, has_ciphertext
 from streams.state.admin.dump_restorer import DumpRestorer
 from streams.state.gossip.directory_store import DirectoryStore
+from streams.state.tables.rows import row_type_of
 
 STALENESS_S: Final = 3  # idle regions mark the time every second
 UNACKNOWLEDGED_MAX: Final = 10_000
@@ -68,6 +72,10 @@ async def restore_dump(
     residencies = {name: entry.residency for name, entry in directory.directory.entries.items()}
     own = residencies.setdefault(config.region, Residency())  # other nodes' files bind it too
     own.bind(own.restrictions.strictest(config.restrictions))
+    items = _items(path, config.region)
+    tables = {key_space_of(item.entity) for item in items if row_type_of(item.entity_type)}
+    for table in tables:
+        own.bind(own.restrictions.with_table(table, own.allowed_regions(table)))
     policy = WritePolicy(config.region, residencies, config.encryption.key_spaces)
     dumped, wanted, encrypted_count = set(), set(), 0
     for item in _items(path, config.region):
@@ -91,6 +99,7 @@ async def restore_dump(
         )
     replaced = sorted(wanted & held.keys())[:NAMED_MAX]
     if wanted:
+        await _mark_tables(log, tables)
         await _write((i for i in _items(path, config.region) if i.entity in wanted), config, log)
         held = await _digests(url, access)
         if different := [i.entity for i in _items(path, config.region) if not _is_held(i, held)]:
@@ -128,6 +137,15 @@ def _is_held(item: EntityDocument, held: Mapping[str, int]) -> bool:
         return held.get(item.entity, DELETED) != DELETED
     digest = digest_of(item.entity_type, item.document, item.typed_fields, item.ttl_s)
     return held.get(item.entity) == digest
+
+
+async def _mark_tables(log: Log, tables: Collection[str]) -> None:
+    """Have the rules of their inputs bind the rows, also if no table is added again."""
+    if tables:
+        marks = TableMarks(SettingsView(log))
+        marks.add(tables)
+        await marks.save()
+        await asyncio.sleep(NOTICE_S)
 
 
 async def _write(items: Iterator[EntityDocument], config: RegionConfig, log: Log) -> None:

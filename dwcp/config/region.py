@@ -46,6 +46,7 @@ from streams.mirror.rules.fields import make_rule
 from streams.mirror.rules.naming import CONTROL_TOPICS, target_name
 from streams.mirror.rules.rule import Rule
 from streams.security.gate import Restrictions
+from streams.topics import TABLES
 
 _PORT_MAX = 65_535
 
@@ -428,7 +429,8 @@ class RegionConfig(Section):
                     check_target_is_free(rule, [first])
             except InvalidChangeError as error:
                 yield ConfigError("mirror.topics", topic.topic, str(error))
-            is_forwarded = self.gossip.enabled and topic.topic in CONTROL_TOPICS
+            is_common = topic.topic in CONTROL_TOPICS or topic.topic.startswith(TABLES)
+            is_forwarded = self.gossip.enabled and is_common
             if topic.source not in sources and not is_forwarded:
                 remedy = f"name one of the peers: {', '.join(sources) or 'there are none'}"
                 yield ConfigError("mirror.topics.from", topic.source, remedy)

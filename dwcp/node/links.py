@@ -15,6 +15,7 @@ from streams.monitoring.problems import Problem
 from streams.move.channel import ImageReceiver, ImageSender
 from streams.move.mover import Mover
 from streams.security.io.region_restrictions import RegionRestrictions
+from streams.security.rule_checks import without_tables
 from streams.state.gossip.exchange import Exchange, ExchangeSettings
 from streams.state.gossip.origins import PRESENT, Standing
 from streams.state.gossip.peer_kafkas import CallerCheck, DialledCheck, PeerKafkas
@@ -88,7 +89,7 @@ def exchange_settings(config: RegionConfig, restrictions: RegionRestrictions) ->
 
 def rule_problems(config: RegionConfig, exchange: Exchange) -> Iterator[Problem]:
     """Check the region's residency rules against what is known of other regions."""
-    own = exchange.settings.residency.restrictions
+    own = without_tables(exchange.settings.residency.restrictions, config.restrictions)
     others = {
         name: entry.restrictions
         for name, entry in exchange.directory.entries.items()

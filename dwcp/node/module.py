@@ -126,6 +126,10 @@ class Module:
         """Whether it serves any state partition."""
         return False
 
+    def outputs(self) -> list[str]:
+        """Return the compacted topics that it writes now, beside `topics` and `dwcp.merged`."""
+        return []
+
     def unverified_sources(self) -> list[str]:
         """Return the clusters for which this node's settings are not known to have worked."""
         return []

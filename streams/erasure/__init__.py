@@ -26,6 +26,8 @@ covers all. These invariants make that true:
 8. A request is forgotten only after every region has seen it finished. Otherwise a copy without our
    confirmation could come back, and look new. `Entry.settled_ms`
 9. A request names its subject only by a salted hash. `Fingerprint`
+10. A table's input is cut before any partition is, and its earlier records of the subject never
+    become rows. Otherwise a backlog brings the subject back as a fresh write. `TableInputs`
 
 Where a log has lost records and uses their offsets again, its broker's times stand in for them, and
 its region sweeps the partition once more. `Entry.after_loss`. Times also judge a copy that

@@ -33,6 +33,7 @@ class Request(_Value):
         made_ms: When, by that node's clock. It never makes a write stale by itself.
         seen: How far that region had applied the logs before. No cut can be earlier. A region's
             part is dropped once its cuts replace it.
+        key_space: The digest of the subject's, with the same salt. It finds the subject's table.
     """
 
     id: Hex
@@ -40,6 +41,11 @@ class Request(_Value):
     region: str
     made_ms: int
     seen: Offsets = {}
+    key_space: str = ""
+
+    def is_in(self, key_space: str) -> bool:
+        """Tell whether its subject is in a key-space."""
+        return Fingerprint(self.subject.salt, self.key_space).is_of(key_space)
 
     def without_seen(self, regions: Collection[str]) -> Self:
         """Return it without the offsets of some regions."""

@@ -13,7 +13,7 @@ from functools import lru_cache
 from typing import Final, NamedTuple, Self
 
 from connectors.encryption import KEYS_TOPIC
-from streams.topics import LOG, MERGED
+from streams.topics import LOG, MERGED, TABLES, table_of
 
 Rules = Mapping[str, Collection[str]]
 """Regions by topic or key-space; none: it never leaves."""
@@ -45,6 +45,25 @@ class Restrictions:
 
     def __hash__(self) -> int:
         return hash((*self.topics, *self.key_spaces))
+
+    @property
+    def named_regions(self) -> set[str]:
+        """The regions that some rule allows."""
+        rules = (*self.topics.values(), *self.key_spaces.values())
+        return {region for regions in rules for region in regions}
+
+    def with_table(self, topic: str, allowed: Collection[str] | None) -> Self:
+        """Bind a table's rows and schemas by their key-space's rule, and by that of its input.
+
+        Args:
+            topic: The input.
+            allowed: Where its records may go; None if anywhere.
+        """
+        of_input = {} if allowed is None else {topic: allowed}
+        regions = _intersection(self.key_spaces, of_input).get(topic)
+        if regions is None:
+            return self
+        return self.strictest(type(self)(key_spaces=dict.fromkeys(_key_spaces(topic), regions)))
 
     def strictest(self, other: Self) -> Self:
         """Return the restrictions that allow only what both allow."""
@@ -151,6 +170,11 @@ def concerning(restrictions: Restrictions, topic: Topic) -> Restrictions:
     topics = {pattern: rules[pattern] for pattern in rules if _is_meant(name, pattern)}
     if is_merged(name):
         return replace(restrictions, topics=topics)
+    if table := table_of(name):
+        names, by_key_space = _key_spaces(table), restrictions.key_spaces
+        key_spaces = {one: by_key_space[one] for one in names if one in by_key_space}
+        clear_text = [one for one in names if one in restrictions.clear_text]
+        return Restrictions(topics, key_spaces, clear_text, restrictions.is_replicated)
     return Restrictions(topics, restrictions.key_spaces if name.startswith(LOG) else {})
 
 
@@ -159,12 +183,29 @@ def is_merged(topic: str) -> bool:
     return f".{topic}".endswith(f".{MERGED}")
 
 
+def state_refusal(restrictions: Restrictions, topic: str, target: str | Target) -> Refusal | None:
+    """Judge the entities in a topic: a table's output has only its own, any other has all."""
+    table = table_of(topic)
+    contents: list[Content] = [*map(Entities, _key_spaces(table))] if table else [State.ANY]
+    return next(filter(None, (refusal(restrictions, one, target) for one in contents)), None)
+
+
+def holds_state(topic: str) -> bool:
+    """Tell whether a topic has the merged writes of all regions, or is a copy of such a one."""
+    return is_merged(topic) or bool(table_of(topic))
+
+
+def _key_spaces(table: str) -> tuple[str, str]:
+    """Return those of a table's rows and of their schemas."""
+    return table, TABLES + table
+
+
 def _topic_refusal(restrictions: Restrictions, topic: str, target: str | Target) -> Refusal | None:
     for pattern, regions in restrictions.topics.items():
         if target not in regions and _is_meant(topic, pattern):
             return Refusal(Setting.TOPICS, f"{pattern} {_where(regions)}")
-    if is_merged(topic):
-        return refusal(restrictions, State.ANY, target)
+    if holds_state(topic):
+        return state_refusal(restrictions, topic, target)
     if topic.startswith(LOG):  # it holds keys, which are named as entities are
         return _any_key_space_refusal(restrictions, target)
     return None

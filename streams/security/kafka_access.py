@@ -67,6 +67,21 @@ def copying_access(
     ]
 
 
+def table_access(inputs: Collection[str]) -> list[Access]:
+    """Return what a node needs to share these topics as tables. It only reads them."""
+    reading: tuple[Operation, ...] = ("READ", "DESCRIBE_CONFIGS")
+    writing: tuple[Operation, ...] = ("READ", "WRITE", "DESCRIBE_CONFIGS")
+    return [
+        *(Access("topic", topic, reading) for topic in inputs),
+        *(Access("topic", topics.TABLES + topic, writing) for topic in inputs),
+    ]
+
+
+def table_reader_access(inputs: Collection[str]) -> list[Access]:
+    """Return what a consumer of these tables' outputs needs, beside its group."""
+    return [Access("topic", topics.TABLES + topic, ("READ",)) for topic in inputs]
+
+
 def service_log_access() -> list[Access]:
     """Return what a node needs for the service logs of its own region."""
     operations: tuple[Operation, ...] = ("READ", "WRITE", "DESCRIBE_CONFIGS")

@@ -95,11 +95,10 @@ class Residency:
         """Return where this region's own rules let a topic go; None if anywhere."""
         if not self._refusal(Topic(topic), Target.EVERYWHERE):
             return None
-        rules = (*self.topics.values(), *self.key_spaces.values())
-        named = {region for regions in rules for region in regions}
+        named = self.restrictions.named_regions
         return frozenset(region for region in named if not self._refusal(Topic(topic), region))
 
-    def refusal(self, topic: str, target: str) -> str:
+    def refusal(self, topic: str, target: str | Target) -> str:
         """Return why a topic must not be copied to a region; empty if it may."""
         return self._refusal(Topic(topic), target)
 

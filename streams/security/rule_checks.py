@@ -2,11 +2,13 @@
 
 import difflib
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from typing import Final, NamedTuple
 
 from streams.security import gate
 from streams.security.gate import Entities, Restrictions, Setting, Target, Topic
+from streams.topics import TABLES
 
 _SIMILARITY_MIN: Final = 0.75  # of a misspelt name with the right one
 
@@ -57,6 +59,14 @@ def differing_rules(
         for rule in sorted({rule for rule, _ in entries})
         if any(_refuses(ours, rule, one) != _refuses(theirs, rule, one) for one in targets)
     ]
+
+
+def without_tables(theirs: Restrictions, ours: Restrictions) -> Restrictions:
+    """Leave out the rules that may stem from a table's input, unless our file has them too."""
+    rules = theirs.key_spaces
+    derived = {name for name in rules if name.startswith(TABLES) or TABLES + name in rules}
+    written = (name for name in rules if name not in derived or name in ours.key_spaces)
+    return replace(theirs, key_spaces={name: rules[name] for name in written})
 
 
 def unknown_regions(restrictions: Restrictions, known: Collection[str]) -> Iterator[UnknownRegion]:

@@ -9,7 +9,13 @@ from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import Member, Owner
 from streams.security.announcements import Announcement, Unreadable, files_of
 from streams.security.gate import Restrictions
-from streams.security.rule_checks import Rule, added_rules, differing_rules, unknown_regions
+from streams.security.rule_checks import (
+    Rule,
+    added_rules,
+    differing_rules,
+    unknown_regions,
+    without_tables,
+)
 from streams.topics import SETTINGS
 
 SHOWN_MAX: Final = 5
@@ -57,7 +63,7 @@ def federation_problems(
     """Compare a region's rules with those of others."""
     regions_by_rules = defaultdict[str, list[str]](list)
     for other, theirs in sorted(others.items()):
-        if rules := differing_rules(own, theirs, (region, other)):
+        if rules := differing_rules(own, without_tables(theirs, own), (region, other)):
             regions_by_rules[_some(rules)].append(other)
     for names, regions in regions_by_rules.items():
         cause = f"the rules of {region} differ from those of {_some(regions)}: {names}"

@@ -68,6 +68,7 @@ def _with_state_and_links(node: Node) -> list[Module]:
     from dwcp.node.modules.move import MoveModule
     from dwcp.node.modules.services import ServicesModule
     from dwcp.node.modules.state import StateModule
+    from dwcp.node.modules.table_rules import TableRulesModule
     from dwcp.node.modules.tables import TablesModule
 
     config = node.config
@@ -89,11 +90,13 @@ def _with_state_and_links(node: Node) -> list[Module]:
 
         forecast = ForecastModule(node, links)
     services = ServicesModule(node, state, links.exchange, consensus.keys, mirror)
-    erasure = ErasureModule(node, state, links.exchange, services, consensus.keys, mirror)
+    rules = TableRulesModule(node, state, tables.tables, links.exchange)
+    erasure = ErasureModule(node, state, links.exchange, services, consensus.keys, mirror, rules)
     # What links carry stops after they do, and the mirror hands over before state does.
     modules = (
         state,
         tables,
+        rules,
         move,
         links,
         placement,

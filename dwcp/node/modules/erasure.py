@@ -11,6 +11,7 @@ from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Module, Node, Server
 from dwcp.node.modules.services import ServicesModule
 from dwcp.node.modules.state import StateModule
+from dwcp.node.modules.table_rules import TableRulesModule
 from schemas.errors import NodeError
 from streams.clear_text.io.search import RemainsSearch
 from streams.consensus.io.region_keys import RegionKeys
@@ -19,6 +20,7 @@ from streams.erasure.io.encryption_keys import HAS_MASTER_KEY
 from streams.erasure.io.eraser import Eraser, Stores
 from streams.erasure.io.ledger import Ledger
 from streams.erasure.io.regions import Regions
+from streams.erasure.io.table_inputs import TableInputs
 from streams.mirror.mirror import Mirror
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import ERASES, Assignment, Member
@@ -35,7 +37,7 @@ from streams.worker.app import follow_assignment, members
 class ErasureModule(Module):
     """It has no switch: a region has to confirm an erasure whichever modules are on."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913, PLR0917 - one for each kind of store
         self,
         node: Node,
         state: StateModule,
@@ -43,8 +45,10 @@ class ErasureModule(Module):
         services: ServicesModule,
         region_keys: RegionKeys,
         mirror: Mirror | None,
+        tables: TableRulesModule,
     ) -> None:
         self.ledger = Ledger(node.config.region, node.settings)
+        self._inputs = TableInputs(self.ledger, tables.context, tables.inputs, tables.is_copy)
         self._node = node
         self._state = state
         self._exchange = exchange
@@ -69,6 +73,7 @@ class ErasureModule(Module):
             partial(members, server.app),
             state.producer.end_chains,
             partial(self._applied, server.forwarder),
+            self._inputs.settle,
         )
         retention_hours = config.state.retention_hours
         keep_s = (retention_hours + SEGMENT_HOURS) * 3_600

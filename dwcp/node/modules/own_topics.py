@@ -32,6 +32,7 @@ class OwnTopicsModule(Module):
 
     def __init__(self, node: Node, modules: Sequence[Module]) -> None:
         self._node = node
+        self._modules = modules
         self._names = {*NODE_TOPICS, *(name for module in modules for name in module.topics)}
         if node.config.state.merged_topic and node.config.state.enabled:
             self._names.add(MERGED)
@@ -67,7 +68,9 @@ class OwnTopicsModule(Module):
         settings = TopicSettings(config.state.partition_count, factor, config.state.retention_hours)
         logs = log_specs(config.consensus.groups, factor)
         specs = (*topic_specs(settings), *logs, merged_spec(settings))
-        return [spec for spec in specs if spec.name in self._names]
+        outputs = (name for module in self._modules for name in module.outputs())
+        checked = [spec for spec in specs if spec.name in self._names]
+        return [*checked, *(merged_spec(settings, name) for name in outputs)]
 
 
 def _setting_problems(

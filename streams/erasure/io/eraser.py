@@ -11,6 +11,7 @@ from connectors.encryption import Encryption
 from connectors.retries import Retries, backoff_s
 from connectors.timing import Wakeup, now_s, wall_ms
 from schemas.errors import DwcpError, InvalidChangeError, NotYetError, WriterFencedError
+from schemas.partitioning import key_space_of
 from schemas.tokens import write_token
 from streams import topics
 from streams.consensus.agent import GroupAgent
@@ -49,6 +50,7 @@ class Stores:
         members: Returns the region's nodes.
         end_chains: Keeps its next writes from building on documents that a sweep has dropped.
         applied: Returns how far the region's nodes that answer have applied the logs.
+        settle_tables: Returns when tables add no earlier record of a subject to a partition.
     """
 
     node: str
@@ -58,6 +60,7 @@ class Stores:
     members: Callable[[], Sequence[Member]]
     end_chains: Callable[[], None]
     applied: Callable[[], Awaitable[Offsets]]
+    settle_tables: Callable[[int], Awaitable[None]]
 
 
 class Eraser:
@@ -111,6 +114,7 @@ class Eraser:
             region=self._own,
             made_ms=wall_ms(),
             seen=seen,
+            key_space=Fingerprint.of(key_space_of(subject), salt).digest,
         )
         encryption = self._stores.encryption
         key_ids = encryption.destroyed_keys(subject) if encryption else ()
@@ -258,6 +262,8 @@ class Eraser:
         sweeps: dict[str, list[Swept]] = {}  # stored together, since each record is a whole entry
 
         async def sweep_partition(owned: OwnedPartition) -> None:
+            if any(owned.number not in entry.report(self._own).cuts for entry in cuttable):
+                await self._settle_tables(owned.number)
             if owned not in self._sweepers:
                 self._sweepers[owned] = PartitionSweeper(owned, self._view, ledger, self._regions)
             for request_id, swept in (await self._sweepers[owned].sweep(cuttable)).items():
@@ -300,6 +306,15 @@ class Eraser:
         work = Work(rerouted=frozenset(rerouted))
         waiting = (entry for entry in entries if rerouted & self._unrouted(entry))
         await self._ledger.save(entry.reporting(self._own, Report(), work) for entry in waiting)
+
+    async def _settle_tables(self, partition: int) -> None:
+        try:
+            async with asyncio.timeout(SETTLE_S):
+                await self._stores.settle_tables(partition)
+        except TimeoutError:
+            raise NotYetError(
+                f"partition {partition} is still committing rows of a table"
+            ) from None
 
     async def _is_stateless(self) -> bool:
         """Tell whether no node holds state, and none would find any."""

@@ -13,13 +13,13 @@ from typing import Any, Final, NamedTuple, Self
 from connectors.topic_ids import may_be_same
 from streams.security import gate
 from streams.security.copy_notices import rule_digest
-from streams.security.gate import Restrictions, State, Topic
+from streams.security.gate import Restrictions, Target, Topic
 from streams.security.residency import Residency
 
 ORIGINS: Final = "mirror-origin/"  # of keys in dwcp.settings; see `OriginKey`
 # Likewise, for the log of a service: `<topic>/<origin>`. Its members tell each other these rules.
 INHERITED: Final = "inherited-residency/"
-ANY_STATE: Final = ""  # in place of a topic: `dwcp.merged` holds the writes of every region
+ANY_STATE: Final = ""  # in place of a topic: see `gate.holds_state`
 
 Federation = Mapping[str, Residency | None]
 """All other regions that are known, each with its residency rules if it has announced them."""
@@ -91,12 +91,19 @@ class OriginRule(NamedTuple):
         """What its notice says; empty if it needs none."""
         return rule_digest(self.region, self.topic, self.restrictions)
 
-    def refusal(self, target: str) -> str:
-        """Return why its known restrictions keep the records from a region; else empty."""
+    def refusal(self, target: str | Target, holder: str = "") -> str:
+        """Return why its known restrictions keep the records from a region; else empty.
+
+        Args:
+            target: That region.
+            holder: The topic that has them. Its name may show which key-spaces it can hold.
+        """
         if target == self.region or self.restrictions is None:
             return ""
-        content = State.ANY if self.topic == ANY_STATE else Topic(self.topic)
-        refusal = gate.refusal(self.restrictions, content, target)
+        if self.topic == ANY_STATE:
+            refusal = gate.state_refusal(self.restrictions, holder, target)
+        else:
+            refusal = gate.refusal(self.restrictions, Topic(self.topic), target)
         return f"{refusal} ({self.relation})" if refusal else ""
 
     def following(self, federation: Federation, now_ms: int = 0) -> Self:

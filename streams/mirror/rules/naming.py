@@ -6,7 +6,7 @@ from typing import Final
 from connectors.encryption import KEYS_TOPIC
 from streams.mirror.rules.patterns import is_pattern
 from streams.mirror.rules.rule import Rule
-from streams.topics import MERGED, SAVED_TAIL, SERVICE_LOGS
+from streams.topics import MERGED, SAVED_TAIL, SERVICE_LOGS, TABLES, table_of
 
 RESERVED: Final = ("__", "dwcp.")  # begin the names of Kafka's and DWCP's own topics
 CONSENSUS_LOG: Final = "dwcp.log"
@@ -33,15 +33,22 @@ def target_name(rule: Rule, topic: str) -> str:
 
 def is_control(topic: str) -> bool:
     """Tell whether one of DWCP's topics may be mirrored, also across regions in between."""
+    if topic.startswith(TABLES):
+        return bool(table_of(topic)) and not is_pattern(topic)
     if SAVED_TAIL in topic:  # the residency rule of its log does not match its name
         return False
     return topic in CONTROL_TOPICS or (topic.startswith(SERVICE_LOGS) and not is_pattern(topic))
 
 
+def is_control_copy(topic: str) -> bool:
+    """Tell whether a name is that of a copy of one of `CONTROL_TOPICS`, or of a table's output."""
+    return topic.endswith(CONTROL_COPIES) or f".{TABLES}" in topic
+
+
 def is_hidden(topic: str, regions: Iterable[str]) -> bool:
     """Tell whether patterns leave a topic out: it is reserved, or a copy from one of `regions`."""
     prefixes = (*RESERVED, *(f"{region}." for region in regions))
-    return topic.startswith(prefixes) or topic.endswith(CONTROL_COPIES)
+    return topic.startswith(prefixes) or is_control_copy(topic)
 
 
 def is_internal(topic: str) -> bool:

@@ -2,7 +2,7 @@
 
 Every way out asks `TopicGate.refusal`. That gathers all restrictions that bind the topic, and has
 `streams.security.gate` judge each: the region's own, those that a copy has inherited, and for
-`dwcp.merged` those of every region.
+`dwcp.merged` and the outputs of tables those of every region.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -17,10 +17,10 @@ from streams.mirror.model.origin_rules import (
     OriginRules,
     lineage,
 )
-from streams.mirror.rules.naming import CONTROL_COPIES, is_internal
+from streams.mirror.rules.naming import is_control_copy, is_internal
 from streams.mirror.rules.rules import Rules
 from streams.security.copy_notices import digest
-from streams.security.gate import Restrictions, is_merged
+from streams.security.gate import Restrictions, Target, holds_state
 from streams.security.residency import Residency
 from streams.topics import SETTINGS
 
@@ -65,11 +65,25 @@ class TopicGate:
         """Return the rules that a copy of a topic inherits, beginning with its own region's."""
         return [self._own(topic), *self._upstream(topic, topic_id), *self._writers(topic)]
 
+    def regions_for_rows(self, topic: str) -> list[str] | None:
+        """Return where the rows of a table with this input may go; None if anywhere."""
+
+        def is_refused(target: str | Target) -> bool:
+            inherited = self._inherited_verdicts(topic, target, is_returning=False)
+            return bool(self.residency.refusal(topic, target)) or any(inherited)
+
+        if not is_refused(Target.EVERYWHERE):
+            return None
+        named = self.residency.restrictions.named_regions
+        for origin in self._upstream(topic):
+            named |= {origin.region, *(origin.restrictions or Restrictions()).named_regions}
+        return sorted(region for region in named if not is_refused(region))
+
     def misplaced(self) -> dict[str, OriginRule]:
         """Return the copies that this region holds although a rule of theirs excludes it."""
         federation = self.federation()
         rules = ((key.copy, rule.following(federation)) for key, rule in self.inherited.items())
-        return {copy: rule for copy, rule in rules if rule.refusal(self.region)}
+        return {copy: rule for copy, rule in rules if rule.refusal(self.region, copy)}
 
     def has_missed_rule(self, topic: str) -> bool:
         """Tell whether a notice shows that a topic has inherited a rule that this node lacks."""
@@ -90,8 +104,13 @@ class TopicGate:
             yield from self._chain_verdicts(topic, target)
         elif use is Use.RECORDS and not is_returning:
             yield self.rules.refusal(topic, self.peers)
+        yield from self._inherited_verdicts(topic, target, is_returning=is_returning)
+
+    def _inherited_verdicts(
+        self, topic: str, target: str | Target, *, is_returning: bool
+    ) -> Iterator[str]:
         for origin in self._upstream(topic):
-            yield origin.refusal(target)
+            yield origin.refusal(target, topic)
             if origin.region != target and not is_returning:
                 yield self._copy_verdict(origin, target)
         if self.has_missed_rule(topic) and not is_returning:
@@ -105,7 +124,7 @@ class TopicGate:
             if writer.restrictions is None and writer.region != target:
                 remedy = "enable gossip in all regions"
                 yield f"{writer.region} has not announced its residency rules: {remedy}"
-            yield writer.refusal(target)
+            yield writer.refusal(target, topic)
 
     def _chain_verdicts(self, topic: str, target: str) -> Iterator[str]:
         """Judge the path that a copy's name shows."""
@@ -115,7 +134,7 @@ class TopicGate:
             elif origin.region not in self.federation() and origin.topic != KEYS_TOPIC:
                 yield _unannounced(origin)  # a cluster without a node
 
-    def _copy_verdict(self, origin: OriginRule, target: str) -> str:
+    def _copy_verdict(self, origin: OriginRule, target: str | Target) -> str:
         if origin.topic == KEYS_TOPIC:  # an erasure could not reach a copy whose rule was removed
             return f"{origin.relation}: keys are mirrored from there without a rule"
         if origin.restrictions is None and origin.region in self.federation():
@@ -144,13 +163,13 @@ class TopicGate:
         return [rule.following(federation) for rule in rules]
 
     def _named(self, topic: str, *others: str) -> list[OriginRule]:
-        if not topic.endswith(CONTROL_COPIES) and not lineage(topic, self.peers):
+        if not is_control_copy(topic) and not lineage(topic, self.peers):
             return []
         return lineage(topic, {*self.peers, *self.federation(), *others})
 
     def _writers(self, topic: str) -> list[OriginRule]:
-        """Return the rules of all regions whose writes `dwcp.merged` may hold."""
-        federation = self.federation() if is_merged(topic) else {}
+        """Return the rules of all regions whose writes a topic of merged entities may hold."""
+        federation = self.federation() if holds_state(topic) else {}
         return [OriginRule(name, ANY_STATE).following(federation) for name in sorted(federation)]
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Collection, Iterable
 
-from streams.mirror.rules.naming import CONTROL_COPIES, is_hidden
+from streams.mirror.rules.naming import is_control_copy, is_hidden
 from streams.mirror.rules.patterns import PatternIndex, is_pattern, parse
 from streams.mirror.rules.rules import Rules, match_rules
 from streams.topics import is_own
@@ -35,7 +35,7 @@ def left_out_topics(
         topic
         for topic in existing
         if topic.startswith(hidden)
-        and not (topic in patterns or is_own(topic) or topic.endswith(CONTROL_COPIES))
+        and not (topic in patterns or is_own(topic) or is_control_copy(topic))
         and wildcards.matching(topic)
     }
     left_out = [topic for topic in matching if topic.startswith("dwcp.")]

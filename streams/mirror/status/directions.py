@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from streams.mirror.model.topic_rows import TopicRow
-from streams.mirror.rules.naming import CONTROL_COPIES
+from streams.mirror.rules.naming import is_control_copy
 from streams.topics import SERVICE_LOGS
 
 NAMES_SHOWN: Final = 3
@@ -31,5 +31,5 @@ def swap_hint(rows: Iterable[TopicRow], source: str, target: str) -> str:
 
 def _is_dwcps(topic: str) -> bool:
     """A region in between serves DWCP's topics under the names of their mirror topics."""
-    is_passed_on = topic.endswith(CONTROL_COPIES) or f".{SERVICE_LOGS}" in topic
+    is_passed_on = is_control_copy(topic) or f".{SERVICE_LOGS}" in topic
     return topic.startswith("dwcp.") or is_passed_on

@@ -14,10 +14,15 @@ from streams.mirror.model.origin_rules import (
     OriginRules,
     lineage,
 )
+from streams.mirror.rules.rules import Rules
+from streams.mirror.rules.topic_gate import TopicGate
 from streams.mirror.topics.topic import MirroredTopic
 from streams.security import announcements
+from streams.security.copy_notices import CopyNotices
 from streams.security.gate import Restrictions
 from streams.security.io.notices import post_copy_notices
+from streams.security.io.table_marks import TableMarks
+from streams.security.residency import Residency
 from streams.settings_topic import SettingsView, key_of
 
 
@@ -26,10 +31,17 @@ class OriginStore:
 
     Attributes:
         federation: Returns the other regions, with what the directory says of their rules.
+        tables: The topics whose rules also bind rows.
     """
 
-    def __init__(self, view: SettingsView, federation: Callable[[], Federation]) -> None:
+    def __init__(
+        self,
+        view: SettingsView,
+        federation: Callable[[], Federation],
+        tables: TableMarks | None = None,
+    ) -> None:
         self.rules = OriginRules()
+        self.tables = tables or TableMarks(view)
         self.federation = federation
         self._view = view
         self._announcements: dict[str, announcements.Announcement] = {}
@@ -39,14 +51,36 @@ class OriginStore:
         view.subscribe(ORIGINS, self.rules.load)
         view.subscribe(INHERITED, self.rules.load_service_log)
         view.subscribe_records(announcements.PREFIX, self._on_announcement, self._on_reset)
+        view.listeners.append(self._on_told)
 
     def announced(self) -> Restrictions | None:
         """Return what the cluster's own nodes restrict; None if its settings cannot be read."""
         if not self._view.is_loaded:
             return None
         if self._announced is None:
-            self._announced = announcements.strictest_of(self._announcements.values())
+            of_files = announcements.strictest_of(self._announcements.values())
+            self._announced = self.with_tables(of_files, "", {})
         return self._announced
+
+    def with_tables(
+        self, announced: Restrictions, region: str, notices: CopyNotices
+    ) -> Restrictions:
+        """Return the cluster's restrictions, with the rules that rows have from their inputs.
+
+        Args:
+            announced: By its nodes.
+            region: Theirs; empty if it is not known.
+            notices: See `Residency.copy_notices`.
+        """
+        if not self.tables.topics:
+            return announced
+        residency, federation = Residency.of(announced), self.federation()
+        residency.copy_notices = notices
+        gate = TopicGate(region, residency, Rules(), self.rules, federation, lambda: federation)
+        restrictions = announced
+        for topic in self.tables.topics:
+            restrictions = restrictions.with_table(topic, gate.regions_for_rows(topic))
+        return restrictions
 
     async def save_for(self, topics: Iterable[MirroredTopic], others: Mapping[str, Any]) -> None:
         """Store what must precede more records in these topics, then `others`; raises LogError."""
@@ -104,6 +138,10 @@ class OriginStore:
         match key_of(record).removeprefix(ORIGINS).split("/"):
             case [copy, copy_id, region, topic]:
                 self.rules.adopt(copy, copy_id, [OriginRule(region, topic)])
+
+    def _on_told(self) -> None:
+        if self.tables.topics:
+            self._announced = None
 
     def _on_reset(self) -> None:
         self._announced = None

@@ -125,7 +125,8 @@ class OriginUpkeep:
 
     async def _forget_deleted(self) -> None:
         """Two looks must agree, because a broker may not have heard of a new topic yet."""
-        keys = [*self._store.rules]
+        tables = self._store.tables.topics  # their rows outlive the copy
+        keys = [key for key in self._store.rules if key.copy not in tables]
         ids = await self._present_ids({key.copy for key in keys}) if keys else {}
         outdated = {
             key for key in keys if key.copy in ids and not may_be_same(key.copy_id, ids[key.copy])

@@ -4,7 +4,7 @@ A notice is stored before its announcement. So a node that knows the announcemen
 has missed none. It holds only a digest, because services and peers may read that topic.
 
 The rules that copies inherit have notices too, and one that a node has missed holds back
-only its copy.
+only its copy. The mark of a table's input has a notice like an announcement's.
 """
 
 import json
@@ -29,9 +29,9 @@ class Notices(NamedTuple):
     announcement_keys: frozenset[bytes]
     copies: CopyNotices
 
-    def tell_of_others(self, known: Iterable[Announcement]) -> bool:
-        """Tell whether the region has an announcement beside the known ones."""
-        return bool(self.announcement_keys.difference(map(_key, known)))
+    def tell_of_others(self, known: Iterable[Announcement], tables: Iterable[str] = ()) -> bool:
+        """Tell whether the region has an announcement or a table's mark beside the known ones."""
+        return bool(self.announcement_keys.difference(map(_key, known), map(_table_key, tables)))
 
 
 async def post_notices(log: Log, announcements: Collection[Announcement]) -> None:
@@ -42,6 +42,11 @@ async def post_notices(log: Log, announcements: Collection[Announcement]) -> Non
 async def withdraw_notices(log: Log, announcements: Collection[Announcement]) -> None:
     """Delete the notices of these announcements; raises LogError."""
     await _append(log, [NewRecord(_key(one), None) for one in announcements])
+
+
+async def post_table_notices(log: Log, topics: Collection[str]) -> None:
+    """Store the notices of these inputs' marks; raises LogError."""
+    await _append(log, [NewRecord(_table_key(topic), b"{}") for topic in topics])
 
 
 async def post_copy_notices(log: Log, digests: Mapping[tuple[str, str], str]) -> None:
@@ -79,3 +84,7 @@ async def _append(log: Log, records: list[NewRecord]) -> None:
 
 def _key(announcement: Announcement) -> bytes:
     return _PREFIX + digest(announcement.key).encode()
+
+
+def _table_key(topic: str) -> bytes:
+    return _PREFIX + digest(f"table:{topic}").encode()

@@ -1,10 +1,13 @@
 """Binds a node to the strictest of the restrictions that its region's nodes have announced.
 
 They are stored in `dwcp.settings`. A node whose file restricts nothing stores nothing.
+
+The restrictions of a table's input become rules for its key-spaces here. So every way out of the
+region, and every region that forwards the rows, treats them like those of a file.
 """
 
 import asyncio
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from typing import NoReturn
 
 import structlog
@@ -23,12 +26,14 @@ from streams.security.announcements import (
     strictest_of,
     surplus,
 )
+from streams.security.copy_notices import CopyNotices
 from streams.security.gate import Restrictions
 from streams.security.io.lease import NOTICE_S, Lease
 from streams.security.io.notices import post_notices, read_notices, withdraw_notices
+from streams.security.io.table_marks import TableMarks
 from streams.security.residency import Residency
 from streams.settings_topic import SettingsView, key_of
-from streams.topics import SETTINGS
+from streams.topics import SETTINGS, TABLES
 
 log = structlog.get_logger(__name__)
 
@@ -38,14 +43,20 @@ class RegionRestrictions:
 
     Attributes:
         own: What this node announces.
-        residency: The strictest of all, for every way out of the region.
+        announced: The strictest of all.
+        residency: That, and what follows for the rows of tables; for every way out of the region.
+        tables: The inputs whose restrictions bind rows.
+        with_tables: Adds the rules of those rows to some restrictions.
         lease: Says whether `residency` is recent enough to send by.
         members: Of the node's consumer group; none until it has joined.
     """
 
     def __init__(self, own: Announcement, view: SettingsView) -> None:
         self.own = own
+        self.announced = own.restrictions
         self.residency = Residency.of(own.restrictions)
+        self.tables = TableMarks(view)
+        self.with_tables: Callable[[Restrictions], Restrictions] = lambda announced: announced
         self.lease = Lease(self.residency, self._read)
         self.members: Collection[Member] = ()
         self._view = view
@@ -54,6 +65,7 @@ class RegionRestrictions:
         self._unreadable: dict[str, Unreadable] = {}  # damaged before this node read them
         self._earlier: list[Announcement] = []  # found at the start; some may be replaced
         self._heard_s = 0.0
+        self._rows_heard_s: dict[str, float] = {}  # by table
         self._is_outdated = False
         self._is_topic_closed = False
         self._settled = asyncio.Event()
@@ -84,7 +96,7 @@ class RegionRestrictions:
             self.own = self.own.model_copy(update={"has_namesake": True})
         self._earlier = [one for one in former if one.key != self.own.key]
         staying = [one for one in self.announcements if not self._would_replace(one)]
-        if strictest_of(staying) != self.residency.restrictions:
+        if strictest_of(staying) != self.announced:
             self._settled.clear()  # what it withheld until it has joined would be missed for good
         await Retries("residency.not_announced").until_done(self._store_missing)
         heard = strictest_of(one for one in self._stored.values() if one.is_heard)
@@ -97,6 +109,23 @@ class RegionRestrictions:
             await asyncio.sleep(left_s)
         self.own = self.own.model_copy(update={"is_heard": True})
         self._changed.set()
+
+    def mark_tables(self, topics: Collection[str]) -> None:
+        """Bind the rows that some tables have already. `run` stores the marks that are missing."""
+        self.tables.add(topics)
+        self._bind()
+
+    async def before_rows(self, topic: str) -> None:
+        """Return when every node obeys the rules of an input's records that were read by now.
+
+        Raises:
+            LogError: The settings cannot be read or written.
+        """
+        await self._view.catch_up()  # a copy's rule is stored just before its records
+        self.tables.add([topic])
+        await self.tables.save()
+        if (left_s := self._rows_heard_s.get(topic, 0.0) - now_s()) > 0:
+            await asyncio.sleep(left_s)
 
     def assign(self, members: Collection[Member]) -> None:
         """Follow a rebalance of the node's consumer group."""
@@ -136,7 +165,7 @@ class RegionRestrictions:
             if not await self._is_informed_without_topic():
                 raise
         else:
-            self.residency.copy_notices = {}
+            self._follow_copy_notices({})
 
     async def _is_informed_without_topic(self) -> bool:
         """Tell whether it is deleted or has no leader, and we have missed no announcement."""
@@ -149,8 +178,8 @@ class RegionRestrictions:
         if not self._is_topic_closed:
             return False
         notices = await read_notices(kafka)
-        self.residency.copy_notices = notices.copies
-        return not notices.tell_of_others(self.announcements)
+        self._follow_copy_notices(notices.copies)
+        return not notices.tell_of_others(self.announcements, self.tables.topics)
 
     async def _reconcile(self) -> None:
         namesakes = [member for member in self.members if member.node == self.own.node]
@@ -158,6 +187,7 @@ class RegionRestrictions:
             self._earlier += [self.own] if self._restricts else []
             self.own = self.own.model_copy(update={"has_namesake": True})
         await self._store_missing()
+        await self.tables.save()
         if self.members and self._earlier:
             replaced = [one for one in self._earlier if self.own.replaces(one, self.members)]
             await self.retire([*replaced, *surplus(self._earlier, self.members)])
@@ -196,4 +226,22 @@ class RegionRestrictions:
         if self._is_outdated:
             self._is_outdated = False
             self._changed.set()
-            self.residency.bind(strictest_of(self.announcements))
+            self.announced = strictest_of(self.announcements)
+            self._bind()
+        elif self.tables.topics:  # a mark, an inherited rule or the directory may have changed
+            self._bind()
+
+    def _follow_copy_notices(self, notices: CopyNotices) -> None:
+        if notices != self.residency.copy_notices:
+            self.residency.copy_notices = notices
+            self._bind()
+
+    def _bind(self) -> None:
+        before, after = self.residency.restrictions, self.with_tables(self.announced)
+        for topic in self.tables.topics:
+            regions = after.key_spaces.get(TABLES + topic)  # the stricter of its two
+            if regions not in (None, before.key_spaces.get(TABLES + topic)):
+                self._rows_heard_s[topic] = now_s() + NOTICE_S
+        if self.tables.unsaved:
+            self._changed.set()
+        self.residency.bind(after)

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from schemas.changes import AGE_MS_MAX
 from schemas.clocks import COUNT_MAX, pack_stamp, stamp_wall_ms
-from streams.state.crdt.bases import RESCUE_COUNT_MIN
+from streams.state.crdt.bases import RESCUE_COUNT_MIN, SCRUB_COUNT
 
 APPEND_MS_MAX: Final = 300_000  # between stamping a row and appending it
 WINDOW_MS: Final = 900_000  # hours until 2072
@@ -70,6 +70,20 @@ def row_stamp(timing: Timing, current: Current | None, now_ms: int) -> int | Non
     if is_old(stamp):
         stamp = _old_stamp(window_ms, max(_hour_of(stamp), _hour_of(current.stamp)), timing.lane)
     return max(stamp, current.stamp)
+
+
+def stamp_after_erasure(timing: Timing, current: Current | None, now_ms: int) -> int | None:
+    """As `row_stamp`, for a record that follows an erasure of its key, whatever its time says.
+
+    The erasure has deleted the row, or has written our later one again outside its lane.
+    """
+    count = 0 if current is None else current.stamp & COUNT_MAX
+    if current is None or not (
+        count == SCRUB_COUNT or (count >= RESCUE_COUNT_MIN and current.is_own)
+    ):
+        return row_stamp(timing, current, now_ms)
+    above = pack_stamp(stamp_wall_ms(current.stamp) + 1, timing.lane)
+    return max(above, row_stamp(timing, None, now_ms) or 0)
 
 
 def rescue_stamp(own: int, arriving: int, now_ms: int) -> int | None:

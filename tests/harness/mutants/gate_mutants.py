@@ -322,8 +322,8 @@ UNGATED: Final = {
     ),
     Mutant(
         "copy: stored rules bind",
-        "streams.mirror.rules.topic_gate:TopicGate._verdicts",
-        "origin.refusal(target)",
+        "streams.mirror.rules.topic_gate:TopicGate._inherited_verdicts",
+        "origin.refusal(target, topic)",
         '""',
     ): (_COPIES, "test_a_promoted_copy_keeps_its_rule_but_may_go_home"),
     Mutant(

@@ -9,6 +9,7 @@ from connectors.supervisor import Fail
 from streams.settings_topic import SettingsView
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
+from streams.state.tables.erasures import Erasures
 from streams.state.tables.io.agent import LoadingAgent
 from streams.topics import TopicSettings
 
@@ -33,6 +34,7 @@ class TableContext:
     fail: Fail
     agent: LoadingAgent = field(default_factory=LoadingAgent)
     before_rows: list[Callable[[str], Awaitable[None]]] = field(default_factory=list)
+    erasures: Erasures = field(default_factory=Erasures)
     locks: defaultdict[tuple[str, int], asyncio.Lock] = field(
         default_factory=lambda: defaultdict(asyncio.Lock)
     )

@@ -74,6 +74,8 @@ class OldRowGuard:
             entity = owned.state.read(entity_id)
             if entity is None or (version := entity.version) is None or version.region != region:
                 continue
+            if self._context.erasures.is_pending(entity_id, owned.number):
+                continue  # behind the cut, it would count as written after the erasure
             if (stamp := rescue_stamp(version.stamp, arriving, now_ms)) is not None:
                 row = Row(entity_id, entity.entity_type, entity.unpacked().document)
                 yield row_change(row, stamp, region, "kept")

@@ -12,10 +12,11 @@ from schemas.errors import ClockTooFarError, NotYetError
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
+from streams.state.tables.erasures import Erased, InputRecord
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.positions import InputNote, Position
 from streams.state.tables.rows import Row, row_change, state_records
-from streams.state.tables.stamps import Current, Timing, lane_of, row_stamp
+from streams.state.tables.stamps import Current, Timing, lane_of, row_stamp, stamp_after_erasure
 
 IDLE_NOTE_S: Final = 5.0  # between notes, while the input has no rows for this partition
 
@@ -43,6 +44,7 @@ class TablePartition:
         self.note = InputNote()
         self._context = context
         self._region = context.region
+        self._topic = topic
         self._note_name = TABLE_INPUT_NOTE + topic
         self._lock = context.locks[topic, owned.number]
         self._stored = InputNote()
@@ -171,7 +173,14 @@ class TablePartition:
         latest_ms = {number: position.latest_ms for number, position in positions.items()}
         changes: dict[str, StateChange] = {}
         highest = 0
+        judge, topic_id = self._context.erasures.judge_of(self._topic), self.note.topic_id
         for row, partition, offset, time_ms in rows:
+            stamp_of = row_stamp
+            if judge is not None:
+                record = InputRecord(topic_id, partition, offset, time_ms, not is_in_order)
+                if (erased := judge(row.entity_id, record)) is Erased.SINCE:
+                    continue
+                stamp_of = stamp_after_erasure if erased is Erased.BEFORE else row_stamp
             current = None
             if earlier := changes.get(row.entity_id):
                 current = Current(earlier["hybrid_timestamp"] or 0, is_own=True)
@@ -181,7 +190,7 @@ class TablePartition:
             timing = Timing(time_ms, lane_of(reading, partition), previous_ms, is_in_order)
             if time_ms > previous_ms:
                 latest_ms[partition] = min(time_ms, now_ms)
-            if (stamp := row_stamp(timing, current, now_ms)) is not None:
+            if (stamp := stamp_of(timing, current, now_ms)) is not None:
                 changes[row.entity_id] = row_change(row, stamp, region, f"{partition}/{offset}")
                 highest = max(highest, stamp)
         if (ahead_ms := stamp_wall_ms(highest) - now_ms) > DRIFT_MS_MAX:
