@@ -71,7 +71,7 @@ func (c *Client) Connect(ctx context.Context, region string, addresses ...string
 func (c *Client) ConnectTentatively(ctx context.Context, region string, addresses ...string) error {
 	body := object{"region": region, "addresses": append([]string{}, addresses...), "is_tentative": true}
 	_, err := call[object](ctx, c, "/federation/join", body)
-	if isUnknownField(err, "is_tentative") {
+	if Reason(err) == "InvalidChange" { // older nodes refuse the field; any other fault is refused again
 		return c.Connect(ctx, region, addresses...)
 	}
 	return err

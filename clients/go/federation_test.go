@@ -2,6 +2,7 @@ package dwcp
 
 import (
 	"encoding/json"
+	"strings"
 	"testing"
 )
 
@@ -25,4 +26,13 @@ func TestAPeerIsReachedByItsLinkAndADistantRegionByARoute(t *testing.T) {
 			t.Errorf("%s: want %v", answer, isReached)
 		}
 	}
+}
+
+func TestConnectTentativelyJoinsPlainlyAtAnOlderNode(t *testing.T) {
+	client, requests := scripted(t, `400 {"error": {"reason": "InvalidChange"}}`, `200 {"in": "east", "region": "north", "state": "linked"}`)
+
+	check(t, client.ConnectTentatively(t.Context(), "north", "north.example:7400"))
+
+	equal(t, strings.Replace(requests()[0], `"is_tentative":true,`, "", 1), requests()[1])
+	equal(t, requests()[0] != requests()[1], true)
 }

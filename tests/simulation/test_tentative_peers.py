@@ -6,9 +6,9 @@ import pytest
 from dwcp_client import DwcpError
 
 from streams.state.crdt.partition import PartitionState
-from tests.harness.simulated.nodes.world import OFF, Timers, World
+from tests.harness.simulated.nodes.world import LEAN, Timers, World
 
-SETTINGS = {"forecast": OFF, "placement": OFF, "state": {"merge_rules": 2}}
+SETTINGS = {**LEAN, "mirror": {"enabled": True}, "state": {"merge_rules": 2}}
 FIRST_ENTRY = {"entries": [{"index": 1, "term": 1, "data": "aGk="}], "failover": True}
 
 
@@ -37,9 +37,11 @@ async def read_fresh(client):
     return [await client.get(f"vm-{n}", max_staleness_s=3, on_stale="fail") for n in range(8)]
 
 
-async def test_it_counts_from_its_first_answer_on_all_nodes_and_after_restarts():
+@pytest.mark.long_except("one node")
+@pytest.mark.parametrize("node_count", [1, 2], ids=["one node", "two nodes"])
+async def test_it_counts_from_its_first_answer_on_all_nodes_and_after_restarts(node_count):
     async with three_regions() as world:
-        world["east"].node_count = 2
+        world["east"].node_count = node_count
         east, west = await start_without_north(world, is_tentative=True)
         await east.leave("north")
         await east.join("north", [])

@@ -288,10 +288,10 @@ class OwnedPartition:
 
     def collect(self, bucket: int) -> None:
         """Collect the garbage of a bucket."""
-        members = self._context.view.members
+        origins = self._context.view.possible_origins
         if self._amender.is_on:
-            self._amender.amending.sweep(bucket, members)
-        self.state.collect(bucket, members)
+            self._amender.amending.sweep(bucket, origins)
+        self.state.collect(bucket, origins)
 
     @property
     def is_expiry_idle(self) -> bool:
