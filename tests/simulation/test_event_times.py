@@ -141,6 +141,12 @@ async def test_limits_and_untimed_writes(merge_rules):
             await write(writer, "vm", CHANGES[1], ago(seconds=1))
             await asyncio.sleep(1)
             assert (await client.get("vm")).document == {"n": number}
+        if merge_rules == 2:
+            await client.put("host", {"n": 2}, ttl_s=60, event_time=ago(seconds=10))
+            token = await client.put("host", {"n": 1}, ttl_s=90, event_time=ago(seconds=11))
+            host = await client.get("host", token=token)
+            assert (host.document, host.ttl_s) == ({"n": 2}, 60)
+            assert host.expires_at_ms / 1_000 - time.time() == pytest.approx(50, abs=1)
         assert not has_dead_letters(east)
 
         # Older regions would refuse this record, so every region has to.
