@@ -23,10 +23,15 @@ _PARTITION_BITS: Final = 10
 
 
 class Current(NamedTuple):
-    """The stamp of a key's row or tombstone, and whether our region wrote it."""
+    """The stamp of a key's row or tombstone, and whether our region wrote it.
+
+    Attributes:
+        wins_tie: Its region's name is greater than ours, so it outlasts an equal stamp of ours.
+    """
 
     stamp: int
     is_own: bool
+    wins_tie: bool = False
 
 
 class Timing(NamedTuple):
@@ -63,7 +68,7 @@ def row_stamp(timing: Timing, current: Current | None, now_ms: int) -> int | Non
     if current is None:
         return stamp
     if not current.is_own:
-        return None if is_old(stamp) else _above_hidden(stamp, timing, current.stamp)
+        return None if is_old(stamp) else _above_hidden(stamp, timing, current)
     is_successor = timing.is_in_order and (current.stamp & COUNT_MAX) & ~_OLD == timing.lane
     if not is_successor and not _is_later(timing, stamp, current.stamp):
         return None
@@ -125,9 +130,10 @@ def _is_later(timing: Timing, stamp: int, current: int) -> bool:
     return (pack_stamp(max(0, timing.time_ms), timing.lane) if is_old(stamp) else stamp) > current
 
 
-def _above_hidden(stamp: int, timing: Timing, winner: int) -> int:
+def _above_hidden(stamp: int, timing: Timing, winner: Current) -> int:
     """Stay above our previous stamp, which another region's row hides here but not everywhere."""
     if not timing.is_in_order:
         return stamp
-    hidden_ms = min(timing.latest_ms, stamp_wall_ms(winner) - 1)
+    highest_hidden = winner.stamp if winner.wins_tie else winner.stamp - 1
+    hidden_ms = min(timing.latest_ms, stamp_wall_ms(highest_hidden - timing.lane))
     return max(stamp, pack_stamp(hidden_ms, timing.lane))

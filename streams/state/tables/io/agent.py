@@ -7,12 +7,13 @@ from typing import Any, Final, NamedTuple
 from connectors.supervisor import in_module
 
 CONCURRENCY: Final = 4  # tables at once, since each waits for its commit
+RESEND_S: Final = 1.0
 
 
 class _Fetch(NamedTuple):
     load: Callable[[], Awaitable[None]]
     record_count: int  # for Faust's monitor
-    outcome: "asyncio.Future[None]"
+    taken: "asyncio.Future[asyncio.Future[None]]"  # its result is the loading
 
 
 class LoadingAgent:
@@ -20,6 +21,7 @@ class LoadingAgent:
 
     def __init__(self) -> None:
         self._channel: Any = None
+        self._free_actors = asyncio.Semaphore(CONCURRENCY)
 
     def add_to(self, app: Any) -> None:
         """Add it to a Faust app that is not started."""
@@ -34,24 +36,21 @@ class LoadingAgent:
 
     async def load(self, load: Callable[[], Awaitable[None]], record_count: int) -> None:
         """Have the agent call a function, and raise what that raises."""
-        outcome: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        await self._channel.send(value=_Fetch(load, record_count, outcome))
-        await outcome
+        fetch = _Fetch(load, record_count, asyncio.get_running_loop().create_future())
+        async with self._free_actors:
+            try:
+                while not fetch.taken.done():  # Faust empties its channels in each rebalance
+                    await self._channel.send(value=fetch)
+                    await asyncio.wait({fetch.taken}, timeout=RESEND_S)
+                await fetch.taken.result()
+            finally:
+                if not fetch.taken.cancel():
+                    fetch.taken.result().cancel()
 
 
 async def _load(fetch: _Fetch) -> None:
-    """Load a fetch, for as long as its reader waits for that."""
-    if fetch.outcome.done():
-        return
-    loading = asyncio.ensure_future(fetch.load())
-    try:
-        await asyncio.wait({loading, fetch.outcome}, return_when=asyncio.FIRST_COMPLETED)
-    finally:
-        loading.cancel()
-    error = loading.exception() if loading.done() and not loading.cancelled() else None
-    if fetch.outcome.done():
-        return
-    if error is None:
-        fetch.outcome.set_result(None)
-    else:
-        fetch.outcome.set_exception(error)
+    """Load a fetch, unless it is a duplicate or its reader has ended."""
+    if not fetch.taken.done():
+        loading = asyncio.ensure_future(fetch.load())
+        fetch.taken.set_result(loading)
+        await asyncio.wait({loading})

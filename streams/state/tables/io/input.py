@@ -44,12 +44,12 @@ class InputRecordsLostError(DwcpError):
 
 
 class _Input(NamedTuple):
-    """The input at one look. Offsets are by partition."""
+    """The input at one look. Offsets are by partition, and `ends` are its high watermarks."""
 
     topic_id: str
     starts: Mapping[int, int]
     ends: Mapping[int, int]
-    high_watermarks: Mapping[int, int]
+    stable_ends: Mapping[int, int]
     is_only_compacted: bool
     seen_s: float
 
@@ -108,6 +108,16 @@ class TableInput:
         return 0.0 if awaited is None or self._has_reached(awaited) else now_s() - awaited.seen_s
 
     @property
+    def open_transaction(self) -> Place | None:
+        """Where a producer's open transaction holds up the reading, if one does."""
+        if (seen := self._input) is None:
+            return None
+        for number, offset in self._offsets(seen).items():
+            if offset == seen.stable_ends[number] < seen.ends[number]:
+                return Place(self._topic, number, offset)
+        return None
+
+    @property
     def loaded_age_s(self) -> float | None:
         """How long ago the input held no more than the entities show; None if that is unknown."""
         is_applied = all(partition.is_applied for partition in self.partitions.values())
@@ -122,11 +132,8 @@ class TableInput:
 
     async def run(self) -> None:
         """Load rows until cancelled."""
-        with self.retries:
-            while True:
-                with self.retries.attempt():
-                    await self._follow()
-                await self.retries.pause()
+        while True:
+            await self.retries.keep_running(self._follow, steady_s=None)
 
     async def reader(self, records: Iterable[LogRecord]) -> RowReader:
         """Return a reader for the records of one fetch; raises `DwcpError`."""
@@ -142,7 +149,7 @@ class TableInput:
             await asyncio.sleep(CHECK_S)
             return
         for partition in self.partitions.values():
-            await partition.resume(seen.topic_id, self._table.envelope, seen.high_watermarks)
+            await partition.resume(seen.topic_id, self._table.envelope, seen.ends)
         await self._pass_deleted(seen)
         self._note_input(seen)
         async with asyncio.TaskGroup() as tasks:
@@ -162,14 +169,14 @@ class TableInput:
             self._input = self._awaited = None
             return None
         tps = [(self._topic, number) for number in range(description.info.partition_count)]
-        starts, ends, high_watermarks = {}, {}, {}
+        starts, ends, stable_ends = {}, {}, {}
         for (_, number), bounds in (await self._log.partition_offsets(tps)).items():
             if isinstance(bounds, LogError):
                 raise bounds
-            starts[number], ends[number], high_watermarks[number], _ = bounds
+            starts[number], stable_ends[number], ends[number], _ = bounds
         is_only_compacted = description.effective_settings.get("cleanup.policy") == "compact"
         topic_id = description.info.topic_id
-        return _Input(topic_id, starts, ends, high_watermarks, is_only_compacted, asked_s)
+        return _Input(topic_id, starts, ends, stable_ends, is_only_compacted, asked_s)
 
     async def _watch(self, first: _Input) -> None:
         while True:

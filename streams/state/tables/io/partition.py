@@ -185,7 +185,7 @@ class TablePartition:
             if earlier := changes.get(row.entity_id):
                 current = Current(earlier["hybrid_timestamp"] or 0, is_own=True)
             elif (entity := read(row.entity_id)) and (version := entity.version):
-                current = Current(version.stamp, version.region == region)
+                current = Current(version.stamp, version.region == region, version.region > region)
             previous_ms = latest_ms.get(partition, 0)
             timing = Timing(time_ms, lane_of(reading, partition), previous_ms, is_in_order)
             if time_ms > previous_ms:

@@ -78,7 +78,13 @@ class RunningTable:
         if self.input is not None and self.input.retries.error:
             troubles.append(f"{self.table.topic} is not loaded: {self.input.retries.trouble}")
         elif self.input is not None and self.input.behind_s > BEHIND_S:
-            troubles.append(f"{self.table.topic} is loaded {self.input.behind_s:.0f} s behind")
+            trouble = f"{self.table.topic} is loaded {self.input.behind_s:.0f} s behind"
+            if place := self.input.open_transaction:
+                trouble += (
+                    f", because of an open transaction at offset {place.offset} of "
+                    f"{place.topic}/{place.partition}: have its producer commit or abort it"
+                )
+            troubles.append(trouble)
         return troubles
 
     async def close(self) -> None:

@@ -1,0 +1,102 @@
+"""Which row a shared table may end with. It knows records and their times, and no stamps.
+
+- Within a partition the next record wins, and it counts as no older than those before it.
+- Otherwise the later time wins. A time in the future counts as the moment of loading.
+- A record that is older than a week may yield to any row of another region. But once it has been
+  shown, no older one replaces it. Such times are compared by the hour.
+"""
+
+from collections import defaultdict
+from dataclasses import dataclass
+
+HOUR_MS = 3_600_000
+RECENT_MS = 7 * 24 * HOUR_MS - HOUR_MS
+CLOCK_MS = 250  # how well a node knows its broker's time
+
+
+@dataclass(eq=False)
+class Write:
+    """A record, or a write over HTTP, which has a partition of its own.
+
+    Attributes:
+        row: None for a delete.
+        is_certain: Otherwise DWCP may never have seen it.
+    """
+
+    region: str
+    partition: object
+    row: object
+    time_ms: int
+    written_ms: int
+    is_certain: bool = True
+    was_shown: bool = False
+
+    @property
+    def earliest_ms(self):
+        return min(self.time_ms, self.written_ms - CLOCK_MS)
+
+
+class SharedTable:
+    def __init__(self):
+        self._writes = defaultdict(list)  # by key, in the order of writing
+
+    def write(self, key, write):
+        self._writes[key].append(write)
+        return write
+
+    def compact(self, region):
+        """Note that a region's input has kept only each key's last record."""
+        for key in self._writes:
+            for *earlier, last in self._partitions(key):
+                for write in earlier if last.region == region else ():
+                    write.is_certain = False
+
+    def note_history(self, key, rows):
+        """Take the rows that one output has had for a key. Equal rows must be one write."""
+        reached = {}
+        for row in (row for row in rows if row is not None):
+            writes = self._writes[key]
+            index = next((n for n, write in enumerate(writes) if write.row == row), None)
+            assert index is not None, f"nobody has committed {row} for {key}"
+            write = writes[index]
+            write.was_shown = True
+            place = (write.region, write.partition)
+            assert index >= reached.get(place, 0), f"{key} went back to {write}"
+            reached[place] = index
+
+    def allowed(self, key, regions, now_ms):
+        """Return the rows that a key may have once these regions have loaded and shared all."""
+        partitions = [one for one in self._partitions(key) if one[-1].region in regions]
+        rows = [
+            ours[-1].row
+            for ours in partitions
+            if not any(_beats(theirs, ours, now_ms) for theirs in partitions if theirs is not ours)
+        ]
+        return rows if partitions else [None]
+
+    def check(self, tables, now_ms):
+        """Judge the regions' final rows, given by region and key."""
+        for key in {*self._writes}.union(*tables.values()):
+            rows = {region: table.get(key) for region, table in tables.items()}
+            first, *others = rows.values()
+            assert all(row == first for row in others), f"{key}: {rows} of {self._writes[key]}"
+            allowed = self.allowed(key, tables.keys(), now_ms)
+            assert first in allowed, f"{key}: {first}, not {allowed} of {self._writes[key]}"
+
+    def _partitions(self, key):
+        partitions = defaultdict(list)
+        for write in self._writes[key]:
+            partitions[write.region, write.partition].append(write)
+        return [*partitions.values()]
+
+
+def _beats(theirs, ours, now_ms):
+    latest_ms = max(min(write.time_ms, now_ms) for write in ours)
+
+    def is_later(write):
+        if write.earliest_ms > now_ms - RECENT_MS:
+            return write.earliest_ms > latest_ms
+        has_loaded = write.was_shown or write.region == ours[-1].region
+        return has_loaded and write.earliest_ms // HOUR_MS > latest_ms // HOUR_MS + 1
+
+    return any(is_later(write) for write in theirs if write.is_certain or write.was_shown)
