@@ -1,17 +1,26 @@
 """`dwcp deadletter`: list and show."""
 
 import asyncio
+from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
+from rich.progress import Progress
 from rich.table import Table
 
 from dwcp.cli.kafka_option import kafka_options
 from dwcp.cli.literal import styled, value_text, visible
-from dwcp.cli.output import FAILED, console, emit_json, json_option
+from dwcp.cli.output import FAILED, console, emit_json, json_option, progress_console
 from schemas.errors import EventError, InvalidChangeError
 from schemas.text.decoding import TextError, decode
+
+if TYPE_CHECKING:
+    from connectors.log import Log
+    from schemas.writer_schemas import WriterSchema
+    from streams.state.tables.io.replay_requests import Outcomes
+
+_SUPERSEDED_SHOWN: Final = 10  # --json has all
 
 
 @click.group(
@@ -79,36 +88,61 @@ def show(letter_id: str, client: dict[str, Any], *, as_json: bool) -> None:
     type=click.Path(exists=True, dir_okay=False, path_type=Path),
     help="Avro schema that the records were written with, if the registry no longer knows it.",
 )
+@click.option(
+    "--key-schema",
+    "key_schema_path",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="The same for the keys of a table's records.",
+)
 @json_option
 @kafka_options
 def replay(
     letter_id: str | None,
     reason: str | None,
     schema_path: Path | None,
+    key_schema_path: Path | None,
     client: dict[str, Any],
     *,
     as_json: bool,
 ) -> None:
-    """Produce dead letters again, with their original timestamps."""
+    """Produce dead letters again, with their original timestamps.
+
+    A table's records are loaded by the region's nodes. One whose key has a later write is
+    superseded: it changes nothing, and its letter is deleted.
+    """
     if (letter_id is None) == (reason is None):
         raise click.UsageError("give the id of a dead letter, or --reason")
     schema_text = _read_schema(schema_path) if schema_path else None
-    result = asyncio.run(_replay(client, letter_id, reason, schema_text))
+    key_text = _read_schema(key_schema_path, "--key-schema") if key_schema_path else None
+    result = asyncio.run(_replay(client, letter_id, reason, schema_text, key_text))
     if as_json:
         emit_json(result)
     else:
         console.print(f"{result['replayed']:,} changes replayed")
+        if superseded := result.get("superseded"):
+            more = ", ..." * (len(superseded) > _SUPERSEDED_SHOWN)
+            names = ", ".join(superseded[:_SUPERSEDED_SHOWN]) + more
+            console.print(f"{len(superseded):,} superseded by later writes of their keys: {names}")
         for name, text in result["refused"].items():
             console.print(styled(f"{name}:", "red"), visible(text))
     if result["refused"]:
         raise SystemExit(FAILED)
 
 
-def _read_schema(path: Path) -> str:
+def _read_schema(path: Path, option: str = "--schema") -> str:
     try:
         return decode(path.read_bytes())
     except TextError as error:
-        raise click.UsageError(f"--schema {path}: {error}") from error
+        raise click.UsageError(f"{option} {path}: {error}") from error
+
+
+def _avro_schema(text: str | None, option: str) -> "WriterSchema | None":
+    from schemas.writer_schemas import Format, WriterSchema  # noqa: PLC0415
+
+    schema = None if text is None else WriterSchema.of(text)
+    if schema and schema.format is not Format.AVRO:
+        raise click.UsageError(f"{option}: give an Avro schema that defines all its types")
+    return schema
 
 
 async def _replay(
@@ -116,16 +150,16 @@ async def _replay(
     letter_id: str | None,
     reason: str | None,
     schema_text: str | None = None,
+    key_schema_text: str | None = None,
 ) -> dict[str, Any]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
-    from schemas.writer_schemas import Format, WriterSchema  # noqa: PLC0415
     from streams.state.admin.letter_contents import LetterContents  # noqa: PLC0415
     from streams.state.admin.operators import dead_letters, replay_letter  # noqa: PLC0415
     from streams.state.admin.resending import Resender  # noqa: PLC0415
+    from streams.state.tables.replays import is_table_letter  # noqa: PLC0415
 
-    schema = None if schema_text is None else WriterSchema.of(schema_text)
-    if schema and schema.format is not Format.AVRO:
-        raise click.UsageError("--schema: give an Avro schema that defines all its types")
+    schema = _avro_schema(schema_text, "--schema")
+    key_schema = _avro_schema(key_schema_text, "--key-schema")
     count, refused = 0, {}
     async with KafkaLog(client) as log:
         letters = await dead_letters(log)
@@ -133,13 +167,34 @@ async def _replay(
         contents = LetterContents(log, resender.region, schema) if resender else None
         if letter_id is not None and letter_id not in letters:
             refused[letter_id] = "there is no such dead letter: see `dwcp deadletter list`"
-        for name, letter in letters.items():
-            if letter_id == name or letter["reason"] == reason:
-                try:
-                    count += await replay_letter(log, name, letter, resender, contents)
-                except (InvalidChangeError, EventError) as error:
-                    refused[name] = str(error)
-    return {"replayed": count, "refused": refused}
+        chosen = {n: one for n, one in letters.items() if letter_id == n or one["reason"] == reason}
+        of_tables = {name: letter for name, letter in chosen.items() if is_table_letter(letter)}
+        for name in (name for name in chosen if name not in of_tables):
+            try:
+                count += await replay_letter(log, name, chosen[name], resender, contents)
+            except (InvalidChangeError, EventError) as error:
+                refused[name] = str(error)
+        if not of_tables:
+            return {"replayed": count, "refused": refused}
+        rows = await _replay_rows(log, of_tables, key_schema, schema)
+    count += len(rows.replayed)
+    return {"replayed": count, "refused": refused | rows.refused, "superseded": rows.superseded}
+
+
+async def _replay_rows(
+    log: "Log",
+    letters: dict[str, dict[str, Any]],
+    key_schema: "WriterSchema | None",
+    schema: "WriterSchema | None",
+) -> "Outcomes":
+    from streams.state.tables.io.replay_requests import replay_table_letters  # noqa: PLC0415
+    from streams.state.tables.shapes import Part  # noqa: PLC0415
+
+    schemas = {part: one for part, one in ((Part.KEY, key_schema), (Part.VALUE, schema)) if one}
+    is_hidden = not progress_console.is_terminal
+    with Progress(console=progress_console, transient=True, disable=is_hidden) as bar:
+        task = bar.add_task(f"replaying {len(letters):,} records", total=len(letters))
+        return await replay_table_letters(log, letters, schemas, partial(bar.advance, task))
 
 
 async def _read(client: dict[str, Any]) -> dict[str, dict[str, Any]]:

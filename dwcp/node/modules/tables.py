@@ -9,6 +9,7 @@ from dwcp.node.modules.state import StateModule
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
 from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.replay_requests import ReplayServer
 from streams.state.tables.io.tables import Tables
 from streams.topics import TopicSettings
 from streams.web.tables import add_routes
@@ -33,6 +34,7 @@ class TablesModule(Module):
                 node.fail,
             )
         )
+        self._replays = ReplayServer(self.tables)
         state.followers.append(self.tables.follow_partitions)
 
     async def start(self, stack: AsyncExitStack) -> None:
@@ -49,6 +51,7 @@ class TablesModule(Module):
         app.on_partitions_assigned.connect(on_assigned)
         self.tables.context.agent.add_to(app)
         app.task(supervised(self.tables.run))
+        app.task(supervised(self._replays.run))
         add_routes(server.web, self.tables, server.forwarder)
 
     def announce(self, member: Member) -> Member:

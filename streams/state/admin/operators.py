@@ -2,13 +2,15 @@
 
 from connectors.broker_clock import BrokerClock
 from connectors.log import Log, LogRecord, NewRecord
-from schemas.errors import ConfigError, UnknownSchemaError
+from schemas.errors import ConfigError, InvalidChangeError, UnknownSchemaError
 from schemas.input_forms import Form, form_of
 from schemas.registry import Record, decode_event, encode_event
 from streams import topics
 from streams.state.admin.letter_contents import LetterContents
 from streams.state.admin.resending import Resender
 from streams.state.records.dead_letters import read_dead_letter
+from streams.state.tables.io.replay_requests import replay_table_letters
+from streams.state.tables.replays import is_table_letter
 
 
 async def dead_letters(log_: Log) -> dict[str, Record]:
@@ -42,6 +44,11 @@ async def replay_letter(
         EventError, InvalidChangeError: It cannot be written again.
         LogError: Kafka did not do its part.
     """
+    if is_table_letter(letter):  # its value is a row, even if it looks like a change
+        outcomes = await replay_table_letters(log_, {name: letter}, {})
+        if name in outcomes.refused:
+            raise InvalidChangeError("letter", name, outcomes.refused[name])
+        return len(outcomes.replayed)
     resender = resender or await Resender.of(log_)
     contents = contents or LetterContents(log_, resender.region)
     count = 0

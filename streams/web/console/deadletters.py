@@ -9,12 +9,14 @@ from aiohttp import web
 from connectors.log import Log, LogRecord
 from connectors.regions import state_partition_count
 from connectors.timing import wall_ms
-from schemas.errors import EventError
+from schemas.errors import EventError, InvalidChangeError
 from schemas.registry import Record, decode_event
 from streams import topics
 from streams.state.admin.letter_contents import LetterContents
 from streams.state.admin.operators import replay_letter
 from streams.state.records.dead_letters import read_dead_letter, replayed
+from streams.state.tables.io.replay_requests import LOST_TEXT
+from streams.state.tables.replays import LOST, is_table_letter
 from streams.web.api import console as api
 from streams.web.server.call import Call
 from streams.web.server.dispatcher import bind
@@ -48,17 +50,30 @@ def add_dead_letters(app: web.Application, region: str, log: Log) -> None:
     async def replay(call: Call) -> dict[str, Any]:
         found = await _find(log, call)
         letter = _read(found)
+        name = (found.key or b"").decode()
+        if is_table_letter(letter):
+            return await _replay_row(log, name, letter, is_dry_run=call.is_dry_run)
         if call.is_dry_run:
             count = await state_partition_count(log)
             plain = await LetterContents(log, region).plain(letter)
             changes = len(replayed(plain, region, count, wall_ms())) if plain else 0
             return {"changes": changes, "is_dry_run": True}
-        changes = await replay_letter(log, (found.key or b"").decode(), letter)
+        changes = await replay_letter(log, name, letter)
         return {"changes": changes}
 
     bind(app, api.LIST_LETTERS, show_all)
     bind(app, api.READ_LETTER, show)
     bind(app, api.REPLAY_LETTER, replay)
+
+
+async def _replay_row(log: Log, name: str, letter: Record, *, is_dry_run: bool) -> dict[str, Any]:
+    """Replay a table's letter. Only an attempt shows whether its key has a later write."""
+    if letter["reason"] == LOST:
+        raise InvalidChangeError("letter", name, LOST_TEXT)
+    if is_dry_run:
+        return {"changes": 1, "is_dry_run": True}
+    changes = await replay_letter(log, name, letter)
+    return {"changes": changes, "is_superseded": not changes}
 
 
 async def _find(log: Log, call: Call) -> LogRecord:

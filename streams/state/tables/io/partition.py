@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 from schemas.changes import DRIFT_MS_MAX, StateChange
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import ClockTooFarError, NotYetError
+from schemas.ids import Version
 from streams.state.partitions.lifecycle import Phase, not_active
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.snapshots.store import TABLE_INPUT_NOTE
@@ -101,12 +102,40 @@ class TablePartition:
             await commit(note, changes)
             self.note = note
 
-    async def replay(self, rows: Sequence[InputRow]) -> set[str]:
-        """Commit the rows of dead letters, and return the entities for which they were not late."""
-        async with self.writing() as commit:
-            changes = self._changes(rows, {}, await self.now_ms(), is_in_order=False)
-            await commit(self._stored, changes)
+    def version_of(self, entity_id: str) -> Version | None:
+        """Return which write a row or its tombstone is."""
+        entity = self.owned.state.read(entity_id)
+        return None if entity is None else entity.version
+
+    async def replay(
+        self, rows: Sequence[InputRow], follows: Mapping[str, Version | None]
+    ) -> set[str]:
+        """Commit the rows of dead letters that are not superseded, and return their entities.
+
+        Args:
+            rows: At most one for each entity.
+            follows: For a row that is its key's last in the input, the version when that was so.
+        """
+        async with self.writing():
+            now_ms = await self.now_ms()
+            changes = [change for one in rows for change in self._replayed(one, follows, now_ms)]
+            if changes:
+                await self.owned.append_fenced([*state_records(changes)])
+                await self.until_applied()
         return {change["entity_id"] for change in changes}
+
+    def _replayed(
+        self, one: InputRow, follows: Mapping[str, Version | None], now_ms: int
+    ) -> list[StateChange]:
+        entity_id = one.row.entity_id
+        version, is_last = self.version_of(entity_id), entity_id in follows
+        changes = self._changes([one], {}, now_ms, is_in_order=False, is_last=is_last)
+        if version is None:
+            return changes
+        if version.region != self._region:
+            return [each for each in changes if (each["hybrid_timestamp"] or 0) > version.stamp]
+        has_successor = is_last and version != follows[entity_id]  # it was loaded meanwhile
+        return [] if has_successor else changes
 
     async def store_idle(self) -> None:
         """Store the note now and then, or a successor would read the others' rows again."""
@@ -167,6 +196,7 @@ class TablePartition:
         now_ms: int,
         *,
         is_in_order: bool,
+        is_last: bool = False,
     ) -> list[StateChange]:
         """Return each key's last change, and note the rows' times in `positions`."""
         region, read, reading = self._region, self.owned.state.read, self.note.reading
@@ -187,7 +217,9 @@ class TablePartition:
             elif (entity := read(row.entity_id)) and (version := entity.version):
                 current = Current(version.stamp, version.region == region, version.region > region)
             previous_ms = latest_ms.get(partition, 0)
-            timing = Timing(time_ms, lane_of(reading, partition), previous_ms, is_in_order)
+            timing = Timing(
+                time_ms, lane_of(reading, partition), previous_ms, is_in_order or is_last
+            )
             if time_ms > previous_ms:
                 latest_ms[partition] = min(time_ms, now_ms)
             if (stamp := stamp_of(timing, current, now_ms)) is not None:

@@ -67,11 +67,15 @@ class RowReader:
         table: Whose input it is.
         catalog: Takes the shapes that are new.
         limit_bytes: Of a record of `dwcp.state`.
+
+    Attributes:
+        given_schemas: What an operator says that all ids in keys or values stand for.
     """
 
     def __init__(
         self, context: TableContext, table: Table, catalog: ShapeCatalog, limit_bytes: int
     ) -> None:
+        self.given_schemas: Mapping[Part, WriterSchema] = {}
         self._table = table
         self._catalog = catalog
         self._limit_bytes = limit_bytes
@@ -99,6 +103,15 @@ class RowReader:
                     await asyncio.sleep(0)
             fetched.ends[partition] = end
         return fetched
+
+    async def entity_id_of(self, record: LogRecord) -> str | None:
+        """Return whose row a record is; None if its key cannot be read."""
+        read = partial(read_key, record.key, record.headers)
+        with contextlib.suppress(EventError):
+            return f"{self._table.topic}/{read(self._confirmed.__getitem__)[0]}"
+        with contextlib.suppress(EventError):
+            return f"{self._table.topic}/{(await self._decode(record, Part.KEY, read))[0]}"
+        return None
 
     async def _take(
         self, record: LogRecord, partition: int, wanted: Mapping[int, int], fetched: FetchedRows
@@ -149,6 +162,8 @@ class RowReader:
         found = framings(data, record.headers, is_key=part is Part.KEY) if data is not None else []
         if not (names := [framing.schema for framing in found]):
             return read(self._confirmed.__getitem__)
+        if (given := self.given_schemas.get(part)) is not None:
+            return read(lambda _: [given])
         if self._ids is None:
             raise NoRegistryError(
                 f"its {part} names {names[0]} of a registry: set state.schema_registry.url"

@@ -31,7 +31,7 @@ function asked(overview, region) {
 
 function Replay({ number }) {
   const [plan, setPlan] = useState(null);
-  const [isDone, setIsDone] = useState(false);
+  const [done, setDone] = useState(null);
   const ask = async () => {
     const answer = await post(`/deadletters/${number}/replay?dry_run=true`);
     if (answer.data) setPlan(answer.data);
@@ -39,10 +39,12 @@ function Replay({ number }) {
   };
   const replay = async () => {
     const answer = await post(`/deadletters/${number}/replay`);
-    if (answer.data) setIsDone(true);
+    if (answer.data) setDone(answer.data);
     return answer;
   };
-  if (isDone)
+  if (done?.is_superseded)
+    return html`<p role="status">Its key has a later write, so the row stays as it is.</p>`;
+  if (done)
     return html`<p role="status">
       Produced again. If it fails again, a new dead letter says why.
     </p>`;

@@ -1,0 +1,193 @@
+"""Tries a table's dead letters again, for the state partitions that a node holds.
+
+Within a partition the later record wins, but a row's stamp does not tell its record's offset. So
+the input is searched for later records of each letter's key. Where it no longer has the letter's
+own record, it may have lost those too, and the times decide.
+"""
+
+import asyncio
+from collections.abc import Iterable, Mapping
+from typing import Final
+
+from connectors.log import LogRecord, NewRecord, RecordRange
+from connectors.records import records_until
+from connectors.timing import now_s
+from schemas.errors import SchemaRegistryError
+from schemas.ids import Version
+from schemas.safe_text import safe_text
+from streams.state.records.dead_letters import read_dead_letter
+from streams.state.tables.io.context import TableContext
+from streams.state.tables.io.input import TableInput
+from streams.state.tables.io.partition import InputRow
+from streams.state.tables.io.reader import STEP_RECORDS, FetchedRows, RowReader
+from streams.state.tables.replays import (
+    ReplayReport,
+    ReplayRequest,
+    Spot,
+    is_same_record,
+    letter_name,
+    may_be_cut,
+    record_in,
+)
+from streams.topics import DEADLETTER
+
+REGISTRY_S: Final = 15.0  # an unknown id is first taken for one that has yet to reach a replica
+RETRY_S: Final = 1.0
+_CUT: Final = (
+    "the record was too large for its dead letter, and the topic no longer has it: produce it again"
+)
+
+
+class Replay:
+    """One request at one node.
+
+    Attributes:
+        reports: By state partition. They are true also after `run` has failed.
+    """
+
+    def __init__(self, context: TableContext, source: TableInput, request: ReplayRequest) -> None:
+        self.reports = {number: ReplayReport() for number in source.partitions}
+        self._context = context
+        self._log = context.manager.context.log
+        self._source = source
+        self._request = request
+        self._topic = request.topic
+        self._records: dict[Spot, LogRecord] = {}
+        self._open: set[Spot] = set()  # of all letters of the table; their rows were not loaded
+        self._starts: Mapping[int, int] = {}
+        self._ends: Mapping[int, int] = {}
+
+    async def run(self) -> None:
+        """Commit the rows that are not superseded, and delete the letters; raises `DwcpError`."""
+        cut = await self._read_letters()
+        await self._look_at_input()
+        for spot in cut:
+            await self._complete(spot)
+        for prepare in self._context.before_rows:
+            await prepare(self._topic)
+        fetched = await self._read_rows()
+        for place, _, error in fetched.letters:
+            self._refuse((place.partition, place.offset), f"{error.reason}: {safe_text(error)}")
+        partitions = self._source.partitions
+        for partition in partitions.values():
+            await partition.until_applied()
+        versions = {
+            one.row.entity_id: partitions[number].version_of(one.row.entity_id)
+            for number, rows in fetched.rows.items()
+            for one in rows
+        }
+        await self._look_at_input()  # after the versions, so that it has the records behind them
+        is_last = await self._search(row for rows in fetched.rows.values() for row in rows)
+        for number, rows in fetched.rows.items():
+            await self._commit(number, rows, is_last, versions)
+        if fetched.failure is not None:
+            raise fetched.failure
+
+    async def _read_letters(self) -> list[Spot]:
+        """Return the letters that may hold only a part of their records."""
+        starts = await self._log.start_offsets(DEADLETTER)
+        ends = await self._log.end_offsets(DEADLETTER)
+        prefix, cut = f"{self._topic}/".encode(), set()
+        async for _, stored in records_until(self._log, DEADLETTER, starts, ends):
+            if stored.key is None or not stored.key.startswith(prefix):
+                continue
+            partition, offset, _ = map(int, stored.key.removeprefix(prefix).split(b"/"))
+            spot = partition, offset
+            self._records.pop(spot, None)
+            cut.discard(spot)
+            if stored.value is None:
+                self._open.discard(spot)
+                continue
+            self._open.add(spot)
+            if spot in self._request.spots:
+                letter = read_dead_letter(stored.value)
+                self._records[spot] = record_in(letter)
+                if may_be_cut(letter):
+                    cut.add(spot)
+        return sorted(cut)
+
+    async def _look_at_input(self) -> None:
+        if await self._log.describe_topics([self._topic]):
+            self._starts = await self._log.start_offsets(self._topic)
+            self._ends = await self._log.end_offsets(self._topic)
+
+    async def _complete(self, spot: Spot) -> None:
+        (partition, offset), kept = spot, self._records.pop(spot)
+        if self._starts.get(partition, 0) <= offset < self._ends.get(partition, 0):
+            found = await self._log.read(self._topic, partition, offset, offset + 1)
+            if found.records and is_same_record(kept, found.records[0]):
+                self._records[spot] = found.records[0]
+        if spot not in self._records:
+            self._refuse(spot, _CUT)
+
+    async def _reader(self) -> RowReader:
+        reader = await self._source.reader(self._records.values())
+        reader.given_schemas = self._request.schemas
+        return reader
+
+    async def _read_rows(self) -> FetchedRows:
+        by_partition: dict[int, list[LogRecord]] = {}
+        for spot in sorted(self._records):
+            by_partition.setdefault(spot[0], []).append(self._records[spot])
+        ranges = [RecordRange(n, 0, 0, records) for n, records in by_partition.items()]
+        deadline_s = now_s() + REGISTRY_S
+        while True:
+            reader = await self._reader()
+            fetched = await reader.read(ranges, {number: {} for number in self.reports})
+            if not isinstance(fetched.failure, SchemaRegistryError) or now_s() > deadline_s:
+                return fetched
+            await asyncio.sleep(RETRY_S)
+
+    async def _search(self, rows: Iterable[InputRow]) -> dict[Spot, bool]:
+        """Tell whether each is its key's last loaded record; one that is unknown is left out."""
+        by_key: dict[tuple[int, str | None], list[int]] = {}
+        starts: dict[int, int] = {}
+        for one in sorted(rows, key=_spot):
+            by_key.setdefault((one.partition, one.row.entity_id), []).append(one.offset)
+            if one.partition in self._ends:
+                starts.setdefault(one.partition, max(one.offset, self._starts[one.partition]))
+        is_last: dict[Spot, bool] = {}
+        reader = await self._reader()
+        async for partition, record in records_until(self._log, self._topic, starts, self._ends):
+            spot = partition, record.offset
+            if spot in self._records and is_same_record(self._records[spot], record):
+                is_last[spot] = True
+            elif spot not in self._open:
+                offsets = by_key.get((partition, await reader.entity_id_of(record)))
+                while offsets and offsets[0] < record.offset:
+                    is_last[partition, offsets.pop(0)] = False
+            if record.offset % STEP_RECORDS == 0:
+                await asyncio.sleep(0)
+        return is_last
+
+    async def _commit(
+        self,
+        number: int,
+        rows: list[InputRow],
+        is_last: Mapping[Spot, bool],
+        versions: Mapping[str, Version | None],
+    ) -> None:
+        candidates = _latest(row for row in rows if is_last.get(_spot(row), True))
+        last_ids = [one.row.entity_id for one in candidates if _spot(one) in is_last]
+        follows = {entity_id: versions[entity_id] for entity_id in last_ids}
+        written_ids = await self._source.partitions[number].replay(candidates, follows)
+        written = {_spot(one) for one in candidates if one.row.entity_id in written_ids}
+        report = self.reports[number]
+        for spot in map(_spot, rows):
+            (report.replayed if spot in written else report.superseded).append(spot)
+        names = [letter_name(self._topic, _spot(row)) for row in rows]
+        await self._log.append(DEADLETTER, 0, [NewRecord(name.encode(), None) for name in names])
+
+    def _refuse(self, spot: Spot, why: str) -> None:
+        self.reports[min(self.reports)].refuse(spot, why)
+
+
+def _spot(row: InputRow) -> Spot:
+    return row.partition, row.offset
+
+
+def _latest(rows: Iterable[InputRow]) -> list[InputRow]:
+    """Return one row for each key: within a partition the last, and of those the latest."""
+    last = {(one.row.entity_id, one.partition): one for one in rows}
+    by_time = sorted(last.values(), key=lambda one: (one.time_ms, one.partition))
+    return [*{one.row.entity_id: one for one in by_time}.values()]
