@@ -171,3 +171,13 @@ tests:
     promql_expr_test:
       - {eval_time: 20m, expr: 'count(ALERTS{alertname="DwcpMoveInDoubt", alertstate="firing"})', exp_samples: []}
       - {eval_time: 21m, expr: 'count(ALERTS{alertname="DwcpMoveInDoubt", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+  - interval: 1m
+    input_series: [{series: 'dwcp_table_lag_seconds{table="orders"}', values: 0x19 90x15}]
+    promql_expr_test:
+      - {eval_time: 24m, expr: 'count(ALERTS{alertname="DwcpTableLag", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 25m, expr: 'count(ALERTS{alertname="DwcpTableLag", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}
+  - interval: 1m
+    input_series: [{series: 'dwcp_table_output_lag_seconds{table="orders"}', values: 0x19 90x15}]
+    promql_expr_test:
+      - {eval_time: 24m, expr: 'count(ALERTS{alertname="DwcpTableLag", alertstate="firing"})', exp_samples: []}
+      - {eval_time: 25m, expr: 'count(ALERTS{alertname="DwcpTableLag", alertstate="firing"})', exp_samples: [{labels: '{}', value: 1}]}

@@ -88,6 +88,11 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations: {summary: "Offsets of consumer groups from {{ $labels.home }} are not being synced"}
+      - alert: DwcpTableLag
+        expr: dwcp_table_lag_seconds > 60 or dwcp_table_output_lag_seconds > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations: {summary: "The table {{ $labels.table }} is {{ $value | humanizeDuration }} behind at {{ $labels.instance }}"}
       - alert: DwcpLinkFull
         expr: dwcp_link_limited_ratio > 0.9
         for: 5m

@@ -15,10 +15,12 @@ from dwcp.cli.literal import styled
 from dwcp.cli.log.listing import show_logs
 from dwcp.cli.moves import show_moves
 from dwcp.cli.output import FAILED, check_option, console, emit_json, json_option, report_silent
+from dwcp.cli.table import figure
 from dwcp.client.http import NodeAccess, get_from_all
 from dwcp.node.health.older_nodes import verdict_in
 from streams.monitoring.health import OK
 from streams.monitoring.problems import Severity, number_ranges
+from streams.state.tables.status import Stage, TableStatus, published_rows
 
 ENDED_MOVES_SHOWN: Final = 3
 _GOOD: Final = ("up", "path")  # path: another way to the same node, kept open
@@ -41,7 +43,7 @@ Warnings change no exit code."""
 @check_option
 @json_option
 def status(urls: tuple[str, ...], access: NodeAccess, *, check: bool, as_json: bool) -> None:
-    """Show the health of nodes, their links, gossip routes, service logs and moves."""
+    """Show the health of nodes, their links, gossip routes, tables, service logs and moves."""
     nodes, silent = asyncio.run(get_from_all(urls, "/status", access))
     if as_json:
         emit_json({"nodes": nodes, "silent": silent})
@@ -67,6 +69,8 @@ def _show(nodes: list[dict[str, Any]]) -> None:
                 console.print(text.format(**link), style="dim")
         if node.get("origins"):
             console.print(_origin_table(node))
+        if tables := node.get("tables"):
+            console.print(_shared_tables(tables))
         if logs := node.get("service_logs"):
             show_logs(logs)
         if moves := node.get("moves"):
@@ -104,6 +108,24 @@ def _origin_table(node: dict[str, Any]) -> Table:
             route or "-",
             number_ranges(row["partitions"]),
             "unknown" if staleness_s is None else f"{staleness_s:.1f} s",
+        )
+    return table
+
+
+def _shared_tables(tables: list[TableStatus]) -> Table:
+    table = Table("table", "stage", box=None)
+    for name in ("rows here", "lag", "left out", "dead letters"):
+        table.add_column(name, justify="right")
+    for row in tables:
+        colour = "yellow" if row["stage"] == Stage.STARTING else "green"
+        left_out = row["publishing"]["left_out"] if row["publishing"] else None
+        table.add_row(
+            row["topic"],
+            styled(row["stage"], "red" if row["troubles"] else colour),
+            figure(published_rows(row)),
+            "-" if row["stage"] == Stage.READING else figure(row["lag"]),
+            figure(left_out),
+            styled(f"{row['dead_letters']:,}", "red" if row["dead_letters"] else ""),
         )
     return table
 

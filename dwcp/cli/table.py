@@ -70,7 +70,7 @@ Exit code 3: it is refused, and nothing has changed."""
 @click.option("--no-wait", is_flag=True, help="Return before the backlog is loaded.")
 @_dry_run_option
 @asks_node
-def add(
+def add(  # noqa: PLR0913 - one for each option
     topic: str,
     envelope: str,
     url: str,

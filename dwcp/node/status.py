@@ -31,6 +31,7 @@ def idle_status() -> dict[str, Any]:
         "clear_text": {},
         "refused_connections": {},
         "merged_topic": None,
+        "tables": [],
         "merge_rules": {
             "setting": 1,
             "in_force": None,

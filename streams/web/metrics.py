@@ -16,6 +16,7 @@ from streams.web.mirror.metrics import drill_metrics, group_metrics, mirror_metr
 from streams.web.move_metrics import move_metrics
 from streams.web.service_log_metrics import service_log_metrics
 from streams.web.state.merged_metrics import merged_metrics
+from streams.web.state.table_metrics import table_metrics
 
 _NODE_COUNTERS = {
     "changes_folded": ("Changes handled", "origin"),
@@ -118,6 +119,7 @@ class StatusCollector(Collector):
             text = "Lowest merge rules that this node's partitions follow"
             yield GaugeMetricFamily("dwcp_merge_rules", text, in_force)
         yield from merged_metrics(status.get("merged_topic"))
+        yield from table_metrics(status.get("tables", ()))
         yield from service_log_metrics(status.get("service_logs", ()))
         yield from consensus_metrics(status.get("consensus_usage", ()))
         yield from move_metrics(status.get("moves"))

@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+import re
 
 import pytest
 
 from connectors.log import NewRecord, TopicSpec
+from dwcp.client.http import get_text
 from schemas.partitioning import partition_of
 from streams.ownership import assignment
 from tests.harness.cli import typed
@@ -118,7 +120,16 @@ async def test_list_names_rows_that_are_left_out_and_nodes_that_are_silent(east)
     assert (await run(east, "add orders", 1))["status"]["left_out"] == 4
     (row,) = (await run(east, "list --check --left-out 3", 1))["tables"]
     assert [one["entity"] for one in row["left_out_rows"]] == ["orders/a", "orders/b", "orders/c"]
-    assert "orders/a" not in json.dumps(await east.region.nodes[0].read("/status"))
+    left_out_count = 0
+    for node in east.region.nodes:
+        done = await typed("status --check", node)
+        assert (done.exit_code, "table orders: dwcp.table.orders/" in done.stdout) == (1, True)
+        assert re.search(r"orders +loading +\d +0 +[1-3] +0", done.stdout)
+        assert "orders/a" not in json.dumps(await node.read("/status"))
+        metrics = await get_text(node.url, "/metrics")
+        assert 'dwcp_table_lag_offsets{table="orders"} 0.0' in metrics
+        left_out_count += int(re.search(r"dwcp_table_left_out_rows{.*} (\d)", metrics)[1])
+    assert left_out_count == 4
 
     east.region.nodes[1].pause()
     listed = await run(east, "list --left-out 0", 1)

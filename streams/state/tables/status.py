@@ -45,3 +45,9 @@ class TableStatus(TypedDict):
     dead_letters: int
     publishing: PublishingStatus | None
     troubles: list[str]
+
+
+def published_rows(status: TableStatus) -> int | None:
+    """Return the rows in a node's partitions of the output; None until it has read them all."""
+    publishing = status["publishing"]
+    return None if publishing is None or publishing["waiting"] else status["rows"]

@@ -18,6 +18,7 @@ PAGES = {
     "Topics": "Add a mirror",
     "Consumer groups": "No consumer groups are synced yet",
     "State": "Last written in",
+    "Tables": "No tables in east",
     "Locks": "Nobody holds a lock",
     "Locks and logs": "This region holds no service log",
     "Moves": "No moves from the running nodes of east",

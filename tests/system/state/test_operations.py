@@ -161,6 +161,8 @@ async def test_dashboard_and_alerts_find_their_metrics(
     async with log.consumer_groups() as kafka:
         await kafka.commit("dashboard", {("dwcp-test-orders", 0): 0})
     await post_json(west.url, "/mirror/groups", {"group": "dashboard", "home": "east"})
+    await log.create_topics([TopicSpec("dwcp-test-table", 1)])
+    await post_json(east.url, "/tables", {"topic": "dwcp-test-table"})
     dashboard = json.loads((DEPLOY / "grafana" / "dashboard.json").read_text())
     queries = {t["expr"].replace("$node", ".*") for p in dashboard["panels"] for t in p["targets"]}
     numbers = itertools.count()
@@ -178,6 +180,7 @@ async def test_dashboard_and_alerts_find_their_metrics(
 
     for query in queries:
         await eventually(partial(is_answered, query), query, refusals=())
+    await post_json(east.url, "/tables/remove", {"topic": "dwcp-test-table"})
     await log.close()
     groups = (await get_json(prometheus, "/api/v1/rules"))["data"]["groups"]
     rules = {rule["name"]: rule for group in groups for rule in group["rules"]}
