@@ -72,6 +72,22 @@ def test_a_region_that_only_trims_copies_may_save_their_stranded_entries() -> No
     assert {"READ", "WRITE"} <= allowed
 
 
+def test_tables_come_from_the_file_and_from_options(tmp_path) -> None:
+    config = tmp_path / "eu.yaml"
+    config.write_text("region: eu\nstate: {tables: [orders]}\n")
+
+    def granted(*role):
+        words = ["kafka", "acls", *role, "--user", "u", "--config", str(config), "--table", "bills"]
+        acls = json.loads(CliRunner().invoke(main, [*words, "--json"]).stdout)["acls"]
+        return {acl["name"]: acl["operations"] for acl in acls}
+
+    node, service = granted("--region", "eu"), granted("--service")
+    assert node["orders"] == node["bills"] == ["READ", "DESCRIBE_CONFIGS"]
+    assert "WRITE" in node["dwcp.table.orders"]
+    assert service["dwcp.table.bills"] == ["READ"]
+    assert "orders" not in service
+
+
 def test_what_is_missing_is_said_in_a_sentence() -> None:
     assert named(node_access("eu")[-2:]) == (
         "READ on group dwcp-eu; WRITE on transactional-id dwcp-eu-*"

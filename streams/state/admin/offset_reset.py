@@ -1,8 +1,8 @@
 """Carries out what an operator decided about a partition in trouble; for `dwcp topics accept`."""
 
 import json
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any, Final
 
 from connectors.log import Headers, Log, NewRecord
 from connectors.records import records_until
@@ -20,9 +20,15 @@ from streams.state.snapshots.format import (
     REVIEW_KEY,
     TROUBLE_KEY,
     ReviewNote,
+    origin_key,
 )
 from streams.state.snapshots.receipts import PAGE_PREFIX, page_before
+from streams.state.snapshots.store import TABLE_INPUT_NOTE
+from streams.state.tables.positions import InputNote
 from streams.topics import APPLIED
+
+_INPUT_PREFIX: Final = origin_key(TABLE_INPUT_NOTE)
+_PREFIXES: Final = (PAGE_PREFIX, _INPUT_PREFIX)
 
 
 async def accept(
@@ -68,10 +74,12 @@ async def accept(
             note = ReviewNote.decode(stored)  # records that have replaced reviewed ones are new
             note = note._replace(reviewed_end=min(note.reviewed_end, bounds[topics.STATE].end))
             records.append(NewRecord(REVIEW_KEY, note._replace(unseen=None).encode()))
+        end = bounds[topics.STATE].end
+        troubled = json.loads(notes.get(TROUBLE_KEY, "{}")).get("topic")
+        has_lost = troubled == topics.STATE or (before and before["state_offset"] > end)
+        if has_lost:
+            records += _rewound_inputs(notes)
         if before_rewinding is not None:
-            end = bounds[topics.STATE].end
-            troubled = json.loads(notes.get(TROUBLE_KEY, "{}")).get("topic")
-            has_lost = troubled == topics.STATE or (before and before["state_offset"] > end)
             has_other_cause = skip or troubled == topics.REPLICA
             await before_rewinding(
                 skip if has_other_cause and not has_lost else {**skip, region: end}
@@ -80,6 +88,13 @@ async def accept(
     finally:
         await writer.close()
     return {"region": region, "partition": partition, "before": before, "after": after}
+
+
+def _rewound_inputs(notes: Mapping[bytes, bytes]) -> Iterator[NewRecord]:
+    """Have the inputs of tables read again, because they may still hold the rows that are lost."""
+    for key in (key for key in notes if key.startswith(_INPUT_PREFIX)):
+        note = InputNote.decode(notes[key].decode())
+        yield NewRecord(key, note.anew(note.topic_id, note.envelope).encode())
 
 
 async def _look(
@@ -129,7 +144,7 @@ async def _last_notes(log_: Log, region: str, partition: int) -> tuple[dict[byte
     async for _, record in records_until(log_, topics.SNAPSHOTS, at, ends):
         key = record.key or b""
         authors.note(record)
-        if key in (MANIFEST_KEY, LOGS_KEY, REVIEW_KEY, TROUBLE_KEY) or key.startswith(PAGE_PREFIX):
+        if key in (MANIFEST_KEY, LOGS_KEY, REVIEW_KEY, TROUBLE_KEY) or key.startswith(_PREFIXES):
             found[key] = record.value
         if record.key == MANIFEST_KEY:
             headers = record.headers
