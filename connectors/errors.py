@@ -32,7 +32,7 @@ class OpenTransactionError(LogUnavailableError):
     def __init__(self, topic: str, partition: int, stable_offset: int) -> None:
         super().__init__(
             f"an open transaction hides {topic}/{partition} from offset {stable_offset} on; if "
-            "that lasts, Kafka has lost its marker: see docs/rare-cases/operations.md"
+            "that lasts, Kafka has lost its marker: run `kafka-transactions.sh find-hanging`"
         )
         self.topic = topic
         self.partition = partition

@@ -4,7 +4,7 @@ from typing import Final
 
 from schemas.errors import DwcpError
 
-HINT: Final = "see docs/rare-cases/state.md"
+HINT: Final = "`dwcp topics --help` lists the ways out"
 
 
 class LogTroubleError(DwcpError):

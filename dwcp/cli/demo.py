@@ -95,7 +95,7 @@ Each line of --input is one change of an entity; null deletes it:
     "settings",
     multiple=True,
     metavar="SECTION.NAME=VALUE",
-    help="Override a setting on every node (docs/reference/configuration.md); may be repeated.",
+    help="Override a setting on every node (`dwcp config show` lists them); may be repeated.",
 )
 @click.option(
     "--keep",

@@ -29,7 +29,7 @@ Examples:
     "config_path",
     type=click.Path(path_type=Path, dir_okay=False),
     required=True,
-    help="The region's YAML file; see docs/reference/configuration.md.",
+    help="The region's YAML file; `dwcp config --help` shows how to make and check one.",
 )
 @click.option("--bootstrap", help="Use this Kafka instead of one of our own.")
 @click.option(

@@ -10,6 +10,7 @@ from rich.filesize import decimal
 from rich.table import Table
 from rich.text import Text
 
+from connectors.timing import wall_ms
 from dwcp.cli.client import access_options, urls_option
 from dwcp.cli.literal import styled
 from dwcp.cli.log.listing import show_logs
@@ -18,8 +19,10 @@ from dwcp.cli.output import FAILED, check_option, console, emit_json, json_optio
 from dwcp.cli.table import figure
 from dwcp.client.http import NodeAccess, get_from_all
 from dwcp.node.health.older_nodes import verdict_in
-from streams.monitoring.health import OK
-from streams.monitoring.problems import Severity, number_ranges
+from streams.monitoring.causes import first_causes
+from streams.monitoring.health import OK, health_of
+from streams.monitoring.outages import Briefing, Fact, briefing
+from streams.monitoring.problems import ProblemRow, Severity, number_ranges
 from streams.state.tables.status import Stage, TableStatus, published_rows
 
 ENDED_MOVES_SHOWN: Final = 3
@@ -64,9 +67,6 @@ def _show(nodes: list[dict[str, Any]]) -> None:
             console.print(_node_table(node))
         if node["links_out"]:
             console.print(_link_table(node))
-            for link in node["links_out"]:
-                text = "  {peer}: {tier[name]} ({tier[reason]}); {mode[name]} ({mode[reason]})"
-                console.print(text.format(**link), style="dim")
         if node.get("origins"):
             console.print(_origin_table(node))
         if tables := node.get("tables"):
@@ -79,14 +79,41 @@ def _show(nodes: list[dict[str, Any]]) -> None:
 
 def _show_verdict(node: dict[str, Any]) -> None:
     verdict = verdict_in(node)
+    outages = {outage["problem"]: outage for outage in verdict.get("outages", ())}
+    causes = first_causes(verdict["problems"])
+    others = [row for row in causes if row.get("id") not in outages]
     health = _VERDICTS.get(verdict["health"], styled("needs attention", "red"))
+    if outages and health_of(row["severity"] for row in others) == OK:
+        silent = ", ".join(outage["region"] for outage in outages.values())
+        health = styled(f"no answer from {silent}", "red")
     name = styled(f"{node['region']} · {node['node']}", "bold")
     console.print(name, f"{node['version']}:", health)
-    for remedy, problems in groupby(verdict["problems"], key=lambda row: row["remedy"]):
+    for row in causes:
+        if outage := outages.get(row.get("id", "")):
+            _show_outage(briefing(outage, wall_ms()), row)
+    for remedy, problems in groupby(others, key=lambda row: row["remedy"]):
         for row in problems:
             colour = "yellow" if row["severity"] in (Severity.WARNING, Severity.UNKNOWN) else "red"
             console.print(f"  {row['module']} {row['severity']}: {row['cause']}", style=colour)
+            _show_consequences(row)
         console.print(f"    remedy: {remedy}")
+
+
+def _show_outage(text: Briefing, cause: ProblemRow) -> None:
+    console.print(f"  {text.title}", style="bold red")
+    console.print(f"    {text.summary}")
+    for label, fact in (*text.facts, Fact("Last error", cause["cause"])):
+        console.print(f"    {label + ':':<19}{fact}")
+    console.print(f"    {text.advice}{':' if text.command else '.'}")
+    if text.command:
+        console.print(f"      {text.command}", style="bold")
+    _show_consequences(cause)
+
+
+def _show_consequences(cause: ProblemRow) -> None:
+    if count := cause.get("consequences"):
+        problems = "1 problem follows" if count == 1 else f"{count:,} problems follow"
+        console.print(f"    {problems} from this: --json lists them", style="dim")
 
 
 def _show_rules(rules: dict[str, Any] | None) -> None:

@@ -23,6 +23,16 @@ if TYPE_CHECKING:
 
 @click.group(
     epilog="""\b
+Restore the topic from an intact replica if you can. Otherwise:
+  dwcp.replica.state lost records  Accept it. The peers send them again.
+  dwcp.state was truncated,        Stop its writers, and salvage it. If you
+    recreated or restored          only accept it, counters end wrong.
+  Retention overran dwcp.state     Evict the region, and give it a new name.
+                                   Accept it only if there are no peers.
+  Retention overran a link         Accept at the peer, with --origin.
+  A transaction is undecided       Accept it with --transactional-id.
+
+\b
 Examples:
   dwcp topics accept --region eu-west --partition 3 --bootstrap kafka.eu:9092
   dwcp topics accept --region eu-west --partition 3 --origin us-east --offset 0
@@ -31,7 +41,7 @@ Examples:
 """
 )
 def topics() -> None:
-    """Recover from truncated, recreated or restored state topics: see docs/rare-cases/state.md."""
+    """Recover from truncated, recreated or restored state topics."""
 
 
 @topics.command()
@@ -122,7 +132,8 @@ async def _end_undecided(
         if not undecided:
             remedy = (
                 "Kafka lists no undecided transaction of it that this login may read. Before "
-                "Kafka 3.0 it lists none: see docs/rare-cases/state.md"
+                "Kafka 3.0 it lists none: save the records with a read_uncommitted consumer, and "
+                "run `kafka-transactions.sh abort`"
             )
             raise ConfigError("--transactional-id", transactional_id, remedy)
         path = _save(undecided)
@@ -182,6 +193,9 @@ def salvage(
     as_json: bool,
 ) -> None:
     """Write to this region what an evicted region took after it was restored from a backup.
+
+    Stop that region's writers, and compare it with each peer by --dry-run. Evict it in every peer,
+    salvage into one of them, and start it with an empty Kafka under a new name.
 
     Running it again writes nothing twice. Exit code 1: some changes could not be saved.
     """

@@ -16,7 +16,7 @@ from dwcp.node.links import mirror_through_tunnels
 from schemas.errors import LogUnavailableError
 from streams.mirror.mirror import Mirror
 from streams.mirror.routes.fallback import copy_from_kafka
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import Problem, ProblemKind, Severity, link_with
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.receiving.kafka_fallback import KafkaFallback
 from streams.topics import STATE
@@ -69,21 +69,25 @@ class Fallbacks:
         relays = self._exchange.relays()
         for peer in sorted(self._exchange.peers.linked):
             status = self._fallbacks[peer].status if peer in self._fallbacks else None
+            link = (link_with(peer),)
+            problem = partial(Problem, "links", needs=link, breaks=link)
             if peer in relays:
                 cause = f"no link from {peer}: {relays[peer]} forwards its state"
-                yield Problem("links", ProblemKind.FALLBACK_IN_USE, severity, cause)
+                yield problem(ProblemKind.FALLBACK_IN_USE, severity, cause)
             elif status and status.state == "copying":
                 cause = f"no link from {peer}: its Kafka is read directly"
-                yield Problem("links", ProblemKind.FALLBACK_IN_USE, severity, cause)
+                yield problem(ProblemKind.FALLBACK_IN_USE, severity, cause)
                 if status.error:
                     cause = f"{peer}: {status.error}"
                     yield Problem("links", ProblemKind.FALLBACK_FAILED, severity, cause)
             elif status and status.state == "failed":
                 cause = f"no link from {peer}, and its Kafka cannot be read: {status.error}"
-                yield Problem("links", ProblemKind.FALLBACK_FAILED, severity, cause)
+                yield problem(ProblemKind.FALLBACK_FAILED, severity, cause)
             elif doubt := self._doubts.get(peer):
                 cause = f"the fallback to the Kafka of {peer} is not known to work: {doubt}"
-                yield Problem("links", ProblemKind.FALLBACK_UNTRIED, Severity.WARNING, cause)
+                yield Problem(
+                    "links", ProblemKind.FALLBACK_UNTRIED, Severity.WARNING, cause, needs=link
+                )
 
     async def _keep_trying(self, peer: str) -> None:
         """Find a wrong address or login before the link fails."""

@@ -11,7 +11,9 @@ from aiohttp import web
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import Fail
 from dwcp.config.region import RegionConfig
+from dwcp.node.health.outages import Silence
 from streams.federation.peers import Peers
+from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem
 from streams.ownership.assignment import Member
 from streams.ownership.io.rebalance_signal import RebalanceSignal
@@ -141,6 +143,14 @@ class Module:
     def problems(self) -> Iterable[Problem]:
         """Yield what is wrong now, without I/O. It may be asked whenever `status` may."""
         return ()
+
+    def silences(self) -> Iterable[Silence]:
+        """Return the regions that it has not heard from for some seconds, on any route."""
+        return ()
+
+    def standby_for(self, region: str) -> Standby:  # noqa: ARG002 - for subclasses
+        """Return its keys of a silent region's outage, without I/O."""
+        return Standby()
 
     def report(self) -> tuple[Json, Iterable[Problem]]:
         """Return `status` and `problems`. Override it if they share costly work."""

@@ -30,7 +30,7 @@ _CAUSES_MAX: Final = 100
 _REASON: Final = "OutOfMemory"
 _TEXT: Final = (
     "the node ran out of memory and exits; Kafka has all acknowledged writes. Raise its memory "
-    "limit or add nodes: see docs/reference/limits.md#memory"
+    "limit or add nodes"
 )
 
 # By file descriptor. They are encoded now, because nothing may be left to do that with later.

@@ -23,6 +23,7 @@ from dwcp.node.health.certificates import web_certificate_problems
 from dwcp.node.health.credentials import credential_problems, plain_address_problems
 from dwcp.node.health.foreign_clusters import foreign_kafka_problems
 from dwcp.node.health.lost_settings import LostSettings
+from dwcp.node.health.outages import outages
 from dwcp.node.health.readiness import not_ready
 from dwcp.node.health.reporters import Reporters
 from dwcp.node.health.siblings import SiblingProbe
@@ -41,6 +42,7 @@ from schemas.errors import ConfigError
 from schemas.kernels import kernel_name
 from streams.federation.peers import Peers
 from streams.monitoring.health import Verdict, module_health, task_problems, verdict_of
+from streams.monitoring.outages import Standby
 from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
 from streams.ownership.assignment import CAPABILITIES, Assignment, Member, Owner
 from streams.ownership.namesakes import describe, distinct_name
@@ -144,7 +146,7 @@ class RegionNode:
             reported += self._reporters.collect(module.health_name, module_problems)
         problems = self._all_problems(reported, memory)
         modules = module_health(problems, modules_on(self._config))
-        return {**status, **verdict_of(problems), "modules": modules}
+        return {**status, **self._verdict_of(problems), "modules": modules}
 
     def verdict(self) -> Verdict:
         """Return `health` and `problems` of the status."""
@@ -152,7 +154,19 @@ class RegionNode:
         for module in self._modules:
             reported += self._reporters.collect(module.health_name, module.problems())
         memory = memory_json(self._config.memory.budget_mib)
-        return verdict_of(self._all_problems(reported, memory))
+        return self._verdict_of(self._all_problems(reported, memory))
+
+    def _verdict_of(self, problems: list[Problem]) -> Verdict:
+        verdict = verdict_of(problems)
+        silences = (silence for module in self._modules for silence in module.silences())
+        found = outages(self._config.region, silences, verdict["problems"], self._standby_for)
+        return verdict | {"outages": [*found]}
+
+    def _standby_for(self, region: str) -> Standby:
+        standby = Standby()
+        for module in self._modules:
+            standby |= module.standby_for(region)
+        return standby
 
     def _all_problems(self, reported: Iterable[Problem], memory: MemoryUse) -> list[Problem]:
         """Add the node's own problems to those of the modules that are on."""

@@ -14,7 +14,7 @@ from connectors.records import records_until
 from connectors.retries import PAUSE_MAX_S
 from schemas.errors import LogError
 from streams import topics
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import OWN_KAFKA, Problem, ProblemKind, Severity
 from streams.settings_topic import SettingsView
 
 INTERVAL_S: Final = 15.0
@@ -32,7 +32,8 @@ class SettingsProbe:
     def problems(self) -> Iterator[Problem]:
         """Say why the last read failed."""
         if self.trouble:
-            yield Problem("kafka", ProblemKind.KAFKA_UNREADABLE, Severity.DEGRADED, self.trouble)
+            kind = ProblemKind.KAFKA_UNREADABLE
+            yield Problem("kafka", kind, Severity.DEGRADED, self.trouble, breaks=(OWN_KAFKA,))
 
     async def run(self) -> None:
         """Read until cancelled. It begins with a wait, because a node reads them as it starts."""

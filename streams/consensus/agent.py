@@ -19,7 +19,7 @@ from streams.consensus.member import Member, Request
 from streams.consensus.numbering import EPOCHS_KEY, client_items, epoch_commands, numbering_of
 from streams.consensus.scopes import Scope
 from streams.consensus.usage import GroupUsage, usage_of
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import OWN_KAFKA, Problem, ProblemKind, Severity
 
 LOOK_S: Final = 0.1
 """How often a node looks whether an unsettled entry is to be written again."""
@@ -197,7 +197,8 @@ class GroupAgent:
         """Say why the group does not answer, or will soon refuse writes."""
         if self._trouble or not self._group.node:
             cause = f"{self.name}: {self._trouble or 'no leader'}"
-            yield Problem("consensus", ProblemKind.GROUP_STOPPED, Severity.FAILED, cause)
+            kind = ProblemKind.GROUP_STOPPED
+            yield Problem("consensus", kind, Severity.FAILED, cause, needs=(OWN_KAFKA,))
         usage = self.usage()
         if (space := usage["largest_key_space"]) is not None:
             percent = 100 * usage["used_chars"] // usage["limit_chars"]

@@ -3,12 +3,14 @@
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import Final, Literal
+from typing import Final, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
 from connectors.supervisor import Failure
-from streams.monitoring.problems import NODE, Problem, ProblemKind, ProblemRow, Severity
+from streams.monitoring.causes import with_causes
+from streams.monitoring.outages import Outage
+from streams.monitoring.problems import NODE, OWN_KAFKA, Problem, ProblemKind, ProblemRow, Severity
 
 OK: Final = "ok"
 STATES: Final = (OK, "degraded", "failed")  # of a module that is on
@@ -37,6 +39,8 @@ class Verdict(TypedDict):
     """The worst severity among the problems; `ok` if there are only warnings"""
     problems: list[ProblemRow]
     """The worst first"""
+    outages: NotRequired[list[Outage]]
+    """The regions that answer on no route"""
 
 
 def health_of(severities: Iterable[str]) -> Health:
@@ -52,9 +56,9 @@ def urgency(severity: str) -> int:
 
 def verdict_of(problems: Sequence[Problem]) -> Verdict:
     """Return the verdict, with a bounded list that still has every kind of problem."""
-    alike = defaultdict[tuple[str, ProblemKind, Severity], list[Problem]](list)
-    for problem in sorted(problems, key=lambda problem: urgency(problem.severity)):
-        alike[problem.module, problem.kind, problem.severity].append(problem)
+    alike = defaultdict[tuple[str, ProblemKind, Severity, str], list[Problem]](list)
+    for one in sorted(with_causes(problems), key=lambda problem: urgency(problem.severity)):
+        alike[one.module, one.kind, one.severity, one.follows_from].append(one)
     groups = (_first(group, ALIKE_SHOWN, "other problems of this kind") for group in alike.values())
     return Verdict(
         health=health_of(problem.severity for problem in problems),
@@ -87,7 +91,8 @@ def task_problems(
     by_module = defaultdict[str, list[Problem]](list)
     for module, cause in failures:
         name = module if module in MODULES and enabled.get(module, True) else "kafka"
-        by_module[name].append(Problem(name, ProblemKind.TASK_FAILING, severity, cause))
+        problem = Problem(name, ProblemKind.TASK_FAILING, severity, cause, needs=(OWN_KAFKA,))
+        by_module[name].append(problem)
     for problems in by_module.values():
         yield from _first(problems, TASKS_SHOWN, "other failing tasks")
 

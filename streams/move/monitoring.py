@@ -52,7 +52,7 @@ def move_problems(moves: Iterable[MoveStatus]) -> Iterator[Problem]:
             cause += f" ({move.reason})"
         step = "restart this node" if move.state == FAILED else "restore the link and both nodes"
         remedy = (
-            f"{step}; the guest may run in {order.to}, so read docs/rare-cases/moves.md "
-            "before you resume it by hand"
+            f"{step}; the guest may run in {order.to}, so resume it by hand only if that "
+            "machine is lost for good"
         )
         yield Problem(NODE, ProblemKind.MOVE_IN_DOUBT, Severity.UNKNOWN, cause, remedy)

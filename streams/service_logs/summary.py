@@ -1,6 +1,7 @@
 """How a log is shown to services and operators. Pure."""
 
 from collections.abc import Iterable, Iterator
+from typing import NotRequired
 
 from typing_extensions import TypedDict
 
@@ -98,6 +99,8 @@ class LogStatus(TypedDict):
     ignored_records: int | None
     troubles: list[str]
     regions: dict[str, RegionLag]
+    silent_targets: NotRequired[dict[str, str]]
+    """Those of `troubles` that say that a target does not answer, by target"""
 
 
 def snapshot_of(history: History | Stretch) -> LogSnapshot | None:

@@ -58,7 +58,7 @@ def deprecated_metrics(status: dict[str, Any]) -> Iterator[Metric]:
                 totals[name][*flow_labels, level] += counts[field]
     for name, series in totals.items():
         labels = ["peer", "direction", "topic", *(["level"] if name in _LEVEL_COUNTERS else [])]
-        text = "Deprecated: see docs/upgrading.md"
+        text = "Deprecated: kept for dashboards of the first release"
         counter = CounterMetricFamily(f"dwcp_hde_{name}", text, labels=labels)
         for values, total in series.items():
             counter.add_metric(values, round(total, 9))  # the order of adding must not lower it

@@ -126,11 +126,11 @@ def lack_text(api_key: int, versions: Versions, wanted: Iterable[int]) -> str:
     """Say that a broker has none of the wanted versions of an API."""
     name = next((api.name for api in Api if api == api_key), f"API {api_key}")
     if api_key not in versions:
-        return f"the broker has no {name} request; see docs/rare-cases/operations.md"
+        return f"the broker has no {name} request; upgrade that cluster"
     wanted = [*wanted]
     return (
         f"the broker has {name} {_span(*versions[api_key])}, and DWCP needs "
-        f"{_span(min(wanted), max(wanted))}; see docs/rare-cases/operations.md"
+        f"{_span(min(wanted), max(wanted))}; use a release of Kafka that has one of them"
     )
 
 

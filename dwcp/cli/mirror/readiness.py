@@ -26,6 +26,7 @@ from streams.mirror.rights.comparison import acl_text, right_text, vanished_text
 from streams.topics import SERVICE_LOGS
 
 SHOWN: Final = 10  # rows of each kind
+_DOUBTFUL: Final = (Verdict.AT_RISK, Verdict.UNKNOWN)
 _COLOURS: Final = {"ready": "green", "at risk": "red"}
 
 
@@ -138,12 +139,17 @@ def _show(result: FailoverReadiness) -> None:
         )
     if result["logs"] or result["state"] or result["keys"]:
         console.print("; ".join(f"{part}: {verdict}" for part, verdict in result["parts"].items()))
+    uncovered = [part for part in (Part.STATE, Part.KEYS) if result["parts"][part] in _DOUBTFUL]
+    if uncovered and result["verdict"] == Verdict.READY:
+        options = " ".join(f"--require {part}" for part in uncovered)
+        text = f"ready does not cover {' and '.join(uncovered)}: check that with {options}"
+        console.print(text, style="yellow")
     for name in result["silent"]:
         console.print(f"no answer from {name}", style="bold red")
 
 
 def _table(directions: list[DirectionReadiness]) -> Table:
-    table = Table("if lost", "go on in", "verdict", box=None)
+    table = Table("if lost", "go on in", "verdict", "covers", box=None)
     for name in ("records at risk", "seconds", "topics ready", "groups exact"):
         table.add_column(name, justify="right")
     for row in directions:
@@ -156,6 +162,7 @@ def _table(directions: list[DirectionReadiness]) -> Table:
             row["from"],
             row["to"] or "-",
             styled(str(row["verdict"]), _COLOURS.get(row["verdict"], "yellow")),
+            ", ".join(row["covers"]),
             *(at_risk if row["topics"] else ("-", "-")),
             f"{ready:,} of {row['user_topics']:,}",
             f"{groups['exact'] + groups['once_stopped']:,} of {sum(groups.values()):,}",
@@ -201,7 +208,7 @@ def _topic_notes(result: FailoverReadiness) -> Iterator[str]:
     logs = {(log["from"], log["to"], SERVICE_LOGS + log["log"]) for log in result["logs"]}
     for row in result["topics"]:
         is_shown_as_log = row["state"] == UP and row_key(row) in logs
-        if row["verdict"] in (Verdict.AT_RISK, Verdict.UNKNOWN) and not is_shown_as_log:
+        if row["verdict"] in _DOUBTFUL and not is_shown_as_log:
             lag = _records(row["lag_records"], row["known_lag_records"])
             text = f"topic {row['topic']}, {row['from']} to {row['to']}: {row['state']}"
             if row["stored_age_s"] is not None:
@@ -234,7 +241,7 @@ def _state_notes(result: FailoverReadiness) -> Iterator[str]:
     for row in result["state"]:
         details = []
         if row["seconds_at_risk"] is not None:
-            details.append(f"lag {row['seconds_at_risk']:.1f} s")
+            details.append(f"staleness {row['seconds_at_risk']:.1f} s")
         if row["withheld"]:
             details.append(f"but residency withholds {', '.join(row['withheld'])}")
         yield _note("state", row, *details)

@@ -9,7 +9,15 @@ from typing import NamedTuple
 from dwcp.node.health.lateness import as_first_copy
 from streams.links.status import SenderStatus
 from streams.monitoring.ages import GRACE_S, AgeLimit, Backlogs, Durations, FirstCopies, Positions
-from streams.monitoring.problems import Problem, ProblemKind, Severity, name_partitions
+from streams.monitoring.problems import (
+    OWN_KAFKA,
+    Problem,
+    ProblemKind,
+    Severity,
+    kafka_of,
+    name_partitions,
+    state_of,
+)
 from streams.state.crdt.store import Digest
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.origins import Standing
@@ -73,7 +81,8 @@ class StateArrival:
             )
             if origin == self._exchange.region:
                 remedy = "check this region's Kafka and this node's CPU"
-            late = Problem("state", ProblemKind.STATE_TOO_OLD, Severity.DEGRADED, cause, remedy)
+            kind, needs = ProblemKind.STATE_TOO_OLD, (OWN_KAFKA, state_of(origin), kafka_of(origin))
+            late = Problem("state", kind, Severity.DEGRADED, cause, remedy, needs=needs)
             yield as_first_copy(late) if origin in gaining else late
 
     def _incoming_totals(self) -> dict[str, Positions]:
@@ -131,6 +140,7 @@ class StateArrival:
                     f"{peer} is at least {age_s:,.0f} s behind this region in {partitions}",
                     f"see `dwcp status` in {peer}, and check the link's capacity and its limit "
                     "(`dwcp link shape`)",
+                    needs=(OWN_KAFKA, kafka_of(peer)),
                 )
                 yield as_first_copy(late) if peer in gaining else late
 

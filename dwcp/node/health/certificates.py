@@ -21,9 +21,13 @@ def link_certificate_problems(tls: "LinkTls") -> Iterator[Problem]:
     own, *authorities = tls.chain()
     remedy = "renew it, for example with `dwcp certs rotate`; the node needs no restart"
     yield from _check("links", "the certificate in link.tls.cert", own, remedy)
+    replacement = (
+        "run `dwcp certs rotate` with --authority, then without options, then with --drop-old, and "
+        "distribute the files after each step"
+    )
     for authority in authorities:
         name = f"the certificate of the authority {authority.subject.rfc4514_string()}"
-        yield from _check("links", name, authority, "replace the authority: see docs/security.md")
+        yield from _check("links", name, authority, replacement)
     if tls.reload_error:
         cause = f"the changed files of link.tls are not in use: {tls.reload_error}"
         yield Problem("links", ProblemKind.CERTIFICATE_UNUSABLE, Severity.WARNING, cause)

@@ -1,11 +1,21 @@
 """The problems of links, and of the routes that depend on them. Pure."""
 
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final
 
 from streams.links.status import ReceiverStatus, SenderStatus
-from streams.monitoring.problems import Problem, ProblemKind, Severity, name_partitions
-from streams.state.gossip.status import OriginRoute
+from streams.monitoring.problems import (
+    OWN_KAFKA,
+    Problem,
+    ProblemKind,
+    Severity,
+    kafka_of,
+    link_with,
+    name_partitions,
+    state_of,
+)
+from streams.state.gossip.status import OriginRoute, Reason
 
 REFUSED_SHARE: Final = 0.05  # of units
 
@@ -17,10 +27,15 @@ def link_severity(outgoing: Iterable[SenderStatus]) -> Severity:
 
 def link_problems(
     outgoing: Sequence[SenderStatus],
-    incoming: Iterable[ReceiverStatus],
+    incoming: Collection[ReceiverStatus],
     routes: Sequence[OriginRoute],
+    first_hops: Mapping[str, str] = MappingProxyType({}),
 ) -> Iterator[Problem]:
-    """Name the peers that no address reaches, and the partitions that have no route to us."""
+    """Name the peers that no address reaches, and the partitions that have no route to us.
+
+    `first_hops` has the neighbour through which each region is reached when all is well.
+    """
+    callers = {caller.peer for caller in incoming if caller.state == "up"}
     reached, severity = _reached(outgoing), link_severity(outgoing)
     listed = [link for link in outgoing if not link.is_learned]  # a learned node may be long gone
     down: dict[str, SenderStatus | ReceiverStatus]
@@ -30,15 +45,16 @@ def link_problems(
             down[caller.peer] = caller
     for peer, status in down.items():
         kind = ProblemKind.LINK_REFUSED if status.state == "refused" else ProblemKind.LINK_DOWN
-        yield Problem("links", kind, severity, f"{peer}: {status.error or status.state}")
+        breaks = (link_with(peer),) if peer in callers else (link_with(peer), state_of(peer))
+        cause = f"{peer}: {status.error or status.state}"
+        yield Problem("links", kind, severity, cause, breaks=breaks)
     for route in routes:
         if route.reason is None:
             continue
         # A link that is down explains a missing route, but its return would mend no fork.
         if route.origin not in down or route.reason.kind is ProblemKind.LOG_FORKED:
-            where = name_partitions(route.partitions)
-            cause = f"changes of {route.origin} do not arrive in {where}: {route.reason.cause}"
-            yield Problem("links", route.reason.kind, severity, cause, route.reason.remedy)
+            first_hop = first_hops.get(route.origin, route.origin)
+            yield _no_route(route, route.reason, severity, first_hop, callers)
     for link in outgoing:
         if link.state == "up" and link.error:
             cause = f"{link.peer}: {link.error}"
@@ -46,6 +62,20 @@ def link_problems(
         if link.rewinds > REFUSED_SHARE * max(link.units, 100):
             cause = f"{link.peer} could not decode {link.rewinds:,} of {link.units:,} units"
             yield Problem("encoding", ProblemKind.UNITS_REFUSED, Severity.DEGRADED, cause)
+
+
+def _no_route(
+    route: OriginRoute, reason: Reason, severity: Severity, first_hop: str, callers: Container[str]
+) -> Problem:
+    origin, where = route.origin, name_partitions(route.partitions)
+    cause = f"changes of {origin} do not arrive in {where}: {reason.cause}"
+    breaks = [state_of(origin)] if origin in callers else [state_of(origin), link_with(origin)]
+    needs = [OWN_KAFKA, kafka_of(origin)] if reason.kind is ProblemKind.NO_ROUTE else []
+    if needs and first_hop != origin:
+        needs.append(link_with(first_hop))
+    return Problem(
+        "links", reason.kind, severity, cause, reason.remedy, breaks=(*breaks,), needs=(*needs,)
+    )
 
 
 def problems_without_links(

@@ -17,9 +17,18 @@ from streams.mirror.model.copy_status import (
 from streams.mirror.model.departure import Departure
 from streams.mirror.model.group_rows import SyncCount
 from streams.mirror.model.origin_rules import OriginRule
+from streams.mirror.model.problems import Cause
 from streams.mirror.model.topic_rows import TopicRow
 from streams.monitoring.ages import AgeLimit, FirstCopies, Positions
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import (
+    OWN_KAFKA,
+    Dependency,
+    Problem,
+    ProblemKind,
+    Severity,
+    kafka_of,
+    link_with,
+)
 
 RETENTION_NOTICE_S: Final = 6 * 3_600
 
@@ -42,7 +51,8 @@ class TopicHealth:
             name = f"{row['from']} {row['topic']}"
             if row["state"] in (STOPPED, DOWN, WAITING):
                 cause = f"{name}: {row['reason'] or row['state']}"
-                yield Problem("mirror", ProblemKind.TOPIC_NOT_MIRRORED, Severity.DEGRADED, cause)
+                kind = ProblemKind.TOPIC_NOT_MIRRORED
+                yield Problem("mirror", kind, Severity.DEGRADED, cause, needs=_needs(row))
             elif (lag_s := too_old.get(_key(row))) is not None:
                 cause = f"{name}: {row['to']} is {lag_s:,.0f} s behind"
                 cause += f" ({row['reason']})" if row["cause"] else ""
@@ -50,6 +60,18 @@ class TopicHealth:
                 yield as_first_copy(problem) if _key(row) in gaining else problem
             yield from _risks(name, row)
         yield from unchecked_topics(rows)
+
+
+def source_down(source: str, error: str) -> Problem:
+    """Say that the Kafka of a source cannot be read."""
+    return Problem(
+        "mirror",
+        ProblemKind.SOURCE_DOWN,
+        Severity.DEGRADED,
+        f"the Kafka of {source} cannot be read: {error}",
+        breaks=(kafka_of(source),),
+        needs=(link_with(source),),
+    )
 
 
 def unchecked_topics(rows: Iterable[TopicRow]) -> Iterator[Problem]:
@@ -68,7 +90,9 @@ def unsynced_groups(
             groups = f"groups of {count['home']} whose offset sync is in the state {count['state']}"
             cause = f"{groups}: {count['groups']:,}"
             remedy = remedies.get(count["home"], "")
-            yield Problem("mirror", ProblemKind.GROUPS_NOT_SYNCED, Severity.UNKNOWN, cause, remedy)
+            kind = ProblemKind.GROUPS_NOT_SYNCED
+            needs = (OWN_KAFKA, link_with(count["home"]), kafka_of(count["home"]))
+            yield Problem("mirror", kind, Severity.UNKNOWN, cause, remedy, needs=needs)
 
 
 def absent_home_remedy(home: str, departure: Departure, region: str) -> str:
@@ -77,6 +101,14 @@ def absent_home_remedy(home: str, departure: Departure, region: str) -> str:
         f"{departure.describe(home)}; to move them here: `dwcp mirror failover --all --from {home} "
         f"--to {region} --force`; to give one up: `dwcp mirror remove-group GROUP`"
     )
+
+
+def _needs(row: TopicRow) -> tuple[Dependency, ...]:
+    """A stopped topic needs a decision, whatever else is repaired."""
+    other = row["from"] if row["side"] == "target" else row["to"]
+    if row["cause"] == Cause.NO_LINK:
+        return link_with(other), OWN_KAFKA, kafka_of(other)
+    return () if row["state"] == STOPPED else (OWN_KAFKA, kafka_of(other))
 
 
 def _risks(name: str, row: TopicRow) -> Iterator[Problem]:

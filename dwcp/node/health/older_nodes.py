@@ -13,7 +13,9 @@ from streams.monitoring.problems import Problem, ProblemKind, Severity
 def verdict_in(status: Mapping[str, Any]) -> Verdict:
     """Return the verdict in a status, or the one that its release's `dwcp status` would give."""
     if "problems" in status:
-        return Verdict(health=status["health"], problems=status["problems"])
+        return Verdict(
+            health=status["health"], problems=status["problems"], outages=status.get("outages", [])
+        )
     return verdict_of([*_problems(status)])
 
 

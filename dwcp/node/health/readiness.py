@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 from typing import Final
 
-from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
+from streams.monitoring.problems import NODE, OWN_KAFKA, Problem, ProblemKind, Severity
 
 NOT_READY: Final = Problem(NODE, ProblemKind.NOT_READY, Severity.UNKNOWN, "it is not ready yet")
 
@@ -15,4 +15,5 @@ def not_ready(others: Iterable[Problem], *, has_state: bool, holds_partitions: b
         return NOT_READY
     is_stuck = ProblemKind.KAFKA_UNREADABLE in kinds and not holds_partitions
     severity = Severity.FAILED if is_stuck else Severity.DEGRADED
-    return Problem("state", ProblemKind.NOT_READY, severity, "partitions are being loaded")
+    cause = "partitions are being loaded"
+    return Problem("state", ProblemKind.NOT_READY, severity, cause, needs=(OWN_KAFKA,))

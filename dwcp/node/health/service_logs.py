@@ -2,11 +2,12 @@
 
 import time
 from collections.abc import Callable, Iterable, Iterator
+from dataclasses import replace
 
 from connectors.retries import Retries
 from dwcp.node.health.lateness import as_first_copy
 from streams.monitoring.ages import MEASURE_S, AgeLimit, Backlogs, FirstCopies, Positions
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import Problem, ProblemKind, Severity, link_with
 from streams.service_logs.summary import LogStatus
 from streams.topics import SERVICE_LOGS
 
@@ -32,9 +33,7 @@ class LogHealth:
         """Yield what is in trouble, too old or not checked."""
         rows = self._rows()
         for row in rows:
-            for trouble in row["troubles"]:
-                cause = f"{row['log']}: {trouble}"
-                yield Problem("service_logs", ProblemKind.LOG_TROUBLE, Severity.DEGRADED, cause)
+            yield from _troubles(row)
             if _has_lost_targets(row):
                 cause = f"{row['log']}: all its targets were evicted, so it has no copy"
                 remedy = f'name another by POST /logs/{row["log"]} {{"regions": [...]}}'
@@ -59,10 +58,26 @@ class LogHealth:
             cause = f"{name}: {target} is at least {age_s:,.0f} s behind"
             remedy = f"see `dwcp mirror status` in {target}, and check the link's capacity"
             late = Problem(
-                "service_logs", ProblemKind.LOG_TOO_OLD, Severity.DEGRADED, cause, remedy
+                "service_logs",
+                ProblemKind.LOG_TOO_OLD,
+                Severity.DEGRADED,
+                cause,
+                remedy,
+                needs=(link_with(target),),
             )
             problems.append(as_first_copy(late) if (name, target) in gaining else late)
         return problems
+
+
+def _troubles(row: LogStatus) -> Iterator[Problem]:
+    targets = {trouble: target for target, trouble in row.get("silent_targets", {}).items()}
+    for trouble in row["troubles"]:
+        cause = f"{row['log']}: {trouble}"
+        problem = Problem("service_logs", ProblemKind.LOG_TROUBLE, Severity.DEGRADED, cause)
+        if target := targets.get(trouble):
+            remedy = f'restore the link with {target}; it stays a target even if "regions" omits it'
+            problem = replace(problem, remedy=remedy, needs=(link_with(target),))
+        yield problem
 
 
 def _positions(row: LogStatus, target: str) -> Positions | None:
@@ -81,6 +96,7 @@ def _has_lost_targets(row: LogStatus) -> bool:
 def unchecked_logs(rows: Iterable[LogStatus]) -> Iterator[Problem]:
     """Name the logs whose end, here or at a target, is not known."""
     for row in rows:
+        peers: list[str] = []
         if row["last_index"] is None and row["failover"]:  # others may wait for their first use
             cause = f"the service log {row['log']} is not read yet"
         elif (later := row["superseded_by"]) and not row["troubles"]:
@@ -89,4 +105,5 @@ def unchecked_logs(rows: Iterable[LogStatus]) -> Iterator[Problem]:
             cause = f"the lag of the service log {row['log']} is unknown in {', '.join(peers)}"
         else:
             continue
-        yield Problem("service_logs", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause)
+        needs = tuple(map(link_with, peers))
+        yield Problem("service_logs", ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause, needs=needs)

@@ -11,11 +11,13 @@ import structlog
 
 from connectors.retries import Retries
 from connectors.supervisor import in_module, supervised
+from connectors.timing import wall_ms
 from dwcp.node.baselines import add_baselines, make_baselines
 from dwcp.node.fallbacks import Fallbacks
 from dwcp.node.health.arrival import StateArrival
 from dwcp.node.health.certificates import link_certificate_problems
 from dwcp.node.health.links import link_problems, link_severity, problems_without_links
+from dwcp.node.health.outages import Silence, Silences, ago
 from dwcp.node.health.reach import ReachHealth
 from dwcp.node.link_settings import (
     link_shape,
@@ -42,6 +44,7 @@ from streams.links.reach import Unreached
 from streams.links.status import SenderStatus
 from streams.mirror.mirror import Mirror
 from streams.monitoring.ages import MEASURE_S
+from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.move.mover import Mover
 from streams.ownership.assignment import LINK, LOG_FAILOVER, Assignment, Member
@@ -154,6 +157,7 @@ class LinksModule(Module):
         self._fallbacks = Fallbacks(config, exchange, mirror)
         self._arrival = StateArrival(exchange, self._gossip.peers, self._outgoing)
         self._reach = ReachHealth(config.region)
+        self._silences = Silences()
 
     async def load(self) -> None:
         """Learn who the peers are, the directory of regions, and whether our log is new."""
@@ -254,7 +258,9 @@ class LinksModule(Module):
         routes = origin_routes(exchange)
         if not self._node.config.link.enabled:  # then the problems of `links` are not shown
             yield from problems_without_links(routes, self._node.config.fallback.kafka)
-        yield from link_problems(outgoing, self._listener.status.values(), routes)
+        paths = exchange.directory.paths_from(exchange.region, frozenset())
+        first_hops = {origin: path[0] for origin, path in paths.items()}
+        yield from link_problems(outgoing, self._listener.status.values(), routes, first_hops)
         yield from self._fallbacks.problems(link_severity(outgoing))
         neighbours = {name: entry.neighbours for name, entry in exchange.directory.entries.items()}
         yield from member_problems(exchange.peers, exchange.linked, exchange.relays(), neighbours)
@@ -270,6 +276,20 @@ class LinksModule(Module):
         yield from rule_problems(self._node.config, exchange)
         yield from transfer_warnings(exchange, routes)
         yield from self._lasting_problems()
+
+    def silences(self) -> list[Silence]:
+        """See `Module`. A peer that refuses us, or that we refuse, is alive."""
+        links = (*self._outgoing(), *self._listener.status.values())
+        refusing = {link.peer for link in links if link.state == "refused"}
+        return self._silences.of(self.regions[1:], self.unreachable() - refusing, wall_ms())
+
+    def standby_for(self, region: str) -> Standby:
+        """See `Module`."""
+        view = self._state.view
+        if region not in view.regions or not view.store.partitions:
+            return Standby()
+        age_s = view.staleness.by_region(view.store.partitions, [region]).get(region)
+        return Standby(state_until_ms=ago(age_s, wall_ms()))
 
     def unreachable(self) -> set[str]:
         """Return the peers with no link in either direction, and no route through others."""
@@ -302,6 +322,7 @@ class LinksModule(Module):
 
         async def measure() -> None:
             self._lasting_problems()
+            self.silences()
 
         await Retries("links.not_measured", on=Exception).repeat(measure, MEASURE_S)
 

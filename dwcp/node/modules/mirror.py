@@ -9,15 +9,17 @@ from typing import Final
 from connectors.cluster_identity import IDENTITY, ClusterIdentity, ClusterTraits
 from connectors.kafka.log import KafkaLog
 from connectors.supervisor import running, supervised
-from connectors.timing import now_s
+from connectors.timing import now_s, wall_ms
 from dwcp.config.region import KafkaConfig
 from dwcp.node.health.foreign_clusters import foreign_source_problems
 from dwcp.node.health.mirror import (
     TopicHealth,
     absent_home_remedy,
     misplaced_copies,
+    source_down,
     unsynced_groups,
 )
+from dwcp.node.health.outages import Silence, copied_until, mirrored_from, source_silence
 from dwcp.node.mirror import make_mirror
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.source_check import RETRY_S, SourceCheck
@@ -27,7 +29,8 @@ from streams.mirror.rules.naming import is_internal
 from streams.mirror.rules.rules import match_rules
 from streams.mirror.sharing.selection import Selection
 from streams.mirror.source.known_clusters import DirectCluster
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.outages import Standby
+from streams.monitoring.problems import OWN_KAFKA, Problem, ProblemKind, Severity
 from streams.ownership.assignment import MIRROR, UNVERIFIED, VERIFIED, Member
 from streams.ownership.io.rejoin import request_rejoin
 from streams.security.audit import avoid_transactions
@@ -53,6 +56,7 @@ class MirrorModule(Module):
         ):
             avoid_transactions(node.log)
         self._node = node
+        self._began_ms = wall_ms()
         self._health = TopicHealth()
         self._console: Sources | None = None
         self._roles = {MIRROR, str(self.mirror.label)}  # the label says what our file selects
@@ -133,6 +137,18 @@ class MirrorModule(Module):
         rows = self.mirror.to_json()
         return self._status(rows), self._problems(rows)
 
+    def silences(self) -> list[Silence]:
+        """See `Module`. It watches the sources' clusters, and leaves their nodes to the links."""
+        is_needed = bool(self.mirror.status.unreadable_sources())
+        return self._silences(self.mirror.to_json()) if is_needed else []
+
+    def standby_for(self, region: str) -> Standby:
+        """See `Module`."""
+        own, groups = self.mirror.to_json(), self.mirror.group_sync.state_counts()
+        rows = (*own, *self.mirror.status.expected_rows())
+        known = self.mirror.status.last_known(region)
+        return mirrored_from(region, rows, groups) | copied_until(region, own, known, wall_ms())
+
     async def hand_over(self) -> None:
         """Save the offset maps before a successor fences our writers."""
         self.mirror.hold(frozenset())
@@ -147,7 +163,11 @@ class MirrorModule(Module):
     def _problems(self, rows: list[TopicRow]) -> Iterator[Problem]:
         for topic, error in self.mirror.unwritten_topics().items():
             cause = f"{topic} is not written: {error}"
-            yield Problem("mirror", ProblemKind.TOPIC_UNWRITTEN, Severity.DEGRADED, cause)
+            kind = ProblemKind.TOPIC_UNWRITTEN
+            yield Problem("mirror", kind, Severity.DEGRADED, cause, needs=(OWN_KAFKA,))
+        errors = self.mirror.status.unreadable_sources()
+        for silence in self._silences(rows):
+            yield source_down(silence.region, errors[silence.region])
         yield from self._health.problems(rows, now_s())
         yield from misplaced_copies(self._node.config.region, self.mirror.gate.misplaced())
         for name, log in self._source_logs.items():
@@ -162,6 +182,14 @@ class MirrorModule(Module):
             if home not in config.mirror.sources
         }
         yield from unsynced_groups(self.mirror.group_sync.state_counts(), remedies)
+
+    def _silences(self, rows: list[TopicRow]) -> list[Silence]:
+        status = self.mirror.status
+        found = (
+            source_silence(name, rows, status.last_known(name), self._began_ms, wall_ms())
+            for name in sorted(status.unreadable_sources())
+        )
+        return [*filter(None, found)]
 
     def _selected(self, source: str, topics: list[str]) -> list[str]:
         return [t for t in match_rules(self.mirror.rules.of(source), topics) if not is_internal(t)]

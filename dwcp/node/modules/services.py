@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from connectors.supervisor import in_module, supervised
+from dwcp.node.health.outages import logs_of
 from dwcp.node.health.service_logs import LogHealth
 from dwcp.node.module import Json, Module, Node, Server
 from dwcp.node.modules.state import StateModule
@@ -11,6 +12,7 @@ from streams.consensus.io.own_keys import OwnKeys
 from streams.consensus.io.region_keys import RegionKeys
 from streams.links.io.region_queries import RegionQueries
 from streams.mirror.mirror import Mirror
+from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem
 from streams.resources.io.lending import Lending
 from streams.service_logs.io.regions import Directory
@@ -82,6 +84,10 @@ class ServicesModule(Module):
     def problems(self) -> Iterator[Problem]:
         """See `Module`."""
         return self._health.problems()
+
+    def standby_for(self, region: str) -> Standby:
+        """See `Module`."""
+        return logs_of(region, self._logs.status()) if self._logs else Standby()
 
     def _behind(self, region: str, via: str) -> set[str]:
         paths_from = self._exchange.directory.paths_from

@@ -7,7 +7,7 @@ lag is unknown (None) if that of any partition is.
 import math
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, cast
+from typing import Final, NamedTuple, cast
 
 from streams.forecast.catch_up import worst_outlook
 from streams.mirror.model.problems import Problem
@@ -95,6 +95,13 @@ class CopyStatus:
         if self.stored_age_s is not None:
             row["stored_age_s"] = round(self.stored_age_s, 3)
         return row
+
+
+class LastKnown(NamedTuple):
+    """When a source last told where a partition ends, and how many of those records are lacking."""
+
+    age_s: float
+    missing: int
 
 
 class _PartitionSummary(MirrorHealth):

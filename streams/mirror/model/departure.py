@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from enum import Enum, auto
 from typing import Final
 
-# A region that is silent here may be alive, so no status suggests the command that evicts it.
-IF_GONE: Final = "if it is gone for good, see Leaving in docs/deployment.md"
+# Only for a region that an operator took out: one that is merely silent may be alive.
+_IF_GONE: Final = "if it is gone for good, read `dwcp federation evict --help`"
 
 
 class Departure(Enum):
@@ -28,9 +28,9 @@ class Departure(Enum):
             return f"{region} was evicted"
         if self is Departure.LEFT:
             undo = f"`dwcp federation join {region}` takes it back"
-            return f"{region} was taken out by `dwcp federation leave`: {undo}; {IF_GONE}"
+            return f"{region} was taken out by `dwcp federation leave`: {undo}; {_IF_GONE}"
         text = f"{region} is not a peer: listing it in `peers` takes it back"
-        return text if self is Departure.DISTANT else f"{text}; {IF_GONE}"
+        return text if self is Departure.DISTANT else f"{text}; {_IF_GONE}"
 
 
 Departures = Mapping[str, Departure]

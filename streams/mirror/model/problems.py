@@ -161,4 +161,4 @@ def remedy(problem: Problem, resume_command: str) -> str:
             "; to always go on, with a warning: `--on-overrun continue` in the rule, or "
             "`dwcp.on.overrun = continue` in MirrorMaker's file"
         )
-    return f"{advice}: see docs/mirror.md"
+    return advice

@@ -264,6 +264,8 @@ class DirectionReadiness(_Regions):
     """What `to` would lack if `from` were lost now. A number that is null is unknown."""
 
     verdict: Verdict
+    covers: list[str]
+    """What the verdict is about, such as `topics` and `logs`; never state or keys"""
     records_at_risk: int | None
     seconds_at_risk: float | None
     known_records_at_risk: int

@@ -146,7 +146,7 @@ class MirrorSource:
 
     def _problem(self, topic: str) -> Problem:
         if self._settings.transit and not is_control(topic):
-            return Problem(Cause.NO_LINK, "no link is open, see `dwcp status`")
+            return Problem(Cause.NO_LINK, "no link is open")
         return Problem(Cause.REFUSED, self._refusal(topic))
 
     def _refusal(self, topic: str) -> str:

@@ -3,11 +3,14 @@
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from connectors.log import Log
+from connectors.timing import now_s
+from streams.mirror.model.copy_status import LastKnown
 from streams.mirror.model.departure import Departures
 from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.source.peer_lags import PeerLags
 from streams.mirror.status import absent_regions, rows
 from streams.mirror.status.outlook import MirrorOutlook
+from streams.mirror.target.partition_status import last_known
 from streams.mirror.target.task import MirrorTask
 
 
@@ -51,6 +54,22 @@ class MirrorStatus:
         for peer in sorted(self._peers()):
             result += rows.topic_rows(region, peer, self._lags.unreported(peer), "source")
         return [*map(self._with_mode, self._shown(result))]
+
+    def unreadable_sources(self) -> dict[str, str]:
+        """Return why no route can list the topics of a source. A missing link is not listed."""
+        errors = {}
+        for source, task in self._tasks.items():
+            upstreams = task.router.upstreams
+            if upstreams and all(upstream.kafka_error for upstream in upstreams):
+                errors[source] = upstreams[0].kafka_error
+            elif source in task.context.settings.flows and (outage := task.router.outage):
+                errors[source] = outage.text
+        return errors
+
+    def last_known(self, source: str) -> list[LastKnown | None]:
+        """Return it for each of this node's partitions of a source, unless it is promoted."""
+        partitions = self._tasks[source].partitions.values() if source in self._tasks else ()
+        return [last_known(one, now_s()) for one in partitions if not one.topic.rule.promoted]
 
     def left_out(self) -> list[LeftOutTopic]:
         """Return the topics of other regions that patterns skip only because of their names."""

@@ -85,6 +85,16 @@ class _Evidence:
         if self.groups_doubt or self.permissions_doubt:
             yield Verdict.UNKNOWN
 
+    def subjects(self) -> list[str]:
+        has_user_topics = any(not topic.is_control for topic in self.topics)
+        judged = {
+            "topics": has_user_topics,
+            "groups": bool(self.moves),
+            "permissions": has_user_topics and self.missing_permissions is not None,
+            "logs": bool(self.logs),
+        }
+        return [subject for subject, is_judged in judged.items() if is_judged] or ["DWCP's topics"]
+
     @property
     def permissions_doubt(self) -> str:
         return "" if self.permissions is None else self.permissions["doubt"]
@@ -239,6 +249,7 @@ def _direction(source: str, target: str | None, evidence: _Evidence) -> Directio
         "from": source,
         "to": target,
         "verdict": worst(evidence.verdicts()),
+        "covers": evidence.subjects(),
         # Without a mirror topic, nothing measures what the other region would lack.
         "records_at_risk": total(topic.lag_records for topic in topics) if topics else None,
         "seconds_at_risk": longest(topic.lag_s for topic in topics),

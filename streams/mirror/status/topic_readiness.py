@@ -8,6 +8,7 @@ from streams.mirror.model.copy_status import DOWN, STARTING, UP, row_key, state_
 from streams.mirror.model.problems import Cause, Problem
 from streams.mirror.model.readiness_rows import RegionView, TopicReadiness, Verdict
 from streams.mirror.model.topic_rows import BriefTopic, MirrorHealth, warnings_of
+from streams.mirror.rules.naming import is_control
 
 _HARMLESS: Final = (Cause.TIERED_SOURCE, Cause.SETTING_REFUSED)  # warnings that lose no record
 
@@ -91,10 +92,11 @@ def _with_source_figures(row: BriefTopic, at_source: BriefTopic) -> BriefTopic:
 
 
 def topic_rank(row: TopicReadiness) -> tuple[float | str, ...]:
-    """Return the key that sorts the worst first."""
+    """Return the key that sorts the worst first, and the users' topics before DWCP's."""
     return (
         list(Verdict).index(row["verdict"]),
         state_rank(row["state"]),
+        is_control(row["topic"]),
         row["lag_records"] is not None,
         -(row["lag_s"] or 0),
         -row["known_lag_records"],

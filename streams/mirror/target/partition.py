@@ -81,6 +81,7 @@ class Partition:
         position: What is stored in `dwcp.mirror`.
         problem: What holds it up; kept during a retry, until the retry has worked.
         report: The source's last word, which was still true at `source_checked_s`.
+        last_sound: The last report without a problem, and when it was heard.
         active_s: When it last had a reason to be `starting`.
     """
 
@@ -110,6 +111,7 @@ class Partition:
         # What status is derived from.
         self.report: SourceReport | None = None
         self.source_checked_s: float | None = None
+        self.last_sound: tuple[SourceReport, float] | None = None
         self.evidence, self.totals = Evidence(), Totals()
 
     @property
@@ -379,6 +381,8 @@ class Partition:
             self.restart(heard_s)  # it asks again, because more may have happened since
             return
         self.report, self.source_checked_s = report, heard_s
+        if not report.problem:
+            self.last_sound = report, heard_s
         position = self.valid_position
         if self.phase is not Phase.COPYING or position is None or report.problem or self.decision:
             return

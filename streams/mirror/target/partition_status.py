@@ -83,6 +83,17 @@ def status_of(partition: Partition, around: Surroundings) -> CopyStatus:
     return copy
 
 
+def last_known(partition: Partition, now_s: float) -> status.LastKnown | None:
+    """Return what was last known of its source; None if nothing was since this node took it."""
+    position = partition.valid_position
+    if partition.last_sound is None or position is None:
+        return None
+    report, heard_s = partition.last_sound
+    end = report.high_watermark
+    missing = report.records if end is None else max(0, end - position.offset)
+    return status.LastKnown(now_s - heard_s, missing)
+
+
 def is_up(partition: Partition, around: Surroundings) -> bool:
     """Tell whether its status is `up` without warnings, at a fraction of the cost of all fields."""
     state, _ = _verdict(partition, _lag(partition, around.now_s)[1], around)

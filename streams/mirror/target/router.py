@@ -64,7 +64,7 @@ class Router:
             if heard_s is None
             else f"no answer for {time_s - heard_s:.0f} s"
         )
-        hint = "is its mirror enabled?" if self.upstreams else "no link is open, see `dwcp status`"
+        hint = "is its mirror enabled?" if self.upstreams else "no link is open"
         return Problem(Cause.NO_LINK, f"{silence}: {hint}")
 
     def detach(self, upstream: Upstream) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 
 from connectors.timing import now_s
 from schemas.errors import LogError
-from streams.mirror.model.departure import IF_GONE, Departure
+from streams.mirror.model.departure import Departure
 from streams.service_logs.epochs import Epoch
 from streams.service_logs.errors import StaleTermError
 from streams.service_logs.halts import KEPT_FOR_STRANDED
@@ -78,7 +78,8 @@ class StatusRows:
         replicas = self._replicas.of(stored) if is_known else []
         troubles = [text for topic in topics for text in self._topic_troubles(topic)]
         troubles += self._log_troubles(stored)
-        troubles += [self._target_trouble(replica) for replica in replicas if replica.trouble]
+        of_targets = {one: self._target_trouble(one) for one in replicas if one.trouble}
+        troubles += of_targets.values()
         epochs = {topic.history.epoch for topic in topics}
         epochs.update(*(replica.epochs or () for replica in replicas))
         for epoch in sorted(filter(stored.history.lineage.conflicts_with, epochs)):
@@ -99,6 +100,9 @@ class StatusRows:
             ignored_records=summary["ignored_records"] if is_known else None,
             troubles=troubles,
             regions={replica.region: replica.lag() for replica in replicas},
+            silent_targets={
+                one.region: text for one, text in of_targets.items() if one.progress is None
+            },
         )
 
     def _deleted_row(self, name: str) -> LogStatus:
@@ -134,7 +138,7 @@ class StatusRows:
             return text
         departure = self._directory.departures().get(region)
         if departure is None or departure is Departure.DISTANT:
-            return f'{text}; it stays a target even if "regions" leaves it out; {IF_GONE}'
+            return text
         return f"{text}; {departure.describe(region)}"
 
     def _log_troubles(self, stored: StoredLog) -> Iterator[str]:

@@ -87,5 +87,5 @@ def awaited_regions(
         else:
             continue
         if standing is Standing.LEFT:
-            reason += "; it has left, but counts while it may return: see docs/deployment.md"
+            reason += "; it has left, but counts until it is evicted, because it may return"
         yield Awaited(name, None, reason)

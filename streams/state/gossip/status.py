@@ -199,7 +199,5 @@ def _without_offer(exchange: Exchange, origin: str) -> Reason:
         cause = f"it has not connected to {exchange.region} yet"
         return Reason(cause, "check its nodes, and its `peers`")
     return Reason(
-        "no neighbour receives them",
-        "check the nodes, links and `gossip.enabled` on the way; "
-        f"if {origin} is gone for good, see Leaving in docs/deployment.md",
+        "no neighbour receives them", "check the nodes, links and `gossip.enabled` on the way"
     )

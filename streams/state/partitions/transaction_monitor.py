@@ -10,7 +10,7 @@ from connectors.log import Log
 from connectors.retries import Retries
 from schemas.errors import LogError
 from streams import topics
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from streams.monitoring.problems import OWN_KAFKA, Problem, ProblemKind, Severity
 from streams.security.kafka_access import group_of
 from streams.state.partitions.manager import writer_name
 from streams.state.partitions.open_transactions import HELD_BACK_S, PartitionWatch
@@ -52,7 +52,8 @@ class TransactionMonitor:
         for doubt, numbers in unchecked.items():
             cause = f"partitions that cannot be checked for open transactions ({doubt}): "
             cause += ", ".join(numbers)
-            yield Problem("state", ProblemKind.KAFKA_UNREADABLE, Severity.DEGRADED, cause)
+            kind, kafka = ProblemKind.KAFKA_UNREADABLE, (OWN_KAFKA,)
+            yield Problem("state", kind, Severity.DEGRADED, cause, breaks=kafka, needs=kafka)
 
     def with_hidden(self, lag: Mapping[str, int]) -> dict[str, int]:
         """Add the hidden offsets to the lag by origin: no peer has them, so none reports them."""

@@ -1,9 +1,12 @@
 """The problems that nodes report, gathered for the overview and the timeline. Pure."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from streams.monitoring.causes import first_causes
 from streams.monitoring.health import health_of, urgency
+from streams.monitoring.outages import Outage, briefing, joined
 from streams.monitoring.problems import NODE, Problem, ProblemKind, ProblemRow, Severity
 from streams.web.console.timeline import Level, TimelineEvent
 
@@ -34,10 +37,12 @@ def placed(problems: Iterable[ProblemRow], region: str, node: str = "") -> list[
     return [PlacedProblem(**row, region=region, node=node) for row in problems]
 
 
-def unheard(region: str, cause: str) -> list[PlacedProblem]:
+def unheard(region: str, cause: str, follows_from: str = "") -> list[PlacedProblem]:
     """Return the problem that the health of some nodes is not known here."""
     remedy = f"run `dwcp status` with the --url of each node of {region}"
-    problem = Problem(NODE, ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause, remedy)
+    problem = Problem(
+        NODE, ProblemKind.NOT_CHECKED, Severity.UNKNOWN, cause, remedy, follows_from=follows_from
+    )
     return placed([problem.to_json()], region)
 
 
@@ -52,21 +57,67 @@ def joint_verdict(
         else:
             cause = f"{view['node']} runs an older release, which tells the console no problems"
             problems += unheard(view["region"], cause)
-    problems.sort(key=lambda row: urgency(row["severity"]))
     health = health_of(row["severity"] for row in problems)
-    return {"health": health, "problems": problems[:PROBLEMS_SHOWN]}
+    # Consequences must not crowd out a cause.
+    problems.sort(key=lambda row: ("follows_from" in row, urgency(row["severity"])))
+    shown = sorted(problems[:PROBLEMS_SHOWN], key=lambda row: urgency(row["severity"]))
+    return {"health": health, "problems": shown}
+
+
+def region_outages(views: Sequence[Mapping[str, Any]]) -> list[Outage]:
+    """Join the outages of a region's nodes. A region that one of them still reaches has none."""
+    by_region = defaultdict[str, list[Outage]](list)
+    reached = set[str]()
+    for view in views:
+        outages = {outage["region"]: outage for outage in view.get("outages", ())}
+        for name, outage in outages.items():
+            by_region[name].append(outage)
+        working = (link for link in view["links"] if link["state"] in ("up", "catching up"))
+        reached |= {link[end] for link in working for end in ("from", "to")} - outages.keys()
+    found = (joined(by_region[name]) for name in sorted(by_region))
+    return [one for one in found if one["is_only_kafka"] or one["region"] not in reached]
+
+
+def briefed_outages(
+    views: Sequence[Mapping[str, Any]], problems: Sequence[PlacedProblem], now_ms: int
+) -> list[dict[str, Any]]:
+    """Describe the outages of the regions' views, our own first.
+
+    Other regions add what they could take over from a region that has not answered the console.
+    """
+    own, *others = views
+    heard = {view["region"] for view in views}
+    outages: list[Outage] = [*own["outages"]]
+    for outage in (outage for view in others for outage in view.get("outages", ())):
+        is_new = all(outage["region"] != known["region"] for known in outages)
+        if outage["region"] not in heard and (is_new or briefing(outage, now_ms).command):
+            outages.append(outage)
+    rows = []
+    for outage in outages:
+        text = briefing(outage, now_ms, is_alive=outage["region"] in heard)
+        facts = [fact._asdict() for fact in text.facts]
+        causes = (row for row in problems if row.get("id") == outage["problem"])
+        count = sum(1 + row.get("consequences", 0) for row in causes)
+        count += sum(
+            row.get("follows_from") == outage["problem"] and not row["node"] for row in problems
+        )
+        rows.append(
+            {**outage, "briefing": text._asdict() | {"facts": facts}, "problem_count": count}
+        )
+    return rows
 
 
 def problem_events(
-    now_ms: int, before: Iterable[ProblemRow], current: Iterable[ProblemRow]
+    now_ms: int, before: Iterable[ProblemRow], current: Sequence[ProblemRow]
 ) -> Iterator[TimelineEvent]:
     """Yield an event for each kind of problem that has begun or ended."""
-    old, new = _by_title(before), _by_title(current)
+    old, new = _by_title(first_causes(before)), _by_title(first_causes(current))
+    lasting = _by_title(current)
     for title, row in new.items():
         if title not in old:
             yield TimelineEvent(now_ms, _LEVELS[row["severity"]], title, f"{row['cause']}.")
     for title in old:
-        if title not in new:
+        if title not in lasting:
             yield TimelineEvent(now_ms, "info", f"Resolved: {title.lower()}")
 
 

@@ -5,6 +5,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from streams.mirror.model.topic_rows import TopicRow
+from streams.monitoring.health import Verdict
+from streams.monitoring.outages import Outage
 from streams.monitoring.problems import ProblemRow
 from streams.service_logs.epochs import Succession
 from streams.web.console.feature_events import move_events, takeover_event
@@ -55,6 +57,7 @@ class Recorder:
         self._lacking: list[Json] = []
         self._mirrors: list[Json] | None = None
         self._problems: Sequence[ProblemRow] = ()
+        self._outages: Sequence[Outage] = ()
 
     def observe(
         self,
@@ -104,11 +107,11 @@ class Recorder:
         for event in () if before is None else state_changes(now_ms, before, incoming):
             self.timeline.note(event)
 
-    def observe_problems(self, now_ms: int, problems: Sequence[ProblemRow]) -> None:
-        """Take the node's problems, which likewise come less often."""
-        for event in problem_events(now_ms, self._problems, problems):
+    def observe_verdict(self, now_ms: int, verdict: Verdict) -> None:
+        """Take the node's problems and outages, which likewise come less often."""
+        for event in problem_events(now_ms, self._problems, verdict["problems"]):
             self.timeline.note(event)
-        self._problems = problems
+        self._problems, self._outages = verdict["problems"], verdict.get("outages", ())
 
     def view(self) -> Json:
         """Return what this node knows now: one piece of the overview."""
@@ -135,6 +138,7 @@ class Recorder:
                 if row["state"] in ("up", "down")
             ],
             "problems": placed(self._problems, self._region, self._last["node"]),
+            "outages": self._outages,
             "mirrors": self._mirrors or [],
             "events": self.events(EVENTS_SHOWN),
         }

@@ -13,7 +13,7 @@ import {
   useRef,
   useState,
 } from "./kit.js";
-import { failing, Problems, concerns } from "./problems.js";
+import { causesOf, concerns, failingCount, Problems } from "./problems.js";
 
 const SILENT_S = 4;
 const MODULES_OFF = document.body.dataset.modulesOff.split(" ");
@@ -142,7 +142,7 @@ function Frame({ pages }) {
     return () => removeEventListener("hashchange", turn);
   }, []);
   const page = pages.find((one) => one.name === address.name);
-  const problemCount = overview ? failing(overview).length : 0;
+  const problemCount = overview ? failingCount(overview) : 0;
   const alarm = problemCount ? `▲ ${plural(problemCount, "problem")} · ` : "";
   document.title = `${alarm}${page?.title ?? "Console"} · DWCP`;
   const onDone = () => {
@@ -158,7 +158,7 @@ function Frame({ pages }) {
     body = html`<${Empty} title=${page.title}>The ${page.module} module is off at this node.<//>`;
   else if (page)
     body = html`<${Guarded} key=${page.name}>
-      <${Problems} rows=${overview.problems.filter((row) => concerns(row, page))} />
+      <${Problems} rows=${causesOf(overview.problems, (row) => concerns(row, page))} />
       <${page.default} overview=${overview} args=${address.args} />
     <//>`;
   return html`

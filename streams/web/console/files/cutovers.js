@@ -47,7 +47,7 @@ function Drill({ way, drill }) {
 }
 
 export function Drills({ readiness: { directions, drills = [], missing_rights: rights = [] } }) {
-  const ways = directions.filter((way) => way.topics);
+  const ways = directions.filter((way) => way.user_topics);
   if (!ways.length) return null;
   return html`<table class="list drills">
     <thead><tr><th>Lost region → standby</th><th>Applications' permissions</th><th>Last drill</th></tr></thead>

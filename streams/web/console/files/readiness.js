@@ -82,7 +82,10 @@ function Direction({ row }) {
   const records = partialSum(row.records_at_risk, row.known_records_at_risk);
   return html`<tr class=${row.verdict === "at risk" ? "bad-row" : ""}>
     <td><b>${row.from}</b> <span class="arrow">→</span> ${row.to ?? "no other region"}</td>
-    <td><${State} state=${row.verdict} /></td>
+    <td>
+      <${State} state=${row.verdict} />
+      ${row.verdict === "ready" && html`<span class="note less">${row.covers.join(", ")}</span>`}
+    </td>
     <td class="number figure below">
       ${row.topics ? records : "–"}<span class="phone"> records at risk</span>
     </td>
@@ -150,8 +153,9 @@ export const Standbys = ({ group, withReasons = false }) =>
 const More = ({ number, noun, href }) =>
   number > 0 && html`<p class="note"><a href=${href}>${plural(number, `more ${noun}`)}</a></p>`;
 
-const stateDetails = ({ seconds_at_risk: seconds, withheld }) => [
-  seconds != null && `lag ${age(seconds)}`,
+const stateDetails = ({ verdict, seconds_at_risk: seconds, withheld }) => [
+  // The links show the lag. This age also counts the wait for an idle region's next time mark.
+  verdict !== "ready" && seconds != null && `the last ${age(seconds)} may be missing`,
   withheld.length > 0 && `residency withholds ${withheld.join(", ")}`,
 ];
 

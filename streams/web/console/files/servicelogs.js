@@ -22,6 +22,7 @@ const strandedText = (tail) =>
   `entries ${count(tail.first_index)} to ${count(tail.last_index)} of epoch ${tail.epoch} are stranded here`;
 
 const nameOf = (row) => html`<b>${row.log}</b>
+  ${row.isOriginSilent && warning(`its origin ${row.origin} does not answer${row.failover ? ", and it can be taken over" : ""}`)}
   ${row.troubles.map(warning)}
   ${row.stranded && warning(strandedText(row.stranded))}`;
 
@@ -38,7 +39,10 @@ const COLUMNS = [
 export function ServiceLogs() {
   const { data, error } = useLive("/status", 3000);
   if (data?.modules?.service_logs?.health === "off") return null;
-  const rows = [...(data?.service_logs ?? [])].sort((a, b) => b.troubles.length - a.troubles.length);
+  const silent = (data?.outages ?? []).map((outage) => outage.region);
+  const rows = (data?.service_logs ?? [])
+    .map((row) => ({ ...row, isOriginSilent: silent.includes(row.origin) }))
+    .sort((a, b) => b.isOriginSilent - a.isOriginSilent || b.troubles.length - a.troubles.length);
   let body = html`<${Table} columns=${COLUMNS} rows=${rows} keyOf=${(row) => row.topic} />`;
   if (error || !data) body = html`<p class="note">${error || "Loading …"}</p>`;
   else if (!rows.length) body = html`<p class="note">This region holds no service log.</p>`;

@@ -16,12 +16,13 @@ import {
 import { LinkTable, sentForPayload, sum } from "../files/linktable.js";
 import { missingOrigins, RegionMap } from "../files/map.js";
 import { useCurrent } from "../files/mirror.js";
-import { failing, healthText, levelOf, Problems } from "../files/problems.js";
+import { Outages } from "../files/outages.js";
+import { causesOf, failingCount, healthText, levelOf, Problems, unexplained } from "../files/problems.js";
 import { Explanation, headline, Readiness, ROWS_SHOWN } from "../files/readiness.js";
 
 export const title = "Overview";
 export const order = 10;
-export const badge = (overview) => failing(overview).length;
+export const badge = failingCount;
 
 const EVENTS_SHOWN = 6;
 const EQUAL_MS = 3000; // regions that were equal a moment ago need no such note
@@ -71,8 +72,9 @@ const Lacking = ({ one: { region, records, origin } }) => html`
   ${origin && html` from <span class="whole">${origin}</span>`}`;
 
 /** Whether all regions hold the same, except for changes in flight. */
-function agreement({ links, lacking, contradictions, routes, problems }) {
+function agreement({ links, lacking, contradictions, routes, problems, outages }) {
   if (contradictions) return html`<b class="bad">No, they contradict each other.</b>`;
+  if (outages.length) return html`<b>Unknown.</b> No changes are exchanged with ${outages[0].region}.`;
   const late = links.filter((link) => link.state === "down" || link.state === "catching up");
   const [cutOff] = missingOrigins({ routes });
   if (cutOff) return html`<b>No.</b> ${cutOff.to} does not receive what ${cutOff.origin} writes.`;
@@ -94,12 +96,15 @@ function SameState({ overview }) {
     <p class="note">
       ${agoMs > EQUAL_MS && `They were last equal ${span(agoMs / 1000)} ago. `}
       ${!overview.contradictions && "No region contradicts another."}
+      ${overview.links.some((link) => link.state === "down") && " Counts of records include the time marks that idle regions write."}
     </p>
   </section>`;
 }
 
-/** Level, heading and the line below. The nodes' health comes first, then their readiness to fail over. */
+/** Level, heading and the line below. An outage comes first, then the nodes' health, then readiness to fail over. */
 function lead(overview, { data: readiness, error }) {
+  const [outage] = overview.outages;
+  if (outage) return ["alarm", outage.briefing.title, outage.briefing.summary];
   const ofHealth = [levelOf(overview.health), healthText(overview)];
   const ofLinks = html`${linkCount(overview)}. <${Sentence} overview=${overview} />`;
   if (!readiness && error) return [...ofHealth, html`<b class="warn">The state of mirror topics is unknown.</b> ${error}`];
@@ -107,8 +112,16 @@ function lead(overview, { data: readiness, error }) {
   const ofMirror = html`<${Explanation} readiness=${readiness} />`;
   const level = { "at risk": "alarm", unknown: "warning" }[readiness.verdict] ?? "up";
   if (overview.health === "ok") return [level, headline(readiness), html`${healthText(overview)}. ${ofMirror}`];
-  return [...ofHealth, level === "up" ? ofLinks : html`<b>${headline(readiness)}.</b> ${ofMirror}`];
+  // Without a link nothing is ready, which is no reason not to fail over.
+  const isCutOff = overview.problems.some((row) => row.kind === "link_down");
+  return [...ofHealth, level === "up" || isCutOff ? ofLinks : html`<b>${headline(readiness)}.</b> ${ofMirror}`];
 }
+
+/** During an outage its rows only repeat that. */
+const FoldedReadiness = ({ readiness }) => html`<details class="group">
+  <summary>Readiness of each topic, group and log</summary>
+  <${Readiness} readiness=${readiness} />
+</details>`;
 
 export default function Overview({ overview }) {
   const { links, events } = overview;
@@ -135,8 +148,9 @@ export default function Overview({ overview }) {
         </div>`
       }
     </div>
-    <${Problems} rows=${overview.problems} />
-    ${mirror.data && html`<${Readiness} readiness=${mirror.data} />`}
+    <${Outages} overview=${overview} />
+    <${Problems} rows=${causesOf(unexplained(overview))} />
+    ${mirror.data && (overview.outages.length ? html`<${FoldedReadiness} readiness=${mirror.data} />` : html`<${Readiness} readiness=${mirror.data} />`)}
     <div class=${showsState ? "columns" : "group timeline"}>
       <div hidden=${!showsState}>
         <${RegionMap} overview=${overview} />

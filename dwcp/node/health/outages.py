@@ -1,0 +1,127 @@
+"""Since when regions have been silent, and what this region holds of them. Pure."""
+
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from streams.mirror.model.copy_status import DOWN, FRESH_S, PAUSED, WAITING, LastKnown, longest
+from streams.mirror.model.group_rows import SyncCount, SyncState
+from streams.mirror.model.problems import Cause
+from streams.mirror.model.topic_rows import TopicRow
+from streams.mirror.rules.naming import is_control
+from streams.monitoring.causes import first_causes
+from streams.monitoring.outages import Outage, Standby
+from streams.monitoring.problems import ProblemKind, ProblemRow, problem_id
+from streams.service_logs.summary import LogStatus
+from streams.topics import LOG, LOG_SNAPSHOTS
+
+SILENT_MS: Final = 5_000  # sessions that a rebalance has ended are back sooner
+
+
+class Silence(NamedTuple):
+    """A region that does not answer, and the kind of problem that says so; see `Outage`."""
+
+    kind: ProblemKind
+    region: str
+    since_ms: int
+    was_heard: bool
+
+
+class Silences:
+    """Remembers when each region was last heard. Tell it every few seconds."""
+
+    def __init__(self) -> None:
+        self._last: dict[str, Silence] = {}
+
+    def of(self, regions: Iterable[str], silent: Collection[str], now_ms: int) -> list[Silence]:
+        """Take all regions and those that are silent now; return the silences that have lasted."""
+        earlier, self._last = self._last, {}
+        for region in regions:
+            current = Silence(ProblemKind.LINK_DOWN, region, now_ms, region not in silent)
+            self._last[region] = current if current.was_heard else earlier.get(region, current)
+        return [one for one in self._last.values() if now_ms - one.since_ms >= SILENT_MS]
+
+
+def source_silence(
+    source: str,
+    rows: Iterable[TopicRow],
+    known: Iterable[LastKnown | None],
+    began_ms: int,
+    now_ms: int,
+) -> Silence | None:
+    """Return the silence of a source's Kafka, if none of its partitions can be checked."""
+    copies = [row for row in rows if row["from"] == source and row["state"] != PAUSED]
+    if not copies or not all(map(_is_unchecked, copies)):
+        return None
+    heard_ms = ago(min((one.age_s for one in known if one), default=None), now_ms)
+    return Silence(ProblemKind.SOURCE_DOWN, source, heard_ms or began_ms, heard_ms is not None)
+
+
+def _is_unchecked(row: TopicRow) -> bool:
+    return row["state"] in (DOWN, WAITING) and row["cause"] in (Cause.NO_LINK, Cause.NOT_CHECKED)
+
+
+def outages(
+    standby: str,
+    silences: Iterable[Silence],
+    problems: Iterable[ProblemRow],
+    holdings: Callable[[str], Standby],
+) -> Iterator[Outage]:
+    """Describe the silences whose problem follows from no other."""
+    causes = first_causes(problems)
+    if any(row.get("id") == ProblemKind.KAFKA_UNREADABLE for row in causes):
+        return  # our own outage is no evidence about others
+    ids = {row.get("id") for row in causes}
+    for kind, region, since_ms, was_heard in sorted(silences):
+        if (problem := problem_id(kind, region)) in ids:
+            yield {
+                **holdings(region),
+                "region": region,
+                "standby": standby,
+                "problem": problem,
+                "is_only_kafka": kind is ProblemKind.SOURCE_DOWN,
+                "since_ms": since_ms,
+                "was_heard": was_heard,
+            }
+
+
+def mirrored_from(region: str, rows: Iterable[TopicRow], groups: Iterable[SyncCount]) -> Standby:
+    """Sum up the mirror topics and groups of a source. Rows of one topic may repeat."""
+    copies = [
+        row
+        for row in rows
+        if row["from"] == region and row["partitions"] and row["cause"] != Cause.PROMOTED
+    ]
+    names = {row["topic"] for row in copies}
+    idle = (SyncState.LEFT_OUT, SyncState.NO_MATCH)
+    return Standby(
+        topics=sum(not is_control(name) for name in names),
+        has_groups=any(count["home"] == region and count["state"] not in idle for count in groups),
+        has_keys={LOG, LOG_SNAPSHOTS} <= names,
+    )
+
+
+def copied_until(
+    region: str, rows: Iterable[TopicRow], known: Sequence[LastKnown | None], now_ms: int
+) -> Standby:
+    """Say how current the copies of a source are, by this node's own partitions."""
+    copies = [row for row in rows if row["from"] == region and row["cause"] != Cause.PROMOTED]
+    reports = [*filter(None, known)]
+    if reports and len(reports) == len(known):
+        # A source repeats its last word for a while after its own Kafka has gone.
+        age_s = max(report.age_s for report in reports) + FRESH_S
+        backlog = sum(report.missing for report in reports)
+        return Standby(copied_until_ms=ago(age_s, now_ms), backlog=backlog)
+    if stored_s := [row["stored_age_s"] for row in copies if row["partitions"]]:
+        return Standby(copied_until_ms=ago(longest(stored_s), now_ms), backlog=None)
+    return Standby()
+
+
+def logs_of(region: str, rows: Iterable[LogStatus]) -> Standby:
+    """Name the service logs that a region writes, and that this one could take over."""
+    logs = (row for row in rows if row["origin"] == region and not row["superseded_by"])
+    return Standby(logs=sorted(row["log"] for row in logs if row["failover"]))
+
+
+def ago(age_s: float | None, now_ms: int) -> int | None:
+    """Return the Unix time of an age, if that is known."""
+    return None if age_s is None else now_ms - round(age_s * 1_000)

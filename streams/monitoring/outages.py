@@ -1,0 +1,165 @@
+"""What a node knows of a region that has fallen silent, and how operators are told. Pure."""
+
+from collections.abc import Iterator, Sequence
+from datetime import UTC, datetime
+from typing import Final, NamedTuple, NotRequired
+
+from typing_extensions import TypedDict
+
+NAMES_SHOWN: Final = 3
+_DAY_MS: Final = 86_400_000
+
+
+class Standby(TypedDict):
+    """What this region holds of another. A module that is off leaves its keys out."""
+
+    topics: NotRequired[int]
+    """The users' topics that are mirrored from it, and not promoted"""
+    has_groups: NotRequired[bool]
+    """Whether the offsets of any of its consumer groups are synced"""
+    has_keys: NotRequired[bool]
+    """Whether its regional keys are mirrored"""
+    logs: NotRequired[list[str]]
+    """Its service logs that have opted in to failover"""
+    copied_until_ms: NotRequired[int | None]
+    """Up to when the ends of its topics, logs and keys are known; null if unknown"""
+    backlog: NotRequired[int | None]
+    """How many records before those ends are not mirrored; null if unknown"""
+    state_until_ms: NotRequired[int | None]
+    """Up to when its state has arrived; null if unknown"""
+    failed_over_ms: NotRequired[int]
+    """When `dwcp failover` took its work over"""
+
+
+class Outage(Standby):
+    """A region that answers on no route. A cut link looks the same."""
+
+    region: str
+    standby: str
+    """The region that reports it"""
+    problem: str
+    """The `id` of the problem that others follow from"""
+    is_only_kafka: bool
+    """Its Kafka cannot be read; its nodes answer, or the mirror does not use them"""
+    since_ms: int
+    was_heard: bool
+    """If not, `since_ms` is the start of this node"""
+
+
+class Fact(NamedTuple):
+    """A line of a briefing."""
+
+    label: str
+    text: str
+
+
+class Briefing(NamedTuple):
+    """What happened, and what to do: the same words in `dwcp status` and the console."""
+
+    title: str
+    summary: str
+    facts: list[Fact]
+    advice: str
+    command: str = ""
+
+
+def joined(outages: Sequence[Outage]) -> Outage:
+    """Return one outage from what the nodes of a region report of it."""
+    outage = max(outages, key=lambda one: (one["was_heard"], one["since_ms"])).copy()
+    outage["topics"] = max(one.get("topics", 0) for one in outages)
+    outage["has_groups"] = any(one.get("has_groups") for one in outages)
+    outage["has_keys"] = any(one.get("has_keys") for one in outages)
+    outage["logs"] = sorted({name for one in outages for name in one.get("logs", ())})
+    for key in ("copied_until_ms", "state_until_ms"):
+        if times_ms := [one[key] for one in outages if key in one]:
+            outage[key] = None if None in times_ms else min(filter(None, times_ms))
+    outage["backlog"] = None
+    if None not in (backlogs := [one.get("backlog", 0) for one in outages]):
+        outage["backlog"] = sum(filter(None, backlogs))
+    return outage
+
+
+def briefing(outage: Outage, now_ms: int, *, is_alive: bool = False) -> Briefing:
+    """Describe an outage. `is_alive`: the region answers at its web address."""
+    region, standby = outage["region"], outage["standby"]
+    since = f"{_time(outage['since_ms'], now_ms)} ({_span(now_ms - outage['since_ms'])})"
+    since = f"since {since}" if outage["was_heard"] else f"since this node started at {since}"
+    title = f"{region} does not answer"
+    summary = f"{standby} has not heard from it {since}. A cut link looks the same."
+    if outage["is_only_kafka"]:
+        is_alive = False
+        title = f"The Kafka of {region} does not answer"
+    if is_alive:
+        title = f"The link between {region} and {standby} is down"
+        summary = f"It has been down {since}. {region} still answers at its web address."
+    parts = ", ".join(_parts(outage))
+    facts = [Fact("May be missing", text) for text in _missing(outage, now_ms)]
+    if (failed_over_ms := outage.get("failed_over_ms")) is not None:
+        facts.append(Fact("Taken over", f"by {standby} at {_time(failed_over_ms, now_ms)}"))
+    if parts:
+        facts.append(Fact("Can be taken over", parts))
+    restore = f"Check {region} and the network"
+    if parts:
+        advice = f"{restore}. If it is lost, see what a failover would do"
+        if failed_over_ms is not None:
+            advice = "The failover has left these out. See why"
+        elif is_alive:
+            advice = (
+                f"Restore the link. If you fail over instead, first stop the writers in {region}"
+            )
+        command = f"dwcp failover --from {region} --to {standby} --dry-run"
+        return Briefing(title, summary, facts, advice, command)
+    if failed_over_ms is not None:
+        advice = f"Run your applications in {standby}. Once {region} answers again, fail back"
+        return Briefing(title, summary, facts, advice, failback_command(region, standby))
+    facts.append(Fact("Can be taken over", f"nothing: {standby} mirrors none of its work"))
+    return Briefing(title, summary, facts, "Restore the link" if is_alive else restore)
+
+
+def failback_command(home: str, standby: str) -> str:
+    """Return the command that shows how a failover would be undone."""
+    return f"dwcp failback --from {standby} --to {home} --dry-run"
+
+
+def _parts(outage: Outage) -> Iterator[str]:
+    if count := outage.get("topics"):
+        yield f"{count:,} topic{'s' * (count > 1)}"
+    if outage.get("has_groups"):
+        yield "consumer groups"
+    if outage.get("has_keys"):
+        yield "regional keys"
+    if logs := outage.get("logs"):
+        more = f" and {len(logs) - NAMES_SHOWN:,} more" if logs[NAMES_SHOWN:] else ""
+        yield f"the service log{'s' * (len(logs) > 1)} {', '.join(logs[:NAMES_SHOWN])}{more}"
+
+
+def _missing(outage: Outage, now_ms: int) -> Iterator[str]:
+    if "copied_until_ms" in outage:
+        if (until_ms := outage["copied_until_ms"]) is None:
+            yield "mirrored records: how many is unknown"
+        else:
+            text = f"records written there after {_time(until_ms, now_ms)}"
+            if (backlog := outage.get("backlog")) is None:
+                text += ", and any backlog of that time"
+            elif backlog:
+                text += f", and {backlog:,} earlier one{'s' * (backlog > 1)}"
+            yield text
+    if "state_until_ms" in outage:
+        if (until_ms := outage["state_until_ms"]) is None:
+            yield "changes of state: since when is unknown"
+        else:
+            yield f"changes of state made there after {_time(until_ms, now_ms)}"
+
+
+def _time(at_ms: int, now_ms: int) -> str:
+    is_today = at_ms // _DAY_MS == now_ms // _DAY_MS
+    moment = datetime.fromtimestamp(at_ms // 1_000, UTC)
+    return moment.strftime("%H:%M:%S UTC" if is_today else "%Y-%m-%d %H:%M:%S UTC")
+
+
+def _span(duration_ms: int) -> str:
+    minutes, seconds = divmod(max(0, duration_ms) // 1_000, 60)
+    hours, minutes = divmod(minutes, 60)
+    if hours:
+        return f"{hours:,} h {minutes} min"
+    return f"{minutes} min {seconds} s" if minutes else f"{seconds} s"

@@ -1,0 +1,26 @@
+// A region that has fallen silent: what may be missing, what can be taken over, and the next command.
+import { html, plural, prose, visible } from "./kit.js";
+import { isExplainedBy, ProblemRows } from "./problems.js";
+
+/** The overview's heading names only the first outage, so the others bring their own. */
+function Outage({ outage, problems, hasHeading }) {
+  const { title, summary, facts, advice, command } = outage.briefing;
+  const rows = problems.filter((row) => isExplainedBy(row, outage));
+  return html`<section class="outage" aria-label=${title}>
+    ${hasHeading && html`<h2 class="bad">${visible(title)}</h2><p>${visible(summary)}</p>`}
+    <dl>
+      ${facts.map(({ label, text }, i) => html`<dt>${label !== facts[i - 1]?.label && label}</dt><dd>${visible(text)}</dd>`)}
+      <dt>Next</dt>
+      <dd>${prose(advice)}${command ? html`:<pre>${visible(command)}</pre>` : "."}</dd>
+    </dl>
+    <details class="problems">
+      <summary>${plural(outage.problem_count, "problem")} with this cause</summary>
+      <${ProblemRows} rows=${rows} />
+    </details>
+  </section>`;
+}
+
+export const Outages = ({ overview: { outages, problems } }) =>
+  outages.map(
+    (outage, i) => html`<${Outage} key=${`${outage.region} ${outage.standby}`} outage=${outage} problems=${problems} hasHeading=${i > 0} />`,
+  );
