@@ -82,6 +82,7 @@ async def test_a_second_reading_brings_nothing_back_when_the_request_is_forgotte
     await east.add(envelope=Envelope.DEBEZIUM)
     await east.region.start()
     await asyncio.sleep(3)
+    assert not await east.letters(), "they would copy the erased records"
     east.produce("bob", OLD)
     await east.add()
     await east.shows({"bob": OLD})

@@ -117,7 +117,7 @@ async def test_no_row_is_written_until_all_nodes_obey_a_rule_that_a_mirror_elsew
 
 
 async def test_a_key_spaces_rule_binds_the_schemas_even_if_the_settings_are_lost():
-    async with sites("east", settings={"state": {"tables": [TOPIC]}}) as (east,):
+    async with sites("east") as (east,):
         east.region.configure(residency={"key_spaces": {TOPIC: []}})
         await east.region.start()
         east.create()

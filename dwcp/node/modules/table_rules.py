@@ -54,9 +54,7 @@ class TableRulesModule(Module):
 
     def _mark_loaded(self) -> None:
         """A partition's notes tell of its tables even if `dwcp.settings` has lost their marks."""
-        held = self._state.partitions.active.values()
-        in_file = (one.table.topic for one in self._node.config.state.tables)
-        topics = {*in_file, *self._tables.declared()}
-        loaded = [one for one in topics if any(p.note(TABLE_INPUT_NOTE + one) for p in held)]
-        if loaded:
-            self._node.restrictions.mark_tables(loaded)
+        names = (name for one in self._state.partitions.active.values() for name in one.note_names)
+        of_inputs = (name for name in names if name.startswith(TABLE_INPUT_NOTE))
+        if topics := {name.removeprefix(TABLE_INPUT_NOTE) for name in of_inputs}:
+            self._node.restrictions.mark_tables(topics)

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import gc
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Final
 
@@ -425,6 +425,11 @@ class OwnedPartition:
     async def record_limit_bytes(self, wanted_bytes: int) -> int:
         """Return the size of the largest batch that our log takes; see `check_partition`."""
         return await self._writer.check_partition(STATE, self.number, wanted_bytes)
+
+    @property
+    def note_names(self) -> Collection[str]:
+        """Those for which `note` has an answer."""
+        return self._snapshots.origins.keys()
 
     def note(self, name: str) -> str | None:
         """Return what this owner or an earlier one has stored with `store_note`."""

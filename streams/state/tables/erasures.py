@@ -13,7 +13,7 @@ class InputRecord(NamedTuple):
     partition: int
     offset: int
     time_ms: int
-    is_replayed: bool
+    is_replayed: bool = False
 
 
 class Erased(enum.Enum):

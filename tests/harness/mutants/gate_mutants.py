@@ -321,6 +321,24 @@ UNGATED: Final = {
         "test_a_log_that_is_written_only_to_kafka_reaches_the_permitted_regions",
     ),
     Mutant(
+        "gate: a table's output",
+        "streams.security.gate:_topic_refusal",
+        "holds_state(topic)",
+        "is_merged(topic)",
+    ): (
+        "unit/test_table_gate.py",
+        "test_an_output_obeys_every_regions_rules_for_its_table_only",
+    ),
+    Mutant(
+        "gate: a table's rows",
+        "streams.mirror.topics.origin_store:OriginStore.with_tables",
+        "gate.regions_for_rows(topic)",
+        "None",
+    ): (
+        "simulation/test_table_residency.py",
+        "test_neither_a_row_nor_its_schema_goes_where_the_input_must_not",
+    ),
+    Mutant(
         "copy: stored rules bind",
         "streams.mirror.rules.topic_gate:TopicGate._inherited_verdicts",
         "origin.refusal(target, topic)",

@@ -22,6 +22,7 @@ from schemas.errors import (
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.records.dead_letters import Place
 from streams.state.tables.declarations import Table
+from streams.state.tables.erasures import Erased, InputRecord
 from streams.state.tables.io.catalog import ShapeCatalog
 from streams.state.tables.io.context import TableContext
 from streams.state.tables.io.partition import TablePartition
@@ -232,6 +233,7 @@ class TableInput:
         offsets = {number: partition.offsets for number, partition in self.partitions.items()}
         fetched = await reader.read(ranges, offsets)
         _check_registry(fetched)
+        await self._drop_erased_letters(reader, fetched)
         for start in range(0, len(fetched.letters), LETTERS_AT_ONCE):
             await self._write_letters(fetched.letters[start : start + LETTERS_AT_ONCE])
         async with asyncio.TaskGroup() as commits:
@@ -239,6 +241,19 @@ class TableInput:
                 commits.create_task(partition.load(fetched.rows[number], fetched.ends))
         if fetched.failure is not None:
             raise fetched.failure
+
+    async def _drop_erased_letters(self, reader: RowReader, fetched: FetchedRows) -> None:
+        """A dead letter would copy an erased subject's record into a topic of ours."""
+        if (judge := self._context.erasures.judge_of(self._topic)) is None:
+            return
+        topic_id = next(iter(self.partitions.values())).note.topic_id
+        letters, fetched.letters = fetched.letters, []
+        for place, record, error in letters:
+            time_ms = record.record_time_ms
+            written = InputRecord(topic_id, place.partition, place.offset, time_ms)
+            entity_id = await reader.entity_id_of(record)
+            if entity_id is None or judge(entity_id, written) is not Erased.SINCE:
+                fetched.letters.append((place, record, error))
 
     async def _pass_deleted(self, seen: _Input) -> None:
         """Go on from the input's start, with a dead letter if records before it were not read."""
