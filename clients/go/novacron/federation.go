@@ -54,6 +54,7 @@ type Adapter[L ConsensusLog[T], T ~string] struct {
 	config  Config
 	options Options
 
+	recent                     recentEvents
 	failedSyncs, otherFailures atomic.Uint64
 
 	mutex       sync.Mutex

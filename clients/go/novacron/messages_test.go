@@ -238,3 +238,20 @@ func TestWithoutTheOptionACallWaitsUntilItsDeadline(t *testing.T) {
 	err := east.SendState(ctx, toWest, novacron.Update{Entity: "waiting", State: 1})
 	equal(t, errors.Is(err, context.DeadlineExceeded) && !errors.Is(err, novacron.ErrNotReached), true)
 }
+
+func TestAnEventForSeveralTargetsIsStoredOnce(t *testing.T) {
+	ctx, nova := t.Context(), components{adapter: adapterIn(t, "east", "unused", novacron.Options{})}
+	etagAfter := func(event vmEvent) string {
+		equal(t, nova.emit(ctx, "west", event), nil)
+		equal(t, vmInWest(t, "once"), event.info)
+		return must(clientIn("west").Get(ctx, "vms/once", dwcp.ReadOptions{})).ETag
+	}
+	event := vmEvent{"once", vmInfo{State: "running"}, time.Now()}
+	equal(t, etagAfter(event), etagAfter(event))
+
+	t.Log("other state at that time is stored, and so is the first again")
+	etagAfter(vmEvent{"once", vmInfo{State: "paused"}, event.time})
+	etagAfter(event)
+	event.time = time.Time{}
+	equal(t, etagAfter(event) != etagAfter(event), true)
+}

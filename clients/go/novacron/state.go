@@ -58,7 +58,7 @@ func (a *Adapter[L, T]) SendState(ctx context.Context, targets []string, update 
 	defer cancel()
 	switch {
 	case !isNull(data):
-		if err := a.store(ctx, update.Entity, document{update.Source, data}, update.Time); err != nil {
+		if err := a.storeEvent(ctx, update.Entity, document{update.Source, data}, update.Time); err != nil {
 			return err
 		}
 	case update.Entity == "":
@@ -87,6 +87,14 @@ func (a *Adapter[L, T]) SyncClusterState(ctx context.Context, source string, tar
 		return err
 	}
 	return a.confirm(ctx, id, targets)
+}
+
+func (a *Adapter[L, T]) storeEvent(ctx context.Context, id string, sent document, eventTime time.Time) error {
+	store := func() error { return a.store(ctx, id, sent, eventTime) }
+	if eventTime.IsZero() { // a repeat is then a later write
+		return store()
+	}
+	return a.recent.storeOnce(id, digestOfEvent(sent, eventTime), store)
 }
 
 func (a *Adapter[L, T]) store(ctx context.Context, id string, sent document, eventTime time.Time) (err error) {
