@@ -10,6 +10,14 @@ NAMES_SHOWN: Final = 3
 _DAY_MS: Final = 86_400_000
 
 
+class Takeover(TypedDict):
+    """A `dwcp failover` that has not been failed back."""
+
+    at_ms: int
+    parts: list[str]
+    unfinished: list[str]
+
+
 class Standby(TypedDict):
     """What this region holds of another. A module that is off leaves its keys out."""
 
@@ -27,8 +35,7 @@ class Standby(TypedDict):
     """How many records before those ends are not mirrored; null if unknown"""
     state_until_ms: NotRequired[int | None]
     """Up to when its state has arrived; null if unknown"""
-    failed_over_ms: NotRequired[int]
-    """When `dwcp failover` took its work over"""
+    takeover: NotRequired[Takeover]
 
 
 class Outage(Standby):
@@ -84,36 +91,49 @@ def briefing(outage: Outage, now_ms: int, *, is_alive: bool = False) -> Briefing
     region, standby = outage["region"], outage["standby"]
     since = f"{_time(outage['since_ms'], now_ms)} ({_span(now_ms - outage['since_ms'])})"
     since = f"since {since}" if outage["was_heard"] else f"since this node started at {since}"
-    title = f"{region} does not answer"
-    summary = f"{standby} has not heard from it {since}. A cut link looks the same."
-    if outage["is_only_kafka"]:
-        is_alive = False
-        title = f"The Kafka of {region} does not answer"
-    if is_alive:
+    subject = f"the Kafka of {region}" if outage["is_only_kafka"] else region
+    title = (
+        f"The Kafka of {region} does not answer"
+        if outage["is_only_kafka"]
+        else f"{region} does not answer"
+    )
+    summary = f"{standby} has not heard from {subject} {since}. A cut link looks the same."
+    repair = f"Check {subject} and the network"
+    failover = f"{repair}. If it is lost, see what a failover would do"
+    if is_alive and not outage["is_only_kafka"]:
         title = f"The link between {region} and {standby} is down"
         summary = f"It has been down {since}. {region} still answers at its web address."
-    parts = ", ".join(_parts(outage))
+        repair = "Restore the link"
+        failover = f"{repair}. If you fail over instead, first stop the writers in {region}"
     facts = [Fact("May be missing", text) for text in _missing(outage, now_ms)]
-    if (failed_over_ms := outage.get("failed_over_ms")) is not None:
-        facts.append(Fact("Taken over", f"by {standby} at {_time(failed_over_ms, now_ms)}"))
-    if parts:
+    if "takeover" in outage:
+        return _after_failover(outage, Briefing(title, summary, facts, ""), now_ms)
+    if parts := ", ".join(_parts(outage)):
         facts.append(Fact("Can be taken over", parts))
-    restore = f"Check {region} and the network"
-    if parts:
-        advice = f"{restore}. If it is lost, see what a failover would do"
-        if failed_over_ms is not None:
-            advice = "The failover has left these out. See why"
-        elif is_alive:
-            advice = (
-                f"Restore the link. If you fail over instead, first stop the writers in {region}"
-            )
-        command = f"dwcp failover --from {region} --to {standby} --dry-run"
-        return Briefing(title, summary, facts, advice, command)
-    if failed_over_ms is not None:
-        advice = f"Run your applications in {standby}. Once {region} answers again, fail back"
-        return Briefing(title, summary, facts, advice, failback_command(region, standby))
-    facts.append(Fact("Can be taken over", f"nothing: {standby} mirrors none of its work"))
-    return Briefing(title, summary, facts, "Restore the link" if is_alive else restore)
+        return Briefing(title, summary, facts, failover, failover_command(region, standby))
+    facts.append(Fact("Can be taken over", f"nothing: {standby} is not its standby"))
+    return Briefing(title, summary, facts, repair)
+
+
+def _after_failover(outage: Outage, text: Briefing, now_ms: int) -> Briefing:
+    region, standby, takeover = outage["region"], outage["standby"], outage["takeover"]
+    facts = text.facts.copy()
+    if takeover["parts"]:
+        taken = f"{', '.join(takeover['parts'])}, at {_time(takeover['at_ms'], now_ms)}"
+        facts.append(Fact("Taken over", taken))
+    # A log that has been taken over has a new origin, so only those that are left are listed.
+    if left := sorted({*takeover["unfinished"], *(["logs"] if outage.get("logs") else [])}):
+        facts.append(Fact("Not taken over", f"all or some {', '.join(left)}"))
+        advice = "The failover is unfinished. See what remains, and repeat it"
+        return text._replace(facts=facts, advice=advice, command=failover_command(region, standby))
+    title = f"{standby} has taken over from {region}"
+    advice = f"Run your applications in {standby}. Once {region} answers, see how to fail back"
+    return Briefing(title, text.summary, facts, advice, failback_command(region, standby))
+
+
+def failover_command(home: str, standby: str) -> str:
+    """Return the command that shows what a failover would do."""
+    return f"dwcp failover --from {home} --to {standby} --dry-run"
 
 
 def failback_command(home: str, standby: str) -> str:

@@ -78,6 +78,7 @@ class ProblemKind(StrEnum):
     GROUP_FILLING = auto()
     PLACEMENT_FAILED = auto()
     MOVE_IN_DOUBT = auto()
+    FAILED_OVER = auto()
     KAFKA_UNREADABLE = auto()
     FOREIGN_CLUSTER = auto()
     SETTINGS_LOST = auto()

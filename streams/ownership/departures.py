@@ -6,7 +6,7 @@ from typing import Final
 
 from streams.ownership.assignment import Owner
 
-REMEMBERED_S: Final = 86_400.0  # the group cannot tell a retired node from a dead one
+REMEMBERED_S: Final = 86_400.0  # a dead node may never return
 REMEMBERED_MAX: Final = 100
 
 

@@ -1,5 +1,6 @@
 """The moves of a region, in `dwcp moves`, the status and the metrics."""
 
+import asyncio
 import json
 import random
 from unittest.mock import AsyncMock
@@ -95,6 +96,22 @@ async def test_a_dead_nodes_moves_stay_unknown_until_it_is_back(east, tmp_path):
     await east.settled()
     exit_code, listed = await moves("list", asked)
     assert (exit_code, [row["id"] for row in listed["moves"]]) == (0, ["abc"])
+
+
+async def test_a_node_that_stopped_in_order_is_missed_only_with_an_open_move(east):
+    asked, host = east.nodes
+    idle = east.launch(state=OFF)
+    await east.settled()
+    await asyncio.gather(idle.stop(), host.stop())
+    await east.settled()
+
+    assert [row["node"] for row in (await moves("list", asked))[1]["silent"]] == ["east-1"]
+
+    idle = east.launch(idle.slot, state=OFF)
+    await east.settled()
+    idle.kill()
+    await east.settled()
+    assert len((await moves("list", asked))[1]["silent"]) == 2
 
 
 def test_a_node_is_missed_beside_its_namesake_until_it_returns_at_any_address():

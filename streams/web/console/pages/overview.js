@@ -105,6 +105,9 @@ function SameState({ overview }) {
 function lead(overview, { data: readiness, error }) {
   const [outage] = overview.outages;
   if (outage) return ["alarm", outage.briefing.title, outage.briefing.summary];
+  const failover = overview.problems.find((row) => row.kind === "failed_over" && !row.follows_from);
+  if (failover && overview.health === "ok")
+    return ["warning", "A failover is in force", `${healthText(overview)}. Fail back when you are ready.`];
   const ofHealth = [levelOf(overview.health), healthText(overview)];
   const ofLinks = html`${linkCount(overview)}. <${Sentence} overview=${overview} />`;
   if (!readiness && error) return [...ofHealth, html`<b class="warn">The state of mirror topics is unknown.</b> ${error}`];
