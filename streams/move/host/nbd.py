@@ -1,4 +1,4 @@
-"""As much of the NBD protocol as QEMU's mirror and QEMU's exports need, on Unix sockets.
+"""As much of the NBD protocol as QEMU's mirror and QEMU's exports need.
 
 Source:
     doc/proto.md of the NBD project: fixed newstyle negotiation, and `base:allocation`.
@@ -17,6 +17,7 @@ from typing import Final, Protocol
 
 from schemas.errors import MoveError
 from streams.move.host import qmp
+from streams.move.host.listeners import Listener
 from streams.move.host.sockets import accept
 
 _OPTION_MAGIC: Final = b"IHAVEOPT"
@@ -35,6 +36,7 @@ _CHUNK: Final = struct.Struct(">IHHQ")  # magic, flags, type, cookie; a length f
 _DESCRIPTOR: Final = struct.Struct(">II")  # length, state
 
 _FIXED_WITHOUT_PADDING: Final = 0b11
+_READ_ONLY: Final = 1 << 1
 _TAKES_ZEROES: Final = 1 | 1 << 6
 _ACK: Final = 1
 _OPTION_ERROR: Final = 1 << 31
@@ -130,6 +132,7 @@ class Client:
         self._reader = reader
         self._writer = writer
         self.size_bytes = 0
+        self.is_writable = False
 
     async def negotiate(self, export: bytes, context: str) -> None:
         """Choose the export, and what `status` tells."""
@@ -140,7 +143,8 @@ class Client:
             await self._require(_Option.STRUCTURED_REPLY, b"")
             await self._require(_Option.SET_META_CONTEXT, query)
             self._send_option(_Option.EXPORT_NAME, export)
-            self.size_bytes, _ = await _read(self._reader, _EXPORT)
+            self.size_bytes, flags = await _read(self._reader, _EXPORT)
+        self.is_writable = not flags & _READ_ONLY
 
     async def read(self, offset: int, length: int) -> bytes:
         """Return what the guest would read."""
@@ -216,9 +220,15 @@ class Client:
 
 
 @contextlib.asynccontextmanager
-async def connect(path: Path, export: str, context: str = ALLOCATION) -> AsyncIterator[Client]:
+async def connect(
+    server: Path | Listener, export: str, context: str = ALLOCATION
+) -> AsyncIterator[Client]:
     """Open an export."""
-    reader, writer = await asyncio.open_unix_connection(path, limit=_BUFFER_BYTES)
+    if isinstance(server, Listener):
+        connection = await Listener.connect(server)
+        reader, writer = await asyncio.open_connection(sock=connection, limit=_BUFFER_BYTES)
+    else:
+        reader, writer = await asyncio.open_unix_connection(server, limit=_BUFFER_BYTES)
     try:
         client = Client(reader, writer)
         await client.negotiate(export.encode(), context)

@@ -105,6 +105,14 @@ def is_own(name: str, move_id: str) -> bool:
     return name.startswith(f"dwcp-{move_id}-")
 
 
+def peer_pid(connection: socket.socket) -> int:
+    """Return the process id at the other end of a Unix socket; 0 if that is hidden."""
+    if not hasattr(socket, "SO_PEERCRED"):
+        return 0
+    found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+    return int(_CREDENTIALS.unpack(found)[0])
+
+
 @contextlib.asynccontextmanager
 async def deadline(failure: str, timeout_s: float | None = None) -> AsyncIterator[None]:
     """Bound a wait for QEMU, by default to `ANSWER_S`; raises `MoveError` with this text."""
@@ -130,13 +138,9 @@ class Monitor:
     @property
     def pid(self) -> int:
         """QEMU's process id; 0, as the kernel says it, if that is hidden from this node."""
-        if not hasattr(socket, "SO_PEERCRED"):
-            return 0
         if self._writer.is_closing():
             raise GuestGoneError("QEMU ended")
-        connection = self._writer.get_extra_info("socket")
-        found = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        return int(_CREDENTIALS.unpack(found)[0])
+        return peer_pid(self._writer.get_extra_info("socket"))
 
     async def ask(self, command: str, **arguments: Any) -> Any:
         """Run a command and return its answer.

@@ -1,6 +1,7 @@
 """Lets the waiting QEMU export its disks, so that only it writes them, in their own format.
 
-A QEMU that runs an NBD server of its user cannot start ours. Its raw disks are written as files.
+A QEMU that runs an NBD server of its user cannot start ours. Its raw disks are written as files,
+and the others through that server.
 """
 
 import contextlib
@@ -11,12 +12,14 @@ from pathlib import Path
 
 from schemas.errors import MoveError
 from streams.move.host import locks, nbd
+from streams.move.host.listeners import Listener
 from streams.move.host.nbd_server import NbdServer
 from streams.move.host.qmp import CommandError, Monitor, own_name
 from streams.move.host.survey import identity
 from streams.move.host.tasks import Tasks, in_thread
 from streams.move.model.disks import Disk, Survey
 from streams.move.model.messages import Plan
+from streams.move.target.borrowed_server import BorrowedServer
 from streams.move.target.disk_writer import DiskWriter
 from streams.move.target.raw_file import RawFile
 
@@ -35,6 +38,7 @@ class Exports:
         self._qemu = qemu
         self._server = NbdServer(qemu, monitor_path)
         self._can_export = True
+        self._borrowed: BorrowedServer | None = None
         self._move_id = move_id
         self._tasks = tasks
         self._planned: list[Disk] = []
@@ -61,7 +65,14 @@ class Exports:
             raise MoveError(f"disk {number} is not in the plan")
         disk = self._planned[number]
         await self._require_unused(disk)
-        writer = await (self._export(disk, number) if self._can_export else self._open_file(disk))
+        if self._can_export:
+            writer = await self._export(disk, number)
+        elif self._borrowed is None or disk.images[0].is_raw:
+            writer = await self._open_file(disk)
+        else:
+            name = own_name(self._move_id, number)
+            await self._borrowed.export(name, disk.node)
+            writer = await self._connect(self._borrowed.address, name)
         self._writers[number] = writer
         self._tasks.start(writer.keep_flushing())
         return writer
@@ -82,6 +93,8 @@ class Exports:
         await self.flush(is_last=True)
         if self.has_begun:  # first: an older QEMU aborts if a client leaves a disk in an I/O thread
             await self._server.stop()
+        if self._borrowed is not None:
+            await self._borrowed.remove_exports()
         await self.connections.aclose()
         self._writers.clear()
         for name in self._own_nodes:
@@ -93,15 +106,21 @@ class Exports:
             await self._server.start()
         except CommandError as error:
             self._can_export = False
-            for top in (disk.images[0] for disk in self._planned):
-                if not top.is_raw:
-                    raise MoveError(
-                        f"{top.name} is not raw, and the waiting QEMU cannot export it ({error}): "
-                        "if it runs an NBD server, send it `nbd-server-stop`, which also removes "
-                        "its exports; the move exports the disks itself"
-                    ) from error
+            await self._borrow_server(error)
         else:
             await self._server.stop()
+
+    async def _borrow_server(self, obstacle: CommandError) -> None:
+        formatted = [disk for disk in self._planned if not disk.images[0].is_raw]
+        if not formatted:
+            return
+        self._borrowed = await BorrowedServer.find(self._qemu, [disk.node for disk in formatted])
+        if self._borrowed is None:
+            raise MoveError(
+                f"{formatted[0].images[0].name} is not raw, and the waiting QEMU cannot export it "
+                f"({obstacle}): if it runs an NBD server, send it `nbd-server-stop`, which also "
+                "removes its exports; the move exports the disks itself"
+            ) from obstacle
 
     async def _is_exported_by_user(self, disk: Disk) -> bool:
         """Tell whether QEMU has taken the disk's image locks for an export that is not ours."""
@@ -122,7 +141,9 @@ class Exports:
         name = own_name(self._move_id, number)
         node = disk.node if disk.images[0].is_writable else await self._open_again(disk, name)
         await self._server.export(name, node, writable=True)
-        address = self._server.address
+        return await self._connect(self._server.address, name)
+
+    async def _connect(self, address: Path | Listener, name: str) -> DiskWriter:
         writing = await self.connections.enter_async_context(nbd.connect(address, name))
         flushing = await self.connections.enter_async_context(nbd.connect(address, name))
         return DiskWriter(writing, flushing)

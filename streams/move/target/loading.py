@@ -7,12 +7,18 @@ from typing import Final
 
 from schemas.errors import MoveError
 from streams.move.host import qmp
+from streams.move.host.listeners import Listener, migration_listener
 from streams.move.host.qmp import GuestGoneError, Monitor
 from streams.move.host.settings import UNUSABLE_AT_TARGET, LeftoverSettings
 from streams.move.host.sockets import Socket
 
 _LATE_ACTIVATION: Final = "late-block-activate"
 _CANNOT_LOAD: Final = "QEMU cannot load the guest ({}): start both with the same options"
+_RESTART: Final = (
+    "end it, start it with -incoming defer, and send it neither `migrate-incoming` nor "
+    "`nbd-server-start`, which the move does itself"
+)
+_UNCONNECTED: Final = (None, "none", "setup")  # a newer QEMU says `setup` while it listens
 
 
 class Loader:
@@ -49,13 +55,18 @@ class Loader:
         self._stream.close()
 
     async def _begin(self) -> None:
-        self.has_begun = True
         qemu = self._qemu
+        listener = await require_waiting(qemu)  # another source may have come during the disks
+        self.has_begun = True
         self._leftovers = await LeftoverSettings.read(qemu, UNUSABLE_AT_TARGET)
         await self._leftovers.set_aside(qemu)
         self._had_late_activation = await qemu.has_capability(_LATE_ACTIVATION)
         await qemu.set_capability(_LATE_ACTIVATION, is_on=True)  # shared disks are not ours yet
         await qemu.ask("stop")  # it must not run when all is there, but when it is told to
+        if listener is not None:
+            self._stream.close()
+            self._stream = await listener.connect()
+            return
         try:
             await qemu.ask("migrate-incoming", uri=f"unix:{self._address}")
             await asyncio.get_running_loop().sock_connect(self._stream, str(self._address))
@@ -71,15 +82,22 @@ class Loader:
             raise MoveError(_CANNOT_LOAD.format(migration.error or "see its standard error"))
 
 
-async def require_waiting(qemu: Monitor) -> None:
-    """Raise `MoveError` unless QEMU is free to take a guest."""
+async def require_waiting(qemu: Monitor) -> Listener | None:
+    """Raise `MoveError` unless QEMU is free to take a guest. Return where it listens already."""
     state = await qemu.run_state()
     if state != "inmigrate":
         raise MoveError(f"the waiting QEMU is {state}: start it with -incoming defer")
     migration = await qemu.migration()
-    if migration.is_listening or not migration.has_ended:
+    if migration.has_ended and not migration.is_listening:
+        return None
+    if migration.status not in _UNCONNECTED:
+        raise MoveError(f"the waiting QEMU is in another migration: {_RESTART}")
+    # Setting TLS aside, as in a QEMU that does not listen yet, would open its port to anybody.
+    if (await qemu.ask("query-migrate-parameters")).get("tls-creds"):
+        raise MoveError(f"the waiting QEMU expects a migration over TLS: {_RESTART}")
+    if (listener := await migration_listener(qemu)) is None:
         raise MoveError(
-            "the waiting QEMU expects another migration, as it got an address by "
-            "`migrate-incoming` or -incoming: end it, start it with -incoming defer, and send it "
-            "neither `migrate-incoming` nor `nbd-server-start`, which the move does itself"
+            "the waiting QEMU expects a migration at an address that this node cannot confirm as "
+            f"its own, as with another user or in a container: {_RESTART}"
         )
+    return listener

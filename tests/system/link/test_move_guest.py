@@ -11,9 +11,11 @@ from dataclasses import replace
 from pathlib import Path
 from unittest import mock
 
+import psutil
 import pytest
 import uvloop
 
+from connectors.embedded.host import free_port
 from streams.move import status
 from streams.move.host import qmp
 from streams.move.host.job_reader import JobReader
@@ -149,11 +151,12 @@ async def fails(hosts, reason, state="running"):
 
 async def is_refused(hosts, reason):
     images = {path: path.read_bytes() for path in hosts.outside.rglob("*.img")}
+    migration = await hosts.waiting.ask("query-migrate")
     await fails(hosts, reason, await hosts.guest.state())
     assert [path for path in images if path.read_bytes() != images[path]] == []
     if hosts.peers == "new":
         assert await hosts.waiting.state() == "inmigrate"
-        assert await hosts.waiting.ask("query-migrate") == {}
+        assert await hosts.waiting.ask("query-migrate") == migration
 
 
 async def migrate_by_hand(guest):
@@ -1312,11 +1315,63 @@ async def test_a_dry_run_names_a_capability_that_both_ends_need(hosts, end):
     assert "x-ignore-shared" in (await hosts.move_guest(dry_run=True)).reason
 
 
+async def prepare_as_a_manager(hosts, *options, is_tcp=True, is_writable=True):
+    """Make the waiting QEMU listen for QEMU's own migration, and export its qcow2 disk for that."""
+    ours = converted(filled(hosts.here / "web.img"))
+    await hosts.pair(drive(ours), [*drive(qcow2(hosts.there / "web.qcow2")), *options])
+    waiting = hosts.waiting
+    await waiting.ask(
+        "migrate-set-capabilities", capabilities=[{"capability": "multifd", "state": True}]
+    )
+    if is_tcp:
+        await waiting.ask("migrate-incoming", uri="tcp:127.0.0.1:0")
+        address = {"type": "inet", "data": {"host": "127.0.0.1", "port": "0"}}
+        await waiting.ask("nbd-server-start", addr=address)
+    else:
+        await waiting.ask("migrate-incoming", uri=f"unix:{hosts.outside / 'in'}")
+        await waiting.serve_nbd(hosts.outside / "own")
+    await waiting.ask("nbd-server-add", device="virtio0", writable=is_writable)
+
+
+@pytest.mark.parametrize("is_tcp", [True, pytest.param(False, marks=LONG)])
+async def test_a_qemu_that_a_manager_has_prepared_takes_the_guest(hosts, midway, is_tcp):
+    others = ["-vnc", f"unix:{hosts.outside / 'vnc'}"]
+    others += ["-serial", f"tcp:127.0.0.1:{free_port()},server=on,wait=off"]
+    others += ["-netdev", f"user,id=net,restrict=on,hostfwd=tcp:127.0.0.1:{free_port()}-:22"]
+    await prepare_as_a_manager(hosts, *others, is_tcp=is_tcp)
+    before = await hosts.waiting.settings()
+    assert (await hosts.move_guest(dry_run=True)).reason == ""
+    midway["paused"] = lambda: hosts.guest.write(DISK_BYTES - 512, 7)
+    await arrives(hosts)
+    assert content(hosts.there / "web.qcow2") == content(hosts.here / "web.qcow2")
+    assert (await hosts.waiting.settings())[2:] == before[2:]
+    await hosts.waiting.ask("nbd-server-stop")
+
+
 @LONG
-async def test_a_dry_run_says_how_to_prepare_a_qemu_that_listens_already(hosts):
-    await hosts.pair()
-    await hosts.waiting.ask("migrate-incoming", uri=f"unix:{hosts.outside / 'in'}")
-    assert "neither `migrate-incoming` nor" in (await hosts.move_guest(dry_run=True)).reason
+async def test_a_read_only_export_is_not_made_writable(hosts):
+    await prepare_as_a_manager(hosts, is_writable=False)
+    await is_refused(hosts, "nbd-server-stop")
+
+
+@LONG
+async def test_a_port_that_may_not_be_the_nbd_server_is_not_tried(hosts):
+    await prepare_as_a_manager(hosts, "-netdev", f"socket,id=n,listen=127.0.0.1:{free_port()}")
+    await is_refused(hosts, "nbd-server-stop")
+
+
+@LONG
+async def test_tls_stays_on_at_a_port_that_is_open_already(hosts):
+    await prepare_as_a_manager(hosts)
+    await hosts.waiting.ask("migrate-set-parameters", **{"tls-creds": "earlier"})
+    await is_refused(hosts, "over TLS")
+
+
+@LONG
+async def test_memory_goes_to_no_port_that_is_not_known_to_be_the_waiting_qemu(hosts, monkeypatch):
+    await prepare_as_a_manager(hosts)
+    monkeypatch.setattr(psutil.Process, "net_connections", lambda *_: [])  # as in a container
+    await is_refused(hosts, "neither `migrate-incoming` nor")
 
 
 @pytest.mark.parametrize("end", ["guest", "waiting"])
