@@ -17,6 +17,7 @@ _UNITS_S: Final = {
     "d": 86_400,
 }
 _DURATION: Final = rf"(\d++(?:\.\d++)?)({'|'.join(_UNITS_S)})"
+_WHOLE: Final = re.compile(r"[0-9]+")
 _SIZE: Final = re.compile(r"(\d++(?:\.\d++)?) ?(?:([KMG])(i)?)?B")
 _LEVELS: Final = {"0": 0, "1": 1, "2": 3, "3": 9, "none": 0, "fast": 1, "balanced": 3, "max": 9}
 
@@ -34,10 +35,10 @@ def flag(value: Any) -> bool:
 
 
 def count(value: Any) -> int:
-    """Read a whole number."""
-    if type(value) is not int or value < 0:
+    """Read a whole number, which Helm's values may have in quotes."""
+    if not _WHOLE.fullmatch(str(value)):
         raise ValueError("write a whole number from 0 up")
-    return value
+    return int(value)
 
 
 def path(value: Any) -> Any:
@@ -71,9 +72,9 @@ def zstd_level(value: Any) -> int:
     """Read one of NovaCron's four levels. A higher number is zstd's own level."""
     if str(value) in _LEVELS:
         return _LEVELS[str(value)]
-    if type(value) is not int or not 0 <= value <= ZSTD_LEVEL_MAX:
+    if not _WHOLE.fullmatch(str(value)) or int(value) > ZSTD_LEVEL_MAX:
         raise ValueError("write 0 (none), 1 (fast), 2 (balanced), 3 (max), or zstd's 4 to 22")
-    return value
+    return int(value)
 
 
 def peers(endpoints: Any) -> dict[str, Any]:
@@ -88,8 +89,8 @@ def peers(endpoints: Any) -> dict[str, Any]:
 
 
 def _bytes(value: Any, kilo: int) -> float:
-    if type(value) is int and value >= 0:
-        return value
+    if _WHOLE.fullmatch(str(value)):
+        return int(value)
     if not (found := _SIZE.fullmatch(str(value))):
         raise ValueError("write a whole number of bytes from 0 up, or one with KB, MB or GB")
     number, prefix, is_binary = found.groups()

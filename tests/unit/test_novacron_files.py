@@ -52,7 +52,7 @@ replicaCount: 2
 securityContext: {runAsNonRoot: true}
 dwcp:
   amst: {enabled: true, minStreams: 2, maxStreams: 12, bufferSize: 1MB}
-  hde: {enabled: true, compressionLevel: 7, algorithm: zstd, dictSize: 256KB}
+  hde: {enabled: true, compressionLevel: "7", algorithm: zstd, dictSize: 256KB}
   acp: {enabled: false, quorumSize: 2, consensusEngine: raft}
   crdt: {enabled: false, syncInterval: 2s}
   networking: {transport: tcp, encryption: true, compression: true, mtu: 1500}
@@ -122,7 +122,7 @@ def report(text):
         ),
         ("dwcp: {security: {enable_tls: false, enable_mtls: false}}", {"link.plain": True}),
         ("dwcp:\nnetwork: {enable_tls: false}", {"link.plain": False}),
-        ("dwcp: {compression: {level: 22}}", {"hde.compression_level": 19}),
+        ("dwcp: {compression: {level: '22'}}", {"hde.compression_level": 19}),
     ],
     ids=["deployment", "application", "chart", "specification", "plain", "api", "level"],
 )
