@@ -141,6 +141,8 @@ async def test_an_old_row_that_arrives_during_an_erasure_has_no_row_written_agai
     with patch.object(PartitionSweeper, "_scrub_all", behind_the_cut):
         await erased(east)
     await east.shows({})
+    # Another region would take it for a write that follows the erasure.
+    assert not any(b"kept+" in (record.value or b"") for record in east.records(STATE))
 
 
 async def test_a_row_that_an_erasure_writes_again_stays_a_row():

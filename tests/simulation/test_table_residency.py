@@ -133,9 +133,9 @@ async def test_a_key_spaces_rule_binds_the_schemas_even_if_the_settings_are_lost
 @SLOW
 async def test_a_copys_rule_binds_its_rows_when_the_copy_is_gone_and_follows_the_origin():
     async with sites("home", "east", "far", settings=MIRROR) as (home, east, far):
-        copy = f"home.{TOPIC}"
+        copy = "sales"
         allow(home, "east")
-        east.region.configure(mirror={"topics": [{"from": "home", "topic": TOPIC}]})
+        east.region.configure(mirror={"topics": [{"from": "home", "topic": TOPIC, "as": copy}]})
         home.create()
         home.produce("a", ROW)
         await home.region.world.start()

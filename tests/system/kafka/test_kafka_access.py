@@ -31,6 +31,7 @@ from streams.security.kafka_access import (
     node_access,
     producer_access,
     service_log_access,
+    table_access,
     trimming_access,
 )
 from streams.settings_topic import SettingsView
@@ -131,6 +132,40 @@ async def test_a_node_does_all_its_work_with_exactly_the_rights_we_list(
         await node.stop()
     assert node.process.exit_code == 0
     assert NODE_PASSWORD not in (tmp_path / "node" / "node.log").read_text()
+
+
+@pytest.mark.long("a node on a real broker, which waits for two retries")
+async def test_a_table_names_each_missing_permission_and_needs_no_others(
+    kafka: SecuredKafka, tmp_path: Path, password: Path
+) -> None:
+    async def troubles() -> str:
+        (table,) = (await get_json(node.url, "/status"))["tables"]
+        return " ".join(table["troubles"])
+
+    async def is_refused(trouble: str) -> bool:
+        return f"{trouble}: Kafka does not allow us" in await troubles()
+
+    async def is_healthy() -> bool:
+        modules = (await get_json(node.url, "/status"))["modules"]
+        return not any(module["cause"] for module in modules.values())
+
+    stock, output = StockKafka(kafka.broker.bootstrap), f"{topics.TABLES}orders"
+    stock.create("orders")
+    stock.write("orders", [(b"ann", b'{"n":1}')])
+    reading, writing = table_access(["orders"])
+    await kafka.allow(node_access(REGION))
+    node = NodeProcess("eu-west-1", tmp_path / "node")
+    config = {"region": REGION, "kafka": kafka.config(password), "link": {"plain": True}}
+    try:
+        await node.start(config | {"state": {"partition_count": PARTITIONS, "tables": ["orders"]}})
+        await until(lambda: is_refused("orders is not loaded"), 30, "the input's refusal")
+        await kafka.add([reading])
+        await until(lambda: is_refused(f"{output}/0 is not written"), 30, "the output's refusal")
+        await kafka.add([writing])
+        eventually(lambda: any(stock.read(output, is_live=True).values()), "the row")
+        await until(is_healthy, 60, "health")
+    finally:
+        await node.stop()
 
 
 async def test_the_merged_topic_waits_for_its_right_and_holds_nothing_up(
