@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Mapping
+from itertools import groupby
 from typing import Any, Final
 
 import click
@@ -27,6 +28,7 @@ from streams.state.tables.declarations import Envelope
 from streams.state.tables.overview import TableRow, TableState
 
 _LINES_OF_PROGRESS: Final = 10  # where there is no terminal for a bar
+_TROUBLES_SHOWN: Final = 3  # one cause often shows in every partition
 _COLOURS: Final = {
     TableState.UP: "green",
     TableState.STARTING: "yellow",
@@ -248,8 +250,7 @@ def _show_loaded(row: TableRow) -> None:
         text = "1 record became a dead letter" if count == 1 else None
         text = text or f"{count:,} records became dead letters"
         console.print(f"{text}: see `dwcp deadletter list`", style="red")
-    for trouble in row["troubles"]:
-        console.print(trouble, style="red")
+    _show_troubles(row["troubles"])
     if row["state"] != TableState.UP:
         console.print("the table stays, and goes on once that is mended: see `dwcp table list`")
 
@@ -270,12 +271,20 @@ def _show_rows(rows: list[dict[str, Any]]) -> None:
         )
     console.print(listing)
     for row in rows:
-        for trouble in row["troubles"]:
-            console.print(f"{row['topic']} in {row['region']}: {trouble}", style="red")
-        for one in row["left_out_rows"]:
-            console.print(" ", styled(one["entity"], "bold"), styled(one["reason"], "red"))
+        _show_troubles(row["troubles"], f"{row['topic']} in {row['region']}: ")
+        for reason, alike in groupby(row["left_out_rows"], key=lambda one: one["reason"]):
+            console.print(f"  left out, because it {reason}:")
+            for one in alike:
+                console.print("   ", styled(one["entity"], "bold"))
         if row["left_out_rows"] and (rest := row["left_out"] - len(row["left_out_rows"])) > 0:
             console.print(f"  and {rest:,} more: raise --left-out")
+
+
+def _show_troubles(troubles: list[str], subject: str = "") -> None:
+    for trouble in troubles[:_TROUBLES_SHOWN]:
+        console.print(subject + trouble, style="red")
+    if rest := troubles[_TROUBLES_SHOWN:]:
+        console.print(f"{subject}{len(rest):,} more: see --json", style="red")
 
 
 def _input_of(row: Mapping[str, Any]) -> str | Text:

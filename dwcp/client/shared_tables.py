@@ -7,7 +7,8 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from connectors.timing import now_s
-from dwcp.client.http import NodeAccess, Request, connected
+from dwcp.client.http import NodeAccess, connected
+from dwcp.client.shared import Request
 from schemas.errors import NodeError
 from streams.state.tables.overview import TableRow, TableState
 
@@ -78,6 +79,6 @@ def _awaits_schema(row: TableRow) -> bool:
     return row["left_out"] > 0 and not row["troubles"]
 
 
-def _progress_of(row: TableRow) -> tuple[int | None, int | None]:
+def _progress_of(row: TableRow) -> tuple[int | None, int]:
     lag, size = row["lag"], row["input_size"]
-    return None if lag is None or size is None else size - lag, row["rows"]
+    return None if lag is None or size is None else size - lag, row["written"]

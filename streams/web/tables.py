@@ -56,7 +56,8 @@ class _Handlers:
             "region": self._region,
             "topic": table.topic,
             "output": table.output,
-            **_options(table),
+            "envelope": table.envelope.value,
+            "read_only": table.read_only,
             "has_input": has_input,
             "previous": None if previous is None else _options(previous),
         }

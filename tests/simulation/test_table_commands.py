@@ -46,6 +46,8 @@ async def test_add_returns_once_the_backlog_of_a_busy_topic_is_published(east):
     assert (done.exit_code, len(east.rows())) == (0, 40)
     assert "40 rows published\n1 record became a dead letter" in done.stdout
 
+    for node in east.region.nodes:  # so that the lag is never zero
+        node.module("tables").tables.context.before_rows.append(lambda _: asyncio.sleep(1))
     east.produce("late", {"n": 1}, schema=LONGS)
     producing = asyncio.ensure_future(keep_producing())
     added = await run(east, "add orders")

@@ -122,7 +122,7 @@ class Source:
 
     async def publishers_lag_s(self) -> float | None:
         """Ask the owners how far the topic is behind; None unless it has all of their entities."""
-        statuses = await self._others_statuses()
+        statuses: list[Mapping[str, Any]] = [*await self._others_statuses()]
         if own := self._status():
             statuses.append(own)
         if not self._cover_topic(statuses):

@@ -43,6 +43,8 @@ class TableRow(TypedDict):
     """For how long the oldest change of a row has waited to be published"""
     rows: int | None
     """In the output"""
+    written: int
+    """Records of the output, since the table started on the nodes that have answered"""
     left_out: int
     """Rows that cannot be published"""
     dead_letters: int
@@ -82,7 +84,7 @@ def _joined(shares: Sequence[TableStatus], partition_count: int) -> TableRow:
     else:
         state = TableState.UP if is_published and len(stages) == 1 else TableState.STARTING
     if unknown:
-        troubles.append(f"no node has reported on state {name_partitions(unknown)}")
+        troubles.insert(0, f"no node has reported on state {name_partitions(unknown)}")
     ages_s = [share["loaded_age_s"] for share in loading]
     return {
         "topic": first["topic"],
@@ -98,6 +100,7 @@ def _joined(shares: Sequence[TableStatus], partition_count: int) -> TableRow:
         "loaded_age_s": None if None in ages_s else max((n or 0.0 for n in ages_s), default=None),
         "output_behind_s": max(output["behind_s"] for output in outputs) if is_published else None,
         "rows": sum(share["rows"] for share in working) if is_published else None,
+        "written": sum(output["written"] for output in outputs),
         "left_out": sum(output["left_out"] for output in outputs),
         "dead_letters": sum(share["dead_letters"] for share in current),
         "unknown_partitions": unknown,

@@ -27,10 +27,17 @@ function LeftOut({ table }) {
 }
 
 function stateOf(table) {
+  const [first, ...rest] = table.troubles; // one cause often shows in every partition
   const reading = table.read_only ? "Read-only." : table.is_loading === false && "This region lacks the topic, so it only reads.";
   return html`<${State} state=${table.state} level=${LEVELS[table.state]} />
     ${reading && html` <span class="note">${reading}</span>`}
-    ${table.troubles.map((text) => html`<p key=${text}>${prose(text)}</p>`)}
+    ${first && html`<p>${prose(first)}</p>`}
+    ${
+      rest.length > 0 &&
+      html`<details><summary>${rest.length} more</summary>
+        ${rest.map((text) => html`<p key=${text}>${prose(text)}</p>`)}
+      </details>`
+    }
     ${table.left_out > 0 && html`<${LeftOut} table=${table} />`}`;
 }
 
