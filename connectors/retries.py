@@ -44,7 +44,8 @@ class Retries:
     `attempt` and `pause` inside `with retries`, whose end takes the work out of health.
 
     Args:
-        event: Names a failure in the log and in health, together with `fields`.
+        event: Names a failure in the log and in health, together with `fields`. Of those, `source`
+            or `peer` names the other region whose loss would explain it.
         on: The errors to retry, also in groups. `Exception` includes bugs, and suits only work
             whose state is sound wherever it fails. `WriterFencedError` is retried only if it is
             named itself, because a new writer would fence the rightful one.
@@ -173,7 +174,8 @@ class Retries:
             if not self._has_own_status:
                 subject = "".join(f", {name} {value}" for name, value in fields.items())
                 cause = f"{self._event}{subject}: {self.trouble}"
-                self._supervisor.show(self, cause, is_optional=self._is_optional)
+                region = str(fields.get("source") or fields.get("peer") or "")
+                self._supervisor.show(self, cause, region, is_optional=self._is_optional)
         if is_new and _is_bug(error):
             log.error(self._event, **fields, error=repr(error), exc_info=error)
         elif is_new:

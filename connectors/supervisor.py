@@ -23,10 +23,15 @@ _MODULE: Final = ContextVar("module", default="kafka")
 
 
 class Failure(NamedTuple):
-    """Why a task does not work now, and the module in whose health that shows."""
+    """Why a task does not work now, and the module in whose health that shows.
+
+    Attributes:
+        region: The other region that the task works with, if there is one.
+    """
 
     module: str
     cause: str
+    region: str = ""
 
 
 class Supervisor:
@@ -53,10 +58,12 @@ class Supervisor:
         """Likewise for optional work, without which the node still does its job."""
         return list(dict.fromkeys(self._warnings.values()))
 
-    def show(self, task: object, cause: str, *, is_optional: bool = False) -> None:
+    def show(
+        self, task: object, cause: str, region: str = "", *, is_optional: bool = False
+    ) -> None:
         """Show a task in the health of the caller's module, until `forget`."""
         shown = self._warnings if is_optional else self._failures
-        shown[task] = Failure(_MODULE.get(), cause)
+        shown[task] = Failure(_MODULE.get(), cause, region)
 
     def forget(self, task: object) -> None:
         """Stop showing a task, because it works again or has ended."""

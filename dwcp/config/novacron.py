@@ -226,7 +226,7 @@ def _take_foreign_sections(translation: Translation) -> list[Entry]:
     if protective := [name for name in protective if name not in kept]:
         names = ", ".join(protective[:_NAMED_MAX]) + (", ..." if protective[_NAMED_MAX:] else "")
         translation.warnings.append(
-            f"these protect NovaCron, and no node (see docs/security.md for those): {names}"
+            f"these protect NovaCron, and no node, which has `link.tls` and `web`: {names}"
         )
     return entries
 
@@ -287,7 +287,7 @@ def _pass_over(translation: Translation, model: type[Section], entry: Entry) -> 
         protective = list(islice(protective_keys(origin, value), _NAMED_MAX))
     remedy = (
         "this looks like a security setting, and DWCP cannot tell whether it keeps it: set the "
-        "node's own as docs/security.md describes, and remove this key"
+        "node's own under `kafka`, `link.tls` or `web`, and remove this key"
     )
     translation.problems += (ConfigError(name, "***", remedy) for name in protective)
     if not protective:

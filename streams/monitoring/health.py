@@ -10,7 +10,16 @@ from typing_extensions import TypedDict
 from connectors.supervisor import Failure
 from streams.monitoring.causes import with_causes
 from streams.monitoring.outages import Outage
-from streams.monitoring.problems import NODE, OWN_KAFKA, Problem, ProblemKind, ProblemRow, Severity
+from streams.monitoring.problems import (
+    NODE,
+    OWN_KAFKA,
+    Problem,
+    ProblemKind,
+    ProblemRow,
+    Severity,
+    kafka_of,
+    link_with,
+)
 
 OK: Final = "ok"
 STATES: Final = (OK, "degraded", "failed")  # of a module that is on
@@ -89,9 +98,10 @@ def task_problems(
 ) -> Iterator[Problem]:
     """Name failing background tasks. Those of a module that is off count towards `kafka`."""
     by_module = defaultdict[str, list[Problem]](list)
-    for module, cause in failures:
+    for module, cause, region in failures:
         name = module if module in MODULES and enabled.get(module, True) else "kafka"
-        problem = Problem(name, ProblemKind.TASK_FAILING, severity, cause, needs=(OWN_KAFKA,))
+        needs = (OWN_KAFKA, link_with(region), kafka_of(region)) if region else (OWN_KAFKA,)
+        problem = Problem(name, ProblemKind.TASK_FAILING, severity, cause, needs=needs)
         by_module[name].append(problem)
     for problems in by_module.values():
         yield from _first(problems, TASKS_SHOWN, "other failing tasks")

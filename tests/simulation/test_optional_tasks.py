@@ -83,6 +83,7 @@ async def test_fetching_state_is_not_optional(supervisor):
         await DeliveryReader(Mock(shared_reader=shared), FetchPace()).read()
     await pause_s(0.5)
 
-    assert supervisor.failures == [("state", "fetch.failed, topic dwcp.state, partition 0: denied")]
+    cause = "fetch.failed, topic dwcp.state, partition 0: denied"
+    assert supervisor.failures == [("state", cause, "")]
     await followed.wait()
     assert supervisor.failures == []

@@ -1,5 +1,6 @@
 """Problems, the ages behind them, and the verdict that follows from them."""
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from unittest.mock import Mock
@@ -11,6 +12,7 @@ from dwcp.config.region import parse_config
 from dwcp.node.access import web_tls
 from dwcp.node.health import certificates
 from dwcp.node.health.links import link_problems
+from dwcp.node.health.outages import SILENT_MS, Silences
 from dwcp.node.health.reach import ReachHealth
 from dwcp.node.health.readiness import not_ready
 from dwcp.node.region_node import RegionNode
@@ -18,9 +20,11 @@ from streams.consensus.agent import GroupAgent
 from streams.links.reach import Direction, Gap, Unreached
 from streams.links.status import ReceiverStatus, SenderStatus
 from streams.monitoring.ages import AgeLimit, Backlogs, Positions
+from streams.monitoring.causes import first_causes
 from streams.monitoring.health import ALIKE_SHOWN, verdict_of
-from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity
-from streams.web.console.problems import joint_verdict
+from streams.monitoring.problems import NODE, Problem, ProblemKind, Severity, link_with
+from streams.state.gossip.status import OriginRoute, Reason
+from streams.web.console.problems import briefed_outages, joint_verdict, region_outages
 from tests.harness.certs import Certificates
 from tests.harness.statuses import health
 
@@ -55,6 +59,57 @@ def test_a_peer_that_is_too_old_is_named_until_it_links():
 
     assert "us-1 of us is too old" in links(refused("us"), incoming=[caller])["links"][1]
     assert links(UP, incoming=[caller]) == {}
+
+
+def test_a_consequence_names_its_first_cause_and_hides_no_other_problem():
+    down = SenderStatus("us", "us:1", state="down", error="PeerSilent")
+    beyond = OriginRoute("ap", "down", reason=Reason("no neighbour receives them"), partitions=(0,))
+    topic = Problem("mirror", ProblemKind.TOPIC_NOT_MIRRORED, Severity.DEGRADED, "stopped")
+    cut_off = [replace(topic, cause=f"t{n}", needs=(link_with("ap"),)) for n in range(30)]
+
+    rows = verdict_of([*cut_off, topic, *link_problems([down], [], [beyond], {"ap": "us"})])[
+        "problems"
+    ]
+
+    causes = [(row["cause"], row.get("consequences")) for row in first_causes(rows)]
+    assert causes == [("us: PeerSilent", 31), ("stopped", None)]
+    assert {row.get("follows_from") for row in rows} == {None, "link_down/us"}
+
+
+def test_problems_that_explain_each_other_are_both_shown():
+    one = Problem("links", ProblemKind.NO_ROUTE, Severity.DEGRADED, "")
+    pairs = (("us", "ap"), ("ap", "us"))
+    problems = [replace(one, breaks=(link_with(a),), needs=(link_with(b),)) for a, b in pairs]
+
+    assert len(first_causes(verdict_of(problems)["problems"])) == 2
+
+
+def test_no_usual_remedy_needs_the_manual():
+    remedies = [
+        Problem(NODE, kind, Severity.WARNING, "").to_json()["remedy"] for kind in ProblemKind
+    ]
+
+    assert [remedy for remedy in remedies if ".md" in remedy] == []
+
+
+def test_a_silence_counts_once_it_lasts_and_from_when_the_region_was_heard():
+    silences = Silences()
+    assert silences.of(["us", "ap"], {"ap"}, 0) == silences.of(["us", "ap"], {"ap"}, 1_000) == []
+
+    found = silences.of(["us", "ap"], {"us", "ap"}, 1_000 + SILENT_MS)
+
+    assert [one[1:] for one in found] == [("us", 1_000, True), ("ap", 0, False)]
+
+
+def test_the_console_blames_no_region_that_a_sibling_reaches_or_that_answers_it():
+    outage = {"region": "us", "standby": "eu", "problem": "link_down/us", "is_only_kafka": False}
+    outage |= {"since_ms": 0, "was_heard": True, "topics": 1}
+    cut_off = {"region": "eu", "outages": [outage], "links": []}
+    linked = {"outages": [], "links": [{"from": "us", "to": "eu", "state": "up"}]}
+
+    assert (len(region_outages([cut_off])), region_outages([cut_off, linked])) == (1, [])
+    (shown,) = briefed_outages([cut_off, {"region": "us"}], [], 9_000)
+    assert shown["briefing"]["title"] == "The link between us and eu is down"
 
 
 def test_refused_units_degrade_the_encoding():

@@ -74,7 +74,7 @@ async def test_one_item_neither_holds_up_nor_hides_behind_the_others():
     step = AsyncMock(side_effect=[AWAY, None])
     with supervisor.supervising(), Retries("x") as retries:
         await retries.attempt_each("slot", [3, 4], step)
-        assert supervisor.failures == [("kafka", "x, slot 3: away")]
+        assert supervisor.failures == [Failure("kafka", "x, slot 3: away")]
     assert step.await_count == 2
     assert supervisor.failures == []
 

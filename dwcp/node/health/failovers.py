@@ -19,10 +19,10 @@ def failover_problem(record: FailoverRecord, region: str) -> Problem:
     away = ", ".join(
         name for name, part in record.parts.items() if part.stage is not Stage.RETURNED
     )
-    cause = f"{region} has taken over the {away} of {home}"
-    remedy = f"once {home} answers, see how they would return: `{failback_command(home, region)}`"
+    cause = f"{region} has taken over from {home} ({away})"
+    remedy = f"fail back when you are ready, beginning with `{failback_command(home, region)}`"
     if stages & {Stage.RETURNING, Stage.CLEARING, Stage.RETURNED}:
-        cause = f"the failback to {home} is unfinished: {region} still has its {away}"
+        cause = f"the failback to {home} is unfinished: not back yet are its {away}"
         remedy = f"repeat it, beginning with `{failback_command(home, region)}`"
     elif Stage.TAKING in stages:
         cause = f"the failover from {home} to {region} is unfinished"

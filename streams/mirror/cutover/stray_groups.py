@@ -48,7 +48,7 @@ class StrayGroups:
         self._not_ahead: set[tuple[Origin, int, int]] = set()
         self._searches: dict[str, asyncio.Task[None]] = {}
         self._results: dict[str, tuple[float, list[GroupRow] | str]] = {}  # rows, or a doubt
-        self._retries = Retries("mirror.strays_unknown", on=Exception, is_optional=True)
+        self._retries: dict[str, Retries] = {}  # by source
 
     async def find(
         self, source: str, targets: Mapping[str, str], groups: Sequence[GroupRow]
@@ -104,11 +104,14 @@ class StrayGroups:
     async def _search(
         self, source: str, topics: Sequence[TopicRow], groups: Sequence[GroupRow]
     ) -> None:
-        with in_module("mirror"), self._retries.occasion():
+        if source not in self._retries:
+            event = "mirror.strays_unknown"
+            self._retries[source] = Retries(event, on=Exception, is_optional=True, source=source)
+        with in_module("mirror"), self._retries[source].occasion():
             rows = await self.find(source, targets_of(topics), groups)
             self._results[source] = now_s(), rows
             return
-        self._results[source] = now_s(), self._retries.trouble
+        self._results[source] = now_s(), self._retries[source].trouble
 
     async def _is_ahead(
         self,

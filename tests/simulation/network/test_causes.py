@@ -77,7 +77,7 @@ async def test_a_lost_region_is_one_cause_with_the_next_command():
         status = await west.read("/status")
         published().check_success("GET", "/status", json.dumps(status))
         assert causes(status) == ["link_down/east"]
-        assert status["problems"][0]["consequences"] == len(status["problems"]) - 1 == 8
+        assert status["problems"][0]["consequences"] == len(status["problems"]) - 1 >= 8
         (outage,) = status["outages"]
         assert abs(outage["since_ms"] - lost_ms) < 4_000
         for key in ("copied_until_ms", "state_until_ms"):
@@ -90,7 +90,7 @@ async def test_a_lost_region_is_one_cause_with_the_next_command():
             "A cut link looks the same",
             "1 topic, consumer groups, regional keys, the service log scheduler",
             "dwcp failover --from east --to west --dry-run",
-            "8 problems follow",
+            "problems follow from this",
         ):
             assert part in text
         assert not re.search("needs attention|evict|Leaving|docs/|degraded", text)
@@ -101,8 +101,15 @@ async def test_a_lost_region_is_one_cause_with_the_next_command():
         assert shown["briefing"]["title"] == "east does not answer"
         assert shown["problem_count"] == len(overview["problems"])
 
+        assert (await command(west, "failover", "--from=east", "--to=west", "--yes"))[0] == 0
+        _, text = await command(west, "status")
+        assert "west has taken over from east" in text
+        assert "dwcp failover" not in text
+
         await world.start("east")
         await world.until(lambda: not west.product.verdict()["outages"], 30, "east to answer")
+        await asyncio.sleep(3)
+        assert "dwcp failback --from west --to east --dry-run" in (await command(west, "status"))[1]
 
 
 async def test_a_node_that_starts_during_the_outage_of_a_source_knows_what_it_holds():

@@ -13,7 +13,8 @@ import {
   useRef,
   useState,
 } from "./kit.js";
-import { causesOf, concerns, failingCount, Problems } from "./problems.js";
+import { OutageNotes } from "./outages.js";
+import { causesOf, concerns, failingCount, Problems, unexplained } from "./problems.js";
 
 const SILENT_S = 4;
 const MODULES_OFF = document.body.dataset.modulesOff.split(" ");
@@ -158,7 +159,8 @@ function Frame({ pages }) {
     body = html`<${Empty} title=${page.title}>The ${page.module} module is off at this node.<//>`;
   else if (page)
     body = html`<${Guarded} key=${page.name}>
-      <${Problems} rows=${causesOf(overview.problems, (row) => concerns(row, page))} />
+      <${OutageNotes} overview=${overview} isWanted=${(row) => concerns(row, page)} />
+      <${Problems} rows=${causesOf(unexplained(overview), (row) => concerns(row, page))} />
       <${page.default} overview=${overview} args=${address.args} />
     <//>`;
   return html`

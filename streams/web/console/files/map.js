@@ -81,10 +81,10 @@ const Tip = ({ kind }) => html`<marker id="tip-${kind}" viewBox="0 0 10 10" refX
 </marker>`;
 
 /** A region, as bad as the worst link that leads to it; links come with the worst first. */
-function Region({ name, into, distant, at, box, isSmall }) {
+function Region({ name, into, distant, at, box, isSmall, isSilent }) {
   const missing = distant.find((route) => route.state === "down");
   const [worst] = into;
-  const kind = missing ? "bad" : worst ? tone(worst.state) : "calm";
+  const kind = missing || isSilent ? "bad" : worst ? tone(worst.state) : "calm";
   const ages = [...into.map(behind), ...distant.map((route) => route.staleness_s)];
   const age = span(Math.max(...ages)).replace("< ", "<");
   const isTold = kind !== "calm" && !isSmall && age.length < 8; // else it leaves the box
@@ -94,7 +94,7 @@ function Region({ name, into, distant, at, box, isSmall }) {
   return html`<g>
     <rect class="box ${kind}" x=${left} y=${top} width=${box.width} height=${box.height} rx="5" />
     <text class="name" x=${left + 12} y=${at.y - 3}>${name}</text>
-    ${worst && html`<text class="small" x=${left + 12} y=${at.y + 16}>${note}</text>`}
+    ${worst && html`<text class="small" x=${left + 12} y=${at.y + 16}>${isSilent ? "no answer" : note}</text>`}
   </g>`;
 }
 
@@ -139,7 +139,11 @@ export function RegionMap({ overview }) {
   const places = placeAll(regions, width, height, box);
   const most = Math.max(...links.map((link) => link.sent_bytes ?? 0));
   const ends = (link) => ({ from: places.get(link.from), to: places.get(link.to) });
-  const into = (region) => links.filter((link) => link.to === region);
+  // A silent region is marked itself, and not those that miss it.
+  const isSilent = (region) =>
+    overview.outages.some((outage) => outage.region === region && !outage.is_only_kafka) &&
+    !overview.regions.find((one) => one.region === region)?.nodes.length;
+  const into = (region) => links.filter((link) => link.to === region && !isSilent(link.from));
   return html`<div ref=${holder}>
     <svg class="map" viewBox="0 0 ${width} ${height}" role="group" aria-label="Regions and links">
       <defs>${["calm", "warn", "bad"].map((kind) => html`<${Tip} key=${kind} kind=${kind} />`)}</defs>
@@ -152,7 +156,7 @@ export function RegionMap({ overview }) {
       ${regions.map(
         ({ region }) => html`<${Region} key=${region} name=${region} into=${into(region)}
           distant=${(overview.routes ?? []).filter((route) => route.to === region && !route.is_peer)}
-          at=${places.get(region)} box=${box} isSmall=${isSmall} />`,
+          at=${places.get(region)} box=${box} isSmall=${isSmall} isSilent=${isSilent(region)} />`,
       )}
     </svg>
     <${Routes} overview=${overview} onTrace=${setTraced} />

@@ -1,5 +1,5 @@
 // A region that has fallen silent: what may be missing, what can be taken over, and the next command.
-import { html, plural, prose, visible } from "./kit.js";
+import { html, Mark, plural, prose, visible } from "./kit.js";
 import { isExplainedBy, ProblemRows } from "./problems.js";
 
 /** The overview's heading names only the first outage, so the others bring their own. */
@@ -19,6 +19,17 @@ function Outage({ outage, problems, hasHeading }) {
     </details>
   </section>`;
 }
+
+/** On the other pages, which would list its problems. */
+export const OutageNotes = ({ overview: { outages, problems }, isWanted }) =>
+  outages
+    .filter((outage) => problems.some((row) => isExplainedBy(row, outage) && isWanted(row)))
+    .filter((outage, i, all) => all.findIndex((other) => other.region === outage.region) === i)
+    .map(
+      ({ briefing }) => html`<p key=${briefing.title} class="outage-note">
+        <b class="bad"><${Mark} state="alarm" /> ${visible(briefing.title)}.</b> <a href="#/overview">See what to do</a>
+      </p>`,
+    );
 
 export const Outages = ({ overview: { outages, problems } }) =>
   outages.map(

@@ -84,7 +84,7 @@ function Direction({ row }) {
     <td><b>${row.from}</b> <span class="arrow">→</span> ${row.to ?? "no other region"}</td>
     <td>
       <${State} state=${row.verdict} />
-      ${row.verdict === "ready" && html`<span class="note less">${row.covers.join(", ")}</span>`}
+      ${row.verdict === "ready" && html`<span class="note less">for ${row.covers.join(", ")}</span>`}
     </td>
     <td class="number figure below">
       ${row.topics ? records : "–"}<span class="phone"> records at risk</span>

@@ -22,7 +22,7 @@ const strandedText = (tail) =>
   `entries ${count(tail.first_index)} to ${count(tail.last_index)} of epoch ${tail.epoch} are stranded here`;
 
 const nameOf = (row) => html`<b>${row.log}</b>
-  ${row.isOriginSilent && warning(`its origin ${row.origin} does not answer${row.failover ? ", and it can be taken over" : ""}`)}
+  ${row.isOriginSilent && warning(`its origin ${row.origin} does not answer${row.failover ? "; the log can be taken over" : ""}`)}
   ${row.troubles.map(warning)}
   ${row.stranded && warning(strandedText(row.stranded))}`;
 

@@ -44,11 +44,13 @@ const COLUMNS = [
   { title: "Lag, time", kind: "number less", value: (row) => row.lag_s, cell: (row) => known(row.lag_s, age) },
 ];
 
-/** Healthy topics go by name: by lag, they would change places under the pointer. */
+/** Healthy topics go by name, DWCP's own last: by lag, they would change places under the pointer. */
 function ordered(topics) {
   const ranked = topics.map((topic, rank) => ({ ...topic, rank }));
   const ready = ranked.filter((topic) => topic.verdict === "ready");
-  ready.sort((a, b) => (a.topic < b.topic ? -1 : a.topic > b.topic ? 1 : topicHref(a).localeCompare(topicHref(b))));
+  const isOwn = ({ topic }) => topic.startsWith("dwcp.");
+  const byName = (a, b) => (a.topic < b.topic ? -1 : a.topic > b.topic ? 1 : topicHref(a).localeCompare(topicHref(b)));
+  ready.sort((a, b) => isOwn(a) - isOwn(b) || byName(a, b));
   return [...ranked.filter((topic) => topic.verdict !== "ready"), ...ready];
 }
 
