@@ -60,7 +60,40 @@ async def test_rows_behind_an_open_transaction_count_as_lag(east):
     assert not east.troubles()
 
 
-@pytest.mark.long("the other tests here, test_tables.py and unit/tables/test_stamps.py")
+@pytest.mark.long_except("21", "26")
+@pytest.mark.parametrize("seed", range(20, 36))
+async def test_two_regions_agree_with_the_model_after_a_storm(seed):
+    await run_schedule(seed, is_brief=True)
+
+
+@pytest.mark.long("the storms, test_tables.py and unit/tables/test_stamps.py")
 @pytest.mark.parametrize("seed", range(8))
-async def test_regions_agree_with_the_model_after_faults(seed):
+async def test_late_regions_agree_with_the_model_and_health_shows_missing_rows(seed):
     await run_schedule(seed)
+
+
+@pytest.mark.long("test_tables.py")
+async def test_thirty_tables_load_through_a_kill_and_a_stuck_one():
+    topics = [f"t{number}" for number in range(30)]
+    async with sites("east", "west", node_count=2) as (east, west):
+        await east.region.world.start()
+        for topic in topics:
+            east.create(topic=topic)
+            for site in (east, west):
+                await site.add(topic)
+        east.cluster.leaderless |= {(f"dwcp.table.{topic}", 0) for topic in topics[:5]}
+        for number in range(10):
+            for topic in topics:
+                east.produce(f"k{number}", {topic: number}, topic=topic)
+            await asyncio.sleep(0.3)
+            if number == 5:
+                east.region.node.kill()
+
+        def have_all_rows(site, topics):
+            return all(site.rows(t) == {f"k{n}": {t: n} for n in range(10)} for t in topics)
+
+        world = east.region.world
+        await world.until(lambda: have_all_rows(west, topics), 60, "rows in west")
+        await world.until(lambda: have_all_rows(east, topics[5:]), 20, "rows in east")
+        east.cluster.leaderless.clear()
+        await world.until(lambda: have_all_rows(east, topics), 60, "the other rows")

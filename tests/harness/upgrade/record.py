@@ -38,6 +38,7 @@ from tests.harness.events import header_before_switch
 from tests.harness.growing import RESIDENCY, WRITES
 from tests.harness.operations import record as operations
 from tests.harness.releases import RELEASES, unpack_release
+from tests.harness.simulated import tables
 from tests.harness.simulated.guest_move import GuestMove
 from tests.harness.simulated.lost_region import Loss, around_appends
 from tests.harness.simulated.mirror_regions import Regions
@@ -51,6 +52,7 @@ from tests.harness.web_node import ON, encrypted, one_region, web_world
 from transport.messages import supported_capabilities
 
 MOVE_STAGES = ("has_migrated", "is_given")
+TABLE_SCHEMA = {"type": "record", "name": "Order", "fields": [{"name": "n", "type": "long"}]}
 _MASTER_KEY = {"kty": "oct", "alg": "A256GCM", "kid": "zeros", "k": "A" * 43}
 
 
@@ -172,6 +174,26 @@ async def record_failback(folder):
             await _save(cluster, folder / f"{name}.jsonl")
 
 
+async def record_table(folder):
+    """Each region keeps its registry's schemas in a file of its own."""
+    async with tables.sites("east", "west") as (east, west):
+        await east.region.world.start()
+        for site in (east, west):
+            site.create()
+            await site.add()
+        east.produce("old", {"n": 1}, age_ms=30 * tables.DAY_MS, schema=TABLE_SCHEMA)
+        east.produce("deleted", {"n": 2}, age_ms=tables.HOUR_MS, schema=TABLE_SCHEMA)
+        west.produce("deleted", None)
+        west.produce("recent", {"n": 3}, partition=1, schema=TABLE_SCHEMA)
+        await pause_s(10)
+        for site in (east, west):
+            await site.shows({"old": {"n": 1}, "recent": {"n": 3}})
+            name = f"table-{site.region.name}"
+            await _save(site.cluster, folder / f"{name}.jsonl")
+            stored = {"schemas": site.registry.schemas, "subjects": site.registry.subjects}
+            (folder / f"{name}-registry.json").write_text(json.dumps(stored))
+
+
 def record_answers(folder):
     """Ask the release its own examples. They are packed, because most equal the editable record."""
     with (
@@ -272,7 +294,7 @@ def record_here(folder):
     """Run the scenarios with the code that is imported."""
     folder.mkdir(exist_ok=True)
     scenarios = record_federation, record_consensus, record_service_log, record_failback
-    for scenario in (*scenarios, record_moves):
+    for scenario in (*scenarios, record_table, record_moves):
         run(scenario(folder))
     formats = single_formats(json.loads((RECORDINGS / f"{RELEASES[-1]}.json").read_text()))
     folder.with_suffix(".json").write_text(json.dumps(formats, indent=2) + "\n")
