@@ -193,3 +193,13 @@ async def test_rows_that_the_state_topic_has_lost_are_loaded_again_but_no_erased
     await east.region.start()
     await asyncio.sleep(5)
     await east.shows({"bob": OLD, "eve": OLD})
+
+
+async def test_health_warns_of_an_output_that_would_not_be_compacted(east):
+    east.produce("ann", OLD)
+    await east.add()
+    await east.shows({"ann": OLD})
+    east.cluster.set_settings(OUTPUT, {"cleanup.policy": "delete"})
+    own_topics = east.region.node.module("own_topics")
+    await own_topics._check()
+    assert [one.cause for one in own_topics.problems() if OUTPUT in one.cause]
