@@ -32,6 +32,10 @@ _SECTIONS: Final = {
         "move": "Move disk images and running guests to another region.",
         "moves": "List and cancel the moves of a region.",
     },
+    "Lose a region": {
+        "failover": "Take over a lost region's topics, groups, keys and logs.",
+        "failback": "Bring home what a failover has taken over.",
+    },
     "Run nodes": {
         "start": "Run a region's node.",
         "config": "Show, check, compare or import configuration files.",

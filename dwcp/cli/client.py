@@ -33,7 +33,8 @@ def _local_nodes() -> list[tuple[str, str]]:
     return [*local_urls().items(), *((entry["region"], entry["url"]) for entry in running())]
 
 
-def _region_of_alias(name: str) -> str:
+def region_of_alias(name: str) -> str:
+    """Return the region that a running `dwcp mirror run` has for a cluster alias, or the name."""
     known = (entry["aliases"][name] for entry in running() if name in entry["aliases"])
     return next(known, name)
 
@@ -43,7 +44,7 @@ def accept_aliases(group: click.Group) -> None:
     for command in group.commands.values():
         for option in command.params:
             if option.opts[0] in ("--from", "--to", "--home"):
-                option.callback = lambda _context, _option, name: _region_of_alias(name)
+                option.callback = lambda _context, _option, name: region_of_alias(name)
 
 
 def named_url(region: str) -> str:
@@ -57,7 +58,7 @@ def named_url(region: str) -> str:
     contexts = Contexts()
     saved = {name: one.url for name, one in contexts.saved.items()}
     known = saved if contexts.current else dict(_local_nodes())
-    region = region if region in known else _region_of_alias(region)
+    region = region if region in known else region_of_alias(region)
     if region not in known:
         names = ", ".join(known) or "none: `dwcp up` or `dwcp context add` first"
         raise ConfigError("region", region, f"known are {names}; or give --url")

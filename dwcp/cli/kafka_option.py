@@ -48,11 +48,26 @@ class _RegionKafka(NamedTuple):
         return client_settings(self.bootstrap, None) | {cluster_identity.IDENTITY: identity}
 
 
-def kafka_options(command: Callable[..., R], unless: str = "") -> Callable[..., R]:
+class NodeInstead(NamedTuple):
+    """A node whose Kafka a command cannot reach. `remedy` says what would let it."""
+
+    url: str
+    credentials: dict[str, Any]
+    remedy: str
+
+    def client(self) -> dict[str, Any]:
+        """Raise ConfigError."""
+        raise ConfigError("--url", self.url, self.remedy)
+
+
+def kafka_options(
+    command: Callable[..., R], unless: str = "", *, can_ask_node: bool = False
+) -> Callable[..., R]:
     """Add the options that say which Kafka, and hand them over as `client`: aiokafka's settings.
 
     A command that needs the region itself declares its own --region. `unless` names a parameter
-    with which the command uses no Kafka, so that no node is asked for one.
+    with which the command uses no Kafka, so that no node is asked for one. A command that
+    `can_ask_node` may get a `NodeInstead` as `client`.
     """
     takes_region = "region" in inspect.signature(command).parameters
 
@@ -62,7 +77,7 @@ def kafka_options(command: Callable[..., R], unless: str = "") -> Callable[..., 
     ) -> R:
         region = None if takes_region else options.pop("region")
         credentials = {name: options.pop(name) for name in CREDENTIALS}
-        kafka = None
+        kafka: _RegionKafka | NodeInstead | None = None
         if region or url:
             if bootstrap or config_path:
                 raise click.UsageError("give --region or --url, or else --bootstrap or --config")
@@ -71,6 +86,8 @@ def kafka_options(command: Callable[..., R], unless: str = "") -> Callable[..., 
             )
         elif not (bootstrap or config_path or options.get(unless)):
             kafka = _in_use(options.get("region"), credentials)
+        if can_ask_node and isinstance(kafka, NodeInstead):
+            return command(*args, client=kafka, **options)
         client = kafka.client() if kafka else client_settings(bootstrap, config_path)
         with _recorded(click.get_current_context()):
             return command(*args, client=client, **options)
@@ -94,7 +111,7 @@ def kafka_options(command: Callable[..., R], unless: str = "") -> Callable[..., 
     return click.option("--bootstrap", help=text)(credential_options(wrapped))
 
 
-def _in_use(region: str | None, credentials: dict[str, Any]) -> _RegionKafka | None:
+def _in_use(region: str | None, credentials: dict[str, Any]) -> _RegionKafka | NodeInstead | None:
     """Return the Kafka of the node that other commands would ask; None if there is no such node."""
     from dwcp.client.contexts import Contexts  # noqa: PLC0415 - `dwcp --help` stays fast
 
@@ -111,12 +128,13 @@ def _in_use(region: str | None, credentials: dict[str, Any]) -> _RegionKafka | N
             return kafka
     if not (url := url or next(iter(urls_in_use()), None)):
         return None
-    kafka = _kafka_of(url, credentials)
-    progress_console.print(f"using Kafka at {kafka.bootstrap} (of the node {url})")
-    return kafka
+    found = _kafka_of(url, credentials)
+    if isinstance(found, _RegionKafka):
+        progress_console.print(f"using Kafka at {found.bootstrap} (of the node {url})")
+    return found
 
 
-def _kafka_of(url: str, credentials: dict[str, Any]) -> _RegionKafka:
+def _kafka_of(url: str, credentials: dict[str, Any]) -> _RegionKafka | NodeInstead:
     """Ask a node for its region and its bootstrap servers."""
     from dwcp.client.http import get_json  # noqa: PLC0415 - `dwcp --help` stays fast
 
@@ -124,10 +142,10 @@ def _kafka_of(url: str, credentials: dict[str, Any]) -> _RegionKafka:
     kafka = config["kafka"]
     bootstrap: str = kafka["bootstrap"] or local_address(kafka["port"])
     if kafka["client"]["security_protocol"] != "PLAINTEXT":
-        raise ConfigError("--url", url, "this node's Kafka needs credentials: give --config")
+        return NodeInstead(url, credentials, "this node's Kafka needs credentials: give --config")
     if bootstrap.startswith(_LOOPBACK) and not str(urlsplit(url).hostname).startswith(_LOOPBACK):
         remedy = f"this node reaches Kafka at {bootstrap}, on its own host: give --bootstrap"
-        raise ConfigError("--url", url, remedy)
+        return NodeInstead(url, credentials, remedy)
     return _RegionKafka(config.get("region", ""), bootstrap)
 
 

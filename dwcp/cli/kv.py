@@ -2,22 +2,24 @@
 
 import asyncio
 import json
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Any
 
 import click
 
-from dwcp.cli.client import asks_node
-from dwcp.cli.kafka_option import kafka_options
+from dwcp.cli.client import asks_node, node_access
+from dwcp.cli.kafka_option import NodeInstead, kafka_options
 from dwcp.cli.kv_admin import load, locks
 from dwcp.cli.literal import json_text
 from dwcp.cli.output import console, emit_json, json_option, progress_console
 from dwcp.client.http import NodeAccess
+from schemas.errors import ConfigError, NodeError
 from schemas.text.arguments import json_or_text
 
 if TYPE_CHECKING:
     from dwcp.client.keys import Found, Keys
-    from streams.consensus.group import Group
 
 
 @click.group(
@@ -86,32 +88,54 @@ def cas(
     help="Read the mirror of this region's dwcp.log. Default: the local log.",
 )
 @json_option
-@kafka_options
-def dump(source: str, client: dict[str, Any], *, as_json: bool) -> None:
+@partial(kafka_options, can_ask_node=True)
+def dump(source: str, client: dict[str, Any] | NodeInstead, *, as_json: bool) -> None:
     """Print all regional keys except locks as JSON lines.
 
-    Reads Kafka directly, so it can recover a lost region's keys from the mirror of its log. With
-    --json, prints only their count. `dwcp kv load` reads the lines.
+    Reads Kafka directly, or through the node if that Kafka needs a login. So it can recover a lost
+    region's keys from the mirror of its log. With --json, prints only their count. `dwcp kv load`
+    reads the lines.
     """
+    if isinstance(client, NodeInstead):
+        keys = asyncio.run(_dump_of_node(client, source))
+    else:
+        keys = asyncio.run(_dump_of_kafka(client, source))
+    if as_json:
+        emit_json({"keys": len(keys)})
+        return
+    for key in sorted(keys):
+        value, version = keys[key]
+        emit_json({"key": key, "value": value, "version": version})
+    progress_console.print(f"{len(keys):,} keys")
+
+
+async def _dump_of_kafka(client: dict[str, Any], source: str) -> Mapping[str, tuple[Any, int]]:
     from connectors.kafka.log import KafkaLog  # noqa: PLC0415 - `dwcp --help` stays fast
     from streams.consensus.io.topic import replay_all  # noqa: PLC0415
     from streams.consensus.numbering import client_items  # noqa: PLC0415
 
-    async def replayed() -> "list[Group]":
-        async with KafkaLog(client) as log:
-            return await replay_all(log, source)
+    async with KafkaLog(client) as log:
+        groups = await replay_all(log, source)
+    return {
+        key: (json.loads(item.value), item.version)
+        for group in groups
+        for key, item in client_items(group.machine, is_leased=False).items()  # leases end anyway
+    }
 
-    groups = asyncio.run(replayed())
-    # Keys with a lease end by themselves.
-    items = [
-        pair for group in groups for pair in client_items(group.machine, is_leased=False).items()
-    ]
-    if as_json:
-        emit_json({"keys": len(items)})
-        return
-    for key, item in sorted(items):
-        emit_json({"key": key, "value": json.loads(item.value), "version": item.version})
-    progress_console.print(f"{len(items):,} keys")
+
+async def _dump_of_node(node: NodeInstead, source: str) -> Mapping[str, tuple[Any, int]]:
+    from dwcp.client.recovery.region_keys import read_dump  # noqa: PLC0415 - for a fast `--help`
+
+    try:
+        dumped = await read_dump(node.url, node_access(node.credentials), source)
+    except NodeError as error:
+        if error.status != HTTPStatus.NOT_FOUND:  # releases up to 0.6.0 serve no dump
+            raise
+        raise ConfigError("--url", node.url, node.remedy) from error
+    if not dumped.groups:
+        remedy = "this region has no such log: mirror dwcp.log, or enable consensus"
+        raise ConfigError("--source", source, remedy)
+    return dumped.keys
 
 
 async def _list(prefix: str, url: str, access: NodeAccess, *, as_json: bool) -> None:

@@ -45,7 +45,7 @@ def read_dump(stream: io.BufferedIOBase) -> list[DumpedKey]:
         if not line.strip() or _COUNT.fullmatch(line.strip()):
             continue
         try:
-            key = _dumped_key(parse_json(line.rstrip()))
+            key = dumped_key(parse_json(line.rstrip()))
         except TextError as error:
             raise TextError(number, f"{error.cause}; a dump has one key on each line") from error
         except InvalidChangeError as error:
@@ -61,7 +61,8 @@ def is_same_value(left: Any, right: Any) -> bool:
     return json.dumps(left, sort_keys=True) == json.dumps(right, sort_keys=True)
 
 
-def _dumped_key(row: Any) -> DumpedKey:
+def dumped_key(row: Any) -> DumpedKey:
+    """Check one line; raises InvalidChangeError."""
     if not isinstance(row, dict) or not row.keys() >= {"key", "value"}:
         remedy = 'give {"key": ..., "value": ...}, as `dwcp kv dump` prints without --json'
         raise InvalidChangeError("content", row, remedy)

@@ -1,11 +1,12 @@
 """Saves a failback's stranded records to a file, and has the survivor compare or append."""
 
+import contextlib
 import filecmp
 import itertools
 import json
 import os
 import tempfile
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import Any, Final
 
@@ -60,20 +61,47 @@ async def save_stranded(home: Post, plan: Plan, path: Path, on_progress: OnProgr
         ConfigError: The file cannot be written.
         NodeError: The records cannot be read.
     """
-    saved, total = 0, sum(divergence.records for divergence in plan.divergences)
+    total = sum(divergence.records for divergence in plan.divergences)
+
+    async def records() -> AsyncIterator[Json]:
+        saved = 0
+        async for page in _pages(home, plan):
+            for record in page:
+                yield record
+            on_progress(saved := saved + len(page), total)
+        on_progress(total, total)
+
+    with _writing("--stranded-file", path) as written:
+        await _write_lines(records(), written)
+        return _move_beside(written, path)
+
+
+async def save_lines(rows: AsyncIterator[Json], path: Path, option: str) -> Path | None:
+    """As `save_stranded`, for any rows. Without rows it writes no file."""
+    with _writing(option, path) as written:
+        await _write_lines(rows, written)
+        return _move_beside(written, path) if written.stat().st_size else None
+
+
+@contextlib.contextmanager
+def _writing(option: str, path: Path) -> Iterator[Path]:
+    """Give a temporary file beside a path."""
     try:
         with tempfile.TemporaryDirectory(prefix=".stranded-", dir=path.parent) as folder:
-            with tempfile.NamedTemporaryFile("w", dir=folder, delete=False) as file:
-                async for records in _pages(home, plan):
-                    file.writelines(json.dumps(record) + "\n" for record in records)
-                    on_progress(saved := saved + len(records), total)
-                file.flush()
-                os.fsync(file.fileno())
-            on_progress(total, total)
-            return _move_beside(Path(file.name), path)
+            written = Path(folder, path.name)
+            written.touch(mode=0o600)
+            yield written
     except OSError as error:
         remedy = f"name a file that can be written ({error.strerror})"
-        raise ConfigError("--stranded-file", str(path), remedy) from error
+        raise ConfigError(option, str(path), remedy) from error
+
+
+async def _write_lines(rows: AsyncIterator[Json], path: Path) -> None:
+    with path.open("w") as file:
+        async for row in rows:
+            file.write(json.dumps(row) + "\n")
+        file.flush()
+        os.fsync(file.fileno())
 
 
 async def _pages(home: Post, plan: Plan) -> AsyncIterator[list[Json]]:

@@ -75,6 +75,18 @@ def numbering_of(machine: Machine, key: str) -> Numbering:
     return Numbering(epochs.moved_us.get(key.partition("/")[0], epochs.log_us))
 
 
+def log_epoch_us(machine: Machine) -> int:
+    """Return when a log began; 0 if a release up to 0.4.0 began it."""
+    epochs = _stored_epochs(machine)
+    return 0 if epochs is None else epochs.log_us
+
+
+def moved_spaces(machine: Machine) -> list[str]:
+    """Return the key-spaces that were not regional for the log's last leader."""
+    epochs = _stored_epochs(machine)
+    return [] if epochs is None else sorted(epochs.scopes)
+
+
 def client_items(machine: Machine, *, is_leased: bool) -> dict[str, Item]:
     """Return the clients' keys with a lease, or those without, with the versions that they see."""
     return {

@@ -72,3 +72,20 @@ class ConsensusGroup(TypedDict):
     """With `waiters`: false if no leader answered, so the locks may have changed since `age_s`"""
     waiters_unknown: NotRequired[str]
     """With `waiters`: why the locks show none; empty if they are known"""
+
+
+class DumpedGroup(TypedDict):
+    """How far the log of a consensus group was read for a dump."""
+
+    epoch_us: int
+    """Tells the log from one that was recreated"""
+    index: int
+    """Of its last entry"""
+    revision: int
+    """Rises with each stored value"""
+    last_ms: int | None
+    """When its last entry was written; null if only a snapshot was read"""
+    moved_spaces: list[str]
+    """Key-spaces that are not regional now, so that their keys in this log are out of use"""
+    knows_ended: bool
+    """Whether the dump names every key that has ended since `ended_after`"""

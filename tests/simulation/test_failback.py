@@ -417,3 +417,22 @@ async def test_compaction_of_superseded_stranded_records_stops_nothing(loss, mon
     assert report.ok
     assert "the plan had 3 records to append, and 2 were" in str(report.warnings)
     assert loss.table("west") == "x=1 y=2"
+
+
+@pytest.mark.long_except("direct")
+@either_route
+async def test_a_topic_that_never_left_is_not_taken_for_its_namesake(loss):
+    await loss.begin("a")
+    async with loss.outage():
+        await loss.fail_over()
+        for region in ("east", "west"):
+            loss.kafka[region].create("twin", 1, {})
+            loss.kafka[region].write("twin", [(None, region.encode())])
+    if not loss.is_direct:
+        await loss.post("east", "/mirror", {"from": "west", "topic": "twin"} | loss.options)
+    await pause_s(15)
+
+    report = (await loss.planned(stranded="replay")).report
+
+    assert not report.ok
+    assert "twin is in both regions, but the two are unrelated" in " ".join(report.notes)

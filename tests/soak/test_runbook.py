@@ -209,7 +209,7 @@ def test_the_runbook_works_as_written(secured, tmp_path):
 
         a.broker.kill()
         call(a.broker.stop())
-        operator.types("Fail over topics and groups")
+        operator.types("Fail over")
         in_b.produce(b"away")
         in_b.update(z=b"away")
         assert in_b.consume() == [b"unread", b"away"]

@@ -7,20 +7,17 @@ import tempfile
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, Any
 
 import click
 
 from dwcp.cli.client import asks_node
-from dwcp.cli.literal import shell_command
 from dwcp.cli.output import FAILED, emit_json, progress_console
 from dwcp.client.http import NodeAccess
 from dwcp.client.logs import RegionLogs, region_logs
-from dwcp.client.shared import ClientError, LogEntry
+from dwcp.client.shared import LogEntry
+from dwcp.client.stranded_entries import stranded_tails, tail_entries
 from schemas.errors import ConfigError
-
-if TYPE_CHECKING:
-    from streams.service_logs.summary import StrandedTail
 
 
 @dataclass(slots=True)
@@ -142,38 +139,8 @@ async def _read_from_snapshot(
 
 
 async def _read_stranded(logs: RegionLogs, name: str, printout: _Printout) -> None:
-    summary = await logs.summary(name)
-    doubted: list[str] = []
-    if summary["failover"] and summary["origin"] == logs.region:
-        # An origin that has just returned may not have heard of a takeover.
-        doubted = await logs.unconfirming_targets(name)
-        summary = await logs.summary(name)
-    if later := summary["superseded_by"]:
-        text = f"the history of {later['origin']} is not here yet, so more may be stranded"
-        printout.problems.append(f"{text}: repeat the command")
-    elif doubted and summary["origin"] == logs.region:
-        text = f"no confirmation from {', '.join(doubted)}, which may have taken the log over"
-        printout.problems.append(f"{text}: see `dwcp log list`, and repeat the command")
-    for tail in reversed(summary["stranded_tails"]):
-        await _read_tail(logs, name, tail, printout)
-
-
-async def _read_tail(
-    logs: RegionLogs, name: str, tail: "StrandedTail", printout: _Printout
-) -> None:
-    epoch = tail["epoch"]
-    first_held = (await logs.summary(name, logs.region, epoch))["first_index"]
-    if first_held > tail["first_index"]:
-        command = shell_command("dwcp", "log", "read", name, "--origin", logs.region)
-        printout.problems.append(
-            f"the stranded entries before {first_held:,} are only in a snapshot: "
-            f"save it with `{command} --epoch {epoch} --snapshot FILE`"
-        )
-    from_index = max(first_held, tail["first_index"])
-    entries = logs.read_log(name, from_index, origin=logs.region, epoch=epoch)
-    try:
-        await printout.add(entries, epoch=epoch)
-    except ClientError as error:
-        if error.reason != "UnknownSchema":
-            raise
-        printout.problems.append(f"epoch {epoch}: {error}; read the rest from Kafka")
+    tails, doubt = await stranded_tails(logs, name)
+    printout.problems += filter(None, [doubt])
+    for tail in tails:
+        entries = tail_entries(logs, name, tail, printout.problems.append)
+        await printout.add(entries, epoch=tail["epoch"])

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import click
 from rich.progress import Progress
@@ -30,6 +30,8 @@ from streams.mirror.cutover.plan import CHOOSE
 from streams.mirror.rights.comparison import acl_text
 from streams.mirror.stranded.model import APPENDING, Choice
 
+R = TypeVar("R")
+
 _CHOICES: Final = click.Choice([choice.value for choice in APPENDING])
 
 
@@ -39,6 +41,58 @@ def _check_choices(
     for value in values:
         _CHOICES.convert(value.rpartition("=")[2], option, context)
     return values
+
+
+def failback_options(command: Callable[..., R]) -> Callable[..., R]:
+    """Add the options that `dwcp failback` has too."""
+    for option in (
+        click.option(
+            "--delete-missing-keys",
+            is_flag=True,
+            help="In a failback: write tombstones for the keys that the --from region lacks, if "
+            "its own may have expired.",
+        ),
+        click.option(
+            "--stranded",
+            multiple=True,
+            metavar="[TOPIC=]replay|merge|skip",
+            callback=_check_choices,
+            help="In a failback: append the stranded records in the --from region, only those "
+            "whose keys were not written again, or none. May be repeated; * and ? are wildcards.",
+        ),
+        click.option(
+            "--accept-warnings",
+            is_flag=True,
+            help="Go on although status warns that a copy may differ.",
+        ),
+        click.option(
+            "--producer",
+            "producers",
+            multiple=True,
+            metavar="PRINCIPAL",
+            help="Whom to deny on a topic that everyone may write to; may be repeated.",
+        ),
+    ):
+        command = option(command)
+    return command
+
+
+def cutover_fields(options: Mapping[str, Any]) -> Json:
+    """Return what `failback_options` and `hint_options` say, as fields of a cutover."""
+    fields = direction_fields(options) | {"producers": [*options["producers"]]}
+    if options["accept_warnings"]:  # nodes of 0.3.0 refuse the field
+        fields["accept_warnings"] = True
+    if options["delete_missing_keys"]:
+        fields["delete_missing_keys"] = True
+    if by_topic := [value for value in options["stranded"] if "=" in value]:
+        fields["stranded_topics"] = by_topic
+    return fields
+
+
+def ask_for_choice() -> Choice:
+    """Ask the operator what becomes of the stranded records."""
+    question = "Replay, merge or skip the stranded records?"
+    return Choice(click.prompt(question, type=_CHOICES, err=True))
 
 
 @click.command(
@@ -71,35 +125,12 @@ command to continue."""
     show_default=True,
     help="Seconds to wait for transactions, consumers and the lag.",
 )
-@click.option(
-    "--producer",
-    "producers",
-    multiple=True,
-    metavar="PRINCIPAL",
-    help="Whom to deny on a topic that everyone may write to; may be repeated.",
-)
 @click.option("--no-reverse", is_flag=True, help="Do not mirror back to the old source.")
-@click.option(
-    "--accept-warnings", is_flag=True, help="Go on although status warns that a copy may differ."
-)
-@click.option(
-    "--stranded",
-    multiple=True,
-    metavar="[TOPIC=]replay|merge|skip",
-    callback=_check_choices,
-    help="In a failback: append the stranded records in the --from region, only those whose keys "
-    "were not written again, or none. May be repeated; * and ? are wildcards.",
-)
+@failback_options
 @click.option(
     "--stranded-file",
     type=click.Path(dir_okay=False, path_type=Path),
     help="Where to save them, as JSON lines. Default: stranded.jsonl, except in a dry run.",
-)
-@click.option(
-    "--delete-missing-keys",
-    is_flag=True,
-    help="In a failback: write tombstones for the keys that the --from region lacks, if its own "
-    "may have expired.",
 )
 @hint_options
 @region_url_option
@@ -154,17 +185,10 @@ def _command(options: Mapping[str, Any]) -> Cutover:
             )
     with contextlib.suppress(ConfigError):  # a source that is read directly needs no node
         source_url = source_url or named_url(source)
-    fields = direction_fields(options) | {
+    fields = cutover_fields(options) | {
         "topic": options["topic"],
-        "producers": [*options["producers"]],
         "reverse": not options["no_reverse"],
     }
-    if options["accept_warnings"]:  # nodes of 0.3.0 refuse the field
-        fields["accept_warnings"] = True
-    if options["delete_missing_keys"]:
-        fields["delete_missing_keys"] = True
-    if by_topic := [value for value in options["stranded"] if "=" in value]:
-        fields["stranded_topics"] = by_topic
     return Cutover(
         _target(options, source_url),
         partial(post_json, source_url, access=access) if source_url else None,
@@ -198,10 +222,7 @@ def _prepare(command: Cutover, options: Mapping[str, Any], *, may_ask: bool) -> 
         asyncio.run(command.await_transactions(options["wait_s"]))
     show_plan(command.report, is_reversing=not options["no_reverse"])
     if may_ask and command.report.problems == [CHOOSE]:
-        answer = click.prompt(
-            "Replay, merge or skip the stranded records?", type=_CHOICES, err=True
-        )
-        asyncio.run(command.prepare(Choice(answer)))
+        asyncio.run(command.prepare(ask_for_choice()))
     elif options["dry_run"] and command.report.problems == [CHOOSE]:  # it is there to show both
         show_list("note:", [command.report.problems.pop()], "yellow")
         command.report.ok = True

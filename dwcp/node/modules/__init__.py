@@ -3,6 +3,7 @@
 
 from dwcp.config.region import RegionConfig
 from dwcp.node.module import Module, Node
+from dwcp.node.modules.failovers import FailoversModule
 from dwcp.node.modules.own_topics import OwnTopicsModule
 from dwcp.node.modules.restrictions import RestrictionsModule
 from streams.security.kafka_access import group_of
@@ -49,6 +50,7 @@ def build_modules(node: Node) -> list[Module]:
     return [
         RestrictionsModule(node, is_reporting=has_links),
         *modules,
+        FailoversModule(node),
         OwnTopicsModule(node, modules),
     ]
 

@@ -3,8 +3,9 @@
 Both may be copied to other regions, where `TopicLog.replay` gives the keys back.
 """
 
+import asyncio
 import contextlib
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from typing import Final
 
 import structlog
@@ -12,7 +13,7 @@ import structlog
 from connectors.kafka.admin.topic_risks import UNCLEAN, alter_command
 from connectors.log import Log, NewRecord, TopicDescription
 from schemas.errors import LogUnavailableError, TopicMismatchError
-from streams.consensus.group import Group, entry_of, from_snapshot
+from streams.consensus.group import Entry, Group, entry_of, from_snapshot
 from streams.consensus.log import Part, Written
 from streams.topics import LOG, LOG_SNAPSHOTS, log_specs
 
@@ -20,6 +21,7 @@ logger = structlog.get_logger(__name__)
 
 # A copy may end with marks of its transactions, which are no records.
 _LAST_OFFSETS: Final = 4
+_REPLAYED_AT_ONCE: Final = 200  # entries; a node replays beside its other work
 
 
 async def prepare_topics(log: Log, group_count: int, replication_factor: int) -> None:
@@ -88,8 +90,14 @@ class TopicLog:
         del offset
         await self._log.append(self._snapshots, self._group, [NewRecord(b"group", data)])
 
-    async def replay(self) -> Group:
+    async def replay(
+        self, on_entry: Callable[[Entry, int], None] = lambda *_: None, *, reads_all: bool = True
+    ) -> Group:
         """Return the state at the end of the log, also of one that was copied.
+
+        Args:
+            on_entry: Told each entry that is read, with its time in milliseconds.
+            reads_all: If not, our own log is read from its snapshot on. A copy has other offsets.
 
         Raises:
             LogGapError: The log's beginning is gone, and no snapshot stands for it.
@@ -97,14 +105,20 @@ class TopicLog:
         group, at = Group(), (await self._log.start_offsets(self._entries))[self._group]
         with contextlib.suppress(LogUnavailableError):  # the snapshots need not be copied
             snapshot = await self.load_snapshot()
-            group = group if snapshot is None else from_snapshot(snapshot)[0]
+            if snapshot is not None:
+                group, offset = from_snapshot(snapshot)
+                if not reads_all and self._entries == LOG:
+                    at = max(at, offset)
         end = await self.end_offset()
         async with contextlib.aclosing(self.tail(at)) as tail:
             while at < end:
                 records, at = await anext(tail)
-                for written in records:
+                for count, written in enumerate(records, 1):
                     if (entry := entry_of(written.data)) is not None:
                         group.follow(entry)
+                        on_entry(entry, written.time_ms)
+                    if count % _REPLAYED_AT_ONCE == 0:
+                        await asyncio.sleep(0)
         return group
 
 

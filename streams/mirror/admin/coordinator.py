@@ -104,11 +104,12 @@ class Coordinator:
         self._returning = Returning()
         self._promoted: list[str] = []
         self._late: list[str] = []  # topics that appeared after the promotion
+        self._unselected: list[str] = []  # topics that `only` leaves out
 
     async def plan(self) -> Plan:
         """Return what is left to do; changes nothing."""
         record = await self._load()
-        planner = Planner(self._node, record)
+        planner = Planner(self._node, record, self._request.staying)
         plan = planner.plan
         plan.promoted = self._promoted == record.topics
         if self._request.step in UNDOING:
@@ -128,6 +129,7 @@ class Coordinator:
                     self._node, self._source, record.topics
                 )
         plan.notes += (f"{name} is new: cut it over by its name" for name in self._late)
+        plan.notes += (f"{name} stays in {self._source}" for name in self._unselected)
         if (error := self._returning.error) and not plan.promoted:
             plan.notes.append(f"topics that {self._source} has promoted are not included: {error}")
         return plan
@@ -334,10 +336,14 @@ class Coordinator:
                 raise
             rules = {}
         pending = {name for name, rule in rules.items() if not rule.promoted}
-        return {*rules, *returning.unreversed}, {*pending, *returning.unreversed}
+        pending.update(returning.unreversed)
+        if self._request.only:
+            self._unselected = sorted(pending.difference(self._request.only))
+            pending.intersection_update(self._request.only)
+        return {*rules, *returning.unreversed}, pending
 
     async def _grant(self, record: Record) -> None:
-        planner = Planner(self._node, record)
+        planner = Planner(self._node, record, self._request.staying)
         if not (target := await planner.policy(self._region)).is_enforced:
             return
         shortfall = await planner.shortfall(target)

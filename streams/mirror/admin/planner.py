@@ -1,6 +1,6 @@
 """What is left to do for a cutover, as both clusters are now."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
 from connectors.acls import Acl
 from schemas.errors import LogError
@@ -30,7 +30,7 @@ from streams.mirror.stranded.stray_writes import RUNS_MAX
 class Planner:
     """Fills in `plan`, which begins as the cutover's record. Coroutines raise LogError."""
 
-    def __init__(self, node: Mirror, record: Record) -> None:
+    def __init__(self, node: Mirror, record: Record, staying: Collection[str] = ()) -> None:
         self.plan = Plan.model_validate(record.to_json())
         self.plan.is_direct = record.source in node.clusters.logs
         self.plan.settings = []
@@ -41,6 +41,7 @@ class Planner:
         self._source, self._region = record.source, record.target
         self._topics = {*record.topics}
         self._hints = record.hints
+        self._staying = frozenset(staying)
 
     async def before_promotion(
         self,
@@ -62,12 +63,19 @@ class Planner:
             reversals = await self._node.failback.extend(
                 plan, returning, searched, is_first=is_first
             )
+            plan.notes += (
+                f"{row['topic']} is in both regions, but the two are unrelated: its records in "
+                f"{self._region} are not counted as stranded, and not saved. Copy what you need "
+                "of them, and delete it there"
+                for row in topics
+                if row["cause"] == Cause.UNKNOWN_POSITION and row["topic"] in returning.others
+            )
             plan.changelogs = self._changelogs(groups)
             groups = [self._after_failback(row, reversals) for row in groups]
             self._plan_failback(topics, groups, is_first=is_first)
         for row in topics:
             self._plan_topic(row, reversals.get(row["topic"]))
-        consumers = await self._clusters.consumers(self._source, self._topics)
+        consumers = await self._consumers()
         await self._plan_strays(groups)
         self._plan_groups(consumers, groups)
         source, target = await self.policy(self._source), await self.policy(self._region)
@@ -122,7 +130,7 @@ class Planner:
 
     async def shortfall(self, target: Policy) -> Shortfall:
         """Return what the applications lack here."""
-        consumers = await self._clusters.consumers(self._source, self._topics)
+        consumers = await self._consumers()
         return self._shortfall(await self.policy(self._source), target, consumers)
 
     async def policy(self, region: str) -> Policy:
@@ -130,6 +138,10 @@ class Planner:
         if "*" in self._hints.ignore:
             return Policy(region, None, self._hints)
         return await self._clusters.policy(region, self._hints)
+
+    async def _consumers(self) -> dict[str, Consumer]:
+        consumers = await self._clusters.consumers(self._source, self._topics)
+        return {name: consumers[name] for name in consumers if name not in self._staying}
 
     def _searched(self, topics: Sequence[TopicRow], *, is_first: bool) -> list[str]:
         """Return where to look for stray writes, which is too slow for each round of a wait."""

@@ -108,6 +108,7 @@ async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
     report = await check()
     pending = [name for name in topics if not rules[name].promoted]
     repeated = {*topics} - {*pending}
+    taken = sorted({*pending, *order.unmirrored})
     # A repeated command settles again: the first may have failed at that.
     if topics and order.goes_ahead(report.problems if pending else ()):
         await _store_promotion(region, order, pending)
@@ -123,13 +124,14 @@ async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
         "warnings": report.warnings + acl_warnings(rules.values(), inspector.region),
         "notes": promotion_notes(rules, await reverser.positions(source)),
         "not_copied": report.not_copied,
+        "taken": taken,
     }
     # After a round trip, a repeated command cannot be told from one with swapped regions.
     if hint := swap_hint((r for r in all_rows if r["topic"] in repeated), source, region.name):
         promotion["warnings"].append(f"it was promoted here earlier, and {hint}")
     await _add_unmirrored(promotion, inspector, order)
     has_logs = any(rule.topic.startswith(SERVICE_LOGS) for rule in mirror.rules.of(source))
-    if has_logs and order.force and order.topic == "*":
+    if has_logs and order.force and order.topic == "*" and not order.only:
         command = f"dwcp log promote --all --from {source} --to {inspector.region}"
         promotion["notes"].append(f"service logs are not included: use `{command}`")
     if promotion["promoted"] and not order.dry_run:

@@ -32,6 +32,8 @@ class TopicPromotion(_Order):
 
     promoted: bool
     not_copied: list[NotCopied]
+    taken: NotRequired[list[str]]
+    """Those of `topics` that were not in service here before this request."""
     restored: NotRequired[dict[str, dict[str, str]]]
     """The settings that each topic has got back."""
 

@@ -98,6 +98,8 @@ class Request(Options):
         begin: It is a command's first, so it may follow an abort or a finished cutover.
         reconciled: The appends of a failback have arrived. Keys still differ in `unequal`.
         tables: Partitions, as `topic/number`, whose comparison is to go on after the promotion.
+        only: Narrows `topic` to these names.
+        staying: Groups that read the topics, but are to stay at the source with their consumers.
     """
 
     step: Step | None = None
@@ -109,6 +111,8 @@ class Request(Options):
     reconciled: bool = False
     unequal: list[str] = []
     tables: list[str] = []
+    only: list[str] = []
+    staying: list[str] = []
 
 
 class HandoverAction(StrEnum):

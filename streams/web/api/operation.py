@@ -142,6 +142,8 @@ class Shown(enum.Enum):
     """Records of the service log in the path."""
     TOPIC = enum.auto()
     """A value that is derived from the records of the query's `topic`."""
+    KEY_LOG = enum.auto()
+    """Any key of `dwcp.log`, or of its copy from the query's `source`."""
     PLACEMENTS = enum.auto()
     """Task graphs, or where their tasks run."""
 

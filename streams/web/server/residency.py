@@ -23,7 +23,7 @@ def check_residency(call: Call, residency: Residency, writers: Collection[str] =
             raise AnsweredError(403, "Residency", text)
 
 
-def _contents(call: Call) -> list[Content]:
+def _contents(call: Call) -> list[Content]:  # noqa: PLR0911 - one for each kind
     match call.operation.shows:
         case Shown.NOTHING:
             return []
@@ -38,5 +38,9 @@ def _contents(call: Call) -> list[Content]:
             # The dispatcher checks again after the handler, when the query has been parsed.
             topic = [Topic(call.query.model_dump()["topic"])] if call.is_parsed else []
             return [Mention(), *topic]
+        case Shown.KEY_LOG:
+            source = call.request.query.get("from")
+            prefix = f"{source}." if source else ""
+            return [State.ANY, Topic(prefix + topics.LOG), Topic(prefix + topics.LOG_SNAPSHOTS)]
         case Shown.PLACEMENTS:
             return [Mention(), Topic(topics.TASKS), Topic(topics.PLACEMENTS)]

@@ -1,7 +1,4 @@
-"""The runbook's "Lose a region", on linked regions that have only state, keys and logs.
-
-tests/soak/test_runbook.py follows the rest of the page on real Kafka.
-"""
+"""The single commands of a failover, on linked regions that have only state, keys and logs."""
 
 import asyncio
 import contextlib
@@ -15,7 +12,8 @@ from tests.harness.repository import ROOT
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s, until
 
-SECTION = (ROOT / "docs/runbook.md").read_text().split("\n## Lose a region")[1].split("\n## ")[0]
+PREPARATION = (ROOT / "docs/runbook.md").read_text().split("\n## Prepare")[1].split("\n## ")[0]
+SECTION = f"## Prepare{PREPARATION}\n" + (ROOT / "docs/reference/single-commands.md").read_text()
 ON = {"enabled": True}
 SETTINGS = LEAN | {"mirror": ON, "consensus": ON, "state": {"partition_count": 1}}
 

@@ -56,3 +56,15 @@ POST /federation/release:
   before: [*request, wait_s: 0.05, POST /federation/grant: {id: r$n, region: east}]
   body: {id: r$n}
   shows: [released]
+GET /consensus/dump: {parameters: {from: west, ended_after: "1"}, is_brief: true}
+GET /failovers: {is_brief: true}
+POST /failovers/pages: {body: {from: west, rows: [r$n]}, fields: {from: west, rows: []}, is_brief: true}
+GET /failovers/pages?from=west&page=$page:
+  before: [POST /failovers/pages: {from: west, rows: [orders]}]
+  shows: [rows]
+  is_brief: true
+POST /failovers:
+  body: {from: r$n, revision: 1, parts: {topics: {stage: taking}}}
+  fields: {revision: 1, began_ms: 1}
+  shows: [revision]
+  is_brief: true

@@ -1,0 +1,50 @@
+"""`dwcp failover`: take over all that a lost region had."""
+
+import asyncio
+from typing import Any
+
+import click
+
+from dwcp.cli.client import access_options, region_of_alias, region_url, region_url_option
+from dwcp.cli.output import json_option, progress_console
+from dwcp.cli.recovery import carry_out, keep_option, key_choices, yes_option
+from dwcp.client.recovery.plans import plan_failover
+from dwcp.client.recovery.record import RegionNode
+
+
+@click.command(
+    epilog="""\b
+Examples:
+  dwcp failover --from eu-west --to us-east --dry-run
+  dwcp failover --from eu-west --to us-east
+  dwcp failover --from eu-west --to us-east --keep 'jobs/*=eu-west'
+
+\b
+Exit codes:
+  0  all parts are taken over, or have nothing to take
+  1  a part is refused, and the others are taken over: repeat the command
+  3  the --to region does not answer, or a region is misnamed"""
+)
+@click.option("--from", "source", required=True, help="The region that is lost.")
+@click.option("--to", "target", required=True, help="The region that takes over.")
+@click.option("--dry-run", is_flag=True, help="Only show the plan, and what may be lost.")
+@keep_option
+@yes_option
+@region_url_option
+@access_options
+@json_option
+def failover(**options: Any) -> None:
+    """Take over the topics, consumer groups, keys and service logs of a lost region.
+
+    It needs only the --to region, which records what it has taken for `dwcp failback`. First make
+    sure that the applications of the lost region have stopped. It is safe to repeat.
+
+    Topics and groups move even if records are missing. A log is refused if confirmed entries
+    could be lost. For a planned move, use `dwcp mirror cutover`.
+    """
+    options |= {name: region_of_alias(options[name]) for name in ("source", "target")}
+    lost, target, choices = options["source"], options["target"], key_choices(options)
+    survivor = RegionNode(target, region_url(target, options["url"]), options["access"])
+    progress_console.print(f"Planning. {lost} is given a few seconds to answer.")
+    recovery = asyncio.run(plan_failover(survivor, lost, choices, is_dry_run=options["dry_run"]))
+    carry_out(recovery, options, "Failover", f"Failed over: start the applications in {target}.")
