@@ -41,7 +41,7 @@ from streams.links.io.listener import LinkListener
 from streams.links.io.outbound_settings import OutboundSettings, PeerLinks
 from streams.links.io.stream_count import LinkSteering, Steered
 from streams.links.reach import Unreached
-from streams.links.status import SenderStatus
+from streams.links.status import ReceiverStatus, SenderStatus
 from streams.mirror.mirror import Mirror
 from streams.monitoring.ages import MEASURE_S
 from streams.monitoring.outages import Standby
@@ -279,7 +279,8 @@ class LinksModule(Module):
 
     def silences(self) -> list[Silence]:
         """See `Module`. A peer that refuses us, or that we refuse, is alive."""
-        links = (*self._outgoing(), *self._listener.status.values())
+        links: list[SenderStatus | ReceiverStatus]
+        links = [*self._outgoing(), *self._listener.status.values()]
         refusing = {link.peer for link in links if link.state == "refused"}
         return self._silences.of(self.regions[1:], self.unreachable() - refusing, wall_ms())
 

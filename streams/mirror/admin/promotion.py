@@ -20,6 +20,7 @@ from streams.mirror.cutover.answers import (
 from streams.mirror.cutover.commit_markers import promotion_notes
 from streams.mirror.cutover.failback import QUIET_S
 from streams.mirror.cutover.journal import AbortedError, Journal
+from streams.mirror.cutover.plan import Step
 from streams.mirror.cutover.promotion import (
     PromotionReport,
     SourceEnds,
@@ -31,6 +32,7 @@ from streams.mirror.cutover.reversal import ReversalPlan
 from streams.mirror.inspection.inspector import Inspector, LogRange
 from streams.mirror.mirror import Mirror
 from streams.mirror.model.copy_status import CATCHING_UP, UP
+from streams.mirror.model.problems import Cause
 from streams.mirror.model.retention import policies
 from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.rules.rule import Rule
@@ -75,6 +77,16 @@ def _unreversed_topics(journal: Journal, rules: Rules, order: Order) -> list[str
     return sorted(name for name in names if not rules.source_of(name))
 
 
+def _finished_moves(journal: Journal, order: Order, rows: Sequence[TopicRow]) -> set[str]:
+    """Return the topics whose old source no longer says what they lack, once they are promoted."""
+    back = (row for row in rows if row["to"] == order.source and row["cause"] != Cause.PROMOTED)
+    names = {row["topic"] for row in back if row["target"] == row["topic"]}
+    if not order.force:  # else the record may be older than a round trip and a loss
+        records = journal.cutovers(order.source).values()
+        names.update(name for one in records if one.step is Step.DONE for name in one.topics)
+    return names
+
+
 async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
     """Make mirror topics normal topics for good, with their own settings and without a fence.
 
@@ -95,14 +107,16 @@ async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
     all_rows = await region.topics()
     rules = await _selected_rules(region, order, all_rows)
     topics = [*rules]
-    earlier = _ends(await _source_partitions(inspector, source, topics))
+    finished = _finished_moves(mirror.journal, order, all_rows)
+    compared = [name for name in topics if not (rules[name].promoted and name in finished)]
+    earlier = _ends(await _source_partitions(inspector, source, compared)) if compared else {}
 
     async def check() -> PromotionReport:
         rows = await region.topics()
-        rows = [row for row in rows if row["from"] == source and row["topic"] in topics]
-        at_source = await _source_partitions(inspector, source, topics) if earlier else []
+        rows = [row for row in rows if row["from"] == source and row["topic"] in compared]
+        at_source = await _source_partitions(inspector, source, compared) if earlier else []
         doubts = await reverser.doubts(source, at_source)
-        return promotion_report(topics, rows, earlier, _ends(at_source), doubts)
+        return promotion_report(compared, rows, earlier, _ends(at_source), doubts)
 
     await asyncio.sleep(QUIET_S if earlier else 0)
     report = await check()

@@ -2,7 +2,7 @@
 
 import pytest
 
-from connectors.log import TopicSpec
+from connectors.log import NewRecord, TopicSpec
 from tests.harness.cli import typed
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s
@@ -70,6 +70,22 @@ async def test_a_restart_without_a_link_does_not_hide_the_direction(world):
 
     assert status == 400
     assert HINT in answer["error"]["message"]
+
+
+@pytest.mark.parametrize("options", ["", "--no-reverse"])
+async def test_a_promotion_after_a_finished_cutover_is_no_failure(world, options):
+    a, b = world
+    await mirror(a, b, "orders", same_name=True)
+    cutover = f"cutover orders --yes --source-url {a.node.url} {options}"
+    assert (await dwcp(world, cutover, "a", "b"))[0] == 0
+    await b.open_log().append("orders", 0, [NewRecord(b"key", b"value")])
+    await pause_s(3)
+    if options:
+        a.kill()
+
+    exit_code, output = await dwcp(world, "promote orders", "a", "b")
+
+    assert (exit_code, "fail back" in output) == (0, False), output
 
 
 async def test_a_repeated_promotion_succeeds_and_warns_once_it_is_mirrored_back(world):

@@ -7,7 +7,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from dwcp.demo.steady import steady_load
-from streams.monitoring.problems import Problem, ProblemKind, Severity
+from dwcp.node.health.outages import Silence
+from streams.monitoring.problems import Problem, ProblemKind, Severity, link_with
 from tests.harness.browser import Browser, chromium
 from tests.harness.regions import Regions, running
 from tests.harness.simulated.nodes.world import OFF, Timers
@@ -70,6 +71,21 @@ async def test_the_overview_and_a_module_s_page_show_the_node_s_problems():
             await browser.click("Locks")
             await browser.until_text("Nobody holds a lock")
             assert "Remedy: delete" in await browser.text()
+
+            link, module = (link_with("west"),), node.module("consensus")
+            down = Problem("consensus", ProblemKind.LINK_DOWN, Severity.FAILED, "gone", breaks=link)
+            module.problems = lambda: [down, replace(risk, needs=link)]
+            await browser.open("overview")
+            await browser.until_text("No link to west")
+            await browser.until_text("1 problem follows from this")
+            module.silences = lambda: [Silence(ProblemKind.LINK_DOWN, "west", 0, was_heard=True)]
+            module.standby_for = lambda _: {"logs": ["<b>ledger"]}
+            await browser.until_text("dwcp failover --from west --to east --dry-run")
+            text = await browser.text()
+            assert ("the service log <b>ledger" in text, "consensus degraded" in text) == (
+                True,
+                False,
+            )
             assert browser.errors() == []
 
 
