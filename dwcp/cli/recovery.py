@@ -14,7 +14,7 @@ from dwcp.client.recovery.command import Recovery
 from dwcp.client.recovery.keys import KeyChoice
 from dwcp.client.recovery.report import KeyConflict, Outcome, PartReport
 from schemas.errors import ConfigError
-from streams.federation.failovers import Part
+from streams.federation.failovers import PartName
 
 _VALUE_CHARS_SHOWN: Final = 200
 _NAMES_SHOWN: Final = 10
@@ -63,7 +63,7 @@ def carry_out(recovery: Recovery, options: Mapping[str, Any], title: str, finish
     shown = {part: report.model_copy(deep=True) for part, report in plan.parts.items()}
     for part, report in plan.parts.items():
         _show_part(part, report, PartReport())
-    if cutover := plan.parts[Part.TOPICS].cutover:
+    if cutover := plan.parts[PartName.TOPICS].cutover:
         show_plan(cutover, is_reversing=True)
     show_list("warning:", plan.warnings, "yellow")
     runs = recovery.is_due and not options["dry_run"]
@@ -91,7 +91,7 @@ def carry_out(recovery: Recovery, options: Mapping[str, Any], title: str, finish
         raise SystemExit(FAILED)
 
 
-def _show_part(part: Part, report: PartReport, shown: PartReport) -> None:
+def _show_part(part: PartName, report: PartReport, shown: PartReport) -> None:
     """Print a part, without the lines that its plan has `shown`."""
     word, style = _WORDS[report.outcome]
     names = ", ".join(report.names[:_NAMES_SHOWN]) + ", ..." * (len(report.names) > _NAMES_SHOWN)

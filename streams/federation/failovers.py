@@ -16,7 +16,7 @@ PAGE_CHARS_MAX: Final = 200_000
 PAGES_MAX: Final = 500  # of one part; a page holds about 3,700 keys
 
 
-class Part(StrEnum):
+class PartName(StrEnum):
     """What fails over. The rules of groups count among the groups."""
 
     TOPICS = "topics"
@@ -50,7 +50,7 @@ class FailoverRecord(BaseModel, frozen=True, validate_by_name=True, serialize_by
     revision: int = 0
     began_ms: int = 0
     at_ms: int = 0
-    parts: dict[Part, TakenPart] = {}
+    parts: dict[PartName, TakenPart] = {}
 
     @property
     def is_open(self) -> bool:

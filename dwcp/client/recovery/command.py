@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Protocol
 
 from dwcp.client.recovery.report import Outcome, PartReport, RecoveryReport
-from schemas.errors import NodeError
-from streams.federation.failovers import Part
+from schemas.errors import ConfigError, DwcpError
+from streams.federation.failovers import PartName
 
 
 class PartMove(Protocol):
-    """Moves one part, and keeps its `report` up to date. Both steps raise NodeError."""
+    """Moves one part, and keeps its `report` up to date. Both steps raise DwcpError."""
 
     report: PartReport
     is_due: bool
@@ -27,7 +27,7 @@ class PartMove(Protocol):
 class Recovery:
     """One command: `plan`, then `run`. A ConfigError, such as for a file, ends it as a whole."""
 
-    def __init__(self, source: str, target: str, moves: Mapping[Part, PartMove]) -> None:
+    def __init__(self, source: str, target: str, moves: Mapping[PartName, PartMove]) -> None:
         self.warnings: list[str] = []
         self._source = source
         self._target = target
@@ -54,7 +54,7 @@ class Recovery:
         for move in self._moves.values():
             await _plan(move)
 
-    async def run(self, on_end: Callable[[Part, PartReport], None] = lambda *_: None) -> None:
+    async def run(self, on_end: Callable[[PartName, PartReport], None] = lambda *_: None) -> None:
         """Run the parts in their order."""
         for part, move in self._moves.items():
             if move.is_due:
@@ -75,6 +75,8 @@ async def _plan(move: PartMove) -> None:
 def _as_refusal(move: PartMove) -> Iterator[None]:
     try:
         yield
-    except NodeError as error:
+    except ConfigError:
+        raise
+    except DwcpError as error:
         move.is_due = False
         move.report.refuse(str(error))

@@ -12,7 +12,7 @@ from dwcp.client.recovery.record import Record, RegionNode
 from dwcp.client.recovery.report import Outcome, PartReport, counted
 from dwcp.client.stranded import DRY_RUN, Json
 from schemas.errors import NodeError
-from streams.federation.failovers import Part, Stage
+from streams.federation.failovers import PartName, Stage
 from streams.mirror.groups.homes import Homes, matches, plain_name
 
 _GROUP: Final = "group "
@@ -29,7 +29,7 @@ class TakenGroups:
     @classmethod
     async def read(cls, record: Record) -> Self:
         """Fetch them; raises NodeError."""
-        rows = await record.rows(Part.GROUPS)
+        rows = await record.rows(PartName.GROUPS)
         return cls(
             {row.removeprefix(_GROUP) for row in rows if row.startswith(_GROUP)},
             {row.removeprefix(_RULE) for row in rows if row.startswith(_RULE)},
@@ -110,7 +110,7 @@ class GroupsFailover:
             report.summary += (
                 f", and the rules for {', '.join(sorted(map(plain_name, taken.rules)))}"
             )
-        if not (names or rules) and record.stage(Part.GROUPS) is Stage.TAKEN:
+        if not (names or rules) and record.stage(PartName.GROUPS) is Stage.TAKEN:
             report.outcome = Outcome.FINISHED_EARLIER
             return
         if selection and self._is_dry_run:
@@ -122,11 +122,11 @@ class GroupsFailover:
     async def run(self) -> None:
         """See `PartMove`."""
         taken = self._taken
-        await self._record.save(Part.GROUPS, Stage.TAKING, taken.rows(), len(taken.groups))
+        await self._record.save(PartName.GROUPS, Stage.TAKING, taken.rows(), len(taken.groups))
         if self._selection:
             _note(self.report, await self._mover.move(self._selection, -math.inf, is_dry_run=False))
         if not self.report.problems:
-            await self._record.advance(Part.GROUPS, Stage.TAKEN)
+            await self._record.advance(PartName.GROUPS, Stage.TAKEN)
 
 
 class GroupsFailback:
@@ -154,9 +154,9 @@ class GroupsFailback:
 
     async def plan(self) -> None:
         """See `PartMove`."""
-        if self._record.stage(Part.GROUPS) is Stage.RETURNED:
+        if self._record.stage(PartName.GROUPS) is Stage.RETURNED:
             self.report.outcome = Outcome.FINISHED_EARLIER
-        if not self._record.is_open(Part.GROUPS):
+        if not self._record.is_open(PartName.GROUPS):
             return
         self._taken = await TakenGroups.read(self._record)
         names = _names(await self._select({*self._with_topics()}))
@@ -169,8 +169,8 @@ class GroupsFailback:
     async def run(self) -> None:
         """See `PartMove`."""
         record, report = self._record, self.report
-        await record.advance(Part.GROUPS, Stage.RETURNING)
-        is_held = record.is_open(Part.TOPICS)
+        await record.advance(PartName.GROUPS, Stage.RETURNING)
+        is_held = record.is_open(PartName.TOPICS)
         if is_held and not self._with_topics():  # which groups read them is not known
             report.refuse("the groups wait for their topics")
             return
@@ -181,10 +181,14 @@ class GroupsFailback:
         if report.problems:
             return
         # This moves only rules that a failover took from there, once no group holds them.
-        await self._mover.select("/mirror/failback")
+        selection = await self._mover.select("/mirror/failback") or {"rules": []}
+        for rule in selection["rules"]:
+            if rule["rule"] in self._taken.rules and not rule["moved"]:
+                cause = rule["problem"] or f"{', '.join(rule['waits_for'])} must move first"
+                report.refuse(f"the rule {rule['name']} stays: {cause}")
         report.refuse(*await self._absent())
         if not report.problems:
-            await record.advance(Part.GROUPS, Stage.RETURNED)
+            await record.advance(PartName.GROUPS, Stage.RETURNED)
 
     async def _select(self, left_out: set[str]) -> Json:
         selection = await self._mover.select() or {"batches": []}

@@ -1,6 +1,7 @@
 """Regional keys: loaded from the mirror of their log, and merged on the way home."""
 
 import asyncio
+import contextlib
 from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
@@ -23,7 +24,8 @@ from dwcp.client.recovery.record import Record, RegionNode
 from dwcp.client.recovery.region_keys import Change, change_keys, read_dump, services_keys
 from dwcp.client.recovery.report import KeyConflict, Outcome, PartReport, counted
 from dwcp.client.stranded import Json, save_lines
-from streams.federation.failovers import Part, Stage
+from schemas.errors import NodeError
+from streams.federation.failovers import PartName, Stage
 from streams.topics import LOG
 
 POLL_S: Final = 1.0
@@ -68,11 +70,11 @@ class _KeyMove:
         return any((rule["from"], rule["topic"]) == (self._record.lost, LOG) for rule in rules)
 
     async def _save(self, stage: Stage) -> None:
-        await self._record.save(Part.KEYS, stage, self._notes.rows(), len(self._notes.bases))
+        await self._record.save(PartName.KEYS, stage, self._notes.rows(), len(self._notes.bases))
 
     def _judge(self, keys: Iterable[str]) -> dict[str, Verdict]:
         is_continued = self._notes.continues(self._home)
-        is_clearing = self._record.stage(Part.KEYS) is Stage.CLEARING
+        is_clearing = self._record.stage(PartName.KEYS) is Stage.CLEARING
         return {
             key: judge(
                 self._notes.of(key),
@@ -120,9 +122,11 @@ class KeysFailover(_KeyMove):
     async def plan(self) -> None:
         """See `PartMove`."""
         record, report, lost = self._record, self.report, self._record.lost
-        if record.stage(Part.KEYS) is Stage.TAKEN:
+        if record.stage(PartName.KEYS) is Stage.TAKEN:
             report.outcome = Outcome.FINISHED_EARLIER
-            report.summary = counted(record.stored.parts[Part.KEYS].count, "key")
+            report.summary = counted(record.stored.parts[PartName.KEYS].count, "key")
+            with contextlib.suppress(NodeError):  # a finished part needs no mirror
+                await self._note_later_writes()
             return
         self._home = await self._read(self._survivor, lost)
         if not any(group["index"] for group in self._home.groups):
@@ -131,7 +135,7 @@ class KeysFailover(_KeyMove):
             elif self._home.groups or (await self._read(self._survivor)).groups:
                 report.notes.append(f"{LOG} is not mirrored, so any keys of {lost} stay there")
             return
-        self._notes = KeyNotes.from_rows(await record.rows(Part.KEYS))
+        self._notes = KeyNotes.from_rows(await record.rows(PartName.KEYS))
         await self._read_away()
         copies = (key for key in self._away.keys if self._notes.of(key))
         self._verdicts = self._judge({*self._home.keys, *copies})
@@ -168,6 +172,17 @@ class KeysFailover(_KeyMove):
         if notes.is_loading:  # refused keys
             await self._read_away()
         await self._save(Stage.TAKING if self.report.problems else Stage.TAKEN)
+
+    async def _note_later_writes(self) -> None:
+        lost = self._record.lost
+        notes = KeyNotes.from_rows(await self._record.rows(PartName.KEYS))
+        home = await self._read(self._survivor, lost)
+        versions = ((notes.of(key), content.version) for key, content in home.keys.items())
+        if count := sum(base is None or base.home != version for base, version in versions):
+            self.report.at_risk.append(
+                f"the mirror now has {counted(count, 'key')} with a value that was not loaded. "
+                f"`dwcp failback` merges them, and `dwcp kv dump --source {lost}` shows them"
+            )
 
     def _announce(self, key: str) -> None:
         """Note what holds before the load, so that a repeat can tell its traces from others."""
@@ -238,11 +253,11 @@ class KeysFailback(_KeyMove):
     async def plan(self) -> None:
         """See `PartMove`."""
         record = self._record
-        if record.stage(Part.KEYS) is Stage.RETURNED:
+        if record.stage(PartName.KEYS) is Stage.RETURNED:
             self.report.outcome = Outcome.FINISHED_EARLIER
-        if not record.is_open(Part.KEYS):
+        if not record.is_open(PartName.KEYS):
             return
-        self._notes = KeyNotes.from_rows(await record.rows(Part.KEYS))
+        self._notes = KeyNotes.from_rows(await record.rows(PartName.KEYS))
         await self._compare()
         if not self._notes.continues(self._home):
             text = f"{record.lost} has lost or recreated {LOG}, so a missing key counts as lost"
@@ -262,7 +277,7 @@ class KeysFailback(_KeyMove):
         await self._compare()
         if report.problems:
             return
-        if self._record.stage(Part.KEYS) is not Stage.CLEARING:
+        if self._record.stage(PartName.KEYS) is not Stage.CLEARING:
             # If a new key is deleted after it was brought home, a repeat must still know of it.
             for key in self._with(Verdict.AWAY):
                 notes.bases.setdefault(digest_of(key), Base(Claim.COPY, 0, None))
@@ -287,7 +302,7 @@ class KeysFailback(_KeyMove):
         stranded = [
             key for key in sorted({*self._home.keys, *self._verdicts}) if self._differs(key)
         ]
-        is_first = self._record.stage(Part.KEYS) is not Stage.CLEARING
+        is_first = self._record.stage(PartName.KEYS) is not Stage.CLEARING
         if self._file is not None and is_first and stranded:
             report.file = str(await save_lines(self._lines(stranded), self._file, "--stranded-dir"))
         self._apply_choices()
@@ -360,7 +375,7 @@ class KeysFailback(_KeyMove):
         if self._copies():
             self.report.refuse(self._still_written())
         else:
-            await self._record.advance(Part.KEYS, Stage.RETURNED)
+            await self._record.advance(PartName.KEYS, Stage.RETURNED)
 
     def _copies(self) -> list[str]:
         return [key for key in self._moving(self._away) if not self._is_own(key)]

@@ -14,7 +14,7 @@ from dwcp.client.recovery.report import Outcome, PartReport, counted
 from dwcp.client.stranded import Json, save_lines
 from dwcp.client.stranded_entries import stranded_tails, tail_entries
 from schemas.errors import NodeError
-from streams.federation.failovers import Part, Stage
+from streams.federation.failovers import PartName, Stage
 
 POLL_S: Final = 1.0
 _MOVING: Final = (TakeoverOutcome.POSSIBLE, TakeoverOutcome.PROMOTED)
@@ -58,7 +58,7 @@ class LogsFailover:
     async def plan(self) -> None:
         """See `PartMove`."""
         record, survivor = self._record, self._record.survivor
-        recorded = await record.rows(Part.LOGS)
+        recorded = await record.rows(PartName.LOGS)
         try:
             async with _takeovers(survivor, record.lost) as takeovers:
                 planned = await takeovers.plan(())
@@ -78,7 +78,7 @@ class LogsFailover:
             return
         possible = {log.log for log in logs if log.outcome is TakeoverOutcome.POSSIBLE}
         self._names = sorted({*recorded, *possible})
-        is_finished = not possible and record.stage(Part.LOGS) is Stage.TAKEN
+        is_finished = not possible and record.stage(PartName.LOGS) is Stage.TAKEN
         if is_finished:
             self.report.outcome = Outcome.FINISHED_EARLIER
         _note(self.report, logs)
@@ -87,12 +87,12 @@ class LogsFailover:
     async def run(self) -> None:
         """See `PartMove`."""
         record, logs = self._record, self.report.logs
-        await record.save(Part.LOGS, Stage.TAKING, self._names, len(self._names))
+        await record.save(PartName.LOGS, Stage.TAKING, self._names, len(self._names))
         async with _takeovers(record.survivor, record.lost) as takeovers:
             await takeovers.carry_out(logs, lambda _: None)
         _note(self.report, logs)
         if not self.report.problems:
-            await record.advance(Part.LOGS, Stage.TAKEN)
+            await record.advance(PartName.LOGS, Stage.TAKEN)
 
 
 class LogsFailback:
@@ -110,11 +110,11 @@ class LogsFailback:
     async def plan(self) -> None:
         """See `PartMove`."""
         record, report = self._record, self.report
-        if record.stage(Part.LOGS) is Stage.RETURNED:
+        if record.stage(PartName.LOGS) is Stage.RETURNED:
             report.outcome = Outcome.FINISHED_EARLIER
-        if not record.is_open(Part.LOGS):
+        if not record.is_open(PartName.LOGS):
             return
-        recorded = await record.rows(Part.LOGS)
+        recorded = await record.rows(PartName.LOGS)
         async with _takeovers(self._home, record.survivor.region) as takeovers:
             doubts = await self._await_histories(takeovers.logs, recorded)
             self._names = [name for name in recorded if name not in doubts]
@@ -132,13 +132,13 @@ class LogsFailback:
     async def run(self) -> None:
         """See `PartMove`. The parts before it may have taken long, so it plans again."""
         record = self._record
-        await record.advance(Part.LOGS, Stage.RETURNING)
+        await record.advance(PartName.LOGS, Stage.RETURNING)
         async with _takeovers(self._home, record.survivor.region) as takeovers:
             logs = await self._plan(takeovers)
             await takeovers.carry_out(logs, lambda _: None)
         self._note(logs)
         if not self.report.problems:
-            await record.advance(Part.LOGS, Stage.RETURNED)
+            await record.advance(PartName.LOGS, Stage.RETURNED)
 
     def _note(self, logs: list[TakeoverReport]) -> None:
         _note(self.report, logs)

@@ -12,7 +12,7 @@ from dwcp.client.recovery.record import Record, RegionNode
 from dwcp.client.recovery.report import Outcome
 from dwcp.client.recovery.topics import TopicsFailback, TopicsFailover, mirrored_topics
 from schemas.errors import ConfigError
-from streams.federation.failovers import Part
+from streams.federation.failovers import PartName
 
 
 async def plan_failover(
@@ -31,11 +31,11 @@ async def plan_failover(
     if lost not in known - {survivor.region}:
         names = ", ".join(sorted(known - {survivor.region})) or "there is none"
         raise ConfigError("--from", lost, f"name a region that {survivor.region} knows: {names}")
-    moves: dict[Part, PartMove] = {
-        Part.TOPICS: TopicsFailover(record),
-        Part.GROUPS: GroupsFailover(record, is_dry_run=is_dry_run),
-        Part.KEYS: KeysFailover(record, choices),
-        Part.LOGS: LogsFailover(record),
+    moves: dict[PartName, PartMove] = {
+        PartName.TOPICS: TopicsFailover(record),
+        PartName.GROUPS: GroupsFailover(record, is_dry_run=is_dry_run),
+        PartName.KEYS: KeysFailover(record, choices),
+        PartName.LOGS: LogsFailover(record),
     }
     recovery = Recovery(lost, survivor.region, moves)
     await recovery.plan(is_concurrent=True)
@@ -82,10 +82,10 @@ async def plan_failback(
 ) -> Recovery:
     """Return the planned command, once all that is stranded is saved; raises ConfigError."""
     wait_s = options.wait_s
-    moves: dict[Part, PartMove] = {
-        Part.TOPICS: topics,
-        Part.GROUPS: GroupsFailback(record, home, lambda: topics.groups, wait_s),
-        Part.KEYS: KeysFailback(
+    moves: dict[PartName, PartMove] = {
+        PartName.TOPICS: topics,
+        PartName.GROUPS: GroupsFailback(record, home, lambda: topics.groups, wait_s),
+        PartName.KEYS: KeysFailback(
             record,
             home,
             options.choices,
@@ -93,7 +93,7 @@ async def plan_failback(
             file=options.file("stranded-keys.jsonl"),
             wait_s=wait_s,
         ),
-        Part.LOGS: LogsFailback(record, home, options.file("stranded-entries.jsonl"), wait_s),
+        PartName.LOGS: LogsFailback(record, home, options.file("stranded-entries.jsonl"), wait_s),
     }
     recovery = Recovery(record.survivor.region, home.region, moves)
     await recovery.plan(is_concurrent=False)

@@ -11,7 +11,7 @@ from dwcp.client.stranded import Json
 from schemas.errors import ConfigError, NodeError
 from streams.federation.failovers import (
     FailoverRecord,
-    Part,
+    PartName,
     Stage,
     TakenPart,
     in_pages,
@@ -83,15 +83,15 @@ class Record:
         """The region from which it has taken over."""
         return self.stored.source
 
-    def stage(self, part: Part) -> Stage | None:
+    def stage(self, part: PartName) -> Stage | None:
         """Return how far a part has got; None if it was never taken."""
         return self.stored.parts[part].stage if part in self.stored.parts else None
 
-    def is_open(self, part: Part) -> bool:
+    def is_open(self, part: PartName) -> bool:
         """Tell whether a part has yet to come home."""
         return self.stage(part) not in (None, Stage.RETURNED)
 
-    async def rows(self, part: Part) -> list[str]:
+    async def rows(self, part: PartName) -> list[str]:
         """Return what is recorded of a part. One that has come home has no rows."""
         rows: list[str] = []
         for page in self.stored.parts[part].pages if part in self.stored.parts else ():
@@ -99,7 +99,7 @@ class Record:
             rows += (await self.survivor.get(f"/failovers/pages?{query}"))["rows"]
         return rows
 
-    async def save(self, part: Part, stage: Stage, rows: Iterable[str], count: int) -> None:
+    async def save(self, part: PartName, stage: Stage, rows: Iterable[str], count: int) -> None:
         """Store a part's stage with new rows."""
         pages, known = [], self.stored.pages
         for page in in_pages(rows):
@@ -108,13 +108,13 @@ class Record:
                 await self.survivor.post("/failovers/pages", {"from": self.lost, "rows": page})
         await self._store(part, TakenPart(stage=stage, count=count, pages=pages))
 
-    async def advance(self, part: Part, stage: Stage) -> None:
+    async def advance(self, part: PartName, stage: Stage) -> None:
         """Store a recorded part's next stage. Its rows end when it has returned."""
         taken = self.stored.parts[part]
         pages = [] if stage is Stage.RETURNED else taken.pages
         await self._store(part, TakenPart(stage=stage, count=taken.count, pages=pages))
 
-    async def _store(self, part: Part, taken: TakenPart) -> None:
+    async def _store(self, part: PartName, taken: TakenPart) -> None:
         earlier = self.stored if self.stored.is_open else FailoverRecord(source=self.lost)
         if earlier.parts.get(part) == taken:
             return

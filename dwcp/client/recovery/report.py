@@ -6,7 +6,7 @@ from typing import Any
 from pydantic import BaseModel, Field
 
 from dwcp.client.log_takeovers import TakeoverReport
-from streams.federation.failovers import Part
+from streams.federation.failovers import PartName
 from streams.mirror.cutover.report import Report as CutoverReport
 
 
@@ -52,7 +52,7 @@ class PartReport(BaseModel):
 
     def refuse(self, *problems: str) -> None:
         """Add problems, if there are any."""
-        self.problems += (text for text in problems if text not in self.problems)
+        self.problems = [*dict.fromkeys((*self.problems, *problems))]
         if self.problems:
             self.outcome = Outcome.REFUSED
 
@@ -67,7 +67,7 @@ class RecoveryReport(BaseModel, validate_by_name=True, serialize_by_alias=True):
     source: str = Field(alias="from")
     target: str = Field(alias="to")
     warnings: list[str] = []
-    parts: dict[Part, PartReport] = {}
+    parts: dict[PartName, PartReport] = {}
 
     @property
     def ok(self) -> bool:

@@ -11,7 +11,7 @@ from dwcp.client.recovery.record import Record, RegionNode
 from dwcp.client.recovery.report import Outcome, PartReport, counted
 from dwcp.client.stranded import DRY_RUN, Json
 from schemas.errors import NodeError
-from streams.federation.failovers import Part, Stage
+from streams.federation.failovers import PartName, Stage
 from streams.mirror.cutover.answers import TopicPromotion, read_promotion
 from streams.mirror.cutover.plan import CHOOSE, Step
 from streams.mirror.model.problems import Cause
@@ -51,14 +51,14 @@ class TopicsFailover:
         """See `PartMove`."""
         record, report = self._record, self.report
         rules = await self._node.mirror_rules()
-        if not rules["sources"] and not record.is_open(Part.TOPICS):
+        if not rules["sources"] and not record.is_open(PartName.TOPICS):
             return
         rows = await mirrored_topics(self._node, record.lost, self._node.region)
         same_named = {row["topic"] for row in rows if row["target"] == row["topic"]}
         if renamed := [row for row in rows if row["topic"] not in same_named]:
             names = ", ".join(row["target"] for row in renamed[:3]) + ", ..." * bool(renamed[3:])
             report.notes.append(f"mirror topics with another name need no promotion: {names}")
-        recorded = await record.rows(Part.TOPICS)
+        recorded = await record.rows(PartName.TOPICS)
         self._order["topic"] = await _pattern_of_all(self._node)
         try:
             promotion = await self._promote(DRY_RUN)
@@ -75,7 +75,7 @@ class TopicsFailover:
         if not report.names:
             return
         report.summary = counted(len(report.names), "topic")
-        if not taken and record.stage(Part.TOPICS) is Stage.TAKEN:
+        if not taken and record.stage(PartName.TOPICS) is Stage.TAKEN:
             report.outcome = Outcome.FINISHED_EARLIER
             return
         self._note(promotion)
@@ -84,14 +84,14 @@ class TopicsFailover:
     async def run(self) -> None:
         """See `PartMove`."""
         names = self.report.names
-        await self._record.save(Part.TOPICS, Stage.TAKING, names, len(names))
+        await self._record.save(PartName.TOPICS, Stage.TAKING, names, len(names))
         promotion = await self._promote("", only=names)
         self._note(promotion)
         self.report.notes += (*promotion["warnings"], *promotion["notes"])
         for topic, settings in promotion.get("restored", {}).items():
             values = ", ".join(f"{name}={value}" for name, value in settings.items())
             self.report.notes.append(f"{topic}: restored {values}")
-        await self._record.advance(Part.TOPICS, Stage.TAKEN)
+        await self._record.advance(PartName.TOPICS, Stage.TAKEN)
 
     async def _promote(self, query: str, only: Sequence[str] = ()) -> TopicPromotion:
         order = self._order | {"only": [*only]}
@@ -138,12 +138,12 @@ class TopicsFailback:
     async def plan(self) -> None:
         """See `PartMove`."""
         record, report, options = self._record, self.report, self._options
-        if record.stage(Part.TOPICS) is Stage.RETURNED:
+        if record.stage(PartName.TOPICS) is Stage.RETURNED:
             report.outcome = Outcome.FINISHED_EARLIER
-        if not record.is_open(Part.TOPICS):
+        if not record.is_open(PartName.TOPICS):
             return
-        names = await record.rows(Part.TOPICS)
-        if record.stage(Part.TOPICS) is not Stage.RETURNING and await self._are_home(names):
+        names = await record.rows(PartName.TOPICS)
+        if record.stage(PartName.TOPICS) is not Stage.RETURNING and await self._are_home(names):
             report.summary = f"they are mirrored from {record.lost} already"
             self.is_due = True
             return
@@ -175,7 +175,7 @@ class TopicsFailback:
     async def run(self) -> None:
         """See `PartMove`."""
         if (cutover := self._cutover) is not None:
-            await self._record.advance(Part.TOPICS, Stage.RETURNING)
+            await self._record.advance(PartName.TOPICS, Stage.RETURNING)
             try:
                 await cutover.run(self._options.wait_s)
             finally:
@@ -188,7 +188,7 @@ class TopicsFailback:
                 return
             self.report.refuse(*outcome.problems)
         if not self.report.problems:
-            await self._record.advance(Part.TOPICS, Stage.RETURNED)
+            await self._record.advance(PartName.TOPICS, Stage.RETURNED)
 
     async def _are_home(self, names: list[str]) -> bool:
         """The single commands may have brought them back, or the failover promoted none."""

@@ -39,7 +39,9 @@ def _contents(call: Call) -> list[Content]:  # noqa: PLR0911 - one for each kind
             topic = [Topic(call.query.model_dump()["topic"])] if call.is_parsed else []
             return [Mention(), *topic]
         case Shown.KEY_LOG:
-            source = call.request.query.get("from")
+            if not call.is_parsed:  # the answer is streamed, so no later check would come
+                call.parse()
+            source = call.query.model_dump()["source"]
             prefix = f"{source}." if source else ""
             return [State.ANY, Topic(prefix + topics.LOG), Topic(prefix + topics.LOG_SNAPSHOTS)]
         case Shown.PLACEMENTS:

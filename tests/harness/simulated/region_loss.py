@@ -173,8 +173,9 @@ LOGS = ("scheduler", "own")
 
 
 @contextlib.asynccontextmanager
-async def protected_regions(**options):
+async def protected_regions(*, residency=None, **options):
     async with World("ab", settings=SETTINGS, rare=Timers.FAUST | Timers.STREAMS) as world:
+        world["a"].configure(residency=residency or {})
         await world.start()
         loss = RegionLoss(world)
         await loss.protect(**options)

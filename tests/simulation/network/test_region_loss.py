@@ -203,6 +203,7 @@ async def test_keys_are_not_revived_by_a_repeat_and_only_conflicts_are_asked():
         }
 
         await loss.revive()
+        assert "1 key with a value that was not loaded" in await loss.run(FAILOVER)
         before = await loss.held_keys(a)
         output = await loss.run(FAILBACK, 1)
         assert 'jobs/both is "in a" in a and "in b" in b' in output
@@ -248,3 +249,17 @@ async def test_copies_stay_until_the_mirror_has_the_merged_keys():
         await loss.revive()
         assert "so their copies stay" in await loss.run(f"{FAILBACK} --wait 3", 1)
         assert await loss.held_keys(loss.b) == loss.keys | OWN_KEYS
+
+
+async def test_a_node_serves_the_dump_but_not_to_a_region_that_must_not_have_it(monkeypatch):
+    async with protected_regions(has_topics=False, residency={"topics": {LOG: ["b"]}}) as loss:
+        node, path = loss.b.node, "/consensus/dump?from=a"
+        status, answer = await node.request("GET", path, headers={"Dwcp-Region": "c"})
+        assert (status, answer["error"]["reason"]) == (403, "Residency")
+
+        async def with_login(*_):
+            return {"kafka": {"bootstrap": "b:9093", "client": {"security_protocol": "SASL_SSL"}}}
+
+        monkeypatch.setattr("dwcp.client.http.get_json", with_login)
+        assert '{"key": "jobs/next", "value": 7,' in await loss.run("kv dump --source a --region b")
+        assert "no such log" in await loss.run("kv dump --source c --region b", 3)
