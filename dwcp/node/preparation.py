@@ -1,5 +1,6 @@
 """What has to be there before a node starts: its folder and its topics."""
 
+import asyncio
 import time
 from collections.abc import Collection
 from dataclasses import replace
@@ -16,7 +17,7 @@ from dwcp.config.compliance import check_kafka
 from dwcp.config.region import RegionConfig
 from dwcp.deprecated.topics import upgrade_topics
 from dwcp.node.partition_count import allow_surplus
-from schemas.errors import ConfigError
+from schemas.errors import ConfigError, LogUnavailableError
 from streams.security.audit import write_act
 from streams.security.kafka_access import node_access
 from streams.topics import (
@@ -31,6 +32,8 @@ from streams.topics import (
 )
 
 log = structlog.get_logger(__name__)
+
+_AUDIT_TRIES: Final = 5
 
 # Every node has these. The partitions of `dwcp.mirror` fix the region's `state.partition_count`.
 NODE_TOPICS: Final = (REGION, SETTINGS, AUDIT, MIRROR)
@@ -56,7 +59,16 @@ async def record_start(config: RegionConfig, log_: KafkaLog) -> None:
     """Write to the audit log who starts a node, and with which settings."""
     act = {"node": config.node_name, "who": user_name(), "right": "Kafka", "act": "start"}
     settings = config.model_dump(mode="json", exclude_defaults=True)
-    await write_act(log_, config.region, time.time(), act, settings)
+    for attempt in range(1, _AUDIT_TRIES + 1):
+        try:
+            await write_act(log_, config.region, time.time(), act, settings)
+        except LogUnavailableError as error:  # the cluster has answered, so it may do so again
+            if attempt == _AUDIT_TRIES:
+                raise
+            log.warning("audit.start_not_recorded", attempt=attempt, error=str(error))
+            await asyncio.sleep(attempt)
+        else:
+            return
 
 
 def own_access(config: RegionConfig, names: Collection[str]) -> list[Access]:

@@ -5,6 +5,8 @@ from functools import partial
 
 import pytest
 
+from schemas.errors import LogUnavailableError
+from streams.topics import AUDIT
 from tests.harness.cli import typed
 from tests.harness.simulated.lost_region import MemoryKafka
 from tests.harness.simulated.mirror_clusters import Cluster
@@ -70,3 +72,16 @@ async def test_topics_and_groups_fail_over_and_come_home(copy, tmp_path, monkeyp
         await pause_s(20)
         assert await outcomes("failover --from a --to b", b.node) == expected
         assert unread(in_b, copy) == [b"next"]
+
+
+async def test_a_flow_starts_although_the_returning_cluster_closes_connections():
+    async with World("a", settings=LEAN, rare=Timers.FAUST | Timers.STREAMS) as world:
+        node, failures = world["a"].launch(), [LogUnavailableError("connection closed")] * 2
+
+        async def close_connection(call):
+            if failures and AUDIT in call.arguments:
+                raise failures.pop()
+
+        node.on_call = close_connection
+        await node.ready()
+        assert not failures
