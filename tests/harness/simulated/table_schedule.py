@@ -106,6 +106,7 @@ class Schedule:
         self._turns = defaultdict(asyncio.Lock)
         self._logs = defaultdict(dict)  # the records of `dwcp.state`, also the expired ones
         self._canaries = []
+        self._lost_registries = set()
 
     async def run(self, *, is_brief):
         for site in self.producers:
@@ -300,7 +301,8 @@ class Schedule:
 
     @contextlib.asynccontextmanager
     async def _schema_changes(self, site):
-        self.producers[site].version += 1
+        # An old time with an id from after a loss is rightly a dead letter: it proves no schema.
+        self.producers[site].version += site not in self._lost_registries
         yield
 
     @contextlib.asynccontextmanager
@@ -334,6 +336,7 @@ class Schedule:
             site = self.dice.choice(self.members)
             self._note(f"{site.region}: the registry loses its data")
             site.registry.lose_data()
+            self._lost_registries.add(site)
             await self._check()
 
     async def _idle_for_an_hour(self):
