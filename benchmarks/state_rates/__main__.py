@@ -6,7 +6,7 @@
 
 `fleet`, which `make bench-state` runs, is the whole path through two regions: default settings,
 merge rules 2 and the merged topic, TLS over 100 Mbit/s and 25 ms each way, and confluent-kafka as
-the writer. It measures bursts of each shape, steady rates, and writers over HTTP.
+the writer. It measures bursts of each shape, steady rates, writers over HTTP, and shared tables.
 It exits with 1 if a region or its merged topic differs from what was written.
 
 `kinds` is one node without peers, with and without the merged topic, written by `StateProducer`.
@@ -25,7 +25,7 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.state_rates import kinds, live_queries, queries
-from benchmarks.state_rates.aims import judge, judge_everyday
+from benchmarks.state_rates.aims import judge, judge_everyday, judge_tables
 from benchmarks.state_rates.everyday import Load
 from benchmarks.state_rates.fleet import Shape
 from benchmarks.state_rates.rivals import Rival
@@ -68,6 +68,7 @@ def main() -> None:
         report |= asyncio.run(run_plan(plan))
         report["aims"] = judge(report["rows"], report["delays"], report["one_node_rows"])
         report["aims"] += judge_everyday(report["steady"], report["writers"])
+        report["aims"] += judge_tables(report["table_costs"], report["table_loads"])
         show(report)
     if options.json:
         sys.stdout.write(json.dumps(report) + "\n")
@@ -75,6 +76,8 @@ def main() -> None:
         *report["rows"],
         *report.get("one_node_rows", ()),
         *report.get("everyday_checks", ()),
+        *report.get("table_costs", ()),
+        *report.get("table_loads", ()),
     )
     if any(row.get("wrong") for row in checked):
         sys.exit(1)
@@ -102,6 +105,8 @@ def _parser() -> argparse.ArgumentParser:
     add("--writers", type=_some_counts, default=[1, 32], help="over HTTP: 1,32, or ''")
     add("--seconds", type=_count, default=5, help="of a rate; writers get half")
     add("--medians-of", type=_count, default=3, help="rounds of rates and writers")
+    backlogs = "backlogs of a shared table: 100000,1000000, or '' for no tables"
+    add("--table-rows", type=_some_counts, default=[100_000, 1_000_000], help=backlogs)
     add("--release", metavar="COMMIT", help="run that commit's nodes instead, such as 4d0c8a2")
     add("--profile", type=Path, metavar="FOLDER", help="sample the nodes' stacks; needs ptrace")
     return parser

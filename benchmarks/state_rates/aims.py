@@ -21,6 +21,12 @@ EVENT_GAIN_MIN: Final = {SMALL_FLEET: 30}
 ENTITY_BYTES_MAX: Final = 400
 HTTP_FLOORS_MAX: Final = {Write.KEYED_PUT: 3, Write.KEYED_HEARTBEAT: 3, Write.KEYED_ADD: 4.5}
 CPU_SHARE_MAX: Final = {THIS_TREE: 0.8, PACED: 0.65}  # of the last release's, at `CHANGES_PER_S`
+ROW_COSTS_MAX: Final = {
+    "origin_cpu_us": ("CPU at its origin", 3),
+    "peer_cpu_us": ("CPU at a peer", 2),
+    "wire_bytes": ("bytes on the link", 2),
+}
+LOAD_GROWTH_MAX: Final = 1.5  # in proportion, within the noise
 SHARE_SLACK: Final = 1.2  # about half: each of two nodes takes at most 0.6
 
 
@@ -45,6 +51,19 @@ def judge_everyday(steady: Sequence[Row], writers: Sequence[Row]) -> Iterator[Ro
     for row in writers:
         if row["subject"] == THIS_TREE:
             yield from _of_writers(row, writers)
+
+
+def judge_tables(costs: Sequence[Row], loads: Sequence[Row]) -> Iterator[Row]:
+    """Yield a verdict on each aim for shared tables; the first of `costs` is the native put."""
+    for row in costs[1:]:
+        for figure, (name, most) in ROW_COSTS_MAX.items():
+            share = _ratio(row[figure], costs[0][figure])
+            yield _verdict(f"a row's {name}, of a put's", row["name"], share, most=most)
+    for figure, name in (("row_us", "time"), ("row_memory_bytes", "memory")) if loads[1:] else ():
+        small, large = loads[0], loads[-1]
+        case = f"{large['fleet']:,} rows, of {small['fleet']:,}"
+        growth = _ratio(large[figure], small[figure])
+        yield _verdict(f"{name} to load a row", case, growth, most=LOAD_GROWTH_MAX)
 
 
 def _of_rate(row: Row, steady: Sequence[Row]) -> Row:

@@ -27,6 +27,7 @@ from benchmarks.state_rates.stock import (
 from dwcp.client.http import get_json
 from dwcp.config.region import StateConfig
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
+from dwcp.demo.registries import Registries
 from schemas.errors import NodeError
 from schemas.framing import merged_entity
 from streams.topics import MERGED, STATE
@@ -76,7 +77,7 @@ class Regions:
                 sum(status["changes_folded"].get(ORIGIN, 0) for status in region)
                 for region in statuses
             )
-            is_behind = any(s["merged_topic"]["behind_s"] for region in statuses for s in region)
+            is_behind = any(_is_publishing(status) for region in statuses for status in region)
             if applied >= change_count and not is_behind:
                 return
             now_s, pause_s = time.monotonic(), 0.1 if applied < change_count else 0.03
@@ -119,10 +120,16 @@ class Regions:
 
 @contextlib.asynccontextmanager
 async def two_regions(
-    node_count: int, partition_count: int, commit: str | None, pace_ms: int | None = None
+    node_count: int,
+    partition_count: int,
+    commit: str | None,
+    pace_ms: int | None = None,
+    *,
+    is_merged: bool = True,
+    has_registries: bool = False,
 ) -> AsyncIterator[Regions]:
     """Start them with the nodes of a commit; None for this source tree."""
-    state = state_config_of(commit)
+    state = state_config_of(commit) | {"merged_topic": is_merged}
     if pace_ms is not None:
         state["round_ms"] = pace_ms
     with tempfile.TemporaryDirectory(prefix="dwcp-state-") as folder:
@@ -133,6 +140,7 @@ async def two_regions(
             partition_count=partition_count,
             node_count=node_count,
             node_config={"state": state},
+            registries=Registries(is_embedded=has_registries),
         )
         cluster = DemoCluster(settings)
         try:
@@ -163,6 +171,13 @@ def environment_of(commit: str, folder: str) -> dict[str, str]:
         command = [sys.executable, "-m", "connectors.kernel.compiler"]
         subprocess.run(command, env=release.env, check=True)
     return dict(release.env)
+
+
+def _is_publishing(status: Any) -> bool:
+    """Tell whether an output lacks changes that the node has applied."""
+    outputs = [table["publishing"] for table in status.get("tables", ())]
+    outputs += filter(None, [status["merged_topic"]])
+    return any(not one or one["behind_s"] or one["left_out"] for one in outputs)
 
 
 def _entities(url: str) -> Iterator[tuple[str, Any]]:

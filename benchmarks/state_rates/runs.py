@@ -9,7 +9,7 @@ from pathlib import Path
 from statistics import fmean, median
 from typing import Any, NamedTuple
 
-from benchmarks.state_rates import everyday
+from benchmarks.state_rates import everyday, shared_tables
 from benchmarks.state_rates.delays import CHANGES_PER_S, time_changes
 from benchmarks.state_rates.fleet import Fleet, Message, Shape
 from benchmarks.state_rates.profiles import sampling
@@ -35,6 +35,7 @@ class Plan(NamedTuple):
     partitions: int
     everyday: everyday.Load
     everyday_partitions: Sequence[int]
+    table_rows: Sequence[int]
     release: str | None
     profile: Path | None
 
@@ -57,7 +58,19 @@ async def run_plan(plan: Plan) -> dict[str, Any]:
         if row["release"] == plan.release
     }
     report = {"release": plan.release, "rows": rows, "one_node_rows": lone_rows, "delays": delays}
-    return report | {"merged_delay_ms": merged_delays_ms} | await _run_everyday(plan)
+    report |= {"merged_delay_ms": merged_delays_ms} | await _run_tables(plan)
+    return report | await _run_everyday(plan)
+
+
+async def _run_tables(plan: Plan) -> dict[str, list[Row]]:
+    if plan.release or not plan.table_rows:
+        return {"table_costs": [], "table_loads": []}
+    costs = await shared_tables.measure_costs(plan.changes, plan.partitions, _progress)
+    loads = []
+    for row_count in plan.table_rows:
+        _progress(f"table: loading {row_count:,} rows")
+        loads.append(await shared_tables.measure_load(row_count, plan.partitions))
+    return {"table_costs": costs, "table_loads": loads}
 
 
 async def _run_everyday(plan: Plan) -> dict[str, list[Row]]:

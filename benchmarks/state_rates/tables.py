@@ -37,6 +37,9 @@ def show(report: Mapping[str, Any]) -> None:
         )
     for table in filter(None, (report["steady"], report["writers"])):
         console.print("", _table(table))
+    for table in filter(None, (report["table_costs"], report["table_loads"])):
+        console.print("", _table([{k: v for k, v in r.items() if k != "wrong"} for r in table]))
+        rows += table
     aims = Table("", "aim", "case", "measured", "wanted", box=None)
     for aim in report["aims"]:
         aims.add_row(aim["verdict"], aim["name"], aim["case"], _number(aim["value"]), aim["aim"])
@@ -47,7 +50,7 @@ def show(report: Mapping[str, Any]) -> None:
     for text in wrong:
         console.print(f"WRONG entities after {text}", markup=False)
     if (rows or checks) and not wrong:
-        console.print("Both regions and their merged topics hold what was written.")
+        console.print("Both regions and their outputs hold what was written.")
 
 
 def _table(rows: Sequence[Mapping[str, Any]]) -> Table:
