@@ -109,7 +109,8 @@ Each line of --input is one change of an entity; null deletes it:
 def demo(data_dir: Path | None, *, as_json: bool, keep: bool, **options: Any) -> None:
     """Run local regions under load, and check that they converge.
 
-    Then mirror a topic, replicate a consensus log, forecast a link, and gossip around a cut.
+    Then mirror a topic, share a table, replicate a consensus log, forecast a link, and gossip
+    around a cut.
 
     Exit code 1: a stage failed. The report's last lines name it, as `failures` does in JSON.
     """
@@ -162,6 +163,7 @@ async def _later_stages(
     """Run the stages that `--set` has not turned off; return their fields of the result."""
     from dwcp.demo import stages  # noqa: PLC0415
     from dwcp.demo.mirror import mirror_topic  # noqa: PLC0415
+    from dwcp.demo.table import share_table  # noqa: PLC0415
 
     def is_on(section: str, name: str = "enabled") -> bool:
         return bool(node_config(options["settings"]).get(section, {}).get(name, True))
@@ -173,6 +175,8 @@ async def _later_stages(
             results["mirror"] = await mirror_topic(source, target)
     if not has_converged:
         return results
+    with progress_console.status(f"writing one table in {source.name} and {target.name}"):
+        results["table"] = await share_table(cluster)
     if is_on("mirror") and is_on("consensus", "accept_logs"):
         with progress_console.status("replicating a consensus log"):
             results["log"] = await stages.replicate_log(cluster)

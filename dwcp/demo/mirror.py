@@ -36,7 +36,7 @@ async def mirror_topic(source: DemoRegion, target: DemoRegion) -> MirrorResult:
         await _produce(source_log, range(RECORD_COUNT // 2))
         await post_json(target.url, "/mirror", {"from": source.name, "topic": TOPIC})
         await _produce(source_log, range(RECORD_COUNT // 2, RECORD_COUNT))
-        written = await _read(source_log, TOPIC)
+        written = await read_topic(source_log, TOPIC)
         mirrored = await _read_when_complete(target_log, mirror_name, _count(written))
     return MirrorResult(
         source=source.name,
@@ -65,7 +65,8 @@ async def _produce(log: Log, numbers: range) -> None:
         await log.append(TOPIC, partition, records[partition::PARTITION_COUNT])
 
 
-async def _read(log: Log, topic: str) -> Contents:
+async def read_topic(log: Log, topic: str) -> Contents:
+    """Return all that a topic holds now."""
     starts, ends = await log.start_offsets(topic), await log.end_offsets(topic)
     contents: dict[int, list[NewRecord]] = {partition: [] for partition in ends}
     async for partition, record in records_until(log, topic, starts, ends):
@@ -83,7 +84,7 @@ async def _read_when_complete(log: Log, topic: str, expected_count: int) -> Cont
         await asyncio.sleep(POLL_S)
         with contextlib.suppress(LogError):  # a new topic is listed before it has leaders
             if topic in await log.list_topics():
-                contents = await _read(log, topic)
+                contents = await read_topic(log, topic)
     return contents
 
 

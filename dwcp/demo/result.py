@@ -70,6 +70,18 @@ class LogResult:
 
 
 @dataclass(frozen=True, slots=True)
+class TableResult:
+    """How each region's output of a shared table compares with the later record of each key."""
+
+    topic: str
+    writers: tuple[str, ...]
+    rows: int
+    """Rows that each output should have."""
+    is_equal: dict[str, bool]
+    """By region."""
+
+
+@dataclass(frozen=True, slots=True)
 class ForecastResult:
     """What a node expects of a link, beside the rate that the demo gave that link."""
 
@@ -146,6 +158,8 @@ class DemoResult:
     """Records that each Faust agent of the first region has received."""
     envelope_bytes: int = 0
     """What all links may carry beside `raw_bytes`: ids, types, stamps and the nodes' records."""
+    table: TableResult | None = None
+    """None if no table was shared."""
 
     @property
     def failures(self) -> dict[str, str]:
@@ -214,6 +228,8 @@ def _failures_of(result: DemoResult) -> dict[str, str]:
     if result.gossip:
         causes["gossip"] = gossip_failure(result.gossip)
         causes["CRDT merge"] = _regions_failure(result.gossip.has_sum)
+    if result.table:
+        causes["shared table"] = _regions_failure(result.table.is_equal)
     if result.log:
         causes["consensus log"] = _regions_failure(result.log.is_equal)
     if result.forecast:
@@ -263,6 +279,8 @@ def _agents_failure(result: DemoResult) -> str | None:
         idle = []
     if result.forecast and not result.agent_records.get("predict_bandwidth"):
         idle.append("predict_bandwidth")
+    if result.table and not result.agent_records.get("load_tables"):
+        idle.append("load_tables")
     return f"no record reached {', '.join(idle)}" if idle else None
 
 

@@ -179,6 +179,9 @@ def _stages(result: DemoResult) -> Iterator[tuple[str, Text]]:
         yield "gossip", Text(route + (", with their direct link cut" if gossip.was_cut else ""))
         claim = f"each region added 1 to a counter: {len(gossip.has_sum)}"
         yield "CRDT merge", _checked(claim, gossip.has_sum)
+    if table := result.table:
+        claim = f"{table.rows:,} rows written in {' and '.join(table.writers)}: the later ones"
+        yield "shared table", _checked(claim, table.is_equal)
     if log := result.log:
         claim = f"{log.entries:,} entries of {log.origin}: equal"
         yield "consensus log", _checked(claim, log.is_equal)

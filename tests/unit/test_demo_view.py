@@ -15,6 +15,7 @@ from dwcp.demo.result import (
     LogResult,
     MirrorResult,
     RegionSnapshot,
+    TableResult,
 )
 from dwcp.demo.view import (
     human_bytes,
@@ -47,7 +48,7 @@ RESULT = DemoResult(
     sustained_events_per_s=2_001.0,
     memory_mib=1_834.2,
     input_name="generated documents, seed 1",
-    agent_records={"apply_deltas": 499, "merge": 977, "predict_bandwidth": 121},
+    agent_records={"apply_deltas": 499, "merge": 977, "predict_bandwidth": 121, "load_tables": 7},
 )
 SNAPSHOT = DemoSnapshot(
     phase="writing",
@@ -126,7 +127,7 @@ def test_the_json_keeps_its_keys() -> None:
         *("converged", "events", "entities", "lost", "duplicates", "events_per_s", "visible_ms"),
         *("converge_s", "broker", "links", "differences", "cut_s", "heal_to_equal_s", "seconds"),
         *("sustained_events_per_s", "memory_mib", "input_name", "mirror"),
-        *("log", "forecast", "gossip", "agent_records"),
+        *("log", "forecast", "gossip", "agent_records", "table"),
     }
 
 
@@ -264,6 +265,7 @@ def test_a_lower_bound_is_shown_as_one():
         ("gossip", {"gossip": replace(GOSSIP, path=("a", "c"))}),
         ("gossip", {"gossip": replace(GOSSIP, was_cut=False, path=())}),
         ("CRDT merge", {"gossip": replace(GOSSIP, has_sum={})}),
+        ("shared table", {"table": TableResult("t", ("a", "b"), 9, {"a": True, "b": False})}),
         ("consensus log", {"log": LogResult("a", 100, {})}),
         ("mirror", {"mirror": MirrorResult("a", "b", "orders", 0, 0)}),
         ("mirror", {"mirror": MirrorResult("a", "b", "orders", 9, 1)}),
