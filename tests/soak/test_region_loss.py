@@ -60,6 +60,15 @@ def build_counter(folder):
     return folder / "counter"
 
 
+def permissions_of_dwcp():
+    """Each once, because Kafka's client refuses duplicates."""
+    return {
+        Access(access.kind, access.name, (operation,), access.is_prefix)
+        for access in documented_access({"source", "target", "cutover"}, RESOURCES)
+        for operation in access.operations
+    }
+
+
 def application(kafka):
     login = {"sasl.mechanism": "PLAIN", "sasl.username": PLAIN, "sasl.password": PLAIN_PASSWORD}
     tls = {"security.protocol": "SASL_SSL", "ssl.ca.location": str(kafka.ca)}
@@ -101,7 +110,7 @@ def secured(tmp_path):
         starts = (secured_kafka(tmp_path / f"kafka-{name}") for name in "ab")
         a, b = threads.map(stack.enter_context, starts)
         for kafka in (a, b):
-            call(kafka.allow(documented_access({"source", "target", "cutover"}, RESOURCES)))
+            call(kafka.allow(permissions_of_dwcp()))
         wanted = [
             Access("topic", "orders", ("READ", "WRITE")),
             Access("group", "billing", ("READ",)),
