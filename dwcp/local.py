@@ -64,7 +64,7 @@ def local_folder() -> Path:
 
 
 def find_local(folder: Path) -> dict[str, Any] | None:
-    """Return what runs in a folder, {"pid", "regions"}, or None."""
+    """Return what runs in a folder, {"pid", "regions", "topology", "control"}, or None."""
     try:
         found: dict[str, Any] = json.loads((folder / "regions.json").read_text())
     except (OSError, ValueError):
@@ -300,6 +300,7 @@ async def _run(folder: Path, topology: str, regions: Sequence[str], *, is_tempor
         gossip=True,
         node_config=node_settings(folder),
         registries=local_registries(folder),
+        is_killable=True,
     )
     if is_temporary:
         _call_when_stdin_closes(stop)
@@ -323,9 +324,8 @@ async def _run(folder: Path, topology: str, regions: Sequence[str], *, is_tempor
                 for name, region in cluster.regions.items()
             ]
             written = folder / "regions.json.new"
-            written.write_text(
-                json.dumps({"pid": psutil.Process().pid, "regions": ready, "topology": topology})
-            )
+            found = {"pid": psutil.Process().pid, "regions": ready, "topology": topology}
+            written.write_text(json.dumps(found | {"control": cluster.control_url}))
             written.replace(folder / "regions.json")
             await asyncio.Event().wait()
         finally:

@@ -74,6 +74,8 @@ def up(
     They run until `dwcp down`. Data is kept between runs in $XDG_DATA_HOME/dwcp/local (on Linux by
     default under ~/.local/share), and so are ports if still free. The first start downloads Kafka
     (45 MB), and the first with --registry downloads Apicurio Registry (101 MB).
+
+    While they run, this restarts those that were killed, or only those of them in --regions.
     """
     from dwcp.local import Wanted, find_local, local_folder, start_local
 
@@ -84,16 +86,37 @@ def up(
         return
     folder = local_folder()
     found = find_local(folder)
+    restarted: list[str] = []
     if found is None:
         _prepare(folder, wanted)
         with progress_console.status(f"starting {len(names)} brokers and {len(names)} nodes"):
             found = start_local(folder, wanted)
     else:
-        _require_same(folder, found, wanted, regions, topology)
-        _require_answers(folder, found)
+        restarted, left_down = _restart_killed(folder, found, wanted, regions, topology)
+        running = [one for one in found["regions"] if one["region"] not in left_down]
+        _require_answers(folder, found, running)
+        found |= {"regions": running}
+    if restarted:
+        (progress_console if as_json else console).print(f"restarted {', '.join(restarted)}")
     _show(found, as_json=as_json)
-    if not as_json:
+    if not as_json and not restarted:
         _suggest_commands(found)
+
+
+def _restart_killed(
+    folder: Path, found: dict[str, Any], wanted: "Wanted", regions: str, topology: str | None
+) -> tuple[list[str], list[str]]:
+    """Return the regions that were restarted, and the killed ones that --regions leaves out."""
+    from dwcp.rehearsal import killed_regions, restart_regions
+
+    killed = asyncio.run(killed_regions(found))
+    is_choice = regions != REGIONS and set(wanted.regions) <= set(killed)
+    _require_same(folder, found, wanted, REGIONS if is_choice else regions, topology)
+    chosen = list(wanted.regions) if is_choice else killed
+    if chosen:
+        with progress_console.status(f"restarting {', '.join(chosen)}"):
+            asyncio.run(restart_regions(found, chosen))
+    return chosen, [name for name in killed if name not in chosen]
 
 
 def _registries(
@@ -169,10 +192,12 @@ def _require_same(
         raise ConfigError("--registry", wanted.registries.is_embedded, remedy)
 
 
-def _require_answers(folder: Path, found: dict[str, Any]) -> None:
+def _require_answers(
+    folder: Path, found: dict[str, Any], regions: Sequence[dict[str, Any]]
+) -> None:
     from dwcp.local import down_regions, local_registries
 
-    if down := asyncio.run(down_regions(found["regions"], local_registries(folder))):
+    if down := asyncio.run(down_regions(regions, local_registries(folder))):
         running = ",".join(one["region"] for one in found["regions"])
         if found.get("topology", MESH) != MESH:
             running += f" --topology {found['topology']}"

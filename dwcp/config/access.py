@@ -158,7 +158,7 @@ class WebConfig(Section):
         description="URL of a node of each other region: for the console, and for reads with "
         "on_stale=forward",
     )
-    demo: str = Field("", description="set by a demo: the console can then cut its links")
+    demo: str = Field("", description="set by a demo: the console can then cause its faults")
     tls: WebTlsConfig = WebTlsConfig()
     read_token: SecretConfig = SecretConfig()
     write_token: SecretConfig = SecretConfig()

@@ -14,10 +14,11 @@ from connectors.embedded.registry import EmbeddedRegistry
 from dwcp.certs.authority import Authority
 from dwcp.client.http import NodeAccess, get_json, post_json
 from dwcp.config.access import SecretConfig
-from dwcp.demo.control import LinkControl
+from dwcp.demo.control import DemoControl
 from dwcp.demo.node import NodeProcess
 from dwcp.demo.registries import Registries, with_registry
 from dwcp.demo.shaper import ShapedLink
+from dwcp.demo.switch import RegionSwitch
 from dwcp.topology import MESH, linked_pairs
 from schemas.errors import ConfigError, NodeError
 
@@ -46,6 +47,7 @@ class ClusterSettings:
         gossip: Whether the regions let their peers forward.
         registries: Their Schema Registries.
         registry_port: First port to try for those that they start; None: any.
+        is_killable: Whether their consoles can kill and restart them.
     """
 
     regions: Sequence[str]
@@ -63,6 +65,7 @@ class ClusterSettings:
     gossip: bool = False
     registries: Registries = field(default_factory=Registries)
     registry_port: int | None = None
+    is_killable: bool = False
 
 
 async def _start_all(starts: Iterable[Awaitable[None]]) -> None:
@@ -135,6 +138,37 @@ class DemoRegion:
     def servers(self) -> list[KafkaBroker | EmbeddedRegistry]:
         """What its nodes need."""
         return [self.broker] if self.registry is None else [self.broker, self.registry]
+
+    @property
+    def is_running(self) -> bool:
+        """Whether none of its processes has ended."""
+        registry = self.registry and self.registry.process
+        if registry is not None and registry.exit_code is not None:
+            return False
+        return self.broker.is_running and all(node.is_running for node in self.nodes)
+
+    def kill(self) -> None:
+        """Send SIGKILL to its nodes, its broker and its own registry."""
+        for node in self.nodes:
+            node.kill()
+        self.broker.kill()
+        if self.registry is not None and self.registry.process is not None:
+            self.registry.process.kill()
+
+    async def stop(self) -> None:
+        """Stop its processes, nodes first, and wait until they are gone."""
+        await self.stop_node()
+        await asyncio.gather(*(server.stop() for server in self.servers))
+
+    async def restart(self) -> None:
+        """Start its processes again, with their data and ports. A failure leaves none running."""
+        await self.stop()  # some may have outlived the others
+        try:
+            await _start_all(server.start() for server in self.servers)
+            await self.start_nodes()
+        except Exception:
+            await self.stop()
+            raise
 
     async def start_node(self, number: int = 0) -> None:
         """Start a node and wait until it is ready.
@@ -216,7 +250,9 @@ class DemoCluster:
         self._make_link = make_link or self._shaped
         self.regions = {name: DemoRegion(name, settings) for name in settings.regions}
         self.links: dict[tuple[str, str], list[ShapedLink]] = {}
-        self._control = LinkControl(self.links)
+        killable = self.regions if settings.is_killable else {}
+        switches = {name: RegionSwitch(one, self._settle) for name, one in killable.items()}
+        self._control = DemoControl(self.links, switches)
         for name, region in self.regions.items():
             others = {other: url for other, url in self.urls.items() if other != name}
             region.web = {"regions": others, "demo": self._control.url}
@@ -245,6 +281,11 @@ class DemoCluster:
                         if is_complete and all(row["state"] != "down" for row in rows):
                             break
                         await asyncio.sleep(0.1)
+
+    async def _settle(self) -> None:
+        """Let a restarted region link again, unless a cut link makes waiting futile."""
+        if not any(link.is_cut for links in self.links.values() for link in links):
+            await self.wait_for_routes()
 
     async def wait_for_rules(self, timeout_s: float = 60.0) -> None:
         """Wait until the merge rules of the settings are in force in all partitions.
@@ -298,8 +339,8 @@ class DemoCluster:
     async def stop(self) -> None:
         """Stop everything, nodes first."""
         regions = self.regions.values()
+        await self._control.stop()  # or it could restart what has been stopped
         await asyncio.gather(*(region.stop_node() for region in regions))
-        await self._control.stop()
         await asyncio.gather(*(link.stop() for links in self.links.values() for link in links))
         await asyncio.gather(*(server.stop() for server in self._servers()))
 
@@ -321,6 +362,11 @@ class DemoCluster:
         for ends, links in self.links.items():
             if region in ends:
                 yield from links
+
+    @property
+    def control_url(self) -> str:
+        """Address of `DemoControl`, which answers even while all regions are down."""
+        return self._control.url
 
     @property
     def bootstraps(self) -> dict[str, str]:

@@ -105,6 +105,13 @@ class DemoLink(Body):
     is_cut: bool
 
 
+class DemoRegion(Body):
+    """A region of `dwcp up`, to kill or to restart."""
+
+    region: str
+    is_killed: bool
+
+
 class Page(TypedDict):
     """A page of a list, which is in further keys."""
 
@@ -223,5 +230,20 @@ CUT_DEMO_LINK: Final = Operation(
     "Cut or heal a link of a demo",
     body=DemoLink,
     example={"from": "us-east", "to": "eu-west", "is_cut": True},
+    is_audited=False,
+)
+DEMO_REGIONS: Final = Operation(
+    "GET",
+    "/demo/regions",
+    "Which regions of `dwcp up` are running, starting or down; 404 elsewhere",
+    answers={404: refusal()},
+)
+KILL_DEMO_REGION: Final = Operation(
+    "POST",
+    "/demo/regions",
+    "Kill a region of `dwcp up`, or begin its restart. A node that kills its own gives no answer",
+    body=DemoRegion,
+    example={"region": "eu-west", "is_killed": True},
+    answers={404: refusal()},
     is_audited=False,
 )

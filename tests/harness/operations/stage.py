@@ -11,7 +11,8 @@ from unittest.mock import Mock, patch
 from aiohttp import ClientResponseError
 
 from connectors.log import NewRecord, TopicSpec
-from dwcp.demo.control import LinkControl
+from dwcp.demo.control import DemoControl
+from dwcp.demo.switch import RegionSwitch
 from schemas.clocks import pack_stamp
 from streams import topics
 from streams.placement.decide import decide
@@ -193,7 +194,8 @@ async def full_stage(area):
     rare = Timers.BESIDE_STATE if area == "state" else Timers.ALL
     async with web_world(["east", "west"], rare) as world:
         world.enter_context(patch("streams.placement.agent._decide", _decide_in_process))
-        demo = LinkControl({("east", "west"): [Mock(is_cut=False)]})
+        switch = RegionSwitch(Mock(is_running=True, url="http://west"), asyncio.Event().wait)
+        demo = DemoControl({("east", "west"): [Mock(is_cut=False)]}, {"west": switch})
         await demo.start()
         world.push_async_callback(demo.stop)
         modules = {name: _ALL_MODULES[name] for name in _MODULES_BY_AREA.get(area, _ALL_MODULES)}

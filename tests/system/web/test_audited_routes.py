@@ -34,9 +34,10 @@ async def test_a_request_is_recorded_unless_its_route_only_checks() -> None:
     assert [act["act"] for act in await read_acts(log)] == ["POST /undeclared", "POST /failover"]
 
 
-def test_only_data_logins_and_a_demos_links_are_left_out() -> None:
+def test_only_data_logins_and_a_demos_controls_are_left_out() -> None:
     assert {operation.template for operation in all_operations() if not operation.is_audited} == {
         "/demo/links",
+        "/demo/regions",
         "/federation/grant",
         "/federation/release",
         "/kv/{key}",

@@ -25,3 +25,5 @@ POST /deadletters/$number/replay:
   shows: [changes]
 GET /demo/links:
 POST /demo/links: {body: {from: east, to: west, is_cut: false}, changes_nothing: true}
+GET /demo/regions: {shows: [state]}
+POST /demo/regions: {body: {region: west, is_killed: false}, changes_nothing: true}
