@@ -122,7 +122,11 @@ def _print_remains(report: dict[str, Any]) -> None:
         _print_table_remains(key_space_of(report["subject"]), report["readable"])
         if any(topics.LOG in row["topic"] for row in report["readable"]):
             console.print("dwcp.log forgets them after 1 GiB of later entries, within two months:")
-            console.print("to delete them sooner, see docs/rare-cases/operations.md")
+            console.print(
+                "to delete them sooner, wait until that partition of dwcp.log.snapshots has two "
+                "more records and its mirrors have caught up; then run kafka-delete-records.sh "
+                "with the reported offset plus one"
+            )
     elif not report["unsearched"]:
         console.print("nothing readable in state topics, or under its key in mirrored topics")
 
