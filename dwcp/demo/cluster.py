@@ -142,7 +142,7 @@ class DemoRegion:
     @property
     def is_running(self) -> bool:
         """Whether none of its processes has ended."""
-        registry = self.registry and self.registry.process
+        registry = self.registry.process if self.registry else None
         if registry is not None and registry.exit_code is not None:
             return False
         return self.broker.is_running and all(node.is_running for node in self.nodes)

@@ -61,11 +61,11 @@ export default function Rehearsal({ overview: { region: own } }) {
         <p class="verdict">
           ${error
             ? html`<b class="bad">${own} does not answer, and it serves this console.</b> <${WayBack} others=${others} />`
-            : html`Kill a region, and see in a survivor’s <a href="#/overview">overview</a> what to do. It restarts with the same data and ports.`}
+            : html`Kill a region, and see in a survivor’s <a href="#/overview">overview</a> what to do. It stays down until you restart it, and keeps its data and ports.`}
         </p>
       </div>
     </div>
-    <table>
+    <table class="rehearsal">
       <thead><tr><th>Region</th><th>State</th><th class="number">Action</th></tr></thead>
       <tbody>
         ${rows.map((row) => html`<${Row} key=${row.region} row=${row} isOwn=${row.region === own} others=${others} />`)}
