@@ -194,7 +194,7 @@ async def full_stage(area):
     rare = Timers.BESIDE_STATE if area == "state" else Timers.ALL
     async with web_world(["east", "west"], rare) as world:
         world.enter_context(patch("streams.placement.agent._decide", _decide_in_process))
-        switch = RegionSwitch(Mock(is_running=True, url="http://west"), asyncio.Event().wait)
+        switch = RegionSwitch(Mock(is_running=True, url="http://localhost"), asyncio.Event().wait)
         demo = DemoControl({("east", "west"): [Mock(is_cut=False)]}, {"west": switch})
         await demo.start()
         world.push_async_callback(demo.stop)
