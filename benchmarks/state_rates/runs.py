@@ -58,8 +58,8 @@ async def run_plan(plan: Plan) -> dict[str, Any]:
         if row["release"] == plan.release
     }
     report = {"release": plan.release, "rows": rows, "one_node_rows": lone_rows, "delays": delays}
-    report |= {"merged_delay_ms": merged_delays_ms} | await _run_tables(plan)
-    return report | await _run_everyday(plan)
+    others = await _run_everyday(plan) | await _run_tables(plan)
+    return report | {"merged_delay_ms": merged_delays_ms} | others
 
 
 async def _run_tables(plan: Plan) -> dict[str, list[Row]]:

@@ -150,7 +150,8 @@ def _since(before: Row, regions: Regions) -> Row:
 async def _avro_writer(region: DemoRegion, fleet: Fleet) -> Callable[[str], bytes]:
     """Register the VMs' schema, and return a function that writes a document with it."""
     schema = _avro_type("vm", json.loads(fleet.move(fleet.ids[0])))
-    schema_id = await Registry(region.registry_url).publish(f"{TOPIC}-value", json.dumps(schema))
+    schema_id = await _registry(region).publish(f"{TOPIC}-value", json.dumps(schema))
+    assert schema_id is not None, "the embedded registry denies nothing"
     parsed = fastavro.parse_schema(schema)
 
     def encode(document: str) -> bytes:
@@ -159,6 +160,10 @@ async def _avro_writer(region: DemoRegion, fleet: Fleet) -> Callable[[str], byte
         return b"\0" + schema_id.to_bytes(4) + data.getvalue()
 
     return encode
+
+
+def _registry(region: DemoRegion) -> Registry:
+    return Registry(region.registry_url or "")
 
 
 def _avro_type(name: str, value: Any) -> Any:
@@ -182,9 +187,10 @@ async def _decoded(
 ) -> Iterable[tuple[str, Any]]:
     if not is_avro:
         return ((key.decode(), orjson.loads(value)) for key, value in values.items())
-    registry, schemas = Registry(region.registry_url), {}
+    registry, schemas = _registry(region), {}
     for schema_id in {*map(schema_id_of, values.values())}:
         writer = await registry.schema(SchemaName(IdKind.ID, str(schema_id)))
+        assert writer is not None, "the output names a schema that its registry lacks"
         schemas[schema_id] = fastavro.parse_schema(json.loads(writer.text))
 
     def rows() -> Iterator[tuple[str, Any]]:
