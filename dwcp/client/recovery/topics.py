@@ -100,6 +100,12 @@ class TopicsFailover:
     def _note(self, promotion: TopicPromotion) -> None:
         names = {*self.report.names}
         self.report.at_risk = [t for t in promotion["problems"] if t.partition("/")[0] in names]
+        unmeasured = {row["topic"] for row in promotion["not_copied"] if row["from_offset"] is None}
+        named = {text.partition("/")[0] for text in self.report.at_risk}
+        self.report.at_risk += (
+            f"{name}: any records that were written in {self._record.lost} may be missing"
+            for name in sorted(unmeasured.intersection(names) - named)
+        )
 
 
 class CutoverOptions(NamedTuple):

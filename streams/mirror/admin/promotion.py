@@ -121,7 +121,7 @@ async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
     await asyncio.sleep(QUIET_S if earlier else 0)
     report = await check()
     pending = [name for name in topics if not rules[name].promoted]
-    repeated = {*topics} - {*pending}
+    repeated = {*topics} - {*pending} - order.unmirrored
     taken = sorted({*pending, *order.unmirrored})
     # A repeated command settles again: the first may have failed at that.
     if topics and order.goes_ahead(report.problems if pending else ()):

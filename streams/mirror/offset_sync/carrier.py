@@ -318,4 +318,6 @@ def _may_replace(offset: int, before: _Synced | None, now: _Synced) -> bool:
         return True
     if before is None or before.offset != offset:
         return False
-    return now.home_offset < before.home_offset or now.topic_ids != before.topic_ids
+    # Without ids the topic came from here. Its copy was promoted since, and nothing was recreated.
+    is_recreated = before.topic_ids is not None and now.topic_ids != before.topic_ids
+    return now.home_offset < before.home_offset or is_recreated

@@ -86,6 +86,11 @@ class RegionLoss:
         await self.write_keys(b, {"own/x": 1})
         if has_topics:
             await self._protect_topics()
+        for region, log in ((a, "scheduler"), (b, "own")):
+            async with region.client() as client:
+                await client.append_log(log, [(1, 1, b"first")], wait="all")
+            await self.must(region, f"/logs/{log}", {"failover": True})
+        self.entries.append(b"first")
         await pause_s(12)
 
     async def _protect_topics(self):
@@ -101,11 +106,6 @@ class RegionLoss:
         await self.must(b, "/mirror/groups", {"group": "auditors", "home": "b"})
         self.kafka[a].commit("billing", "orders", 1)
         self.kafka[a].commit("viewers", "clicks", 1)
-        for region, log in ((a, "scheduler"), (b, "own")):
-            async with region.client() as client:
-                await client.append_log(log, [(1, 1, b"first")], wait="all")
-            await self.must(region, f"/logs/{log}", {"failover": True})
-        self.entries.append(b"first")
 
     async def lose(self):
         self.world.cut("a", "b")

@@ -12,6 +12,7 @@ from tests.harness.waiting import pause_s
 OWN_KEYS = {"own/x": 1}
 FAILOVER_CHANGES = 23
 FAILBACK_CHANGES = 43
+LONG = pytest.mark.long("test_flow_loss.py, and the test of keys that a repeat does not revive")
 
 
 @pytest.fixture(autouse=True)
@@ -74,6 +75,7 @@ async def check_home(loss):
     loss.keys = keys
 
 
+@LONG
 async def test_all_parts_fail_over_come_home_and_fail_over_again():
     async with protected_regions() as loss:
         a, b = loss.a, loss.b
@@ -119,7 +121,7 @@ async def test_all_parts_fail_over_come_home_and_fail_over_again():
         assert await loss.held_entries(b) == loss.entries
 
 
-@pytest.mark.long("test_keys_are_not_revived_by_a_repeat_and_only_conflicts_are_asked")
+@LONG
 @pytest.mark.parametrize("count", range(1, FAILOVER_CHANGES + 1))
 async def test_a_failover_is_killed_at_each_step(count):
     async with protected_regions() as loss:
@@ -139,7 +141,7 @@ async def test_a_failover_is_killed_at_each_step(count):
         await check_home(loss)
 
 
-@pytest.mark.long("test_a_second_loss_during_the_failback_sets_no_key_back")
+@LONG
 @pytest.mark.parametrize("count", range(1, FAILBACK_CHANGES + 1))
 async def test_a_failback_is_killed_at_each_step(count):
     async with protected_regions() as loss:
@@ -154,7 +156,7 @@ async def test_a_failback_is_killed_at_each_step(count):
         await check_home(loss)
 
 
-@pytest.mark.long("test_all_parts_fail_over_come_home_and_fail_over_again")
+@LONG
 async def test_a_refused_part_stops_no_other():
     async with protected_regions() as loss:
         a, b = loss.a, loss.b
@@ -195,6 +197,7 @@ async def test_keys_are_not_revived_by_a_repeat_and_only_conflicts_are_asked():
         assert 'own/x is "of a" in a and 1 in b' in await loss.run(FAILOVER, 1)
         await loss.put(b, gone=None, both="in b", kept=2, next=9)
         await loss.run(f"{FAILOVER} --keep own/x=b")
+        await loss.append(b, b"away")
         await loss.write_keys(b, {"own/y": 2, "own/z": 1, "other/z": 1})
         assert await loss.held_keys(b) == loss.keys | OWN_KEYS | {
             "own/y": 2,
@@ -210,15 +213,19 @@ async def test_keys_are_not_revived_by_a_repeat_and_only_conflicts_are_asked():
         assert "jobs/kept is absent in a and 2 in b" in output
         assert "choose a value for 2 keys" in output
         assert await loss.held_keys(a) == before
-        await loss.run(f"{FAILBACK} --keep jobs/kept=a --keep b --bring 'other/*'")
+        chosen = f"{FAILBACK} --keep jobs/kept=a --keep b --bring 'other/*'"
+        with killed_after(4):
+            await loss.run(chosen)
+        await loss.run(chosen)
+        assert await loss.held_entries(a) == [b"first", b"away"]
         jobs = {"jobs/both": "in b", "jobs/next": 9, "jobs/stale": 1}
         assert await loss.held_keys(a) == jobs | {"own/x": "of a", "own/y": 2, "other/z": 1}
         assert await loss.held_keys(b) == OWN_KEYS | {"own/z": 1}
         (record,) = (await b.node.read("/status"))["failovers"]
-        assert record["parts"] == {"keys": {"stage": "returned", "count": 9, "pages": []}}
+        assert record["parts"]["keys"] == {"stage": "returned", "count": 9, "pages": []}
 
 
-@pytest.mark.long_except("9")
+@LONG
 @pytest.mark.parametrize("count", range(1, 15))
 async def test_a_second_loss_during_the_failback_sets_no_key_back(count):
     async with protected_regions(has_topics=False) as loss:
@@ -238,7 +245,7 @@ async def test_a_second_loss_during_the_failback_sets_no_key_back(count):
         assert await loss.held_keys(loss.a) == loss.keys
 
 
-@pytest.mark.long("test_a_second_loss_during_the_failback_sets_no_key_back")
+@LONG
 async def test_copies_stay_until_the_mirror_has_the_merged_keys():
     async with protected_regions(has_topics=False) as loss:
         await loss.lose()
@@ -263,3 +270,34 @@ async def test_a_node_serves_the_dump_but_not_to_a_region_that_must_not_have_it(
         monkeypatch.setattr("dwcp.client.http.get_json", with_login)
         assert '{"key": "jobs/next", "value": 7,' in await loss.run("kv dump --source a --region b")
         assert "no such log" in await loss.run("kv dump --source c --region b", 3)
+
+
+@LONG
+@pytest.mark.parametrize("count", [2, 4, 8, 13, 16, 19, 24, 42])
+async def test_all_parts_survive_a_second_loss_during_the_failback(count):
+    async with protected_regions() as loss:
+        a, b = loss.a, loss.b
+        await loss.lose()
+        await loss.kill()
+        await loss.run(FAILOVER)
+        await work_in_b(loss)
+        await loss.revive()
+        with killed_after(count):
+            await loss.run(FAILBACK)
+        await pause_s(5)
+        await loss.lose()
+        await loss.kill()
+        await loss.run(FAILOVER)
+        loss.produce(b, "orders", "again")
+        assert loss.unread(b, "billing", "orders") == "again"
+        assert await loss.held_keys(b) == loss.keys | OWN_KEYS
+        await loss.append(b, b"again")
+
+        await loss.revive()
+        await loss.run(FAILBACK)
+        assert loss.unread(a, "nobody", "orders") == "read unread away again"
+        assert loss.unread(a, "billing", "orders") == "again"
+        assert await loss.held_keys(a) == loss.keys
+        assert await loss.held_entries(a) == loss.entries
+        homes = await loss.homes(a)
+        assert homes == {"bill*": "a", "billing": "a", "viewers": "a", "auditors": "b"}
