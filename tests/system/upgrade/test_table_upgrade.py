@@ -1,0 +1,64 @@
+"""A table beside nodes of the previous release, as a peer and as a member of its own region."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from dwcp.client.http import post_json
+from tests.harness.asking import until_document
+from tests.harness.polling import eventually
+from tests.harness.regions import Regions, running
+from tests.harness.releases import CURRENT, SEVENTH, cached_release
+from tests.harness.simulated.nodes.world import LEAN
+from tests.harness.stock import StockKafka
+from tests.harness.upgrade.released_node import ReleasedNode, until_shown
+
+
+async def restart(region, number, release):
+    await region.nodes[number].stop()
+    region.nodes[number].release = release
+    await region.start_node(number)
+
+
+def contents(region, topic):
+    return [*itertools.chain(*StockKafka(region.broker.bootstrap).records(topic).values())]
+
+
+async def until_rows(region, count):
+    def has_rows():
+        return len({content.key for content in contents(region, "dwcp.table.orders")}) == count
+
+    await asyncio.to_thread(eventually, has_rows, f"{count} rows in {region.name}")
+
+
+@pytest.mark.long("simulation/test_tables.py, without an earlier release")
+async def test_an_old_peer_merges_rows_and_a_rollback_loses_no_offset(tmp_path, broker_pool):
+    old = cached_release(SEVENTH)
+    regions = Regions(
+        tmp_path, node_class=ReleasedNode, make_broker=broker_pool.lend, node_config=LEAN
+    )
+    east, west = regions.regions.values()
+    west.nodes[0].release = old
+    with running(regions):
+        kafka = StockKafka(east.broker.bootstrap)
+        kafka.create("orders")
+        kafka.write("orders", [(b"a", b'{"n":1}')], config={"linger.ms": 0})
+        await post_json(east.url, "/tables", {"topic": "orders"})
+        await until_document(west, "orders/a", {"n": 1})
+
+        east.nodes.append(regions.new_node("east", 2))
+        await restart(east, 1, old)
+        await until_shown(east, "/status", "until every node of the region is upgraded")
+        await east.nodes[0].stop()
+        kafka.write("orders", [(b"b", b'{"n":2}')], config={"linger.ms": 0})
+        await until_document(east.nodes[1], "orders/a", {"n": 1})
+        await east.nodes.pop().stop()
+        await east.start_node(0)
+        await until_rows(east, 2)
+        loaded = b"".join(content.value or b"" for content in contents(east, "dwcp.state"))
+        assert (loaded.count(b"orders/a"), loaded.count(b"orders/b")) == (1, 1)
+
+        await restart(west, 0, CURRENT)
+        await post_json(west.url, "/tables", {"topic": "orders"})
+        await until_rows(west, 2)
