@@ -73,13 +73,15 @@ def outages(
     ids = {row.get("id") for row in causes}
     for kind, region, since_ms, was_heard in sorted(silences):
         if (problem := problem_id(kind, region)) in ids:
+            held = holdings(region)
             yield {
-                **holdings(region),
+                **held,
                 "region": region,
                 "standby": standby,
                 "problem": problem,
                 "is_only_kafka": kind is ProblemKind.SOURCE_DOWN,
-                "since_ms": since_ms,
+                # Links are only sampled, so state may have arrived a little later.
+                "since_ms": max(since_ms, held.get("state_until_ms") or 0),
                 "was_heard": was_heard,
             }
 

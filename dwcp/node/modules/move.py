@@ -6,12 +6,12 @@ from functools import partial
 
 from connectors.retries import Retries
 from dwcp.node.module import Json, Module, Node, Server
+from dwcp.node.retirements import Retirements
 from streams.monitoring.problems import Problem
 from streams.move.monitoring import move_problems
 from streams.move.mover import Mover
 from streams.move.status import ENDED
 from streams.ownership.assignment import Member, Owner
-from streams.ownership.io.retirements import Retirements
 from streams.web.moves import add_routes
 from streams.web.region_moves import RegionMoves
 from streams.worker.app import departed, members

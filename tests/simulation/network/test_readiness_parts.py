@@ -57,6 +57,7 @@ async def test_keys_and_a_log_at_risk_are_named_and_the_topics_are_cut_over():
         await reported(west, topics="ready", logs="not mirrored", state="ready", keys="at risk")
         exit_code, text = await mirror_command(west, "readiness")
         assert exit_code == 0
+        assert "ready does not cover keys" in text
         assert "regional keys (1), east: at risk: they would be lost" in text
         assert (await mirror_command(west, "readiness", "--require=keys"))[0] == 1
 
