@@ -85,6 +85,13 @@ func (c *Client) submit(ctx context.Context, change TimedChange, options WriteOp
 		return WriteResult{}, err
 	}
 	isDemanded := len(header) > 0
+	// Repeating a timed put changes nothing, and a key would cost a transaction and bytes on every link.
+	if isTimedPut := !change.Time.IsZero() && change.Change.Document != nil; isTimedPut && !isDemanded {
+		put := writeRequest(change, options.After, nil)
+		put.isIdempotent = c.RetryFor >= 0
+		answer, err := ask[written](ctx, c, put)
+		return answer.result(), err
+	}
 	if options.IdempotencyKey == "" && c.RetryFor >= 0 {
 		header.Set("Idempotency-Key", rand.Text())
 	}
