@@ -143,7 +143,7 @@ func (a *Adapter[L, T]) RecoverFromPartition(ctx context.Context, clusters []str
 	defer cancel()
 	return forEach(clusters, func(cluster string) error {
 		if err := a.config.Client.Connect(ctx, cluster); err != nil {
-			return err
+			return fmt.Errorf("novacron: taking %q back in: %w", cluster, err)
 		}
 		return a.await(ctx, cluster, checkRoute)
 	})
