@@ -244,7 +244,7 @@ def _translate(translation: Translation, model: type[Section], entry: Entry) -> 
                 translation.put(origin, setting, off)
     elif key in _CONVERSIONS:
         _convert(translation, entry)
-    elif key in ORIGINAL_KEYS:
+    elif key in ORIGINAL_KEYS and (key in DEMANDS or origin.removeprefix("dwcp.") == key):
         translation.warnings.append(f"{origin} has no effect; {ORIGINAL_KEYS[key]}")
     elif key not in DEMANDS or key in ADVICE:
         _pass_over(translation, model, entry)
@@ -279,10 +279,11 @@ def _convert(translation: Translation, entry: Entry) -> None:
 def _pass_over(translation: Translation, model: type[Section], entry: Entry) -> None:
     """Warn of a key that sets nothing. Raise `ValueError` if it is probably a slip."""
     origin, key, value = entry
-    if key not in ADVICE:
+    advice = ADVICE.get(key) or ORIGINAL_KEYS.get(key)
+    if advice is None:
         _require_no_slip(model, key)
     if is_protective(key):
-        protective = [] if key in ADVICE else [origin]
+        protective = [] if advice else [origin]
     else:
         protective = list(islice(protective_keys(origin, value), _NAMED_MAX))
     remedy = (
@@ -291,7 +292,7 @@ def _pass_over(translation: Translation, model: type[Section], entry: Entry) -> 
     )
     translation.problems += (ConfigError(name, "***", remedy) for name in protective)
     if not protective:
-        advice = ADVICE.get(key, "DWCP does not read this key")
+        advice = advice or "DWCP does not read this key"
         translation.warnings.append(f"{origin} has no effect; {advice}")
 
 

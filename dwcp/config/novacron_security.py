@@ -14,11 +14,15 @@ from dwcp.config.novacron_values import seconds
 from schemas.addresses import split_address
 
 _PROTECTIVE: Final = re.compile(
-    r"(^|_)(m?tls|ssl|ca|jwt|rbac|acls?|mfa|sasl|cors|plain|psk|hmac|pbft|bft)(_|$)"
+    r"(^|[_.])(ca|jwt|rbac|acls?|mfa|sasl|cors|plain|psk|hmac|pbft|bft)([_.]|$)"
+    r"|(^|[_.])([md]?tls|ssl)|wireguard|ipsec|vpn|kerberos|oidc|saml|ldap"
     r"|(api|private|public|shared)_?key|key_(file|path|rotation)|cert|auth|token|secret|passw"
     r"|credential|encrypt|cipher|secur|audit|byzantine|trust|verif|signature|signing|pinning"
     r"|allow|deny|whitelist|blacklist|firewall|rate_limit|network_policy"
     r"|residency|compliance|members_only|replicated"
+)
+_PROTECTIVE_PROTOCOL: Final = re.compile(
+    r"([a-z]+[-_+])?([md]?tls|ssl|quic|wireguard|ipsec|[a-z]?bft|byzantine)([-_+v\d][\w.]*)?"
 )
 _LOOPBACK: Final = re.compile(r"localhost|127(\.\d+){3}|::1")
 
@@ -188,8 +192,10 @@ def is_protective(name: str) -> bool:
 
 
 def protective_keys(origin: str, value: Any) -> Iterator[str]:
-    """Yield the outermost keys below `origin` that sound like safeguards."""
-    if isinstance(value, dict | list):
+    """Yield the outermost keys below `origin` whose names or values sound like safeguards."""
+    if isinstance(value, str) and _PROTECTIVE_PROTOCOL.fullmatch(value.lower()):
+        yield origin
+    elif isinstance(value, dict | list):
         for name, child in value.items() if isinstance(value, dict) else enumerate(value):
             if is_protective(str(name)):
                 yield f"{origin}.{name}"
