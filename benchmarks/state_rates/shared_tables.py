@@ -59,6 +59,7 @@ async def measure_costs(
         wrong = totals.pop("wrong")
         figures = {key: round(total / change_count, 1) for key, total in totals.items()}
         rows.append({"name": name, "fleet": FLEET_SIZE, **figures, "wrong": wrong})
+        progress(f"{name}: {figures}")
     return rows
 
 
@@ -91,8 +92,9 @@ async def measure_load(row_count: int, partition_count: int) -> Row:
 
 async def _measure_puts(fleet: Fleet, vms: Sequence[str], partition_count: int) -> Row:
     async with two_regions(1, partition_count, None) as regions:
-        await regions.write(fleet.messages(Shape.PUT, fleet.ids), fleet.change_count)
-        messages = fleet.messages(Shape.PUT, vms)
+        messages = await asyncio.to_thread(fleet.messages, Shape.PUT, fleet.ids)
+        await regions.write(messages, fleet.change_count)
+        messages = await asyncio.to_thread(fleet.messages, Shape.PUT, vms)
         before = _counters(regions)
         await regions.write(messages, fleet.change_count)
         totals = _since(before, regions)
@@ -106,20 +108,25 @@ async def _measure_rows(
         encode = await _avro_writer(regions.origin, fleet) if is_avro else str.encode
         known_count = FLEET_SIZE + is_avro  # the schema is an entity too
 
+        def changes_of(changed: Sequence[str]) -> list[Message]:
+            """Call it in a thread, because the link's proxy runs in this event loop."""
+            return [Message(vm.encode(), encode(fleet.move(vm))) for vm in changed]
+
         async def write(messages: Sequence[Message], change_count: int) -> None:
             await asyncio.to_thread(produce, regions.producer, TOPIC, messages)
             await regions.settle(change_count)
 
         for region in (regions.origin, regions.peer):
             await _declare(region)
-        await write([Message(vm.encode(), encode(fleet.move(vm))) for vm in fleet.ids], known_count)
-        messages = [Message(vm.encode(), encode(fleet.move(vm))) for vm in vms]
+        await write(await asyncio.to_thread(changes_of, fleet.ids), known_count)
+        messages = await asyncio.to_thread(changes_of, vms)
         before = _counters(regions)
         await write(messages, known_count + len(vms))
         totals, wrong = _since(before, regions), {}
         for region in (regions.origin, regions.peer):
             values = await asyncio.to_thread(_published, region, partition_count)
-            if count := fleet.wrong_count(await _decoded(region, values, is_avro=is_avro)):
+            rows = await _decoded(region, values, is_avro=is_avro)
+            if count := await asyncio.to_thread(fleet.wrong_count, rows):
                 wrong[f"{region.name} {TABLES}{TOPIC}"] = count
         return totals | {"wrong": wrong}
 
