@@ -164,7 +164,7 @@ async def test_pages_of_elsewhere_cannot_kill(cluster, stand_ins):
     add_demo(app, cluster.control_url)
     async with TestClient(TestServer(app)) as node:
         for url in (node.make_url("/demo/regions"), f"{cluster.control_url}/regions"):
-            for headers in ({"Origin": "http://example.com"}, {"Host": "example.com"}):
+            for headers in ({"Origin": "http://eu.example.com"}, {"Host": "eu.example.com"}):
                 async with node.session.post(url, json=KILL_EAST, headers=headers) as answer:
                     assert answer.status == 403
         assert stand_ins.codes("east") == [None] * 3
