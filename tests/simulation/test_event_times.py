@@ -12,9 +12,14 @@ from dwcp_client import DwcpError, FakeClient
 
 from connectors.log import NewRecord
 from connectors.producer import ProducerSettings, StateProducer
+from connectors.producing.batch_sender import batch_record
+from schemas.clocks import pack_stamp
 from schemas.errors import InvalidChangeError
+from schemas.event_times import TIMED
 from schemas.partitioning import partition_of
+from schemas.registry import decode_event
 from streams import topics
+from streams.state.records.dead_letters import replayed
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 
 CHANGES = [
@@ -154,3 +159,78 @@ async def test_limits_and_untimed_writes(merge_rules):
         record = NewRecord(b"vm", value.encode())
         await east.open_log().append(topics.STATE, partition_of("vm", 4), [record])
         await world.until(lambda: has_dead_letters(east), 5, "dead letter")
+
+
+@pytest.mark.parametrize("merge_rules", [1, 2])
+async def test_a_conditional_write_takes_effect_or_fails(merge_rules):
+    async with world_of(["east"], merge_rules) as world:
+        await world.start()
+        node = await world.enter_async_context(world["east"].client())
+        for client in (node, FakeClient(merge_rules=merge_rules)):
+            await client.put("vm", {"host": "h1"}, if_absent=True, event_time=ago(seconds=8))
+            etag = (await client.get("vm", token=await client.patch("vm", {"/n": 1}))).etag
+            with pytest.raises(DwcpError, match="give a later event_time"):
+                await client.put("vm", {"host": "h2"}, if_match=etag, event_time=ago(seconds=9))
+            await asyncio.sleep(1)
+            await client.delete("vm", if_match=etag, event_time=ago())
+            with pytest.raises(DwcpError, match="give a later event_time"):
+                await client.put("vm", {"host": "h3"}, if_absent=True, event_time=ago(seconds=5))
+            await asyncio.sleep(1)
+            with pytest.raises(DwcpError, match="put it"):
+                await client.patch("vm", {"/host": "h4"}, if_absent=True, event_time=ago())
+            token = await client.put("vm", {"host": "h5"}, if_absent=True, event_time=ago())
+            assert (await client.get("vm", token=token)).document == {"host": "h5"}
+
+
+async def test_a_patch_with_a_lifetime_may_overtake_its_put():
+    async with world_of(["east", "west"], 2) as world:
+        await world.start()
+        east, west = [await world.enter_async_context(region.client()) for region in world]
+        for entity in ("before", "after", "untimed", "none"):
+            await east.delete(entity, event_time=ago(seconds=9))
+            await east.patch(entity, {"/n": 2}, ttl_s=60, event_time=ago(seconds=7))
+        await east.patch("none", {"/n": 1}, ttl_s=1, event_time=ago(seconds=10))
+        with pytest.raises(DwcpError):
+            await east.patch("none", {}, ttl_s=60, event_time=ago())
+
+        await east.put("before", {"n": 1}, ttl_s=90, event_time=ago(seconds=8))
+        await east.put("after", {"n": 3}, event_time=ago(seconds=6))
+        await east.put("untimed", {"n": 3})
+        await asyncio.sleep(2)
+
+        for client in (east, west):
+            shown = {name: await client.get(name) for name in ("before", "after", "untimed")}
+            assert {name: (one.document["n"], one.ttl_s) for name, one in shown.items()} == {
+                "before": (2, 60),
+                "after": (3, None),
+                "untimed": (3, None),
+            }
+        await asyncio.sleep(60)
+        assert (await west.get("none", with_absence=True)).absence == "deleted"
+        assert await documents(west, ["before", "after", "untimed"]) == [None, {"n": 3}, {"n": 3}]
+
+
+@pytest.mark.parametrize(
+    ("ahead_ms", "is_kept"), [(-9, True), (0, True), (400, True), (900, False)]
+)
+def test_a_replayed_dead_letter_keeps_its_event_time(ahead_ms, is_kept):
+    now_ms = 1_800_000_000_000
+    change = {
+        "change_id": f"vms/1{TIMED}",
+        "entity_id": "vm",
+        "entity_type": "",
+        "operation": "put",
+        "document": "{}",
+        "deltas": [],
+        "origin_region": "east",
+        "hybrid_timestamp": pack_stamp(now_ms + ahead_ms, 7),
+    }
+    value = batch_record("vms", [change], []).value
+    letter = {"origin_region": "east", "value": value, "value_bytes": len(value)}
+    letter |= {"record_time_ms": now_ms, "partition": 0, "offset": 0}
+
+    ((_, record),) = replayed(letter, "east", 1, now_ms + 5_000)
+
+    (copied,) = decode_event(record.value)[1]["changes"]
+    expected = change["hybrid_timestamp"] if is_kept else pack_stamp(now_ms)
+    assert copied["hybrid_timestamp"] == expected

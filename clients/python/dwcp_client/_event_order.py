@@ -52,6 +52,13 @@ class OrderedEntity:
         """Tell whether a write has a later event than this one."""
         return time_s is not None and bool(self._writes) and time_s < self._writes[-1].time_s
 
+    def require_effect(self, time_s: float, *, is_patch: bool) -> None:
+        """Raise `DwcpError` for a conditional write that may stay hidden."""
+        if is_patch and not self.current.is_unknown and self.current.read() is None:
+            raise DwcpError("Conflict", "it was deleted, which hides a patch; put it", 409)
+        if self._writes and time_s <= self._writes[-1].time_s:
+            raise DwcpError("Conflict", "with a condition, give a later event_time, or none", 409)
+
     def put(self, document: Document | None, time_s: float | None = None) -> None:
         """Write the document; None deletes it."""
         self._add(document, None, time_s)

@@ -219,6 +219,9 @@ class FakeClient(Writes):
         etags = (None, "*", current.etag, current.content_etag) if current else (None,)
         if headers.get("If-Match") not in etags or (current and "If-None-Match" in headers):
             raise DwcpError("PreconditionFailed", f"{entity!r} is not as expected", 412)
+        is_conditional = not headers.keys().isdisjoint({"If-Match", "If-None-Match"})
+        if is_conditional and time_s is not None and entity in self._entities:
+            self._entities[entity].require_effect(time_s, is_patch="document" not in change)
         token = str(len(self._changes))
         if self._has_effect(entity, change, deltas) or time_s is not None:
             self._apply(entity, change, deltas, time_s)

@@ -7,6 +7,7 @@ from connectors.log import LogRecord, NewRecord
 from schemas.changes import AGE_MS_MAX, DRIFT_MS_MAX, LATE
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import DwcpError, InvalidChangeError
+from schemas.event_times import TIMED
 from schemas.partitioning import partition_of
 from schemas.registry import Record, decode_event, encode_event
 
@@ -74,7 +75,8 @@ def replayed(
     """Return what to write into `dwcp.state` to try a letter's changes again, with partitions.
 
     A change keeps its time and what it had seen, so that it does not win over what was written
-    since; one whose clock was ahead takes the time when Kafka appended it. `now_ms` is Kafka's.
+    since; one whose clock was ahead takes the time when Kafka appended it. An event's time stays
+    if it was within its limit, because other events are ordered against it. `now_ms` is Kafka's.
 
     Raises:
         InvalidChangeError: It cannot be written again: why, and what else to do.
@@ -127,12 +129,15 @@ def _mended(change: dict[str, Any], region: str, record_time_ms: int) -> dict[st
         )
     appended = record_time_ms << 16
     stamp = change["hybrid_timestamp"]
+    is_timed = stamp is not None and change["change_id"].endswith(TIMED)
+    if not (is_timed and stamp_wall_ms(stamp) <= record_time_ms + DRIFT_MS_MAX):
+        stamp = appended if stamp is None else min(stamp, appended)
     return {
         **change,
         "change_id": change["change_id"].removesuffix(LATE) + LATE,
         "origin_region": region,
         "base_version": None,
-        "hybrid_timestamp": appended if stamp is None else min(stamp, appended),
+        "hybrid_timestamp": stamp,
     }
 
 

@@ -294,7 +294,9 @@ def _is_hidden_event(entity: Entity, change: StateChange, version: Version) -> b
 
     That is no reason to refuse it. After a tombstone, an earlier event's put may yet arrive.
     """
-    if not is_timed(change) or change["operation"] != "patch" or TTL in change:
+    if not is_timed(change) or change["operation"] != "patch":
+        return False
+    if TTL in change and (entity.exists or not change["deltas"]):  # a renewal needs its review
         return False
     if entity.version is None or not only_overwrites(change):
         return False

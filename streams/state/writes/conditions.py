@@ -5,6 +5,7 @@ from typing import Final
 import xxhash
 
 from schemas.errors import ConflictError, PreconditionFailedError
+from schemas.event_times import EVENT_TIME, event_stamp
 from streams.state.crdt.entity import FINGERPRINT_MASK, Entity
 from streams.state.writes.requests import Change, Guards
 
@@ -44,6 +45,18 @@ def check_condition(guards: Guards, entity: Entity, change: Change) -> None:
         raise PreconditionFailedError(f"{name}: there is none in this region")
     elif not _matches(entity, guards.if_match):
         raise PreconditionFailedError(f"{name}: it has changed since that ETag; read it again")
+    if EVENT_TIME in change.written:
+        _require_effect(name, entity, change)
+
+
+def _require_effect(name: str, entity: Entity, change: Change) -> None:
+    """Refuse an event that may stay hidden: the next writer's condition would then hold too."""
+    if change.is_patch and entity.hidden_until >= 0 and not entity.exists:
+        raise ConflictError(f"{name}: it was deleted, which hides a patch; put it")
+    newest = entity.newest
+    if newest is not None and event_stamp(change.written[EVENT_TIME]) <= newest.stamp:
+        remedy = f"with a condition, give a later {EVENT_TIME}, or none"
+        raise ConflictError(f"{name}: it has a write that is no earlier than this event; {remedy}")
 
 
 def _matches(entity: Entity, if_match: str) -> bool:
