@@ -198,7 +198,7 @@ def test_what_is_not_taken_as_written_gets_a_warning(text, warning):
         ("security.trusted_nodes", ["a"], ""),
         ("security.encryption.enable_at_rest", True, ""),
         ("security.encryption.enable_in_transit", True, "kafka: {bootstrap: 'broker:1'}"),
-        ("security.enable_encryption", True, "web: {regions: {us: 'http://us:1'}}"),
+        ("security.enable_encryption", True, "web: {regions: {us: 'http://eu.example.com:1'}}"),
         ("security.encryption.algorithm", "sm4", ""),
         ("security.encryption.key_rotation", "1h", ""),
         ("security.auditing", {"enabled": True}, ""),
