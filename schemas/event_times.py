@@ -21,7 +21,7 @@ TIMED: Final = f"+event{LATE}"
 """Ends the id of a timed change."""
 EVENT_AGE_MS_MAX: Final = AGE_MS_MAX - 60_000  # leaves a checked change the time to be appended
 
-_NS_PER_COUNT: Final = 32  # counts stay below 31,250, and those from 32,768 are an erasure's
+_NS_PER_COUNT: Final = 128  # counts from 8,192 mark the rows of tables, and erasures
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _RFC_3339: Final = re.compile(
     r"(?P<seconds>\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d)"

@@ -14,7 +14,7 @@ import (
 // These follow schemas/event_times.py.
 const (
 	timedSuffix   = "+event+late" // of a change's id
-	nanosPerCount = 32            // so that counts stay below those of erasures
+	nanosPerCount = 128           // so that counts stay below those of tables and erasures
 	maxEventAhead = 500 * time.Millisecond
 	maxEventAge   = 7*24*time.Hour - time.Minute
 )
@@ -25,7 +25,7 @@ var arrayIndex = regexp.MustCompile(`/([0-9]+|-)(/|$)`)
 // document or field, the later event wins, in whatever order and region they are sent.
 //
 // It can have a Document, Delete, Patch, Remove and TTL, and no path with an array index.
-// Time may be 500 ms ahead of Kafka's clock and seven days behind it. It counts to 32 ns, so if
+// Time may be 500 ms ahead of Kafka's clock and seven days behind it. It counts to 128 ns, so if
 // your events have a coarser time, add a sequence number in microseconds.
 type TimedChange struct {
 	Change Change

@@ -33,7 +33,7 @@ def test_an_event_time_is_a_late_stamp_below_those_of_erasures():
     _, change = decode_event(bytes.fromhex(VECTORS["timed"]["avro"]))
 
     assert change["hybrid_timestamp"] == event_stamp(VECTORS["timed"]["event_time"])
-    assert divmod(change["hybrid_timestamp"], 1 << 16) == (1_798_902_245_123, 31_249)
+    assert divmod(change["hybrid_timestamp"], 1 << 16) == (1_798_902_245_123, 7_812)
     assert not is_erasing(change["hybrid_timestamp"])
     assert is_timed(change)
 
