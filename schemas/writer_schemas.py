@@ -37,6 +37,7 @@ class WriterSchema(NamedTuple):
 
     Attributes:
         text: For Avro, JSON with full names and without docs, so that equal schemas have one text.
+            For JSON Schema, the registry's text; empty if it refers to others.
     """
 
     text: str
@@ -46,7 +47,7 @@ class WriterSchema(NamedTuple):
     def of(cls, text: str, references: Iterable[str] = (), schema_type: str = "AVRO") -> Self:
         """Join a schema with those that it refers to, each of which follows its own references."""
         if schema_type != Format.AVRO:
-            return cls("", Format.JSON if schema_type == Format.JSON else Format.OTHER)
+            return cls(text, Format.JSON) if schema_type == Format.JSON else cls("", Format.OTHER)
         definitions: dict[str, Type] = {}
         try:
             for reference in references:

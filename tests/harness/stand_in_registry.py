@@ -17,11 +17,13 @@ class StandInRegistry:
         hidden: Ids that the replica which answers does not know yet.
         is_silent: It answers only after a client has given up.
         delay_s: Of each answer.
+        invalid_words: A client cannot register a schema that has one of them.
     """
 
     def __init__(self):
         self.url = ""
         self.hidden = set()
+        self.invalid_words = set()
         self.delay_s = 0
         self.is_read_only = self.is_silent = False
         self.lose_data()
@@ -29,10 +31,12 @@ class StandInRegistry:
     def lose_data(self):
         self.schemas, self.subjects = [], defaultdict(list)
 
-    def register(self, subject, text, references=()):
+    def register(self, subject, text, references=(), schema_type=None):
         """Return the id; `references` are subjects, of which the first version is meant."""
         listed = [{"name": name, "subject": name, "version": 1} for name in references]
         schema = {"schema": text, "references": listed}
+        if schema_type:
+            schema["schemaType"] = schema_type
         if schema not in self.schemas:
             self.schemas.append(schema)
         number = self.schemas.index(schema) + 1
@@ -55,8 +59,7 @@ class StandInRegistry:
             case "POST", _ if self.is_read_only:
                 return _error(40301)
             case "POST", ["subjects", subject, "versions"]:
-                text = (await request.json())["schema"]
-                return web.json_response({"id": self.register(subject, text)})
+                return self._post(subject, await request.json())
             case "GET", ["schemas", kind, name]:
                 return self._schema(int(name) if kind == "ids" else UUID(name).int)
             case "GET", ["subjects", subject, *_] if self.hidden >= {*self.subjects[subject]}:
@@ -66,6 +69,12 @@ class StandInRegistry:
             case "GET", ["subjects", subject, "versions", version]:
                 return self._schema(self.subjects[subject][int(version) - 1])
         return _error(40401)
+
+    def _post(self, subject, body):
+        if any(word in body["schema"] for word in self.invalid_words):
+            return _error(42201)
+        number = self.register(subject, body["schema"], schema_type=body.get("schemaType"))
+        return web.json_response({"id": number})
 
     def _schema(self, number):
         if number in self.hidden or not 0 < number <= len(self.schemas):

@@ -170,13 +170,16 @@ class Registry:
             schema_id = int(found["id"])
         return schema_id
 
-    async def publish(self, subject: str, schema_text: str) -> int | None:
-        """Register an Avro schema under a subject of DWCP's own; return its id, or None if denied.
+    async def publish(
+        self, subject: str, schema_text: str, format_: Format = Format.AVRO
+    ) -> int | None:
+        """Register a schema under a subject of DWCP's own; return its id, or None if denied.
 
         If it is refused as incompatible, the subject's compatibility is set to `NONE`.
         """
+        body = {"schema": schema_text} | ({} if format_ is Format.AVRO else {"schemaType": format_})
         try:
-            return await self._register(subject, {"schema": schema_text}, is_copy=True)
+            return await self._register(subject, body, is_copy=True)
         except _DeniedError:
             return None
         except (KeyError, TypeError, ValueError) as error:
@@ -234,6 +237,8 @@ class Registry:
 
         if schema_type == Format.AVRO and not await gather(answer):
             return None
+        if schema_type == Format.JSON and answer.get("references"):
+            return WriterSchema("", Format.JSON)
         return WriterSchema.of(answer["schema"], texts.values(), schema_type)
 
     async def _apicurio_schema(self, name: SchemaName) -> WriterSchema | None:

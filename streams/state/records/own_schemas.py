@@ -11,7 +11,7 @@ from schemas.errors import SchemaRegistryError
 from schemas.framing import IdKind, SchemaName, frame
 from schemas.input_forms import change_schemas
 from schemas.registry import FOLDER, Record, encode_event
-from schemas.writer_schemas import WriterSchema, is_same_encoding
+from schemas.writer_schemas import Format, WriterSchema, is_same_encoding
 from streams import topics
 from streams.state.records.known_schemas import KnownSchemas
 
@@ -37,8 +37,10 @@ class SchemaSource(Protocol):
         """Return the latest schemas of a subject, by id."""
         ...
 
-    async def publish(self, subject: str, schema_text: str) -> int | None:
-        """Register an Avro schema under a subject of ours; return its id, or None if denied."""
+    async def publish(
+        self, subject: str, schema_text: str, format_: Format = Format.AVRO
+    ) -> int | None:
+        """Register a schema under a subject of ours; return its id, or None if denied."""
         ...
 
 

@@ -203,7 +203,7 @@ def test_names_of_shapes_never_change():
         {"format": "avro", "schema": ["null"]},
         {"format": "avro", "schema": '{"type":"fixed","name":"F","size":"1"}'},
         {"format": "connect", "schema": '{"type":"object"}'},
-        {"format": "json", "schema": '"int"'},
+        {"format": "json", "schema": 1},
         {"format": "json", "members": [1]},
         {"format": "json", "members": ["\ud800"]},
         {"format": "json", "traits": ["later"]},

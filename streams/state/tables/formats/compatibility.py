@@ -34,6 +34,8 @@ def is_compatible(one: Shape, other: Shape) -> bool:
     """Tell whether two shapes of values have one format, and either can read the other's data."""
     if one.encoding is not other.encoding or bool(one.codec) != bool(other.codec):
         return False
+    if bool(one.schema) != bool(other.schema):  # only one of them has an id before its data
+        return False
     if not one.codec:
         return (Trait.WRAPPED in one.traits) == (Trait.WRAPPED in other.traits)
     if one.definition == other.definition:

@@ -16,7 +16,13 @@ from streams.state.tables.formats import connect, exact_json
 from streams.state.tables.formats.codecs import Codec, Outline
 from streams.state.tables.formats.errors import MisfitError, UnfitRowError, unreadable
 from streams.state.tables.formats.exact_json import JSON_ERRORS, Style
-from streams.state.tables.formats.readings import Reading, read_payload, unframed
+from streams.state.tables.formats.readings import (
+    FramedJson,
+    Reading,
+    is_json,
+    read_payload,
+    unframed,
+)
 from streams.state.tables.formats.shapes import TEXT, Encoding, Shape, Trait, shape_of
 
 _SORTED: Final = Style(is_sorted=True)
@@ -42,6 +48,8 @@ def read_key(data: bytes | None, headers: Headers, schemas_of: SchemasOf) -> tup
         raise unreadable(_NULL_KEY)
     try:
         found = unframed(data, headers, schemas_of, "key")
+        if isinstance(found, FramedJson):
+            return _read_framed(found)
         return _typed_key(found) if isinstance(found, Reading) else _read_unframed(found)
     except JSON_ERRORS:
         raise unreadable(_BINARY_KEY) from None
@@ -51,13 +59,20 @@ def write_key(text: str, shape: Shape) -> bytes:
     """Return the key with that text in a shape, without framing; raises `UnfitRowError`."""
     try:
         if shape.encoding is Encoding.TEXT:
-            return text.encode()
+            return _write_text(text, shape)
         return _write_typed(text, shape, shape.codec) if shape.codec else _write_json(text, shape)
     except MisfitError as misfit:
         fault = misfit.describe("the key")
     except (*JSON_ERRORS, UnfitDataError):
         fault = "the key is no valid Unicode, or is nested too deep"
     raise UnfitRowError(f"{fault}: give the keys the same fields and types in all regions")
+
+
+def _read_framed(found: FramedJson) -> tuple[str, Shape]:
+    text, shape = _read_unframed(found.data)
+    if shape.encoding is Encoding.CONNECT:
+        return text, shape
+    return text, shape_of(shape.encoding, found.schema, shape.members, *shape.traits)
 
 
 def _read_unframed(data: bytes) -> tuple[str, Shape]:
@@ -136,6 +151,12 @@ def _label(outline: Outline) -> str:
     """Return what precedes the text of a record's only member."""
     main = _main_field(outline)
     return "" if main in (None, "id") else f"{main}="
+
+
+def _write_text(text: str, shape: Shape) -> bytes:
+    if shape.schema and not is_json(text.encode()):
+        raise MisfitError("is no JSON, but the keys here are")
+    return text.encode()
 
 
 def _write_typed(text: str, shape: Shape, codec: Codec) -> bytes:

@@ -21,7 +21,17 @@ class Reading(NamedTuple):
     shape: Shape
 
 
-def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) -> Reading | bytes:
+class FramedJson(NamedTuple):
+    """JSON, and the JSON Schema that its framing has named; that is empty if it cannot travel."""
+
+    data: bytes
+    schema: str
+
+
+Unframed = Reading | FramedJson | bytes
+
+
+def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) -> Unframed:
     """Read a "key" or "value" if it is Avro; else return it without any framing.
 
     Raises:
@@ -32,7 +42,7 @@ def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) ->
     ways = framings(data, headers, is_key=part == "key")
     if not ways or _is_json_object(data):  # a header may be left over from another record
         return data
-    readings: list[Reading | bytes] = []
+    readings: list[Reading | FramedJson] = []
     misfit: EventError | None = None
     for way in ways:
         for writer in schemas_of(way.schema):
@@ -47,7 +57,8 @@ def unframed(data: bytes, headers: Headers, schemas_of: SchemasOf, part: str) ->
             f"{ways[0].schema} stands for several schemas, which read the {part} differently: "
             "register the producer's schema under a new id, for example with another doc"
         )
-    return readings[0]
+    # Earlier releases have noted a JSON Schema without its text.
+    return max(readings, key=lambda one: isinstance(one, FramedJson) and bool(one.schema))
 
 
 def read_payload(schema: str, payload: Any, part: str) -> Reading:
@@ -64,12 +75,12 @@ def read_payload(schema: str, payload: Any, part: str) -> Reading:
     return Reading(value, shape_of(Encoding.CONNECT, schema, None, *traits))
 
 
-def _read(payload: bytes, writer: WriterSchema) -> Reading | bytes:
+def _read(payload: bytes, writer: WriterSchema) -> Reading | FramedJson:
     if writer.format is Format.AVRO:
         value = avro_codec(writer.text).decode(payload)
         return Reading(value, shape_of(Encoding.AVRO, writer.text))
-    if writer.format is Format.JSON and _is_json(payload):
-        return payload
+    if writer.format is Format.JSON and is_json(payload):
+        return FramedJson(payload, writer.text)
     raise UnfitDataError
 
 
@@ -92,16 +103,17 @@ def _misfit(way: Framing, writer: WriterSchema, part: str, error: UnfitDataError
     return unreadable(text, str(error))
 
 
-def _content(reading: Reading | bytes) -> bytes:
+def _content(reading: Reading | FramedJson) -> bytes:
     """Return a reading as bytes, in which 1, 1.0 and true differ."""
-    return reading if isinstance(reading, bytes) else exact_json.dump(reading.value)
+    return reading.data if isinstance(reading, FramedJson) else exact_json.dump(reading.value)
 
 
 def _is_json_object(data: bytes) -> bool:
-    return data.lstrip().startswith(b"{") and _is_json(data)
+    return data.lstrip().startswith(b"{") and is_json(data)
 
 
-def _is_json(data: bytes) -> bool:
+def is_json(data: bytes) -> bool:
+    """Tell whether data is one JSON value."""
     try:
         exact_json.load(data)
     except JSON_ERRORS:

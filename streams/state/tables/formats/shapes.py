@@ -8,7 +8,7 @@ import json
 from typing import Any, Final, Self
 
 from schemas.errors import EventError
-from schemas.writer_schemas import WriterSchema
+from schemas.writer_schemas import Format, WriterSchema
 from streams.state.tables.formats.avro import avro_codec
 from streams.state.tables.formats.codecs import SCHEMA_ERRORS, Codec
 from streams.state.tables.formats.connect import NO_SCHEMA, connect_codec
@@ -42,7 +42,7 @@ class Shape:
     """How a key or a value was written. Python keeps the hash of its text, so hashing is cheap.
 
     Attributes:
-        definition: The text of its Avro or Connect schema.
+        definition: The text of its Avro or Connect schema; for text and JSON, of a JSON Schema.
         members: The names in a key that is a JSON object without a schema, in their order.
     """
 
@@ -93,7 +93,10 @@ class Shape:
     @functools.cached_property
     def schema(self) -> WriterSchema | None:
         """The schema whose id must precede the data."""
-        return WriterSchema(self.definition) if self.encoding is Encoding.AVRO else None
+        if not self.definition or self.encoding is Encoding.CONNECT:
+            return None
+        is_avro = self.encoding is Encoding.AVRO
+        return WriterSchema(self.definition, Format.AVRO if is_avro else Format.JSON)
 
     @functools.cached_property
     def codec(self) -> Codec | None:
@@ -106,11 +109,11 @@ class Shape:
         return connect_codec(self.definition, has_numeric_decimals=is_numeric)
 
     def _check(self, described: Any) -> None:
-        has_schema = self.encoding in (Encoding.AVRO, Encoding.CONNECT)
+        needs_schema = self.encoding in (Encoding.AVRO, Encoding.CONNECT)
         if self.to_json() != described or type(self.definition) is not str:
             raise ValueError("it has unknown members, or members of other types")
         json.dumps(described, ensure_ascii=False).encode()  # it may have half a surrogate pair
-        if has_schema != bool(self.definition) or (self.codec and self.members is not None):
+        if (needs_schema and not self.definition) or (self.codec and self.members is not None):
             raise ValueError("its members do not go together")
 
 

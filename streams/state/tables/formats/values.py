@@ -12,7 +12,7 @@ from streams.state.tables.declarations import Envelope
 from streams.state.tables.formats import connect, debezium, exact_json
 from streams.state.tables.formats.errors import MisfitError, UnfitRowError, unreadable
 from streams.state.tables.formats.exact_json import JSON_ERRORS
-from streams.state.tables.formats.readings import Reading, read_payload, unframed
+from streams.state.tables.formats.readings import FramedJson, Reading, read_payload, unframed
 from streams.state.tables.formats.shapes import JSON, Encoding, Shape, Trait, shape_of
 
 Row = tuple[str, Shape]
@@ -42,6 +42,10 @@ def read_value(
         return None
     try:
         found = unframed(data, headers, schemas_of, "value")
+        if isinstance(found, FramedJson):
+            if found.schema and envelope is Envelope.NONE:
+                return _untyped_row(found.data, shape_of(Encoding.JSON, found.schema))
+            found = found.data
         if isinstance(found, bytes):
             found = found.removeprefix(BOM_UTF8)  # .NET's writers add it
         if envelope is Envelope.NONE:
@@ -68,7 +72,8 @@ def write_value(document: str, shape: Shape) -> bytes:
         if Trait.WRAPPED in shape.traits:
             _unwrapped(exact_json.load(data))
             data = exact_json.member_text(data, _VALUE)
-        return connect.enveloped(connect.NO_SCHEMA.encode(), data) if shape.definition else data
+        is_enveloped = shape.encoding is Encoding.CONNECT
+        return connect.enveloped(connect.NO_SCHEMA.encode(), data) if is_enveloped else data
     except MisfitError as misfit:
         fault = misfit.describe("the row")
     except JSON_ERRORS:

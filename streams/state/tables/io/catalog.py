@@ -44,6 +44,7 @@ class ShapeCatalog:
         self._output = TABLES + topic
         self._used: dict[str, UsedShape] = {}
         self._ids: dict[tuple[Part, WriterSchema], int] = {}
+        self._failed: dict[tuple[Part, WriterSchema], None] = {}  # to register; the latest last
         self.shapes = self._indexed()
 
     def learn(self, name: str, value: Any) -> None:
@@ -79,6 +80,19 @@ class ShapeCatalog:
         """Return a schema's id in our registry; None until `register` has got one."""
         return self._ids.get((part, schema))
 
+    def key_schemas(self, name: SchemaName) -> list[WriterSchema]:
+        """Return what an id in a key of the output may stand for: any, if it is a former one."""
+        known = self._schemas(Part.KEY)
+        ids = {one: str(self.schema_id(Part.KEY, one)) for one in known}
+        return [one for one in known if ids[one] == name.identifier] or known
+
+    async def tell_keys_apart(self) -> None:
+        """Have the ids without which `key_schemas` could take one row's key for another's."""
+        if len(self._schemas(Part.KEY)) > 1:
+            for schema in self._publishable(Part.KEY):
+                if self.schema_id(Part.KEY, schema) is None:
+                    await self._register(Part.KEY, schema)
+
     async def exchange(self, owned: OwnedPartition, entity_ids: Iterable[str]) -> None:
         """Note the shapes that some entities hold, and write ours if a partition lacks them."""
         unknown_ids = (one for one in entity_ids if one.partition("/")[2] not in self._used)
@@ -102,24 +116,37 @@ class ShapeCatalog:
         Args:
             confirms: Also ask whether the registry still has the ids that it gave.
         """
-        for part, shapes in self.shapes.items():
-            for shape in shapes.known.values():
-                if shape.schema is None:
-                    continue
-                is_due = (part, shape.schema) not in self._ids or confirms
-                if is_due and shapes.is_publishable(shape):
-                    await self._register(part, shape.schema)
+        wanted = dict.fromkeys((part, one) for part in Part for one in self._publishable(part))
+        due = [pair for pair in wanted if confirms or pair not in self._ids]
+        # Those that have failed take turns at the end, so a refused schema holds up no other.
+        failed = [pair for pair in self._failed if pair in wanted]
+        for pair in (*(pair for pair in due if pair not in self._failed), *failed):
+            self._failed.pop(pair, None)
+            try:
+                await self._register(*pair)
+            except SchemaRegistryError:
+                self._failed[pair] = None
+                raise
+
+    def _schemas(self, part: Part) -> list[WriterSchema]:
+        shapes = self.shapes[part].known.values()
+        return [*dict.fromkeys(shape.schema for shape in shapes if shape.schema is not None)]
+
+    def _publishable(self, part: Part) -> list[WriterSchema]:
+        shapes = self.shapes[part]
+        known = shapes.known.values()
+        return [one.schema for one in known if one.schema and shapes.is_publishable(one)]
 
     async def _register(self, part: Part, schema: WriterSchema) -> None:
         ids = self._context.manager.context.schema_ids
         if ids is None:
-            raise SchemaRegistryError("its rows have Avro schemas: set state.schema_registry.url")
+            raise SchemaRegistryError("its rows have schemas: set state.schema_registry.url")
         subject, known_id = f"{self._output}-{part}", self._ids.get((part, schema))
         if known_id is not None:
             stored = await ids.source.schema(SchemaName(IdKind.ID, str(known_id)))
             if stored is not None and is_same_encoding(stored, schema):
                 return
-        schema_id = await ids.source.publish(subject, schema.text)
+        schema_id = await ids.source.publish(subject, schema.text, schema.format)
         if schema_id is None:
             registered = await ids.source.schemas_under(subject)
             schema_id = next((n for n, one in registered.items() if one == schema), None)

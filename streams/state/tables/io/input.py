@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from connectors.errors import LogDivergedError, TopicIdChangedError
+from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
 from connectors.log import LogRecord, RecordRange
 from connectors.retries import Retries
 from connectors.timing import now_s, wall_ms
@@ -33,6 +33,7 @@ log = structlog.get_logger(__name__)
 
 CHECK_S: Final = 2.0  # between looks at the input
 KNOWN_S: Final = 15.0  # after that, its last look says nothing about the lag
+DAMAGED_S: Final = 30.0  # between attempts at a corrupt batch; a new leader may have it whole
 FETCH_BYTES: Final = 1 << 20
 LETTERS_AT_ONCE: Final = 100
 UNREGISTERED_MAX: Final = 100  # if a fetch has only so many Avro records, the topic is Avro
@@ -45,12 +46,16 @@ class InputRecordsLostError(DwcpError):
 
 
 class _Input(NamedTuple):
-    """The input at one look. Offsets are by partition, and `ends` are its high watermarks."""
+    """The input at one look. Offsets are by partition, and `ends` are its high watermarks.
+
+    A partition that has not told its offsets is only in `failures`.
+    """
 
     topic_id: str
     starts: Mapping[int, int]
     ends: Mapping[int, int]
     stable_ends: Mapping[int, int]
+    failures: Mapping[int, LogError]
     is_only_compacted: bool
     seen_s: float
 
@@ -87,11 +92,12 @@ class TableInput:
         self._awaited: _Input | None = None  # the earliest look whose ends are not reached
         self._reached_s: float | None = None  # when the look before that one was taken
         self._applied_s: float | None = None  # the same, of a look whose rows are applied too
+        self._damaged: dict[int, CorruptBatchError] = {}  # by the input's partition
 
     @property
     def lag(self) -> int | None:
         """The offsets that are left to read; None if that is not known."""
-        if (seen := self._input) is None or now_s() > seen.seen_s + KNOWN_S:
+        if (seen := self._input) is None or seen.failures or now_s() > seen.seen_s + KNOWN_S:
             return None
         offsets = self._offsets(seen)
         return sum(max(0, end - offsets[number]) for number, end in seen.ends.items())
@@ -99,8 +105,14 @@ class TableInput:
     @property
     def size(self) -> int | None:
         """The offsets that the input spans; None if that is not known."""
-        seen = self._input
-        return None if seen is None else sum(seen.ends.values()) - sum(seen.starts.values())
+        if (seen := self._input) is None or seen.failures:
+            return None
+        return sum(seen.ends.values()) - sum(seen.starts.values())
+
+    @property
+    def stuck(self) -> dict[int, LogError]:
+        """Why some of the input's partitions cannot be read. The others go on."""
+        return {} if self._input is None else {**self._still_damaged, **self._input.failures}
 
     @property
     def behind_s(self) -> float:
@@ -124,6 +136,11 @@ class TableInput:
         is_applied = all(partition.is_applied for partition in self.partitions.values())
         seen_s = self._committed_s if is_applied else self._applied_s
         return None if seen_s is None else round(now_s() - seen_s, 3)
+
+    @property
+    def _still_damaged(self) -> dict[int, CorruptBatchError]:
+        offsets = self._offsets(self._input) if self._input and self._damaged else {}
+        return {n: error for n, error in self._damaged.items() if offsets.get(n, 0) <= error.offset}
 
     @property
     def _committed_s(self) -> float | None:
@@ -150,7 +167,7 @@ class TableInput:
             await asyncio.sleep(CHECK_S)
             return
         for partition in self.partitions.values():
-            await partition.resume(seen.topic_id, self._table.envelope, seen.ends)
+            await partition.resume(seen.topic_id, self._table.envelope, seen.ends, seen.failures)
         await self._pass_deleted(seen)
         self._note_input(seen)
         async with asyncio.TaskGroup() as tasks:
@@ -170,24 +187,28 @@ class TableInput:
             self._input = self._awaited = None
             return None
         tps = [(self._topic, number) for number in range(description.info.partition_count)]
-        starts, ends, stable_ends = {}, {}, {}
+        starts, ends, stable_ends, failures = {}, {}, {}, {}
         for (_, number), bounds in (await self._log.partition_offsets(tps)).items():
             if isinstance(bounds, LogError):
-                raise bounds
-            starts[number], stable_ends[number], ends[number], _ = bounds
+                failures[number] = bounds
+            else:
+                starts[number], stable_ends[number], ends[number], _ = bounds
         is_only_compacted = description.effective_settings.get("cleanup.policy") == "compact"
         topic_id = description.info.topic_id
-        return _Input(topic_id, starts, ends, stable_ends, is_only_compacted, asked_s)
+        return _Input(topic_id, starts, ends, stable_ends, failures, is_only_compacted, asked_s)
 
     async def _watch(self, first: _Input) -> None:
         while True:
             await asyncio.sleep(CHECK_S)
             try:
                 seen = await self._look()
-            except LogError as error:  # the other partitions can still be read
+            except LogError as error:  # the partitions' leaders may still answer
                 self.retries.note_failure(error)
                 continue
-            if seen is None or (seen.topic_id, len(seen.ends)) != (first.topic_id, len(first.ends)):
+            if seen is None or seen.topic_id != first.topic_id:
+                return
+            has_more_partitions = bool(seen.ends.keys() - first.ends.keys())
+            if has_more_partitions or (self._damaged and seen.seen_s > first.seen_s + DAMAGED_S):
                 return
             self._note_input(seen)
             if self._has_reached(seen):
@@ -198,16 +219,14 @@ class TableInput:
     def _note_input(self, seen: _Input) -> None:
         is_other = self._input is None or self._input.topic_id != seen.topic_id
         self._reached_s = None if is_other else self._committed_s
-        self._input = seen
-        if self._awaited is None or is_other or self._has_reached(self._awaited):
+        self._damaged = {} if is_other else self._still_damaged
+        self._input, awaited = seen, self._awaited
+        if awaited is None or is_other or awaited.failures or self._has_reached(awaited):
             self._awaited = seen
 
     async def _read(self, seen: _Input) -> None:
-        tail = self._log.tail(self._topic, self._offsets(seen), bytes_max=FETCH_BYTES)
         try:
-            async with contextlib.aclosing(tail):
-                async for ranges in tail:
-                    await self._load(ranges)
+            await self._read_undamaged(seen)
         except LogDivergedError:
             log.warning("table.input_truncated", table=self._topic)
             for partition in self.partitions.values():
@@ -215,6 +234,24 @@ class TableInput:
         except (OffsetOutOfRangeError, TopicIdChangedError) as error:  # the next look tells why
             log.info("table.input_changed", table=self._topic, reason=error.reason)
             await asyncio.sleep(CHECK_S)
+
+    async def _read_undamaged(self, seen: _Input) -> None:
+        """Read each partition up to its first corrupt batch, until cancelled."""
+        numbers = {*seen.starts}
+        while numbers:
+            offsets = {n: offset for n, offset in self._offsets(seen).items() if n in numbers}
+            tail = self._log.tail(self._topic, offsets, bytes_max=FETCH_BYTES)
+            try:
+                async with contextlib.aclosing(tail):
+                    async for ranges in tail:
+                        await self._load(ranges)
+            except CorruptBatchError as error:
+                if vars(error).get("topic") != self._topic:
+                    raise
+                number = vars(error)["partition"]
+                self._damaged[number] = error
+                numbers.remove(number)
+        await asyncio.Event().wait()
 
     async def _load(self, ranges: Sequence[RecordRange]) -> None:
         for prepare in self._context.before_rows:
@@ -279,7 +316,8 @@ class TableInput:
         return {n: min(one.get(n, start) for one in each) for n, start in seen.starts.items()}
 
     def _has_reached(self, seen: _Input) -> bool:
-        return all(offset >= seen.ends[number] for number, offset in self._offsets(seen).items())
+        offsets = self._offsets(seen)
+        return not seen.failures and all(offsets[n] >= end for n, end in seen.ends.items())
 
 
 def _check_registry(fetched: FetchedRows) -> None:

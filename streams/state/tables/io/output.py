@@ -11,6 +11,7 @@ from connectors.timing import now_s
 from schemas.errors import EventError
 from schemas.safe_text import safe_text
 from streams.state.crdt.entity import Entity
+from streams.state.merged.encrypted import in_parts
 from streams.state.merged.output import Contents, LeftOutError
 from streams.state.merged.records import document_text
 from streams.state.partitions.partition import OwnedPartition
@@ -76,7 +77,8 @@ class RowOutput:
         self.note = note
 
     async def begin(self) -> None:
-        """See `Output`."""
+        """See `Output`. A key that `doubt` cannot read is deleted."""
+        await self._catalog.tell_keys_apart()
 
     async def confirm(self) -> None:
         """See `Output`."""
@@ -138,6 +140,11 @@ class RowOutput:
             self.published.note_taken(entity_id, records[-1])
 
     def _written(self, entity: Entity) -> Written:
+        if row_type_of(entity.entity_type) is None and in_parts(entity, None):
+            raise LeftOutError(
+                f"is encrypted, but a table's rows are clear text: take {self._topic} out of "
+                "encryption.key_spaces in all regions, and write the row again"
+            )
         plan = self._plans.get(entity.entity_type) or self._new_plan(entity.entity_type)
         if plan.lacking:
             raise LeftOutError(plan.lacking)
@@ -188,11 +195,8 @@ class RowOutput:
         return [entity.entity_id for entity in entities if entity.entity_type in changed]
 
     def _entity_id_of(self, key: bytes) -> str:
-        """Find a key's row by any key schema that is known, whichever id the key names."""
-        shapes = self._catalog.shapes[Part.KEY].known.values()
-        schemas = [*dict.fromkeys(shape.schema for shape in shapes if shape.schema is not None)]
         try:
-            return f"{self._topic}/{read_key(key, (), lambda _: schemas)[0]}"
+            return f"{self._topic}/{read_key(key, (), self._catalog.key_schemas)[0]}"
         except EventError:
             return _STRAY + key.hex()
 

@@ -3,7 +3,15 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Container,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from typing import Final, NamedTuple
 
 from schemas.changes import DRIFT_MS_MAX, StateChange
@@ -62,12 +70,19 @@ class TablePartition:
         """The next offset to load, by the input's partition."""
         return {number: position.offset for number, position in self.note.positions.items()}
 
-    async def resume(self, topic_id: str, envelope: str, ends: Mapping[int, int]) -> None:
-        """Go on from the stored note, unless the input is no longer what was read."""
+    async def resume(
+        self, topic_id: str, envelope: str, ends: Mapping[int, int], unknown: Container[int]
+    ) -> None:
+        """Go on from the stored note, unless the input is no longer what was read.
+
+        The input's partitions in `unknown` exist, but have not told their `ends`.
+        """
         async with self._lock:
             note = self._stored = self._stored_note
         is_same = (note.topic_id, note.envelope) == (topic_id, envelope)
-        is_whole = all(one.offset <= ends.get(n, 0) for n, one in note.positions.items())
+        is_whole = all(
+            n in unknown or one.offset <= ends.get(n, 0) for n, one in note.positions.items()
+        )
         self.note = note if is_same and is_whole else note.anew(topic_id, envelope)
 
     async def start_anew(self) -> None:

@@ -4,10 +4,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final, NoReturn
 
-from connectors.retries import Retries
+from connectors.errors import CorruptBatchError
+from connectors.retries import Retries, describe
 from connectors.supervisor import Work, vital
 from connectors.timing import Wakeup, now_s
-from schemas.errors import WriterFencedError
+from schemas.errors import LogError, WriterFencedError
 from streams.security.kafka_access import group_of
 from streams.state.merged.publishers import BEHIND_S, Publishers
 from streams.state.partitions.partition import OwnedPartition
@@ -77,6 +78,8 @@ class RunningTable:
         troubles = [f"its schemas wait: {self._retries.trouble}"] if self._retries.error else []
         if self.input is not None and self.input.retries.error:
             troubles.append(f"{self.table.topic} is not loaded: {self.input.retries.trouble}")
+        elif self.input is not None and (stuck := self.input.stuck):
+            troubles.append(_stuck_trouble(self.table.topic, stuck))
         elif self.input is not None and self.input.behind_s > BEHIND_S:
             trouble = f"{self.table.topic} is loaded {self.input.behind_s:.0f} s behind"
             if place := self.input.open_transaction:
@@ -130,3 +133,16 @@ class RunningTable:
         task.add_done_callback(self._tasks.discard)
         self._tasks.add(task)
         return task
+
+
+def _stuck_trouble(topic: str, errors: Mapping[int, LogError]) -> str:
+    first = min(errors)
+    error = errors[first]
+    others = f" (partitions: {len(errors):,})" if len(errors) > 1 else ""
+    trouble = f"{topic}/{first} is not loaded{others}: {describe(error)}"
+    if isinstance(error, CorruptBatchError):
+        trouble += (
+            ": make another replica the leader, or delete all records before offset "
+            f"{error.next_offset} with kafka-delete-records"
+        )
+    return trouble
