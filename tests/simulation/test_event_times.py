@@ -188,7 +188,7 @@ async def test_a_patch_with_a_lifetime_may_overtake_its_put():
         east, west = [await world.enter_async_context(region.client()) for region in world]
         for entity in ("before", "after", "untimed", "none"):
             await east.delete(entity, event_time=ago(seconds=9))
-            await east.patch(entity, {"/n": 2}, ttl_s=60, event_time=ago(seconds=7))
+            await east.patch(entity, {"/n": 2}, ttl_s=12, event_time=ago(seconds=7))
         await east.patch("none", {"/n": 1}, ttl_s=1, event_time=ago(seconds=10))
         with pytest.raises(DwcpError):
             await east.patch("none", {}, ttl_s=60, event_time=ago())
@@ -201,11 +201,11 @@ async def test_a_patch_with_a_lifetime_may_overtake_its_put():
         for client in (east, west):
             shown = {name: await client.get(name) for name in ("before", "after", "untimed")}
             assert {name: (one.document["n"], one.ttl_s) for name, one in shown.items()} == {
-                "before": (2, 60),
+                "before": (2, 12),
                 "after": (3, None),
                 "untimed": (3, None),
             }
-        await asyncio.sleep(60)
+        await asyncio.sleep(5)
         assert (await west.get("none", with_absence=True)).absence == "deleted"
         assert await documents(west, ["before", "after", "untimed"]) == [None, {"n": 3}, {"n": 3}]
 
