@@ -140,7 +140,7 @@ class RowOutput:
             self.published.note_taken(entity_id, records[-1])
 
     def _written(self, entity: Entity) -> Written:
-        if row_type_of(entity.entity_type) is None and in_parts(entity, None):
+        if in_parts(entity, None):
             raise LeftOutError(
                 f"is encrypted, but a table's rows are clear text: take {self._topic} out of "
                 "encryption.key_spaces in all regions, and write the row again"
