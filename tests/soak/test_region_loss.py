@@ -4,12 +4,10 @@ The operator has only the nodes' addresses and a token. The applications are a s
 consumer, a user of keys, and the hashicorp/raft service of docs/services/raft.md.
 """
 
-import contextlib
 import json
 import shlex
 import subprocess
 import sys
-from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 from click.testing import CliRunner
@@ -106,9 +104,7 @@ def keys(*options):
 @pytest.fixture
 def secured(tmp_path):
     """Both clusters; the application has permissions only in `a`."""
-    with contextlib.ExitStack() as stack, ThreadPoolExecutor() as threads:
-        starts = (secured_kafka(tmp_path / f"kafka-{name}") for name in "ab")
-        a, b = threads.map(stack.enter_context, starts)
+    with secured_kafka(tmp_path / "kafka-a") as a, secured_kafka(tmp_path / "kafka-b") as b:
         for kafka in (a, b):
             call(kafka.allow(permissions_of_dwcp()))
         wanted = [
