@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import math
 from collections.abc import AsyncGenerator, Iterator
 from itertools import islice
 from typing import TYPE_CHECKING, Final
@@ -13,6 +14,7 @@ from schemas.errors import ConfigError, InvalidChangeError
 from schemas.ids import check_region
 from streams.federation.failovers import FailoverRecord
 from streams.federation.io.failovers import FailoverRecords
+from streams.security.residency import Residency
 from streams.web.api import failovers as api
 from streams.web.api.fields import Query
 from streams.web.server.call import Call
@@ -21,15 +23,28 @@ from streams.web.server.lines import send_lines
 
 if TYPE_CHECKING:
     from streams.consensus.io.dumping import GroupDump
+    from streams.erasure.io.ledger import Ledger
 
 ALIVE_S: Final = 5.0  # a long log takes a while, so empty lines keep the connection alive
 _LINES_AT_ONCE: Final = 500
 
 
 class FailoverRoutes:
-    """Any node answers them, because they need only the region's Kafka."""
+    """Any node answers them, because they need only the region's Kafka.
 
-    def __init__(self, region: str, log_: Log, records: FailoverRecords) -> None:
+    A node that only mirrors has no `erasures`.
+    """
+
+    def __init__(
+        self,
+        region: str,
+        log_: Log,
+        records: FailoverRecords,
+        residency: Residency,
+        erasures: "Ledger | None",
+    ) -> None:
+        self._residency = residency
+        self._erasures = erasures
         self._region = region
         self._log = log_
         self._records = records
@@ -70,7 +85,7 @@ class FailoverRoutes:
                 yield b"\n"
         finally:
             task.cancel()
-        lines = _dump_lines(task.result())
+        lines = _dump_lines(task.result(), self._residency)
         while chunk := "".join(islice(lines, _LINES_AT_ONCE)):
             yield chunk.encode()
             await asyncio.sleep(0)
@@ -80,7 +95,12 @@ class FailoverRoutes:
 
         indexes = map(int, filter(None, query.ended_after.split(",")))
         async with self._dumping:
-            return await dump_groups(self._log, query.source, dict(enumerate(indexes)))
+            dumps = await dump_groups(self._log, query.source, dict(enumerate(indexes)))
+        if query.source and self._erasures is not None:
+            await self._erasures.catch_up()
+            for dump in dumps:
+                await _drop_erased(dump, query.source, self._erasures)
+        return dumps
 
     def _check_source(self, source: str) -> None:
         try:
@@ -91,8 +111,22 @@ class FailoverRoutes:
             raise InvalidChangeError("from", source, "this node is there: name another region")
 
 
-def _dump_lines(dumps: "list[GroupDump]") -> Iterator[str]:
-    yield json.dumps({"groups": [dump.group for dump in dumps]}) + "\n"
+async def _drop_erased(dump: "GroupDump", source: str, erasures: "Ledger") -> None:
+    """A mirror keeps an erased key until its source has deleted it, and that has arrived."""
+    last_ms = dump.group["last_ms"] or math.inf
+    for count, key in enumerate([*dump.items] if erasures.entries else (), 1):
+        if any(
+            not entry.report(source).is_carried_out or last_ms < entry.request.made_ms
+            for entry in erasures.of_entity(key)
+        ):
+            del dump.items[key]
+        if count % _LINES_AT_ONCE == 0:
+            await asyncio.sleep(0)
+
+
+def _dump_lines(dumps: "list[GroupDump]", residency: Residency) -> Iterator[str]:
+    allowed = {space: sorted(regions) for space, regions in residency.key_spaces.items()}
+    yield json.dumps({"groups": [dump.group for dump in dumps], "allowed_regions": allowed}) + "\n"
     for dump in dumps:
         for key, item in dump.items.items():
             row = {"key": key, "value": json.loads(item.value), "version": item.version}

@@ -48,6 +48,14 @@ def test_a_value_that_was_changed_and_changed_back_has_changed():
     assert judge(*sides, is_continued=True, is_clearing=False) is Verdict.CONFLICT
 
 
+@pytest.mark.parametrize(
+    ("away", "verdict"), [("deleted", Verdict.HOME), ("changed", Verdict.CONFLICT)]
+)
+def test_a_survivor_without_its_log_wins_nothing(away, verdict):
+    sides = (LOADED, HOME["same"], AWAY[away])
+    assert judge(*sides, is_continued=True, is_clearing=False, is_away_continued=False) is verdict
+
+
 def test_a_recreated_or_restored_log_does_not_continue():
     notes = KeyNotes()
     notes.note_home(Snapshot([group()], {}))

@@ -8,7 +8,7 @@ The notes hold hashes instead of names, which may have to be erased, and no valu
 import base64
 import hashlib
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, StrEnum, auto
 from typing import Any, Final, NamedTuple, Self
@@ -30,11 +30,36 @@ ABSENT: Final = Versioned(None, 0)
 
 
 class Snapshot(NamedTuple):
-    """A region's keys; `ended` ones were deleted since the indexes that were asked for."""
+    """A region's keys.
+
+    Attributes:
+        ended: Those deleted since the indexes that were asked for.
+        allowed_regions: By key-space, if the region's residency rules restrict it.
+    """
 
     groups: Sequence[DumpedGroup]
     keys: Mapping[str, Versioned]
     ended: frozenset[str] = frozenset()
+    allowed_regions: Mapping[str, Sequence[str]] = {}
+
+    @property
+    def logs(self) -> list[list[int]]:
+        """The epoch and the revision of each group."""
+        return [[group["epoch_us"], group["revision"]] for group in self.groups]
+
+    @property
+    def moved_spaces(self) -> set[str]:
+        """The key-spaces that are not regional there, as `space_of` names them."""
+        return {f"{space}/" for group in self.groups for space in group["moved_spaces"]}
+
+    def continues(self, logs: Sequence[Sequence[int]]) -> bool:
+        """Tell whether its log is an earlier one, and has lost nothing. Else no version tells."""
+        if not logs:
+            return True
+        return len(self.groups) == len(logs) and all(
+            group["epoch_us"] == epoch_us and group["revision"] >= revision
+            for group, (epoch_us, revision) in zip(self.groups, logs, strict=True)
+        )
 
     def get(self, key: str) -> Versioned:
         """Return a key's content, or `ABSENT`."""
@@ -91,13 +116,14 @@ class KeyNotes:
     Attributes:
         bases: By `digest_of` the key.
         spaces: Likewise, the key-spaces that only the lost region had.
-        home_logs: The epoch and the revision of each group at home, as of `bases`.
+        home_logs: `Snapshot.logs` at home, as of `bases`; `away_logs` in the survivor.
         away_indexes: The last entry of each group of the survivor, before the last load.
     """
 
     bases: dict[str, Base] = field(default_factory=dict)
     spaces: set[str] = field(default_factory=set)
     home_logs: list[list[int]] = field(default_factory=list)
+    away_logs: list[list[int]] = field(default_factory=list)
     away_indexes: list[int] = field(default_factory=list)
 
     @classmethod
@@ -114,6 +140,7 @@ class KeyNotes:
         if rows:
             logs = json.loads(rows[-1])
             notes.home_logs, notes.away_indexes = logs["home"], logs["away"]
+            notes.away_logs = logs["away_logs"]
         return notes
 
     def rows(self) -> Iterator[str]:
@@ -121,7 +148,8 @@ class KeyNotes:
         yield from sorted(self.spaces)
         for key, (claim, home, away) in sorted(self.bases.items()):
             yield f"{key} {claim} {home:x} {_UNKNOWN if away is None else format(away, 'x')}"
-        yield json.dumps({"home": self.home_logs, "away": self.away_indexes})
+        logs = {"home": self.home_logs, "away": self.away_indexes, "away_logs": self.away_logs}
+        yield json.dumps(logs)
 
     @property
     def is_loading(self) -> bool:
@@ -138,16 +166,24 @@ class KeyNotes:
 
     def note_home(self, home: Snapshot) -> None:
         """Remember which log the bases' versions are of."""
-        self.home_logs = [[group["epoch_us"], group["revision"]] for group in home.groups]
+        self.home_logs = home.logs
 
     def continues(self, home: Snapshot) -> bool:
-        """Tell whether a log is the noted one, and has lost nothing. Else no version tells."""
-        if not self.home_logs:
-            return True
-        return len(home.groups) == len(self.home_logs) and all(
-            group["epoch_us"] == epoch_us and group["revision"] >= revision
-            for group, (epoch_us, revision) in zip(home.groups, self.home_logs, strict=True)
-        )
+        """Tell whether the log at home is the noted one, and has lost nothing."""
+        return home.continues(self.home_logs)
+
+    def count_changes(self, home: Snapshot) -> int:
+        """Count the keys that were written or deleted at home since they were noted."""
+        versions = {digest_of(key): content.version for key, content in home.keys.items()}
+        changed = sum(versions.get(key, 0) != base.home for key, base in self.bases.items())
+        if home.logs == self.home_logs:  # so any others were left out on purpose
+            return changed
+        return changed + len(versions.keys() - self.bases.keys())
+
+    def note_deletes(self, remaining: Iterable[str]) -> None:
+        """Note that the deletes at home are seen, of all keys that neither region has left."""
+        for key in self.bases.keys() - {*map(digest_of, remaining)}:
+            self.bases[key] = self.bases[key]._replace(home=0)
 
     def settle(self, away: Snapshot) -> None:
         """Find out from the survivor's log what has become of an interrupted load."""
@@ -164,8 +200,14 @@ class KeyNotes:
                 self.bases[key] = base._replace(claim=Claim.IN_DOUBT)
 
 
-def judge(
-    base: Base | None, home: Versioned, away: Versioned, *, is_continued: bool, is_clearing: bool
+def judge(  # noqa: PLR0911 - one for each rule
+    base: Base | None,
+    home: Versioned,
+    away: Versioned,
+    *,
+    is_continued: bool,
+    is_clearing: bool,
+    is_away_continued: bool = True,
 ) -> Verdict:
     """Let one side's change or delete win, and leave the rest to the operator.
 
@@ -175,6 +217,7 @@ def judge(
         away: The key in the survivor.
         is_continued: See `KeyNotes.continues`.
         is_clearing: A failback has begun to delete the copies, so an absent one means nothing.
+        is_away_continued: The survivor still has the log into which the key was loaded.
     """
     if is_same_value(home.value, away.value):
         return Verdict.EQUAL
@@ -185,6 +228,8 @@ def judge(
         return Verdict.HOME
     if base.home and not is_continued:
         return Verdict.AWAY if home is ABSENT else Verdict.CONFLICT
+    if base.away != 0 and not is_away_continued:
+        return Verdict.HOME if away is ABSENT else Verdict.CONFLICT
     if away.version == base.away:
         return Verdict.HOME
     is_rival = base.claim in (Claim.RIVAL, Claim.KEPT)  # either region's service may have written

@@ -2,7 +2,7 @@
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -75,6 +75,7 @@ class _KeyMove:
     def _judge(self, keys: Iterable[str]) -> dict[str, Verdict]:
         is_continued = self._notes.continues(self._home)
         is_clearing = self._record.stage(PartName.KEYS) is Stage.CLEARING
+        has_log, moved = self._away.continues(self._notes.away_logs), self._away.moved_spaces
         return {
             key: judge(
                 self._notes.of(key),
@@ -82,6 +83,7 @@ class _KeyMove:
                 self._away.get(key),
                 is_continued=is_continued,
                 is_clearing=is_clearing,
+                is_away_continued=has_log and space_of(key) not in moved,
             )
             for key in sorted(keys)
         }
@@ -119,14 +121,16 @@ class _KeyMove:
 class KeysFailover(_KeyMove):
     """Loads the lost region's keys. It leaves a key alone that the survivor has changed since."""
 
+    def __init__(self, record: Record, choices: Sequence[KeyChoice], *, is_answering: bool) -> None:
+        super().__init__(record, choices)
+        self._is_answering = is_answering
+
     async def plan(self) -> None:
         """See `PartMove`."""
         record, report, lost = self._record, self.report, self._record.lost
-        if record.stage(PartName.KEYS) is Stage.TAKEN:
+        if record.stage(PartName.KEYS) is Stage.TAKEN and await self._is_finished():
             report.outcome = Outcome.FINISHED_EARLIER
             report.summary = counted(record.stored.parts[PartName.KEYS].count, "key")
-            with contextlib.suppress(NodeError):  # a finished part needs no mirror
-                await self._note_later_writes()
             return
         self._home = await self._read(self._survivor, lost)
         if not any(group["index"] for group in self._home.groups):
@@ -158,11 +162,14 @@ class KeysFailover(_KeyMove):
         spaces = {*map(space_of, home.keys)} - {*map(space_of, before.keys)}
         notes.spaces.update(map(digest_of, spaces))
         notes.away_indexes = [group["index"] for group in before.groups]
+        notes.away_logs = before.logs
         if notes.continues(home):
             notes.note_home(home)
+            notes.note_deletes([*home.keys, *before.keys])
         for key in self._verdicts:
             self._announce(key)
         await self._save(Stage.TAKING)
+        await self._share_spaces()
         refused = await self._write(is_dry_run=False)
         self._refuse_keys(refused)
         self._away = await self._read(self._survivor)
@@ -171,18 +178,33 @@ class KeysFailover(_KeyMove):
                 self._confirm(key)
         if notes.is_loading:  # refused keys
             await self._read_away()
+        notes.away_logs = self._away.logs
         await self._save(Stage.TAKING if self.report.problems else Stage.TAKEN)
 
-    async def _note_later_writes(self) -> None:
-        lost = self._record.lost
-        notes = KeyNotes.from_rows(await self._record.rows(PartName.KEYS))
-        home = await self._read(self._survivor, lost)
-        versions = ((notes.of(key), content.version) for key, content in home.keys.items())
-        if count := sum(base is None or base.home != version for base, version in versions):
+    async def _is_finished(self) -> bool:
+        """A region may have come back, written, and been lost again without a failback."""
+        lost, count = self._record.lost, 0
+        with contextlib.suppress(NodeError):  # a finished part needs no mirror
+            notes = KeyNotes.from_rows(await self._record.rows(PartName.KEYS))
+            home = await self._read(self._survivor, lost)
+            if any(group["index"] for group in home.groups):
+                count = notes.count_changes(home)
+        if count and self._is_answering:
             self.report.at_risk.append(
-                f"the mirror now has {counted(count, 'key')} with a value that was not loaded. "
+                f"{lost} has changed {counted(count, 'key')} that this failover did not load. "
                 f"`dwcp failback` merges them, and `dwcp kv dump --source {lost}` shows them"
             )
+        return self._is_answering or not count
+
+    async def _share_spaces(self) -> None:
+        """If two lost regions use a key-space, nothing tells whose a new key in it is."""
+        spaces = {digest_of(space_of(key)) for key in self._home.keys}
+        for other in await self._record.others(PartName.KEYS):
+            notes = KeyNotes.from_rows(await other.rows(PartName.KEYS))
+            if notes.spaces & spaces:
+                notes.spaces -= spaces
+                part = other.stored.parts[PartName.KEYS]
+                await other.save(PartName.KEYS, part.stage, notes.rows(), part.count)
 
     def _announce(self, key: str) -> None:
         """Note what holds before the load, so that a repeat can tell its traces from others."""
@@ -249,6 +271,7 @@ class KeysFailback(_KeyMove):
         self._brought = brought
         self._file = file
         self._wait_s = wait_s
+        self._of_others: set[str] = set()  # digests of keys that other lost regions have, too
 
     async def plan(self) -> None:
         """See `PartMove`."""
@@ -259,9 +282,7 @@ class KeysFailback(_KeyMove):
             return
         self._notes = KeyNotes.from_rows(await record.rows(PartName.KEYS))
         await self._compare()
-        if not self._notes.continues(self._home):
-            text = f"{record.lost} has lost or recreated {LOG}, so a missing key counts as lost"
-            self.report.notes.append(text)
+        self.report.notes += self._doubts()
         staying = sorted({space_of(key) for key in self._away.keys if key not in self._verdicts})
         if staying:
             spaces = ", ".join(staying[:_SPACES_NAMED]) + ", ..." * (len(staying) > _SPACES_NAMED)
@@ -294,8 +315,21 @@ class KeysFailback(_KeyMove):
         if not report.problems:
             await self._clear()
 
+    def _doubts(self) -> Iterator[str]:
+        """Say where an absent key does not count as deleted."""
+        notes, survivor = self._notes, self._survivor.region
+        text = f"has lost or recreated {LOG}, so a missing key counts as lost"
+        if not notes.continues(self._home):
+            yield f"{self._record.lost} {text}"
+        if not self._away.continues(notes.away_logs):
+            yield f"{survivor} {text}"
+        for space in sorted(self._away.moved_spaces.intersection(map(space_of, self._verdicts))):
+            yield f"{space} is not regional in {survivor}, so its changes there do not come home"
+
     async def _compare(self) -> None:
         report, lost = self.report, self._record.lost
+        for other in await self._record.others(PartName.KEYS):
+            self._of_others.update(KeyNotes.from_rows(await other.rows(PartName.KEYS)).bases)
         self._home = await self._read(self._home_node)
         await self._read_away()
         self._verdicts = self._judge(self._moving(self._home))
@@ -339,8 +373,15 @@ class KeysFailback(_KeyMove):
 
     async def _write(self, *, is_dry_run: bool) -> dict[str, str]:
         node, keys = self._home_node, self._with(Verdict.AWAY)
+        if restricted := [key for key in keys if self._is_restricted(key)]:
+            text = f"the residency rules of {self._survivor.region} keep it from {node.region}"
+            return dict.fromkeys(restricted, text)
         changes = {key: Change(self._home.get(key), self._away.get(key).value) for key in keys}
         return await change_keys(node.url, node.access, changes, is_dry_run=is_dry_run)
+
+    def _is_restricted(self, key: str) -> bool:
+        regions = self._away.allowed_regions.get(key.partition("/")[0])
+        return key in self._away.keys and regions is not None and self._record.lost not in regions
 
     async def _await_mirror(self) -> None:
         """Until the mirror has the merge, the copies are all that a second loss would leave."""
@@ -368,6 +409,7 @@ class KeysFailback(_KeyMove):
             claim = base.claim if base and base.claim.is_own else Claim.COPY
             notes.note(key, Base(claim, self._home.get(key).version, self._away.get(key).version))
         notes.note_home(self._home)
+        notes.away_logs = self._away.logs
         await self._save(Stage.CLEARING)
         copies = {key: Change(self._away.get(key), None) for key in self._copies()}
         await change_keys(node.url, node.access, copies)
@@ -378,7 +420,8 @@ class KeysFailback(_KeyMove):
             await self._record.advance(PartName.KEYS, Stage.RETURNED)
 
     def _copies(self) -> list[str]:
-        return [key for key in self._moving(self._away) if not self._is_own(key)]
+        keys = (key for key in self._moving(self._away) if digest_of(key) not in self._of_others)
+        return [key for key in keys if not self._is_own(key)]
 
     def _still_written(self) -> str:
         return f"a service still writes these keys in {self._survivor.region}: stop it"

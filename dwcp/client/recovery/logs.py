@@ -76,9 +76,12 @@ class LogsFailover:
         ]
         if not logs:
             return
-        possible = {log.log for log in logs if log.outcome is TakeoverOutcome.POSSIBLE}
-        self._names = sorted({*recorded, *possible})
-        is_finished = not possible and record.stage(PartName.LOGS) is Stage.TAKEN
+        # One that the operator goes on to take by force has to come home with the others.
+        due = {
+            log.log for log in logs if log.outcome is TakeoverOutcome.POSSIBLE or log.needs_force
+        }
+        self._names = sorted({*recorded, *due})
+        is_finished = not due and record.stage(PartName.LOGS) is Stage.TAKEN
         if is_finished:
             self.report.outcome = Outcome.FINISHED_EARLIER
         _note(self.report, logs)

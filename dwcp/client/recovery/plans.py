@@ -31,10 +31,12 @@ async def plan_failover(
     if lost not in known - {survivor.region}:
         names = ", ".join(sorted(known - {survivor.region})) or "there is none"
         raise ConfigError("--from", lost, f"name a region that {survivor.region} knows: {names}")
+    links = (link for row in federation["peers"] if row["region"] == lost for link in row["links"])
+    is_answering = any(link["state"] == "up" for link in links)
     moves: dict[PartName, PartMove] = {
         PartName.TOPICS: TopicsFailover(record),
         PartName.GROUPS: GroupsFailover(record, is_dry_run=is_dry_run),
-        PartName.KEYS: KeysFailover(record, choices),
+        PartName.KEYS: KeysFailover(record, choices, is_answering=is_answering),
         PartName.LOGS: LogsFailover(record),
     }
     recovery = Recovery(lost, survivor.region, moves)
@@ -43,8 +45,7 @@ async def plan_failover(
     if is_empty and await mirrored_topics(survivor, survivor.region, lost):
         remedy = f"topics are mirrored only from {survivor.region} to it: swap --from and --to"
         raise ConfigError("--from", lost, remedy)
-    links = (link for row in federation["peers"] if row["region"] == lost for link in row["links"])
-    if recovery.is_due and any(link["state"] == "up" for link in links):
+    if recovery.is_due and is_answering:
         recovery.warnings.append(
             f"{lost} still answers. To move without loss, use `dwcp mirror cutover` instead"
         )
@@ -73,6 +74,12 @@ async def read_failover(survivor: RegionNode, home: RegionNode) -> Record:
         if opposite.stored.is_open:
             remedy = "swap --from and --to"
         text = f"it has recorded no `dwcp failover` from {home.region}: {remedy}"
+        raise ConfigError("--from", survivor.region, text)
+    # The later one has taken some of this one's parts, and would take their leaving for deletes.
+    is_later = opposite.stored.began_ms > record.stored.began_ms
+    if is_later and opposite.stored.is_open and record.stored.is_open:
+        command = f"dwcp failback --from {home.region} --to {survivor.region}"
+        text = f"{home.region} has taken over from it since: run `{command}` first"
         raise ConfigError("--from", survivor.region, text)
     return record
 

@@ -83,6 +83,12 @@ class Record:
         """The region from which it has taken over."""
         return self.stored.source
 
+    async def others(self, part: PartName) -> list[Self]:
+        """Fetch the records of the other regions whose `part` the survivor holds."""
+        stored = (one for one in await self.survivor.failovers("--url") if one.source != self.lost)
+        records = (type(self)(self.survivor, one) for one in stored)
+        return [record for record in records if record.is_open(part)]
+
     def stage(self, part: PartName) -> Stage | None:
         """Return how far a part has got; None if it was never taken."""
         return self.stored.parts[part].stage if part in self.stored.parts else None
@@ -116,8 +122,7 @@ class Record:
 
     async def _store(self, part: PartName, taken: TakenPart) -> None:
         earlier = self.stored if self.stored.is_open else FailoverRecord(source=self.lost)
-        if earlier.parts.get(part) == taken:
-            return
+        # Also if nothing changes: the revision is what stops a plan that has been overtaken.
         changes = {"revision": self.stored.revision + 1, "parts": earlier.parts | {part: taken}}
         fields = earlier.model_copy(update=changes).model_dump(mode="json", exclude={"at_ms"})
         self.stored = FailoverRecord.model_validate(await self.survivor.post("/failovers", fields))

@@ -27,7 +27,7 @@ async def read_dump(
 ) -> Snapshot:
     """Return a region's keys, or those of its mirror of `source`; raises NodeError."""
     params = {"from": source, "ended_after": ",".join(map(str, ended_after))}
-    groups, keys, ended = [], {}, set()
+    groups, keys, ended, allowed_regions = [], {}, set(), {}
     async with contextlib.aclosing(get_lines(url, "/consensus/dump", params, access)) as lines:
         async for line in lines:
             if "key" in line:
@@ -35,13 +35,13 @@ async def read_dump(
             elif "ended" in line:
                 ended.add(line["ended"])
             elif "groups" in line:
-                groups = line["groups"]
-    return Snapshot(groups, keys, frozenset(ended))
+                groups, allowed_regions = line["groups"], line["allowed_regions"]
+    return Snapshot(groups, keys, frozenset(ended), allowed_regions)
 
 
 def services_keys(dump: Snapshot) -> Snapshot:
     """Leave out locks, the nodes' accounts, and what remains of key-spaces that changed scope."""
-    moved = {f"{space}/" for group in dump.groups for space in group["moved_spaces"]}
+    moved = dump.moved_spaces
     keys = {
         key: content
         for key, content in dump.keys.items()

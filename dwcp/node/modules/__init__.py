@@ -50,7 +50,6 @@ def build_modules(node: Node) -> list[Module]:
     return [
         RestrictionsModule(node, is_reporting=has_links),
         *modules,
-        FailoversModule(node),
         OwnTopicsModule(node, modules),
     ]
 
@@ -60,7 +59,7 @@ def _mirror_only(node: Node) -> list[Module]:
     from dwcp.node.modules.stateless import StatelessModule
 
     mirroring = MirrorModule(node)
-    return [StatelessModule(node, mirroring.mirror), mirroring]
+    return [StatelessModule(node, mirroring.mirror), mirroring, FailoversModule(node)]
 
 
 def _with_state_and_links(node: Node) -> list[Module]:
@@ -107,5 +106,6 @@ def _with_state_and_links(node: Node) -> list[Module]:
         erasure,
         mirroring,
         consensus,
+        FailoversModule(node, erasure.ledger),
     )
     return [module for module in modules if module is not None]

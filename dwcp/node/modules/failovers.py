@@ -1,6 +1,7 @@
 """The module that keeps what `dwcp failover` has taken over from other regions."""
 
 from collections.abc import Iterator
+from typing import TYPE_CHECKING
 
 from dwcp.node.health.failovers import failover_problem, takeover_of
 from dwcp.node.module import Json, Module, Node, Server
@@ -9,17 +10,25 @@ from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem
 from streams.web.failovers import FailoverRoutes
 
+if TYPE_CHECKING:
+    from streams.erasure.io.ledger import Ledger
+
 
 class FailoversModule(Module):
     """Every node has it, also one that only mirrors."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Node, erasures: "Ledger | None" = None) -> None:
+        self._erasures = erasures
         self._node = node
         self._records = FailoverRecords(node.settings)
 
     def routes(self, server: Server) -> None:
         """See `Module`."""
-        FailoverRoutes(self._node.config.region, self._node.log, self._records).add_to(server.web)
+        node, residency = self._node, self._node.restrictions.residency
+        routes = FailoverRoutes(
+            node.config.region, node.log, self._records, residency, self._erasures
+        )
+        routes.add_to(server.web)
 
     def status(self) -> Json:
         """See `Module`."""

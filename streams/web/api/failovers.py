@@ -87,6 +87,8 @@ class DumpedGroups(TypedDict):
     """The first line of a dump. It has no groups if the region has no such log."""
 
     groups: list[DumpedGroup]
+    allowed_regions: dict[str, list[str]]
+    """By key-space, where the residency rules of this node's region restrict it"""
 
 
 SHOW_FAILOVERS: Final = Operation(

@@ -69,7 +69,7 @@ class RegionLoss:
 
     def __init__(self, world):
         self.world = world
-        self.a, self.b = world
+        self.a, self.b = world["a"], world["b"]
         for region in world:
             region.cluster.records = partial(Cluster.records, region.cluster)
         self.kafka = {region: MemoryKafka(region.cluster) for region in world}
@@ -173,8 +173,8 @@ LOGS = ("scheduler", "own")
 
 
 @contextlib.asynccontextmanager
-async def protected_regions(*, residency=None, **options):
-    async with World("ab", settings=SETTINGS, rare=Timers.FAUST | Timers.STREAMS) as world:
+async def protected_regions(*, names="ab", residency=None, **options):
+    async with World(names, settings=SETTINGS, rare=Timers.FAUST | Timers.STREAMS) as world:
         world["a"].configure(residency=residency or {})
         await world.start()
         loss = RegionLoss(world)

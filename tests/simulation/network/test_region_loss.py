@@ -206,7 +206,7 @@ async def test_keys_are_not_revived_by_a_repeat_and_only_conflicts_are_asked():
         }
 
         await loss.revive()
-        assert "1 key with a value that was not loaded" in await loss.run(FAILOVER)
+        assert "a has changed 2 keys" in await loss.run(FAILOVER)
         before = await loss.held_keys(a)
         output = await loss.run(FAILBACK, 1)
         assert 'jobs/both is "in a" in a and "in b" in b' in output
