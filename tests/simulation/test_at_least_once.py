@@ -338,6 +338,11 @@ async def test_a_topic_moves_there_and_back_without_a_marker(regions):
     assert row_in(regions.source)["transactions"] is False
 
 
+async def test_a_topic_of_plain_text_gets_no_note_about_schema_histories(regions):
+    await mirrored(regions, "a")
+    assert (await promote(regions))["notes"] == []
+
+
 async def test_a_copy_changes_its_mode_in_both_directions(regions):
     async def change(words, **fields):
         rule = OUTWARD | {"same_name": True} | fields
@@ -347,7 +352,8 @@ async def test_a_copy_changes_its_mode_in_both_directions(regions):
         await pause_s(15)
         return answer["warnings"][0], notes
 
-    await mirrored(regions, "a")
+    entry = '{"position":{}}'  # only a schema history gets the note about markers
+    await mirrored(regions, entry)
     warning, notes = await change("b", transactions=False)
     assert warning.startswith("written at least once from now on")
     assert "end in a commit marker" in notes[0]
@@ -357,7 +363,7 @@ async def test_a_copy_changes_its_mode_in_both_directions(regions):
     warning, _ = await change("c")
     assert warning.startswith("written in transactions from now on")
     assert regions.west.records("t")[-1].offset == end(regions.west) - 2
-    assert (regions.read(regions.west), verdict(regions.target)) == ("a b c", ("up",))
+    assert (regions.read(regions.west), verdict(regions.target)) == (f"{entry} b c", ("up",))
     assert (await verify(regions))["ok"]
 
 

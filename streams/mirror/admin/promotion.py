@@ -1,6 +1,7 @@
 """Carries out `dwcp mirror promote` and `dwcp mirror reverse`."""
 
 import asyncio
+import contextlib
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
@@ -17,7 +18,7 @@ from streams.mirror.cutover.answers import (
     TopicReversal,
     UnreplicatedRange,
 )
-from streams.mirror.cutover.commit_markers import promotion_notes
+from streams.mirror.cutover.commit_markers import may_be_history_entry, promotion_notes
 from streams.mirror.cutover.failback import QUIET_S
 from streams.mirror.cutover.journal import AbortedError, Journal
 from streams.mirror.cutover.plan import Step
@@ -42,6 +43,7 @@ from streams.topics import SERVICE_LOGS
 
 BEGIN_S: Final = 20.0  # for reversed partitions to store their first position
 POLL_S: Final = 0.5
+SAMPLE_S: Final = 0.5  # it only shortens the notes, while producers may be waiting
 ANSWER_S: Final = 8.0  # a lost region must not hold up a forced promotion for long
 
 
@@ -128,6 +130,8 @@ async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
         await _store_promotion(region, order, pending)
         pending = []
         report = await check()  # a late producer may have written meanwhile
+    positions = await reverser.positions(source)
+    no_histories = await _no_histories(inspector, source, topics, all_rows)
     promotion: TopicPromotion = {
         "topic": order.topic,
         "from": source,
@@ -136,7 +140,7 @@ async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
         "promoted": not pending,
         "problems": report.problems,
         "warnings": report.warnings + acl_warnings(rules.values(), inspector.region),
-        "notes": promotion_notes(rules, await reverser.positions(source)),
+        "notes": promotion_notes(rules, positions, no_histories),
         "not_copied": report.not_copied,
         "taken": taken,
     }
@@ -155,6 +159,22 @@ async def promote(region: MirrorRegion, order: Order) -> TopicPromotion:
         promotion["warnings"] += restoration.warnings
         promotion["warnings"] += await _lift_fence(mirror, promotion["topics"])
     return promotion
+
+
+async def _no_histories(
+    inspector: Inspector, source: str, topics: Collection[str], rows: Sequence[TopicRow]
+) -> set[str]:
+    """Return the topics that are no schema history: one has a single partition, of JSON."""
+    names = {*topics}
+    rows = [row for row in rows if row["from"] == source and row["topic"] in names]
+    others = {row["topic"] for row in rows if len(row["partitions"]) > 1}
+    with contextlib.suppress(LogError, TimeoutError):
+        async with asyncio.timeout(SAMPLE_S):
+            for row in (row for row in rows if len(row["partitions"]) == 1):
+                first = await inspector.first_record(row["target"], 0)
+                if first is None or not may_be_history_entry(first.value):
+                    others.add(row["topic"])
+    return others
 
 
 async def _lift_fence(mirror: Mirror, topics: list[str]) -> list[str]:

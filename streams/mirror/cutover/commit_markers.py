@@ -8,7 +8,7 @@ itself: only the operator knows what reads a topic.
 """
 
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from connectors.log import TopicPartition
@@ -19,9 +19,14 @@ _MAX_NAMED_TOPICS: Final = 3
 
 
 def promotion_notes(
-    rules: Mapping[str, Rule], positions: Mapping[TopicPartition, Position]
+    rules: Mapping[str, Rule],
+    positions: Mapping[TopicPartition, Position],
+    no_histories: Collection[str] = (),
 ) -> list[str]:
-    """Return the notes about promoted topics, given the rule of each."""
+    """Return the notes about promoted topics, given the rule of each.
+
+    `no_histories` are known to hold something else than a schema history.
+    """
     unfenced = {name for name, rule in rules.items() if not rule.transactions}
     marked = rules.keys() - unfenced
     for (name, _), position in positions.items():
@@ -35,7 +40,14 @@ def promotion_notes(
         "and Kafka cannot fence the writer. A node that hangs, or is cut off from Kafka, may still "
         "append the records that it had in flight: stop it before you start producers"
     )
+    marked -= {name for name in no_histories if not _looks_like_schema_history(name)}
     return [*marker_notes(sorted(marked)), *([note] if unfenced else ())]
+
+
+def may_be_history_entry(value: bytes | None) -> bool:
+    """Tell whether a record may be an entry of a schema history, which is a JSON document."""
+    text = (value or b"").strip()
+    return text == b"{}" or (text.startswith(b"{") and b'"position"' in text)
 
 
 def marker_notes(topics: Sequence[str]) -> list[str]:

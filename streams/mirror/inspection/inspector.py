@@ -187,6 +187,15 @@ class Inspector:
                     room_bytes -= len(piece)
         return Page(taken, max(range_.start, end), is_last=True)
 
+    async def first_record(self, topic: str, partition: int) -> LogRecord | None:
+        """Return the first committed record of a partition of ours, if it has any."""
+        range_ = await self.existing(LogRange(topic, partition, 0))
+        async with contextlib.aclosing(self.batches(range_)) as batches:
+            async for batch in batches:
+                for record in read_records(batch):
+                    return record
+        return None
+
     async def bounds(self, region: str, topic: str, partition: int) -> PartitionOffsets:
         """Return where a partition starts and ends."""
         if region != self.region:
