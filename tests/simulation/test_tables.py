@@ -195,3 +195,20 @@ async def test_the_output_copied_into_the_input_does_not_loop():
         east.cluster.append(TOPIC, 0, NewRecord(first.key, first.value, first.headers))
         east.produce("b", {"n": 3})
         await east.shows({"a": {"n": 2}, "b": {"n": 3}})
+
+
+@pytest.mark.parametrize(("away_s", "letter_count"), [(20, 0), (120, 1)])
+async def test_deletes_that_compaction_may_have_removed_unread_are_reported(away_s, letter_count):
+    async with sites("east") as (east,):
+        await east.region.start()
+        east.create(1, **{"cleanup.policy": "compact", "delete.retention.ms": "60000"})
+        east.produce("a", {"n": 1}, age_ms=30 * DAY_MS)
+        await east.add()
+        await east.shows({"a": {"n": 1}})
+        await east.region.stop()
+        east.produce("b", {"n": 2}, age_ms=30 * DAY_MS)
+        await asyncio.sleep(away_s)
+        await east.region.start()
+        await east.shows({"a": {"n": 1}, "b": {"n": 2}})
+        reasons = [letter["reason"] for letter in (await east.letters()).values()]
+        assert reasons == ["InputRecordsLost"] * letter_count

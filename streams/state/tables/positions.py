@@ -20,12 +20,14 @@ class InputNote(NamedTuple):
         envelope: With which its records were read.
         reading: How often it has been read from its start before.
         positions: By its partitions; one that is missing is read from its start.
+        advanced_ms: When a position last changed, in Unix milliseconds.
     """
 
     topic_id: str = ""
     envelope: str = ""
     reading: int = 0
     positions: Mapping[int, Position] = {}
+    advanced_ms: int = 0
 
     @classmethod
     def decode(cls, text: str | None) -> Self:
@@ -34,7 +36,8 @@ class InputNote(NamedTuple):
             return cls()
         fields = json.loads(text)
         positions = {int(n): Position(*one[:2]) for n, one in fields["positions"].items()}
-        return cls(fields["topic_id"], fields["envelope"], fields["reading"], positions)
+        topic_id, envelope, reading = fields["topic_id"], fields["envelope"], fields["reading"]
+        return cls(topic_id, envelope, reading, positions, fields["advanced_ms"])
 
     def encode(self) -> bytes:
         """Write it as JSON."""

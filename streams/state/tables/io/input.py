@@ -38,6 +38,7 @@ FETCH_BYTES: Final = 1 << 20
 LETTERS_AT_ONCE: Final = 100
 UNREGISTERED_MAX: Final = 100  # if a fetch has only so many Avro records, the topic is Avro
 BACKLOG_RECORDS: Final = 1_000  # after a smaller fetch, the next one waits and gathers more
+_KAFKA_TOMBSTONE_MS: Final = 86_400_000  # its default
 _JSON_GROWTH: Final = 8  # of a value, at which the limit of `dwcp.state` is asked for again
 
 
@@ -48,7 +49,8 @@ class InputRecordsLostError(DwcpError):
 class _Input(NamedTuple):
     """The input at one look. Offsets are by partition, and `ends` are its high watermarks.
 
-    A partition that has not told its offsets is only in `failures`.
+    A partition that has not told its offsets is only in `failures`. Compaction removes a tombstone
+    after `tombstone_ms`, which is None for a topic that is not compacted.
     """
 
     topic_id: str
@@ -57,6 +59,7 @@ class _Input(NamedTuple):
     stable_ends: Mapping[int, int]
     failures: Mapping[int, LogError]
     is_only_compacted: bool
+    tombstone_ms: int | None
     seen_s: float
 
 
@@ -168,6 +171,7 @@ class TableInput:
             return
         for partition in self.partitions.values():
             await partition.resume(seen.topic_id, self._table.envelope, seen.ends, seen.failures)
+        await self._report_lost_tombstones(seen)
         await self._pass_deleted(seen)
         self._note_input(seen)
         async with asyncio.TaskGroup() as tasks:
@@ -193,9 +197,12 @@ class TableInput:
                 failures[number] = bounds
             else:
                 starts[number], stable_ends[number], ends[number], _ = bounds
-        is_only_compacted = description.effective_settings.get("cleanup.policy") == "compact"
+        settings = description.effective_settings
+        policy = settings.get("cleanup.policy", "")
+        kept_ms = int(settings.get("delete.retention.ms", _KAFKA_TOMBSTONE_MS))
+        cleanup = policy == "compact", kept_ms if "compact" in policy else None
         topic_id = description.info.topic_id
-        return _Input(topic_id, starts, ends, stable_ends, failures, is_only_compacted, asked_s)
+        return _Input(topic_id, starts, ends, stable_ends, failures, *cleanup, asked_s)
 
     async def _watch(self, first: _Input) -> None:
         while True:
@@ -297,14 +304,37 @@ class TableInput:
         for number, start in () if seen.is_only_compacted else seen.starts.items():
             offset = min(one.offsets.get(number, start) for one in self.partitions.values())
             if offset < start:
-                error = InputRecordsLostError(
+                cause = (
                     f"offsets {offset} to {start - 1} of {self._topic}/{number} were deleted "
                     "before they were loaded: produce those rows again"
                 )
-                lost = LogRecord(offset, wall_ms(), None, None, ())
-                await self._write_letters([(Place(self._topic, number, offset), lost, error)])
+                await self._report_lost(number, offset, cause)
         for partition in self.partitions.values():
             await partition.load((), seen.starts)
+
+    async def _report_lost_tombstones(self, seen: _Input) -> None:
+        """Write a dead letter if records have waited for longer than the input keeps tombstones."""
+        if seen.tombstone_ms is None:
+            return
+        kept_since_ms = wall_ms() - seen.tombstone_ms
+        waiting = [one for one in self.partitions.values() if one.note.advanced_ms < kept_since_ms]
+        if not any(partition.offsets for partition in waiting):
+            return
+        times_ms = dict.fromkeys(seen.ends, kept_since_ms)
+        for number, kept_from in (await self._log.offsets_at(self._topic, times_ms)).items():
+            offset = min(partition.offsets.get(number, kept_from) for partition in waiting)
+            if offset < kept_from:
+                cause = (
+                    f"offsets {offset} to {kept_from - 1} of {self._topic}/{number} were not "
+                    "loaded within its delete.retention.ms, so compaction may have removed "
+                    "tombstones there: produce those deletes again"
+                )
+                await self._report_lost(number, offset, cause)
+
+    async def _report_lost(self, number: int, offset: int, cause: str) -> None:
+        lost = LogRecord(offset, wall_ms(), None, None, ())
+        place = Place(self._topic, number, offset)
+        await self._write_letters([(place, lost, InputRecordsLostError(cause))])
 
     async def _write_letters(self, letters: Sequence[tuple[Place, LogRecord, DwcpError]]) -> None:
         await self._context.manager.context.letters.write_all(letters)

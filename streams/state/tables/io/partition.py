@@ -14,6 +14,7 @@ from collections.abc import (
 )
 from typing import Final, NamedTuple
 
+from connectors.timing import wall_ms
 from schemas.changes import DRIFT_MS_MAX, StateChange
 from schemas.clocks import stamp_wall_ms
 from schemas.errors import ClockTooFarError, NotYetError
@@ -109,11 +110,12 @@ class TablePartition:
             offset, latest_ms = positions.get(number, Position(0))
             positions[number] = Position(max(offset, end), latest_ms)
         if not rows:
-            self.note = self.note._replace(positions=positions)
+            if positions != self.note.positions:
+                self.note = self.note._replace(positions=positions, advanced_ms=wall_ms())
             return
         async with self.writing() as commit:
             changes = self._changes(rows, positions, await self.now_ms(), is_in_order=True)
-            note = self.note._replace(positions=positions)
+            note = self.note._replace(positions=positions, advanced_ms=wall_ms())
             await commit(note, changes)
             self.note = note
 
