@@ -59,7 +59,8 @@ def test_both_ends_export_state_and_known_lag_only(region, prefix, other):
 
 
 def test_a_waiting_topic_degrades_health():
-    problems = TopicHealth().problems([UNKNOWN | {"warnings": [], "retention_loss_s": None}], 0)
+    row = UNKNOWN | {"warnings": [], "retention_loss_s": None, "side": "target", "cause": ""}
+    problems = TopicHealth().problems([row], 0)
     assert health(problems) == {"mirror": ("degraded", "west orders: NoLeader: wait")}
 
 
