@@ -34,6 +34,8 @@ _SETTINGS: Final = {
     "quarkus.datasource.jdbc.url": "jdbc:h2:file:./schemas;WRITE_DELAY=0",
     "quarkus.datasource.jdbc.initial-size": "1",
     "quarkus.datasource.jdbc.min-size": "1",
+    # Registrations that run together lock each other out of H2's table of ids, and fail.
+    "quarkus.thread-pool.max-threads": "1",
 }
 
 

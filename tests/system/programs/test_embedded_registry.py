@@ -1,5 +1,6 @@
 """The embedded Schema Registry: its download, and what it keeps and listens on."""
 
+import asyncio
 import hashlib
 import io
 import ipaddress
@@ -16,6 +17,7 @@ from connectors.embedded.registry import EmbeddedRegistry
 from connectors.embedded.registry_jars import RUNNER_NAME, ensure_registry
 from dwcp.cli import jars
 from schemas.errors import JarDownloadError, PortInUseError, SchemaRegistryError
+from streams.mirror.registry.client import Registry
 from tests.harness.canned_node import CannedNode
 
 FILES = {RUNNER_NAME: b"no jar", "lib/part.jar": bytes(30_000)}
@@ -112,3 +114,18 @@ async def test_ids_survive_a_kill_and_only_this_machine_gets_in(tmp_path, monkey
     monkeypatch.setattr(registry, "require_free_port", lambda _: None)  # taken just after that
     with socket.create_server((LOOPBACK, server.port)), pytest.raises(PortInUseError):
         await server.start()
+
+
+@pytest.mark.long("state/test_state_registry.py, which registers schemas one by one")
+@pytest.mark.timeout(400)
+async def test_schemas_can_be_registered_at_the_same_time(tmp_path):
+    server = EmbeddedRegistry(tmp_path / "registry", port=free_port())
+    await server.start()
+    try:
+        client = Registry(server.url)
+        await client.publish("warm-up", '"int"')
+        texts = [f'{{"type": "fixed", "name": "f", "size": {size}}}' for size in range(1, 9)]
+        ids = await asyncio.gather(*(client.publish(f"s{n}", t) for n, t in enumerate(texts)))
+    finally:
+        await server.stop()
+    assert sorted(ids) == [*range(2, 10)]
