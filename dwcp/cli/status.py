@@ -146,9 +146,10 @@ def _shared_tables(tables: list[TableStatus]) -> Table:
     for row in tables:
         colour = "yellow" if row["stage"] == Stage.STARTING else "green"
         left_out = row["publishing"]["left_out"] if row["publishing"] else None
+        stage = "loaded" if row["stage"] == Stage.LOADING and row["lag"] == 0 else row["stage"]
         table.add_row(
             row["topic"],
-            styled(row["stage"], "red" if row["troubles"] else colour),
+            styled(stage, "red" if row["troubles"] else colour),
             figure(published_rows(row)),
             "-" if row["stage"] == Stage.READING else figure(row["lag"]),
             figure(left_out),

@@ -126,7 +126,7 @@ async def test_list_names_rows_that_are_left_out_and_nodes_that_are_silent(east)
     for node in east.region.nodes:
         done = await typed("status --check", node)
         assert (done.exit_code, "table orders: dwcp.table.orders/" in done.stdout) == (1, True)
-        assert re.search(r"orders +loading +\d +0 +[1-3] +0", done.stdout)
+        assert re.search(r"orders +loaded +\d +0 +[1-3] +0", done.stdout)
         assert "orders/a" not in json.dumps(await node.read("/status"))
         metrics = await get_text(node.url, "/metrics")
         assert 'dwcp_table_lag_offsets{table="orders"} 0.0' in metrics

@@ -62,6 +62,7 @@ async def test_old_rows_load_and_replace_nothing_newer_even_across_a_cut(pair):
     await east.add()
     await west.add(read_only=True)
     await west.shows({"seen": {"n": 2}})
+    assert (await west.region.node.read("/status"))["visible_ms"]["p99"] < 5_000
     world.cut("east", "west")
     east.produce("unseen", {"n": 2}, age_ms=30 * DAY_MS)
     east.produce("unseen deleted", None, age_ms=30 * DAY_MS)

@@ -348,8 +348,8 @@ class KeysFailback(_KeyMove):
             "stranded": len(stranded) * is_first,
         }
         report.summary = (
-            f"{counted(len(self._verdicts), 'key')}; in {lost}, {len(brought) - deleted:,} get a "
-            f"new value, {deleted:,} a delete, and {len(stranded) * is_first:,} had changed"
+            f"{counted(len(self._verdicts), 'key')}; {len(brought) - deleted:,} to write in "
+            f"{lost}, {deleted:,} to delete, and {len(stranded) * is_first:,} stranded there"
         )
 
     def _moving(self, other: Snapshot) -> set[str]:

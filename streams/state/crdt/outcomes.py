@@ -64,7 +64,8 @@ class Outcome(NamedTuple):
 
     Attributes:
         is_duplicate: The record was known; nothing happened.
-        stamps: Hybrid timestamp of every change that was handled, also of hidden ones.
+        stamps: Hybrid timestamp of every change that was handled, also of hidden ones. For a
+            late one, that of its record.
         touched: Entities whose fields changed, in order, maybe more than once.
         rejected: What has to go to the dead letters.
         wanted: Whole documents that producers of this log have to be asked for.

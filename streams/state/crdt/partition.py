@@ -13,7 +13,7 @@ from typing import Final, Protocol
 import xxhash
 
 from schemas.amendments import SWITCH, check_amendment
-from schemas.changes import AGE_MS_MAX, StateChange, check_change, is_withheld
+from schemas.changes import AGE_MS_MAX, LATE, StateChange, check_change, is_withheld
 from schemas.clocks import COUNT_MAX, pack_stamp
 from schemas.errors import (
     EventError,
@@ -193,7 +193,8 @@ class PartitionState:
                     outcome.wanted.append(wanted(change, error, stamp))
                 continue
             if "steps" not in change:
-                outcome.stamps.append(stamp)
+                is_late = change["change_id"].endswith(LATE)  # its stamp says nothing of delays
+                outcome.stamps.append(pack_stamp(time_ms) if is_late else stamp)
             if entity is not None:
                 outcome.touched.append(entity)
                 at = offset if copy is None else copy

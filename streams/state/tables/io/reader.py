@@ -97,7 +97,9 @@ class RowReader:
                 try:
                     await self._take(record, partition, wanted, fetched)
                 except SchemaRegistryError as error:
-                    fetched.ends[partition], fetched.failure = record.offset, error
+                    place = f"offset {record.offset} of partition {partition}"
+                    failure = SchemaRegistryError(f"{place} waits for its schema ({error})")
+                    fetched.ends[partition], fetched.failure = record.offset, failure
                     return fetched
                 if count % STEP_RECORDS == 0:
                     await asyncio.sleep(0)
