@@ -22,7 +22,7 @@ from dwcp.cli.output import (
     report_silent,
 )
 from dwcp.client.http import NodeAccess, get_from_all
-from dwcp.client.shared_tables import change_table, left_out_rows, until_loaded
+from dwcp.client.shared_tables import change_table, check_may_read, left_out_rows, until_loaded
 from schemas.errors import NodeError
 from streams.state.tables.declarations import Envelope
 from streams.state.tables.overview import TableRow, TableState
@@ -89,6 +89,8 @@ def add(  # noqa: PLR0913 - one for each option
     wins. DWCP only reads TOPIC. After Ctrl-C, the table goes on loading.
     """
     body = {"topic": topic, "envelope": envelope, "read_only": read_only}
+    if not (dry_run or no_wait):
+        asyncio.run(check_may_read(url, access))
     added = asyncio.run(change_table(url, "/tables", body, access, is_dry_run=dry_run))
     _show_added(added)
     row = None if dry_run or no_wait else _wait(topic, url, access)

@@ -7,7 +7,7 @@ from http import HTTPStatus
 from typing import Any, Final
 
 from connectors.timing import now_s
-from dwcp.client.http import NodeAccess, connected
+from dwcp.client.http import NodeAccess, connected, get_json
 from dwcp.client.shared import Request
 from schemas.errors import NodeError
 from streams.state.tables.overview import TableRow, TableState
@@ -28,6 +28,11 @@ async def change_table(
         if error.status == HTTPStatus.NOT_FOUND and error.answered_reason == "NotFound":
             raise NodeError(f"{url} is too old for tables: upgrade its region's nodes") from error
         raise
+
+
+async def check_may_read(url: str, access: NodeAccess) -> None:
+    """Fail before a change whose progress could not be read; raises `NodeError`."""
+    await get_json(url, "/federation", access)
 
 
 async def left_out_rows(

@@ -111,6 +111,7 @@ async def test_faust_s_pages_show_every_agent_and_need_a_token(regions):
 
     def counts_all(stats):
         received = {row["agent"]: row["received"] for row in stats["nodes"][0]["agents"]}
+        del received["load_tables"]  # these regions have no table
         return received["place_tasks"] == 3 and all(received.values())
 
     await shows(east, "/stats?scope=node", counts_all)
@@ -270,7 +271,8 @@ def calls_of_services(silent_address):
     amount, grant = {"region": "west", "kind": "ram", "amount": 1}, {"id": "api", "region": "west"}
     entries, graph = [{"term": 1, "index": 1}], {"name": "shop", "tasks": [{"name": "db"}]}
     lists = "status ready federation federation/metrics logs consensus links/shape baselines moves"
-    lists += " events deadletters"
+    lists += " events deadletters failovers consensus/dump"
+    failover = {"from": "lost", "revision": 1, "parts": {"topics": {"stage": "returned"}}}
     return [
         (200, "/state", {"entity": "api/vm", "document": {"host": "h1"}, "ttl_s": 600}),
         (200, "/state", vm, key),
@@ -332,6 +334,12 @@ def calls_of_services(silent_address):
         (410, "/logs/api-failover?from=1"),
         (200, "/logs/api-failover/promote?dry_run=true", {}),
         (200, "/logs/api-failover/promote", {}),
+        (200, "/tables", {"topic": "api-table"}),
+        (200, "/tables"),
+        (200, "/tables/left-out?topic=api-table"),
+        (200, "/tables/remove", {"topic": "api-table"}),
+        (200, "/failovers/pages", {"from": "lost", "rows": ["orders"]}),
+        (200, "/failovers", failover),
         (200, "/moves", {"path": "disk.img", "to": "north"}),
         *((200, f"/{name}") for name in (*lists.split(), "forecasts", "placements")),
         (200, "/federation/retire", {"nodes": ["gone"]}),
@@ -370,6 +378,8 @@ async def test_answers_match_the_openapi_description(regions):
             text = await check(*call)
             if call[:2] == (200, "/federation/join"):  # nodes learn it from dwcp.settings
                 await until(knows_north, 30, "the join")
+            if call[1] == "/failovers/pages":
+                await check(200, f"/failovers/pages?from=lost&page={json.loads(text)['page']}")
             if call[1] == "/moves" and "id" in (move := json.loads(text)):
                 await check(200, "/moves/cancel", {"id": move["id"]})
     await until(placed_graphs, 60, "a placement")
