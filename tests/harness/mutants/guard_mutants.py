@@ -411,7 +411,7 @@ GUARDS: Final = {
     ): GuardTest(_LOG_COMMANDS, "test_a_takeover_after_the_plan_is_not_undone"),
     Mutant(
         "log read: an origin that is cut off denies its stranded entries",
-        "dwcp.cli.log.reading:_read_stranded",
+        "dwcp.client.stranded_entries:stranded_tails",
         "await logs.unconfirming_targets(name)",
         "[]",
     ): GuardTest(
