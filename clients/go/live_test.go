@@ -231,3 +231,14 @@ func TestPartitionRecoversWithThePostedBaseline(t *testing.T) {
 	equal(t, must(east.Federation(ctx)).Region, "east")
 	equal(t, must(east.Metrics(ctx)).Counters.BytesSent > 0, true)
 }
+
+func TestTheLaterEventWinsAndAKnownRegionIsNeverTentative(t *testing.T) {
+	ctx, now := t.Context(), time.Now()
+	check(t, east.ConnectTentatively(ctx, "west"))
+	stopped := Change{Entity: "timed", Document: object{"power": "off"}}.At(now.Add(-time.Second))
+	started := Change{Entity: "timed", Document: object{"power": "on"}}.At(now.Add(-2 * time.Second))
+	must(east.SubmitTimed(ctx, stopped, WriteOptions{}))
+	must(east.SubmitTimed(ctx, started, WriteOptions{}))
+	check(t, east.Sync(ctx, "timed", 50*time.Second))
+	equal(t, strings.Contains(string(must(west.Get(ctx, "timed", ReadOptions{})).Document), "off"), true)
+}
