@@ -4,8 +4,6 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager
 from typing import NamedTuple, Protocol
 
-from typing_extensions import TypedDict
-
 from connectors.log import NewRecord, PartitionOffsets
 from schemas.errors import DwcpError
 from streams.state.crdt.entity import Entity
@@ -21,17 +19,6 @@ class Delete(NamedTuple):
 
     key: bytes
     time_s: float
-
-
-class PublishingStatus(TypedDict):
-    """How far a node's partitions are published."""
-
-    publishing: list[int]
-    waiting: list[int]
-    behind_s: float
-    left_out: int
-    written: int
-    troubles: list[str]
 
 
 class Contents(Protocol):

@@ -7,9 +7,10 @@ from typing import Final
 from connectors.log import Log, TopicSpec
 from connectors.shared_transactions import SharedTransactions
 from connectors.supervisor import Fail, in_module, vital
-from streams.state.merged.output import Output, PublishingStatus
+from streams.state.merged.output import Output
 from streams.state.merged.publisher import MergedPublisher, Publishing
 from streams.state.merged.rounds import Rounds
+from streams.state.merged.status import PublishingStatus
 from streams.state.partitions.partition import OwnedPartition
 from streams.topics import STATE
 

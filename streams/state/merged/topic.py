@@ -13,9 +13,9 @@ from streams.security.kafka_access import group_of
 from streams.state.crdt.partition import PartitionState
 from streams.state.merged.comparison import Comparison
 from streams.state.merged.entities import EntityOutput
-from streams.state.merged.output import PublishingStatus
 from streams.state.merged.publishers import Publishers
 from streams.state.merged.records import encode_value
+from streams.state.merged.status import PublishingStatus
 from streams.state.partitions.manager import PartitionManager
 from streams.state.partitions.partition import OwnedPartition
 from streams.state.records.own_schemas import OwnSchemas

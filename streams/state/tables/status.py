@@ -4,7 +4,7 @@ import enum
 
 from typing_extensions import TypedDict
 
-from streams.state.merged.output import PublishingStatus
+from streams.state.merged.status import PublishingStatus
 
 
 class Stage(enum.StrEnum):

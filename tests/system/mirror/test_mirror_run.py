@@ -43,6 +43,10 @@ NEEDED_OF_THESE = {
     *("streams.links.io", "streams.links.io.queries"),  # the mirror's questions
     # The type of the answer to `GET /moves`.
     *("streams.move", "streams.move.model", "streams.move.model.phases", "streams.move.status"),
+    # The types of the tables' configuration and status.
+    *("streams.state", "streams.state.merged", "streams.state.merged.status"),
+    *("streams.state.tables", "streams.state.tables.declarations"),
+    *("streams.state.tables.overview", "streams.state.tables.status"),
 }
 
 
