@@ -33,7 +33,10 @@ async def test_the_frame_names_every_page_and_serves_no_other_file(node: WebNode
         async with node.client.get(path) as answer:
             assert answer.status == 404
 
-    pages = "agents consensus deadletters events groups links moves overview placement state topics"
+    pages = (
+        "agents consensus deadletters events groups links moves overview placement rehearsal"
+        " state tables topics"
+    )
     assert f'data-pages="{pages}"' in text
 
 
