@@ -83,11 +83,12 @@ class EntityOutput:
     @contextlib.contextmanager
     def following(self, on_changed: Callable[[str], None]) -> Iterator[None]:
         """See `Output`."""
-        self._state.listeners.append(on_changed)
+        listeners = self._state.listeners
+        listeners.append(on_changed)
         try:
             yield
         finally:
-            self._state.listeners.remove(on_changed)
+            listeners.remove(on_changed)
 
     async def read(self, topic_id: str, bounds: PartitionOffsets) -> Contents:
         """See `Output`."""
