@@ -47,12 +47,16 @@ type Error struct {
 	Status  int    `json:"-"`
 	Reason  string `json:"reason"` // one word, such as NotFound or NotYet
 	Message string `json:"message"`
+	Cause   error  `json:"-"` // why the node had to refuse, if the caller has found that out
 	body    []byte
 
 	isOutcomeUnknown bool
 }
 
 func (e *Error) Error() string { return fmt.Sprintf("dwcp: %s: %s", e.Reason, e.Message) }
+
+// Unwrap returns the Cause.
+func (e *Error) Unwrap() error { return e.Cause }
 
 // Is supports [ErrOutcomeUnknown].
 func (e *Error) Is(target error) bool { return target == ErrOutcomeUnknown && e.isOutcomeUnknown }

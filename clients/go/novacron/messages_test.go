@@ -214,7 +214,7 @@ func TestACallForAnAbsentClusterStoresAndFails(t *testing.T) {
 			equal(t, errors.Is(nova.emit(ctx, "west", vmEvent{name, vmInfo{State: "paused"}, time.Now()}), novacron.ErrNotReached), true)
 			err := nova.adapter.ReplicateLogs(ctx, []logEntry{{1, 2, "noop", nil}}, toWest)
 			equal(t, errors.Is(err, novacron.ErrNotReached), true)
-			equal(t, dwcp.Reason(err), "NotYet")
+			equal(t, err.(*dwcp.Error).Reason, "NotYet")
 			equal(t, must(clientIn("east").DescribeLog(ctx, name)).LastIndex, 2)
 			equal(t, dwcp.Reason(nova.adapter.ReplicateLogs(ctx, []logEntry{{1, 9, "noop", nil}}, toWest)), "IndexGap")
 			after := nova.adapter.GetMetrics()

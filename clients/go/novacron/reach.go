@@ -69,7 +69,18 @@ func (a *Adapter[L, T]) unlessAway(ctx context.Context, targets []string, wait f
 	if absence == nil {
 		return err
 	}
-	return fmt.Errorf("%w (%w)", absence, err)
+	return explained(err, absence)
+}
+
+// explained adds its cause to an error. A node's refusal keeps its type, which callers may assert.
+func explained(err, cause error) error {
+	refusal, isRefusal := err.(*dwcp.Error)
+	if !isRefusal {
+		return fmt.Errorf("%w (%w)", cause, err)
+	}
+	copied := *refusal
+	copied.Message, copied.Cause = fmt.Sprintf("%s (%s)", refusal.Message, cause), cause
+	return &copied
 }
 
 // awaitAbsence returns why a target is away, or nil when ctx ends.
