@@ -34,10 +34,15 @@ def test_an_output_obeys_every_regions_rules_for_its_table_only(topic, whose, ru
 
 
 def test_no_pattern_selects_an_output_or_its_copy():
-    existing = ["orders", OUTPUT, f"unknown.{OUTPUT}"]
+    existing = ["orders", OUTPUT, f"b.{OUTPUT}", f"b.c.{OUTPUT}"]
 
-    assert wanted_topics(["*"], existing, []) == ["orders"]
-    assert wanted_topics([OUTPUT], existing, []) == [OUTPUT]
+    assert wanted_topics(["*"], existing, ["b"]) == ["orders"]
+    assert wanted_topics([OUTPUT], existing, ["b"]) == [OUTPUT]
+
+
+def test_a_pattern_selects_a_topic_whose_name_only_resembles_an_output():
+    assert wanted_topics(["*"], [f"shop.{OUTPUT}"], ["b"]) == [f"shop.{OUTPUT}"]
+    assert not gate().refusal(f"shop.{OUTPUT}", "b", Use.MIRROR)
 
 
 def test_rows_of_a_copy_obey_our_rule_for_its_original_name_and_the_origins():

@@ -48,7 +48,8 @@ def is_control_copy(topic: str) -> bool:
 def is_hidden(topic: str, regions: Iterable[str]) -> bool:
     """Tell whether patterns leave a topic out: it is reserved, or a copy from one of `regions`."""
     prefixes = (*RESERVED, *(f"{region}." for region in regions))
-    return topic.startswith(prefixes) or is_control_copy(topic)
+    # Not `is_control_copy`: a user's own topic may have `.dwcp.table.` in its name.
+    return topic.startswith(prefixes) or topic.endswith(CONTROL_COPIES)
 
 
 def is_internal(topic: str) -> bool:
