@@ -784,12 +784,20 @@ class Log(Protocol):
         ...
 
     def tail(
-        self, topic: str, positions: Mapping[int, int], *, bytes_max: int = 524_288
+        self,
+        topic: str,
+        positions: Mapping[int, int],
+        *,
+        bytes_max: int = 524_288,
+        fetched_ends: dict[int, EpochOffset] | None = None,
     ) -> AsyncGenerator[list[RecordRange], None]:
         """Follow partitions from the given offsets for ever; close with `aclose()`.
 
         Ranges of one partition follow each other without a hole. Each item holds at least one
         range and about `bytes_max` bytes at most (one larger record still passes).
+
+        `fetched_ends` is kept at or beyond the end of each partition's last range. A later reader
+        can give those to `check_positions`.
 
         Raises:
             OffsetOutOfRangeError: A position is no longer in the log.

@@ -318,7 +318,12 @@ class KafkaLog:
                 )
 
     async def tail(
-        self, topic: str, positions: Mapping[int, int], *, bytes_max: int = 524_288
+        self,
+        topic: str,
+        positions: Mapping[int, int],
+        *,
+        bytes_max: int = 524_288,
+        fetched_ends: dict[int, EpochOffset] | None = None,
     ) -> AsyncGenerator[list[RecordRange], None]:
         """See `Log`."""
         at = dict(positions)
@@ -332,6 +337,12 @@ class KafkaLog:
         try:
             while True:
                 results = await reader.read()
+                if fetched_ends is not None:
+                    fetched_ends |= {
+                        result.partition: EpochOffset(result.to_offset, result.leader_epoch)
+                        for result in results
+                        if result.leader_epoch is not None
+                    }
                 for ranges in opened(results):
                     for group in group_ranges(ranges, bytes_max):
                         yield group

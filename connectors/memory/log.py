@@ -132,11 +132,17 @@ class MemoryLog:
         return {r.key for r in records if r.key is not None and from_offset <= r.offset < to_offset}
 
     async def tail(
-        self, topic: str, positions: Mapping[int, int], *, bytes_max: int = 524_288
+        self,
+        topic: str,
+        positions: Mapping[int, int],
+        *,
+        bytes_max: int = 524_288,
+        fetched_ends: dict[int, EpochOffset] | None = None,
     ) -> AsyncGenerator[list[RecordRange], None]:
         """See `Log`."""
         at, topic_id = dict(positions), self._cluster.topic_id(topic)
         seen: dict[TopicPartition, EpochOffset] = {}
+        fetched_ends = {} if fetched_ends is None else fetched_ends
         while True:
             leaderless = {p for name, p in self._cluster.leaderless if name == topic and p in at}
             for tp in sorted(seen.keys() - self._cluster.leaderless):
@@ -159,6 +165,7 @@ class MemoryLog:
                 seen[topic, partition] = EpochOffset(
                     at[partition], self._cluster.epoch_at((topic, partition), at[partition] - 1)
                 )
+            fetched_ends |= {partition: end for (_, partition), end in seen.items()}
             groups = list(group_ranges(ranges, bytes_max))
             for group in groups:
                 yield group

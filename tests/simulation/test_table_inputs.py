@@ -174,3 +174,20 @@ async def test_a_row_that_another_region_encrypts_is_left_out(tmp_path):
         await asyncio.sleep(3)
         assert west.rows() == {"a": {"n": 1}}
         assert "is encrypted" in west.troubles()[0]
+
+
+@pytest.mark.parametrize("kept_count", [1, 3])
+async def test_an_election_while_the_table_is_stopped_skips_no_record(east, kept_count):
+    for key in "abc":
+        east.produce(key, {"n": 1})
+    await east.add()
+    await east.shows({key: {"n": 1} for key in "abc"})
+    await east.region.stop()
+    east.cluster.cut_end(TOPIC, 0, kept_count)
+    for key in "def":
+        east.produce(key, {"n": 2})
+    await east.region.start()
+    await east.shows({key: {"n": 1} for key in "abc"} | {key: {"n": 2} for key in "def"})
+    if kept_count == 3:  # nothing was lost, so nothing is read again
+        changes = b"".join(record.value or b"" for record in east.records("dwcp.state"))
+        assert changes.count(b"orders/a") == 1

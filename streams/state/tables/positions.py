@@ -4,6 +4,8 @@ import json
 from collections.abc import Mapping
 from typing import NamedTuple, Self
 
+from connectors.log import EpochOffset
+
 
 class Position(NamedTuple):
     """The next offset of an input's partition, and the greatest time of the rows before it."""
@@ -21,6 +23,8 @@ class InputNote(NamedTuple):
         reading: How often it has been read from its start before.
         positions: By its partitions; one that is missing is read from its start.
         advanced_ms: When a position last changed, in Unix milliseconds.
+        fetched_ends: By its partitions, how far they were fetched. Their leader epochs reveal an
+            election that has lost records, also after the partition has grown again.
     """
 
     topic_id: str = ""
@@ -28,6 +32,7 @@ class InputNote(NamedTuple):
     reading: int = 0
     positions: Mapping[int, Position] = {}
     advanced_ms: int = 0
+    fetched_ends: Mapping[int, EpochOffset] = {}
 
     @classmethod
     def decode(cls, text: str | None) -> Self:
@@ -37,11 +42,17 @@ class InputNote(NamedTuple):
         fields = json.loads(text)
         positions = {int(n): Position(*one[:2]) for n, one in fields["positions"].items()}
         topic_id, envelope, reading = fields["topic_id"], fields["envelope"], fields["reading"]
-        return cls(topic_id, envelope, reading, positions, fields["advanced_ms"])
+        ends = {int(n): EpochOffset(*end[:2]) for n, end in fields.get("fetched_ends", {}).items()}
+        return cls(topic_id, envelope, reading, positions, fields["advanced_ms"], ends)
 
     def encode(self) -> bytes:
         """Write it as JSON."""
         return json.dumps(self._asdict(), separators=(",", ":")).encode()
+
+    def with_fetched(self, ends: Mapping[int, EpochOffset]) -> Self:
+        """Return the note with the furthest of its own `fetched_ends` and these."""
+        furthest = {n: max(end, self.fetched_ends.get(n, end)) for n, end in ends.items()}
+        return self._replace(fetched_ends={**self.fetched_ends, **furthest})
 
     def anew(self, topic_id: str, envelope: str) -> Self:
         """Return the note with which an input is read from its start."""

@@ -129,11 +129,11 @@ class ShippedLog(MemoryLog):
         self.on_skipped: Action = lambda: None
 
     async def tail(
-        self, topic: str, positions: Mapping[int, int], *, bytes_max: int = 0
+        self, topic: str, positions: Mapping[int, int], *, bytes_max: int = 0, **options
     ) -> AsyncGenerator[list[RecordRange], None]:
         """See `Log`."""
         group_bytes_max = bytes_max or self._group_bytes_max
-        tail = super().tail(topic, positions, bytes_max=group_bytes_max)
+        tail = super().tail(topic, positions, bytes_max=group_bytes_max, **options)
         async with contextlib.aclosing(tail):
             async for ranges in tail:
                 yield [self._mistaken(topic, part) for part in ranges]

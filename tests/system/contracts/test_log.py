@@ -1,6 +1,7 @@
 """The promise of `connectors.log.Log`, kept by every implementation alike."""
 
 import asyncio
+import contextlib
 import random
 import time
 
@@ -284,6 +285,16 @@ async def test_a_tail_goes_on_with_what_is_appended_later(log: Log, start: int) 
 
     assert [r.offset for r in flat(items)] == list(range(start, 8))
     assert b"".join(r.value or b"" for r in flat(items)) == b"abcdefgh"[start:]
+
+
+async def test_a_tail_tells_positions_that_can_be_checked(log: Log) -> None:
+    topic, ends = await new_topic(log), {}
+    await log.append(topic, 0, values(*"ab"))
+    async with contextlib.aclosing(log.tail(topic, {0: 0}, fetched_ends=ends)) as tail:
+        await anext(tail)
+
+    assert ends == {0: (2, 0)}
+    assert await log.check_positions({(topic, 0): ends[0]}, needs_commit=False) == {}
 
 
 async def test_a_tail_follows_several_partitions_and_only_those(log: Log) -> None:

@@ -6,6 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from connectors.batches.batch_queue import BatchQueue
+from connectors.batches.opening import opened
 from connectors.batches.record_batch import (
     HEADER_BYTES,
     ZSTD,
@@ -19,7 +20,7 @@ from connectors.batches.record_batch import (
     sealed,
 )
 from connectors.errors import CorruptBatchError, UnreadableBatchError
-from connectors.log import LogRecord
+from connectors.log import FetchedBatches, LogRecord
 from streams.mirror.protocol.units import Range, UnitReader, UnitWriter
 
 TP = ("orders", 0)
@@ -106,6 +107,16 @@ def test_a_batch_is_decompressed_up_to_a_limit_and_no_further(codec):
     assert expanded(batch, len(plain))[HEADER_BYTES:] == plain
     with pytest.raises(UnreadableBatchError):
         expanded(batch, len(plain) - 1)
+
+
+def test_a_batch_that_cannot_be_decoded_names_its_partition_after_the_earlier_records():
+    undecodable = sealed(single(1, ZSTD)[:HEADER_BYTES] + b"no zstd frame")
+    portions = opened([FetchedBatches(*TP, 0, 3, 3, [single(0), undecodable, single(2)])])
+
+    (part,) = next(portions)
+    assert (part.to_offset, [record.offset for record in part.records]) == (1, [0])
+    with pytest.raises(CorruptBatchError, match=r"orders/0: .* offsets 1 to 1"):
+        next(portions)
 
 
 def test_a_batch_that_expands_to_gigabytes_travels_unopened():

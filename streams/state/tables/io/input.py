@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import structlog
 
 from connectors.errors import CorruptBatchError, LogDivergedError, TopicIdChangedError
-from connectors.log import LogRecord, RecordRange
+from connectors.log import EpochOffset, LogRecord, RecordRange
 from connectors.retries import Retries
 from connectors.timing import now_s, wall_ms
 from schemas.errors import (
@@ -247,11 +247,12 @@ class TableInput:
         numbers = {*seen.starts}
         while numbers:
             offsets = {n: offset for n, offset in self._offsets(seen).items() if n in numbers}
-            tail = self._log.tail(self._topic, offsets, bytes_max=FETCH_BYTES)
+            ends: dict[int, EpochOffset] = {}
+            tail = self._log.tail(self._topic, offsets, bytes_max=FETCH_BYTES, fetched_ends=ends)
             try:
                 async with contextlib.aclosing(tail):
                     async for ranges in tail:
-                        await self._load(ranges)
+                        await self._load(ranges, ends)
             except CorruptBatchError as error:
                 if vars(error).get("topic") != self._topic:
                     raise
@@ -260,19 +261,21 @@ class TableInput:
                 numbers.remove(number)
         await asyncio.Event().wait()
 
-    async def _load(self, ranges: Sequence[RecordRange]) -> None:
+    async def _load(self, ranges: Sequence[RecordRange], ends: Mapping[int, EpochOffset]) -> None:
         for prepare in self._context.before_rows:
             await prepare(self._topic)
         for partition in self.partitions.values():  # here, so that other tables have the agent
             await partition.until_applied()
         self._applied_s = self._committed_s
         record_count = sum(len(part.records) for part in ranges)
-        await self._context.agent.load(partial(self._load_rows, ranges), record_count)
+        await self._context.agent.load(partial(self._load_rows, ranges, ends), record_count)
         self.retries.clear()
         if record_count < BACKLOG_RECORDS:
             await asyncio.sleep(2 * self._context.round_s)
 
-    async def _load_rows(self, ranges: Sequence[RecordRange]) -> None:
+    async def _load_rows(
+        self, ranges: Sequence[RecordRange], ends: Mapping[int, EpochOffset]
+    ) -> None:
         reader = await self.reader(record for part in ranges for record in part.records)
         offsets = {number: partition.offsets for number, partition in self.partitions.items()}
         fetched = await reader.read(ranges, offsets)
@@ -282,7 +285,7 @@ class TableInput:
             await self._write_letters(fetched.letters[start : start + LETTERS_AT_ONCE])
         async with asyncio.TaskGroup() as commits:
             for number, partition in self.partitions.items():
-                commits.create_task(partition.load(fetched.rows[number], fetched.ends))
+                commits.create_task(partition.load(fetched.rows[number], fetched.ends, ends))
         if fetched.failure is not None:
             raise fetched.failure
 
@@ -310,7 +313,7 @@ class TableInput:
                 )
                 await self._report_lost(number, offset, cause)
         for partition in self.partitions.values():
-            await partition.load((), seen.starts)
+            await partition.load((), seen.starts, {})
 
     async def _report_lost_tombstones(self, seen: _Input) -> None:
         """Write a dead letter if records have waited for longer than the input keeps tombstones."""

@@ -14,6 +14,8 @@ from collections.abc import (
 )
 from typing import Final, NamedTuple
 
+from connectors.errors import LogDivergedError
+from connectors.log import EpochOffset
 from connectors.timing import wall_ms
 from schemas.changes import DRIFT_MS_MAX, StateChange
 from schemas.clocks import stamp_wall_ms
@@ -84,7 +86,19 @@ class TablePartition:
         is_whole = all(
             n in unknown or one.offset <= ends.get(n, 0) for n, one in note.positions.items()
         )
-        self.note = note if is_same and is_whole else note.anew(topic_id, envelope)
+        is_intact = is_same and is_whole and not await self._has_diverged(note, unknown)
+        self.note = note if is_intact else note.anew(topic_id, envelope)
+
+    async def _has_diverged(self, note: InputNote, unknown: Container[int]) -> bool:
+        """Tell whether a leader election has removed records of the input that were read."""
+        ends = {(self._topic, n): end for n, end in note.fetched_ends.items() if n not in unknown}
+        log = self._context.manager.context.log
+        errors = (await log.check_positions(ends, needs_commit=False)).values()
+        if any(isinstance(error, LogDivergedError) for error in errors):
+            return True
+        for error in errors:
+            raise error
+        return False
 
     async def start_anew(self) -> None:
         """Have the input read from its start, because it has lost records that were read."""
@@ -103,19 +117,25 @@ class TablePartition:
         if owned.phase is not Phase.ACTIVE:
             raise not_active(owned.number)
 
-    async def load(self, rows: Sequence[InputRow], ends: Mapping[int, int]) -> None:
+    async def load(
+        self,
+        rows: Sequence[InputRow],
+        ends: Mapping[int, int],
+        fetched_ends: Mapping[int, EpochOffset],
+    ) -> None:
         """Commit all rows that the input's partitions have for this one, up to `ends`."""
+        note = self.note.with_fetched(fetched_ends)
         positions = dict(self.note.positions)
         for number, end in ends.items():
             offset, latest_ms = positions.get(number, Position(0))
             positions[number] = Position(max(offset, end), latest_ms)
         if not rows:
             if positions != self.note.positions:
-                self.note = self.note._replace(positions=positions, advanced_ms=wall_ms())
+                self.note = note._replace(positions=positions, advanced_ms=wall_ms())
             return
         async with self.writing() as commit:
             changes = self._changes(rows, positions, await self.now_ms(), is_in_order=True)
-            note = self.note._replace(positions=positions, advanced_ms=wall_ms())
+            note = note._replace(positions=positions, advanced_ms=wall_ms())
             await commit(note, changes)
             self.note = note
 
