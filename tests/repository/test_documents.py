@@ -24,6 +24,7 @@ from streams.mirror.model.copy_status import STATES
 from streams.mirror.model.problems import Cause
 from streams.mirror.model.readiness_rows import Verdict
 from streams.web.api.operation import all_operations
+from tests.harness.command_reference import PAGE, all_commands, commands_page
 from tests.harness.markdown import code_lines, fenced, inline_code, invocations
 from tests.harness.repository import ROOT, committed_files, name_of
 
@@ -130,14 +131,6 @@ def test_a_wrong_option_of_a_shortened_command_is_found():
 )
 def test_a_wrong_command_is_found(text):
     assert len(usage_errors(code_lines(text))) == 1
-
-
-def all_commands(command=main, name="dwcp"):
-    yield name, command
-    if isinstance(command, click.Group):
-        context = click.Context(command)
-        for child in command.list_commands(context):
-            yield from all_commands(command.get_command(context, child), f"{name} {child}")
 
 
 def test_every_example_in_help_parses():
@@ -259,6 +252,14 @@ def test_a_generated_table_is_current(page, generate):
     table = generate()
 
     assert table in (ROOT / "docs/reference" / page).read_text(), f"paste this:\n{table}"
+
+
+@pytest.mark.parametrize("columns", ["40", "200"])
+def test_the_command_reference_is_current(columns, monkeypatch):
+    monkeypatch.setenv("COLUMNS", columns)
+    is_current = PAGE.read_text() == commands_page()  # pytest would take long over their diff
+
+    assert is_current, "renew it: .venv/bin/python -m tests.harness.command_reference"
 
 
 @pytest.mark.parametrize(
