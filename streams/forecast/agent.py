@@ -65,6 +65,7 @@ def add_forecasts(app: Any, guarded: GuardedForecasts, log_: Log) -> None:
     samples = app.channel()
 
     async def predict_bandwidth(stream: Any) -> None:
+        """Learn from each sample of this node's links, and write the forecasts that change."""
         async for sample in stream:
             await guarded.learn(sample, log_)
 

@@ -99,6 +99,7 @@ def add_placement(app: Any, placing: Placing) -> Placements:
                 await look_at_due(placements, placing)
 
     async def place_tasks(stream: Any) -> None:
+        """Keep each submitted graph. The node with partition 0 then places those that are due."""
         async for update in stream:
             with in_module("placement"):
                 async with looking:

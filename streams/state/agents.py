@@ -6,9 +6,16 @@ agent                reads                      does
 `apply_deltas`       `dwcp.state`               applies our own region's changes
 `merge`              `dwcp.replica.state`       applies the other regions' changes
 `take_snapshots`     a timer                    writes what changed to `dwcp.snapshots`
+`mark_time`          a timer                    appends time marks, and drops old tombstones
 `expire`             a timer                    hides entities whose lifetime has run out
 `watch_logs`         a timer                    stops partitions whose logs are not what they were
 ===================  =========================  ==========================================
+
+The two agents run the same code, and both merge changes into the entities' CRDTs. Neither decodes
+the deltas of a link: `ReplicaWriter` has done that before it appends to `dwcp.replica.state`.
+
+Faust's consumer group assigns the partitions, but DWCP fetches them itself. An agent's event is
+therefore a whole fetch of its topic, not one record: see `streams.worker.batch_delivery`.
 """
 
 from functools import partial
@@ -75,9 +82,11 @@ def _add_appliers(app: Any, manager: PartitionManager, fail: Fail) -> None:
         )
 
     async def apply_deltas(stream: Any) -> None:
+        """Apply the changes that were written in this region to its entities."""
         await _apply_all(stream, manager, fail)
 
     async def merge(stream: Any) -> None:
+        """Apply the changes that have arrived from other regions to this region's entities."""
         await _apply_all(stream, manager, fail)
 
     app.agent(channel(topics.STATE), name="apply_deltas")(apply_deltas)

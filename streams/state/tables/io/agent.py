@@ -27,6 +27,7 @@ class LoadingAgent:
         """Add it to a Faust app that is not started."""
 
         async def load_tables(stream: Any) -> None:
+            """Turn each fetch of a table's input into puts and deletes in `dwcp.state`."""
             async for fetch in stream:
                 with in_module("state"):
                     await _load(fetch)
