@@ -270,7 +270,10 @@ _PLACES: Final = {
     ),
     "http.all_watch_ids": (
         "streams.state.queries.client_table:SHARED_IDS_MAX",
-        "those ids, of all watches with `from` and of all without; each may still keep 256",
+        (
+            "ids that all filtered watches remember together; beyond them each remembers only 256. "
+            "Watches with `from` and those without are counted apart"
+        ),
     ),
     "http.watchers": (
         "streams.state.live.plain_watches:WATCHERS_MAX",

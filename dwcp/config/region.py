@@ -148,7 +148,8 @@ class StateConfig(Section):
         1,
         ge=1,
         le=2,
-        description="set it to 2; an existing region switches, for good, once all regions have it",
+        description="how writes to one entity combine; 2 is recommended. An existing region "
+        "switches to 2, for good, once all regions have that setting",
     )
     merged_topic: bool = Field(
         default=False, description="true: write every merged entity to the topic dwcp.merged"
@@ -241,7 +242,8 @@ class LinkConfig(Section):
     )
     members_only: bool = Field(
         default=False,
-        description="set it to true: only regions that are in `peers`, or have joined, may link",
+        description="true (recommended): only regions that are in `peers`, or have joined, "
+        "may link",
     )
     heartbeat_ms: int = Field(1_000, ge=50, description="time between heartbeats")
     silence_ms: int = Field(5_000, ge=150, description="session timeout; at least three heartbeats")
