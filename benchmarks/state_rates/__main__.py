@@ -14,6 +14,8 @@ It exits with 1 if a region or its merged topic differs from what was written.
 `queries` is a lone node with two indexes beside one without, and beside that of `--release`.
 
 `live` is a lone node with a live query for each of 1,000 hosts, beside the same node with one.
+
+`producers` is the CPU that `StateProducer` takes for a put, beside librdkafka's.
 """
 
 import argparse
@@ -24,7 +26,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from benchmarks.state_rates import kinds, live_queries, queries
+from benchmarks.state_rates import kinds, live_queries, producers, queries
 from benchmarks.state_rates.aims import judge, judge_everyday, judge_tables
 from benchmarks.state_rates.everyday import Load
 from benchmarks.state_rates.fleet import Shape
@@ -39,6 +41,7 @@ DEFAULTS: dict[str, dict[str, Any]] = {
     "fleet": {"changes": 60_000, "rounds": 1, "delays": 6_000},  # a whole snapshot interval
     "queries": {"changes": 20_000, "rounds": 3, "fleets": [1_000_000]},
     "live": {"changes": 3_000, "rounds": 3, "fleets": [20_000]},
+    "producers": {"changes": 40_000, "rounds": 3, "fleets": [20_000]},
 }
 
 
@@ -58,6 +61,8 @@ def main() -> None:
         if (size := options.fleets[-1]) < live_queries.HOSTS:
             parser.error(f"--fleets {size}: give at least {live_queries.HOSTS}")
         report |= asyncio.run(live_queries.run(size, options.changes, options.rounds))
+    elif options.part == "producers":
+        report |= asyncio.run(producers.run(options.fleets[-1], options.changes, options.rounds))
     else:
         options.everyday_partitions = options.partitions
         options.partitions = options.partitions[0]
