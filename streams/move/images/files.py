@@ -1,7 +1,6 @@
 """Images on disk: what may be read and written, and a half one that becomes whole."""
 
 import contextlib
-import errno
 import hashlib
 import os
 import shutil
@@ -13,6 +12,7 @@ from typing import Final
 from schemas.errors import MoveError
 from streams.move.host import locks, qcow2
 from streams.move.host.paths import HALF, sync_folder
+from streams.move.images.holes import next_data, punch_hole, read_unless_hole
 from streams.move.model.pages import (
     EXTENT_BYTES,
     HOLE_EXTENTS_MAX,
@@ -93,7 +93,7 @@ class SourceImage:
         """Return the size of the extents without data that begin with this one; see `read`."""
         start = index * EXTENT_BYTES
         end = min(self.size_bytes, start + HOLE_EXTENTS_MAX * EXTENT_BYTES)
-        data = _next_data(self._file.fileno(), start, end)
+        data = next_data(self._file.fileno(), start, end)
         self._require_unchanged()
         return (end if data == end else data - data % EXTENT_BYTES) - start
 
@@ -171,10 +171,8 @@ class HalfImage:
         content = decode_extent(unit, size, self._held(self.next_index), self._page_at)
         self._sum.update(content)
         try:
-            for at, end in changed_runs(content, os.pread(self._half, size, start)):
-                os.pwrite(self._half, content[at:end], start + at)
-            if os.fstat(self._half).st_size < start + size:
-                os.ftruncate(self._half, start + size)
+            self._store(start, content)
+            self._grow_to(start + size)
         except OSError as error:
             raise MoveError(f"{self._path}: {error.strerror}") from error
         self.next_index += 1
@@ -186,13 +184,12 @@ class HalfImage:
         if not 0 < size_bytes <= min(self._size - start, HOLE_EXTENTS_MAX * EXTENT_BYTES):
             raise MoveError(f"a hole of {size_bytes:,} bytes does not fit at {start:,}")
         hash_zeros(self._sum.update, size_bytes)
-        while (start := _next_data(self._half, start, end)) < end:  # of an earlier try
-            before = os.pread(self._half, min(EXTENT_BYTES, end - start), start)
-            if before != bytes(len(before)):
-                os.pwrite(self._half, bytes(len(before)), start)
+        earlier_end = min(end, self._came_before)
+        while (start := next_data(self._half, start, earlier_end)) < earlier_end:
+            start -= start % EXTENT_BYTES
+            self._store(start, bytes(min(EXTENT_BYTES, end - start)))
             start += EXTENT_BYTES
-        if os.fstat(self._half).st_size < end:
-            os.ftruncate(self._half, end)
+        self._grow_to(end)
         self.next_index = extent_count(end)
 
     def finish(self, sha256: bytes) -> None:
@@ -234,12 +231,25 @@ class HalfImage:
             self._half_path.replace(self._path)
         sync_folder(self._path.parent)
 
+    def _store(self, start: int, content: bytes) -> None:
+        """Write an extent over what an earlier try has left, with holes for its pages of zeros."""
+        before = read_unless_hole(self._half, start, len(content))
+        is_ours = self._half_path != self._path  # a guest's disk may be preallocated on purpose
+        if is_ours and before and before != content and punch_hole(self._half, start, len(before)):
+            before = b""
+        for at, end in changed_runs(content, before):
+            _write_all(self._half, content[at:end], start + at)
+
+    def _grow_to(self, size_bytes: int) -> None:
+        if os.fstat(self._half).st_size < size_bytes:
+            os.ftruncate(self._half, size_bytes)
+
     def _held(self, index: int) -> bytes:
         start = index * EXTENT_BYTES
         size = max(0, min(EXTENT_BYTES, self._size - start))
         if start + size <= self._came_before:
-            return os.pread(self._half, size, start)
-        return b"" if self._old is None else os.pread(self._old, size, start)
+            return read_unless_hole(self._half, start, size)
+        return b"" if self._old is None else read_unless_hole(self._old, start, size)
 
     def _page_at(self, place: int) -> bytes:
         if not 0 <= place < self.next_index * (EXTENT_BYTES // PAGE_BYTES):
@@ -251,9 +261,9 @@ def _half_path(path: Path) -> Path:
     return path.with_name(f".{path.name}{HALF}")
 
 
-def _next_data(descriptor: int, start: int, end: int) -> int:
-    """Return the first offset from `start` on that may hold data, but at most `end`."""
-    try:
-        return min(os.lseek(descriptor, start, os.SEEK_DATA), end)
-    except OSError as error:
-        return end if error.errno == errno.ENXIO else start
+def _write_all(descriptor: int, content: bytes, offset: int) -> None:
+    """Write on after a short write, by which a full disk would leave an unnoticed gap."""
+    while content:
+        count = os.pwrite(descriptor, content, offset)
+        offset += count
+        content = content[count:]

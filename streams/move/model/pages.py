@@ -21,7 +21,7 @@ PAGE_BYTES: Final = 4_096
 EXTENT_BYTES: Final = 4 << 20
 EXTENT_PAGES: Final = EXTENT_BYTES // PAGE_BYTES
 HASH_BYTES: Final = 8
-HOLE_EXTENTS_MAX: Final = 256  # in one unit; hashing their zeros takes about a second
+HOLE_EXTENTS_MAX: Final = 256  # in one unit; hashing their zeros takes one to three seconds
 _PLACE_BYTES: Final = 8
 _RAW_BYTES_MAX: Final = EXTENT_BYTES + EXTENT_PAGES * (1 + _PLACE_BYTES)
 
