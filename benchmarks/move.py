@@ -7,6 +7,7 @@ encryption. An image is a third zeros, a third text and a third random bytes. Ca
 
 changed    5 % of the pages, anywhere, have new random bytes; the target has the old copy
 new        a quarter of the size, all of it random bytes, and the target has nothing
+empty      a sparse image without data, and the target has nothing; `--mib 204800` is 200 GiB
 broken     as `changed`; half-way the path loses everything for 10 s
 restarted  as `changed`; half-way the source is killed, started again, and given the same order
 
@@ -19,7 +20,9 @@ guest-64    the same on 64 GiB
 guest-root  an ext4 of 2 GiB with the files of Debian's base system and a kernel
 
 `wire_mb` counts IP bytes both ways, lost packets included. Where the target has an old copy, rsync
-is also run with blocks as small as pages. All rivals use the machine's own congestion control.
+is also run with blocks as small as pages. Without `--compress` it sends every zero of an empty
+image, so it runs that way only up to 512 MiB.
+All rivals use the machine's own congestion control.
 """
 
 import argparse
@@ -48,7 +51,9 @@ PART_BYTES: Final = 1 << 20
 CHANGED_SHARE: Final = 0.05
 CUT_S: Final = 10.0
 POLL_S: Final = 0.05
-CASES: Final = ("changed", "new", "broken", "restarted", *DISK_GIB)
+UNCOMPRESSED_MIB_MAX: Final = 512
+BLOCK_BYTES: Final = 512  # of `st_blocks`
+CASES: Final = ("changed", "new", "empty", "broken", "restarted", *DISK_GIB)
 
 
 Rival = Callable[[Site, "Images", str], float]  # returns seconds
@@ -81,13 +86,8 @@ def measure(options: argparse.Namespace) -> list[Row]:
                     rows.append(row)
                     console.print(str(row), style="dim")
                 continue
-            images = Images(folder, options.mib << 20, is_new=case == "new")
-            rivals: dict[str, Rival] = {"dwcp move": _moved}
-            if case in ("changed", "new"):
-                rivals |= {"rsync": _rsynced, "plain copy": _copied}
-            if case == "changed":
-                rivals["rsync, 4 KiB blocks"] = _rsynced_by_pages
-            for rival, carry in rivals.items():
+            images = Images(folder, options.mib << 20, case)
+            for rival, carry in _rivals(case, options.mib).items():
                 images.reset()
                 with open_site(path) as site:
                     site.environ[VARIABLE] = str(folder / "certs")
@@ -101,6 +101,7 @@ def measure(options: argparse.Namespace) -> list[Row]:
                         "case": case,
                         "rival": rival,
                         "image_mib": images.source.stat().st_size >> 20,
+                        "target_disk_mib": images.target.stat().st_blocks * BLOCK_BYTES >> 20,
                         "seconds": round(seconds, 1),
                         "wire_mb": round(wire / 1e6, 1),
                         "pause_s": None,
@@ -112,17 +113,34 @@ def measure(options: argparse.Namespace) -> list[Row]:
     return rows
 
 
+def _rivals(case: str, image_mib: int) -> dict[str, Rival]:
+    rivals: dict[str, Rival] = {"dwcp move": _moved}
+    if case in ("changed", "new"):
+        rivals |= {"rsync": _rsynced, "plain copy": _copied}
+    if case == "changed":
+        rivals["rsync, 4 KiB blocks"] = _rsync_with(f"--block-size={PAGE_BYTES}")
+    if case == "empty":
+        rivals["rsync --sparse --compress"] = _rsync_with("--sparse", "--compress")
+        if image_mib <= UNCOMPRESSED_MIB_MAX:
+            rivals["rsync --sparse"] = _rsync_with("--sparse")
+    return rivals
+
+
 class Images:
     """The image at the source, and what the target has of it."""
 
-    def __init__(self, folder: Path, size_bytes: int, *, is_new: bool) -> None:
+    def __init__(self, folder: Path, size_bytes: int, case: str) -> None:
+        is_new = case == "new"
         self.source = folder / "a" / IMAGE
         self.target = folder / "b" / IMAGE
-        self._old = None if is_new else folder / "old"
+        self._old = None if case in ("new", "empty") else folder / "old"
         for one in (self.source, self.target):
             one.parent.mkdir(exist_ok=True)
         dice = random.Random(1)
         with self.source.open("wb") as file:
+            if case == "empty":
+                file.truncate(size_bytes)
+                return
             for number in range(size_bytes // PART_BYTES // (4 if is_new else 1)):
                 file.write(_part(dice, 2 if is_new else number % 3))
         if self._old is not None:
@@ -160,7 +178,7 @@ def _moved(site: Site, images: Images, case: str) -> float:
 
     giver, began_s = start(), time.monotonic()
     giver.ask("move", IMAGE)
-    is_whole = case in ("changed", "new")
+    is_whole = case not in ("broken", "restarted")
     while (move := giver.mark()["moves"][-1])["state"] != "done":
         assert move["state"] not in ("failed", "cancelled"), move["reason"]
         if not is_whole and 2 * move["done_bytes"] > move["size_bytes"]:
@@ -205,8 +223,8 @@ def _rsynced(site: Site, images: Images, _: str, *more: str) -> float:
     return seconds
 
 
-def _rsynced_by_pages(site: Site, images: Images, case: str) -> float:
-    return _rsynced(site, images, case, f"--block-size={PAGE_BYTES}")
+def _rsync_with(*flags: str) -> Rival:
+    return lambda site, images, case: _rsynced(site, images, case, *flags)
 
 
 def _answers(site: Site, port: int) -> bool:

@@ -52,6 +52,7 @@ def measure_guest(case: str, path: Scenario, folder: Path) -> Iterator[Row]:
                 "case": case,
                 "rival": rival,
                 "image_mib": DISK_GIB[case] << 10,
+                "target_disk_mib": None,
                 "seconds": round(there.events["RESUME"] - began_s, 1),
                 "wire_mb": round(wire / 1e6, 1),
                 "pause_s": round(there.events["RESUME"] - here.events["STOP"], 2),
