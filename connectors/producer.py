@@ -35,6 +35,7 @@ from connectors.producing.batch_sender import (
 )
 from connectors.producing.differ import Differ, Known
 from connectors.producing.resend_requests import answer_wanted
+from connectors.producing.unsettled import UnsettledChanges
 from connectors.regions import check_owner, region_of, state_partition_count
 from connectors.tracing import traceparent
 from schemas.changes import (
@@ -132,8 +133,7 @@ class StateProducer:
         self.last_change: StateChange | None = None
         self._pending: list[BatchAccumulator] = []
         self._senders: list[BatchSender] = []
-        self._room = asyncio.Semaphore(self._settings.pending_changes_max)
-        self._unsettled: set[asyncio.Future[Dot]] = set()
+        self._unsettled = UnsettledChanges(self._settings.pending_changes_max)
         self._is_closing = False
         self._flushers: list[asyncio.Future[None]] = []
         self._answering: asyncio.Future[None] | None = None
@@ -178,10 +178,8 @@ class StateProducer:
         tasks = [task for task in (*self._flushers, self._answering) if task is not None]
         for task in tasks:
             task.cancel()
-        for stored in list(self._unsettled):
-            if not stored.done():
-                text = "the producer was cancelled before Kafka had acknowledged the change"
-                stored.set_exception(OutcomeUnknownError(text))
+        text = "the producer was cancelled before Kafka had acknowledged the change"
+        self._unsettled.fail(OutcomeUnknownError(text))
         await asyncio.gather(*tasks, return_exceptions=True)
 
     async def _learn(self) -> None:
@@ -225,8 +223,7 @@ class StateProducer:
 
     async def flush(self) -> None:
         """Wait until all changes so far are durable or have failed."""
-        if self._unsettled:
-            await asyncio.wait(list(self._unsettled))
+        await self._unsettled.wait()
 
     def end_chains(self) -> None:
         """Send every entity's next document whole, because an erasure may have dropped its last."""
@@ -270,8 +267,10 @@ class StateProducer:
         """
         text = dump_document(document)
         change = self._draft("put", entity_id, entity_type, document=text)
-        lifetime = {} if ttl_s is None else {TTL: ttl_s}
-        return await self.send(_with_times(change, {**lifetime, EVENT_TIME: event_time}))
+        if ttl_s is not None or event_time is not None:
+            lifetime = {} if ttl_s is None else {TTL: ttl_s}
+            change = _with_times(change, {**lifetime, EVENT_TIME: event_time})
+        return await self.send(change)
 
     async def patch(
         self,
@@ -502,36 +501,31 @@ class StateProducer:
     async def _queue(
         self, change: StateChange, after: int | None, old_stamp: int = 0
     ) -> asyncio.Future[Dot]:
-        await self._room.acquire()
+        await self._unsettled.room.acquire()
         try:
             self._check_open()  # it may have closed while we waited
         except DwcpError:
-            self._room.release()
+            self._unsettled.room.release()
             raise
         self._sequence += 1
-        change["change_id"] = self._change_id(change, self._sequence) + (LATE if old_stamp else "")
+        has_event_time = is_timed(change)
+        suffix = TIMED if has_event_time else LATE if old_stamp else ""
+        change["change_id"] = f"{self._name}/{self._sequence}{suffix}"
         self.last_change = change
-        stored: asyncio.Future[Dot] = asyncio.get_running_loop().create_future()
-        stored.add_done_callback(self._settle)
-        self._unsettled.add(stored)
-        waiting = Waiting(change, size_bytes(change), stored, traceparent.get(), after, old_stamp)
+        stored = self._unsettled.add()
+        trace = traceparent.get()
+        waiting = Waiting(
+            change, size_bytes(change), stored, trace, has_event_time, after, old_stamp
+        )
         self._pending[self._partition_of(change["entity_id"])].add(waiting)
         return stored
-
-    def _settle(self, stored: asyncio.Future[Dot]) -> None:
-        self._unsettled.discard(stored)
-        self._room.release()
-        if not stored.cancelled():
-            stored.exception()  # seen: whoever wants it awaits the future
 
     async def _run_flusher(self, partition: int) -> None:
         try:
             await self._flush_partition(partition)
         except Exception as error:  # a bug of ours: nobody may wait for ever because of it
             self._close()
-            for stored in list(self._unsettled):
-                if not stored.done():
-                    stored.set_exception(error)
+            self._unsettled.fail(error)
             raise
 
     async def _flush_partition(self, partition: int) -> None:

@@ -36,6 +36,8 @@ _LONG_MAX: Final = (1 << 63) - 1
 ZEROED_DIGITS: Final = bytes.maketrans(b"123456789", b"0" * 9)
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False)
 _DOUBLE_DIGITS: Final = b"0" * 309  # an integer with fewer is within the range of a double
+_SAMPLE_STEP: Final = 51
+_SAMPLED_DIGITS: Final = b"0" * (len(_DOUBLE_DIGITS) // _SAMPLE_STEP)
 _REGISTER: Final = frozenset({"set", "remove"})
 
 Scalar = int | float | str | bool | None
@@ -130,13 +132,21 @@ def check_integers(document: str | None, deltas: Iterable[FieldDelta]) -> None:
     Raises:
         InvalidChangeError: One is beyond the range of a double.
     """
-    texts = [(d["path"], d["value"]["json"]) for d in deltas if isinstance(d["value"], dict)]
-    for field, text in [("document", document or ""), *texts]:
-        data = text.encode()
-        start = data.translate(ZEROED_DIGITS).find(_DOUBLE_DIGITS)
-        if start >= 0 and _json_fault(text, object):
-            remedy = "give numbers between -1.79e308 and 1.79e308, and a larger one as a string"
-            raise InvalidChangeError(field, f"{data[start : start + 20].decode()}...", remedy)
+    if document:
+        _check_integers_of("document", document)
+    for delta in deltas:
+        if isinstance(value := delta["value"], dict):
+            _check_integers_of(delta["path"], value["json"])
+
+
+def _check_integers_of(field: str, text: str) -> None:
+    data = text.encode()
+    if _SAMPLED_DIGITS not in data[::_SAMPLE_STEP].translate(ZEROED_DIGITS):
+        return  # so many digits in a row would show in the sample
+    start = data.translate(ZEROED_DIGITS).find(_DOUBLE_DIGITS)
+    if start >= 0 and _json_fault(text, object):
+        remedy = "give numbers between -1.79e308 and 1.79e308, and a larger one as a string"
+        raise InvalidChangeError(field, f"{data[start : start + 20].decode()}...", remedy)
 
 
 def seen_positions(vector: Mapping[str, int]) -> list[OriginPosition]:

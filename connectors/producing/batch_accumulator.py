@@ -2,16 +2,18 @@
 
 import asyncio
 from collections import deque
-from typing import NamedTuple
+from dataclasses import dataclass
 
 from schemas.changes import StateChange
 from schemas.ids import Dot
 
 
-class Waiting(NamedTuple):
+@dataclass(slots=True)
+class Waiting:
     """A change, who wants to know its place, and the trace that it belongs to.
 
     Attributes:
+        is_timed: The change has its event's time.
         after: The stamp that it has to win over; None: this producer's last one of the entity.
         old_stamp: What it was stamped with when it was first sent, if it has to keep that.
     """
@@ -19,9 +21,10 @@ class Waiting(NamedTuple):
     change: StateChange
     size_bytes: int
     stored: asyncio.Future[Dot]
-    trace: str = ""
-    after: int | None = None
-    old_stamp: int = 0
+    trace: str
+    is_timed: bool
+    after: int | None
+    old_stamp: int
 
 
 class BatchAccumulator:
@@ -50,21 +53,24 @@ class BatchAccumulator:
 
     def add(self, waiting: Waiting) -> None:
         """Queue a change."""
+        if not self._waiting:
+            self.arrived.set()
         self._waiting.append(waiting)
         self._size_bytes += waiting.size_bytes
-        self.arrived.set()
-        self._judge()
+        if not self.is_full.is_set():
+            self._judge()
 
     def take(self) -> list[Waiting]:
         """Take the next batch."""
         taken: list[Waiting] = []
         room_bytes = self._bytes_max
-        while self._waiting and len(taken) < self._changes_max:
-            room_bytes -= self._waiting[0].size_bytes
-            if taken and room_bytes < 0:
+        for _ in range(min(len(self._waiting), self._changes_max)):
+            change_bytes = self._waiting[0].size_bytes
+            if taken and change_bytes > room_bytes:
                 break
+            room_bytes -= change_bytes
             taken.append(self._waiting.popleft())
-            self._size_bytes -= taken[-1].size_bytes
+        self._size_bytes -= self._bytes_max - room_bytes
         self._judge()
         return taken
 

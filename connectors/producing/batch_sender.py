@@ -96,7 +96,8 @@ class BatchSender:
             await self._after_error(taken, error, is_repeat=is_repeat)
             return
         _fail_if_overtaken(taken, appended.time_ms)
-        stamps = [change["hybrid_timestamp"] or pack_stamp(appended.time_ms) for change in changes]
+        append_stamp = pack_stamp(appended.time_ms)
+        stamps = [change["hybrid_timestamp"] or append_stamp for change in changes]
         unsound = _unsound(taken, changes, appended.time_ms, has_jumped=self.clock.jumps > jumps)
         hiding = self._hiding(taken, stamps)
         again = set() if is_repeat else unsound | _curable(taken, hiding, appended.time_ms)
@@ -112,14 +113,14 @@ class BatchSender:
 
     async def _without_untimely(self, taken: Sequence[Waiting]) -> Sequence[Waiting]:
         """Fail the timed changes that are too far from the broker's clock, and return the rest."""
-        timed = [waiting.change for waiting in taken if is_timed(waiting.change)]
+        timed = [waiting.change for waiting in taken if waiting.is_timed]
         bounds = self.clock.now() if timed and self.clock.is_fresh else (math.inf,)
         if not any(event_time_error(change, ms) for change in timed for ms in bounds):
             return taken
         now_ms = await self.clock.mark()
         timely = []
         for waiting in taken:
-            error = event_time_error(waiting.change, now_ms) if is_timed(waiting.change) else None
+            error = event_time_error(waiting.change, now_ms) if waiting.is_timed else None
             if error is None:
                 timely.append(waiting)
             elif not waiting.stored.done():
@@ -192,16 +193,16 @@ class BatchSender:
 
     async def _wait_past(self, changes: Sequence[StateChange], hiding: Sequence[int]) -> None:
         """Wait until what is appended next wins over these stamps, unless they are far ahead."""
-        times_ms = {stamp_wall_ms(change["hybrid_timestamp"] or 0) for change in changes}
+        stamps = {change["hybrid_timestamp"] or 0 for change in changes}
         limit_ms = self.clock.now().latest_ms + WAIT_MS_MAX
-        near_ms = (ms for ms in (*times_ms, *map(stamp_wall_ms, hiding)) if ms <= limit_ms)
+        near_ms = (ms for ms in map(stamp_wall_ms, (*stamps, *hiding)) if ms <= limit_ms)
         await self.clock.wait_past(max(near_ms, default=0))
 
     def _settle(self, waiting: Waiting, stamp: int, hiding: dict[str, int], dot: Dot) -> None:
         change, stored = waiting.change, waiting.stored
         entity_id = change["entity_id"]
         change["hybrid_timestamp"] = stamp
-        if overwrites(change) and not (is_timed(change) and stored.done()):
+        if overwrites(change) and not (waiting.is_timed and stored.done()):
             if entity_id in hiding and stamp < (after := self._after(waiting)):
                 what = f"the change is stored, but entity {entity_id!r}"
                 if not stored.done():
@@ -218,7 +219,7 @@ def _fail_if_overtaken(taken: Sequence[Waiting], time_ms: int) -> None:
     """Fail the timed changes that a jump of the broker's clock has put beyond their limits."""
     for waiting in taken:
         change, stored = waiting.change, waiting.stored
-        error = event_time_error(change, time_ms, AGE_MS_MAX) if is_timed(change) else None
+        error = event_time_error(change, time_ms, AGE_MS_MAX) if waiting.is_timed else None
         if error and not stored.done():
             text = f"Kafka's clock jumped, so the change is stored without its order: {error}"
             stored.set_exception(ClockTooFarError(text))
@@ -230,7 +231,7 @@ def _unsound(
     """Return the entities with a stamp that makes a dead letter, or that a jump has outdated."""
     unsound = set()
     for waiting, change in zip(taken, changes, strict=True):
-        if (stamp := change["hybrid_timestamp"]) is not None and not is_timed(change):
+        if (stamp := change["hybrid_timestamp"]) is not None and not waiting.is_timed:
             ahead_ms = stamp_wall_ms(stamp) - time_ms
             is_outdated = has_jumped and ahead_ms < 0 and not waiting.old_stamp
             if is_outdated or not -AGE_MS_MAX <= ahead_ms <= DRIFT_MS_MAX:

@@ -349,6 +349,49 @@ async def test_a_change_given_up_by_its_caller_disturbs_nobody() -> None:
     assert [dot.change_index for dot in dots] == [0, 2]
 
 
+async def test_flushing_ends_after_the_callbacks_of_the_futures():
+    dots = []
+    async with producer_on(GatedLog()) as states:
+        for n in range(20):
+            stored = await states.put(f"vm-{n}", {})
+            stored.add_done_callback(dots.append)
+        await states.flush()
+        assert len(dots) == 20
+        stored = await states.put("vm", {})
+        stored.add_done_callback(dots.append)
+        stored.cancel()
+        await states.flush()
+        assert len(dots) == 21
+
+
+async def test_a_change_frees_its_room_once_however_it_ends():
+    def fail(_):
+        raise LogUnavailableError("no broker")
+
+    log = GatedLog()
+    async with producer_on(log, pending_changes_max=1) as states:
+        durable = await states.put("vm", {})
+        await durable
+        assert not durable.cancel()
+        log.fail = fail
+        await asyncio.wait([await states.put("vm", {})])
+        log.gate.clear()
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(await states.put("vm", {}), 1)  # cancels the future
+
+        await asyncio.wait_for(states.put("vm", {}), 1)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(states.put("vm", {}), 1)
+        log.gate.set()
+
+
+async def test_an_integer_beyond_a_double_is_refused_wherever_it_stands():
+    async with producer_on(GatedLog()) as states:
+        for padding in range(120):
+            with pytest.raises(InvalidChangeError, match=r"1\.79e308"):
+                await states.put("vm", {"a" * padding: 2 * 10**308})
+
+
 async def test_a_bug_below_is_told_to_everybody_and_nobody_waits_for_ever() -> None:
     log = GatedLog()
 
