@@ -1,28 +1,35 @@
 """A consumer group changes region under load: what does it skip, what does it read again?
 
-    python -m benchmarks.failover [--only DWCP|MM2] [--rate 500] [--seconds 10] [--json]
+    python -m benchmarks.failover [--only DWCP|MM2] [--rate 500] [--seconds 10] [--runs 5] [--json]
 
 Stock clients: a producer writes numbered records to `orders` of `eu-west`, a consumer group reads
 them there, or their copy in `us-east`. With DWCP, each change runs the commands of
 `docs/failover.md`. MirrorMaker 2 carries the group's offsets by its checkpoints, each second, with
 a sync for each batch (`offset.lag.max=0`); it has `SETTLE_S` for that once the consumer has ended.
+
+The age of a synced offset is the time from a commit at home until the group's offset in `us-east`
+has passed the same records. It includes the copy's lag, and is measured before the home is lost.
 """
 
 import argparse
 import asyncio
 import contextlib
+import itertools
 import json
+import operator
 import signal
+import statistics
 import subprocess
 import sys
 import tempfile
 import threading
 import time
+from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.mm2.replicators import start_mm2
@@ -52,6 +59,8 @@ SETTLE_S: Final = 10.0
 IDLE_S: Final = 8.0  # a consumer that gets nothing for so long has read everything
 START_S: Final = 120.0
 POLL_S: Final = 0.2
+SAMPLE_S: Final = 0.025  # between looks at the group's offsets
+FIGURES: Final = ("read", "repeated", "skipped", "age_median_s", "age_max_s")
 MM2: Final = {
     "clusters": f"{HOME}, {AWAY}",
     "plugin.discovery": "service_load",
@@ -115,6 +124,94 @@ class Load:
         self._producer.flush(10)
 
 
+class Sample(NamedTuple):
+    """The group's committed offsets in one region, by partition; negative where it has none."""
+
+    time_s: float
+    offsets: list[int]
+
+
+class OffsetSampler:
+    """Notes the group's committed offsets in a region, as an outsider, until it is stopped."""
+
+    def __init__(self, bootstrap: str, topic: str) -> None:
+        self._samples: list[Sample] = []
+        self._consumer = Consumer(
+            {"bootstrap.servers": bootstrap, "group.id": GROUP, "log_level": 0}
+        )
+        self._partitions = [TopicPartition(topic, number) for number in range(PARTITIONS)]
+        self._is_over = threading.Event()
+        self._thread = threading.Thread(target=self._run, daemon=True)
+        self._thread.start()
+
+    def _run(self) -> None:
+        while not self._is_over.wait(SAMPLE_S):
+            with contextlib.suppress(KafkaException):  # its broker is killed
+                committed = self._consumer.committed(self._partitions, timeout=1)
+                self._samples.append(Sample(time.monotonic(), [tp.offset for tp in committed]))
+        self._consumer.close()
+
+    def stop(self) -> list[Sample]:
+        """Return the samples."""
+        self._is_over.set()
+        self._thread.join()
+        return self._samples
+
+
+def first_unread(bootstrap: str, samples: Sequence[Sample]) -> list[Sample]:
+    """Translate samples of the copy into offsets of the source, by the records that they pass."""
+    settings = {"group.id": "translator", "enable.auto.commit": False, "enable.partition.eof": True}
+    consumer = Consumer({"bootstrap.servers": bootstrap, "log_level": 0, **settings})
+    consumer.assign([TopicPartition(TOPICS[AWAY], number, 0) for number in range(PARTITIONS)])
+    copy_offsets: list[list[int]] = [[] for _ in range(PARTITIONS)]
+    source_ends = [[0] for _ in range(PARTITIONS)]  # after none, one, ... of these records
+    ended: set[int | None] = set()
+    with contextlib.closing(consumer):
+        while len(ended) < PARTITIONS:
+            message: Any = consumer.poll(START_S)
+            if message is None:
+                raise SystemExit(f"the end of the copy did not come in {START_S:g} s")
+            if message.error():
+                ended.add(message.partition())
+            else:
+                copy_offsets[message.partition()].append(message.offset())
+                source_ends[message.partition()].append(int(message.value()) // PARTITIONS + 1)
+    return [
+        Sample(
+            time_s,
+            [source_ends[p][bisect_left(copy_offsets[p], at)] for p, at in enumerate(offsets)],
+        )
+        for time_s, offsets in samples
+    ]
+
+
+def ages(at_home: Sequence[Sample], away: Sequence[Sample]) -> dict[str, float]:
+    """Return the median and the largest age; all samples are in the source's offsets.
+
+    A commit that was still on its way when the home was lost counts only towards the largest.
+    """
+    lost_s = at_home[-1].time_s
+    arrived_s, pending_s = [], []
+    for before, commit in itertools.pairwise(at_home):
+        if commit.offsets == before.offsets:
+            continue
+        passed_s = (
+            sample.time_s
+            for sample in away
+            if all(map(operator.ge, sample.offsets, commit.offsets))
+        )
+        if (time_s := next(passed_s, None)) is None:
+            pending_s.append(lost_s - commit.time_s)
+        else:
+            arrived_s.append(max(0.0, time_s - commit.time_s))
+    if not arrived_s:
+        return {}
+    return {
+        "age_median_s": round(statistics.median(arrived_s), 2),
+        "age_max_s": round(max(arrived_s + pending_s), 2),
+    }
+
+
 class Journal:
     """What the group has read, in all regions.
 
@@ -134,7 +231,7 @@ class Journal:
         self._stored = stored
         self._reached = dict.fromkeys(range(PARTITIONS), -1)
 
-    def note(self, stay: str, numbers: Sequence[int], **more: int) -> None:
+    def note(self, stay: str, numbers: Sequence[int], **more: float) -> None:
         """Compare what was read in a stay with all that was read before."""
         repeated = len(numbers) - len({*numbers} - self.seen)
         self.seen.update(numbers)
@@ -365,11 +462,15 @@ async def run(replicator: str, folder: Path, rate: int = 500, seconds: float = 1
         await site.do("Planned switch")
         await stay("planned switch", AWAY)
         await site.do("Back again")
+        samplers = [OffsetSampler(site.bootstraps[region], TOPICS[region]) for region in TOPICS]
         lost = reader(HOME)
         await lost.read(seconds)
         site.lose_home()
-        journal.note("back again", lost.end(is_lost=True))
+        read_at_home = lost.end(is_lost=True)
+        home_samples, away_samples = (sampler.stop() for sampler in samplers)
         load.stop()
+        synced = first_unread(site.bootstraps[AWAY], away_samples)
+        journal.note("back again", read_at_home, **ages(home_samples, synced))
 
         _say(await site.do("A region is lost"))
         away = reader(AWAY)
@@ -405,6 +506,36 @@ def _say(text: str) -> None:
     sys.stderr.write(text + "\n")
 
 
+def summary(rows: Sequence[Row]) -> list[Row]:
+    """Return the median and the range of each figure over the runs, by replicator and stay."""
+    values: dict[tuple[str, str, str], list[float]] = {}
+    for row in rows:
+        for figure in filter(row.__contains__, FIGURES):
+            values.setdefault((row["replicator"], row["stay"], figure), []).append(row[figure])
+    return [
+        {
+            "replicator": replicator,
+            "stay": stay,
+            "figure": figure,
+            "median": round(statistics.median(of_runs), 2),
+            "min": min(of_runs),
+            "max": max(of_runs),
+        }
+        for (replicator, stay, figure), of_runs in values.items()
+    ]
+
+
+def _table(figures: Sequence[Row]) -> str:
+    cells: dict[tuple[str, str], dict[str, str]] = {}
+    for row in figures:
+        spread = f" ({row['min']} to {row['max']})" if row["min"] < row["max"] else ""
+        of_stay = cells.setdefault((row["replicator"], row["stay"]), dict.fromkeys(FIGURES, ""))
+        of_stay[row["figure"]] = f"{row['median']}{spread}"
+    header = ("replicator", "stay", *FIGURES)
+    lines = [header, ["---"] * len(header), *((*key, *cells[key].values()) for key in cells)]
+    return "\n".join(f"| {' | '.join(line)} |" for line in lines)
+
+
 def main() -> None:
     """Run and report."""
     parser = argparse.ArgumentParser(
@@ -413,6 +544,7 @@ def main() -> None:
     parser.add_argument("--only", action="append", choices=SITES, help="may be repeated")
     parser.add_argument("--rate", type=int, default=500, help="records a second")
     parser.add_argument("--seconds", type=float, default=10.0, help="least time in each region")
+    parser.add_argument("--runs", type=int, default=1, help="report medians and ranges")
     parser.add_argument("--consume", nargs=2, help=argparse.SUPPRESS)
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
@@ -420,15 +552,15 @@ def main() -> None:
         consume(*options.consume)
         return
     rows: list[Row] = []
-    for replicator in options.only or SITES:
+    for _, replicator in itertools.product(range(options.runs), options.only or SITES):
         with tempfile.TemporaryDirectory(prefix="dwcp-failover-") as name:
             rows += asyncio.run(run(replicator, Path(name), options.rate, options.seconds))
-    _say("\n| replicator | stay | read | repeated | skipped |\n|---|---|---|---|---|")
-    for row in rows:
-        cells = (row[name] for name in ("replicator", "stay", "read", "repeated", "skipped"))
-        _say(f"| {' | '.join(map(str, cells))} |")
+    figures = summary(rows)
+    _say(f"\n{_table(figures)}")
     if options.json:
-        sys.stdout.write(json.dumps({"machine": machine(), "rows": rows}) + "\n")
+        sys.stdout.write(
+            json.dumps({"machine": machine(), "rows": rows, "summary": figures}) + "\n"
+        )
 
 
 if __name__ == "__main__":

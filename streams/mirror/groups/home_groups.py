@@ -1,17 +1,19 @@
 """Keeps the positions of the consumer groups that are at home here current, for other regions.
 
 The nodes of a region share the polling by a hash of the group's name. All of them poll a group
-that reads mirror topics, because only a partition's owner can translate its offset.
+that reads mirror topics, because only a partition's owner can translate its offset. Between
+polls, a node reads the groups that a peer calls busy.
 """
 
 import asyncio
+import contextlib
 import zlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
 from connectors.log import GroupCommits, Log
-from connectors.timing import now_s
+from connectors.timing import ROUND_ERRORS, now_s
 from schemas.errors import LogError, LogUnavailableError
 from streams.links.io.queries import Json
 from streams.mirror.groups.group_reader import GroupReader, GroupReading
@@ -26,6 +28,8 @@ from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import Share
 
 UNSHARED_S: Final = 30.0  # polling is not shared for so long after a look at whole slots
+RECENT_S: Final = 0.1  # a busy group is not read again so soon, however many peers ask
+BUSY_WAIT_S: Final = 2.0  # for Kafka; then a peer gets what the last poll has found
 
 Select = Callable[[dict[str, HomeGroup], Sequence[str]], dict[str, HomeGroup]]
 """Returns what to report of the groups that match a query's patterns."""
@@ -36,11 +40,13 @@ class _Changes(NamedTuple):
 
     Attributes:
         selected: All groups that match, whether they were read or not.
+        read: Those that were.
         due: Those that are translated again even if Kafka says the same as before.
         readings: Of the groups that are due or have changed.
     """
 
     selected: set[str]
+    read: set[str]
     due: set[str]
     readings: dict[str, GroupReading]
 
@@ -64,6 +70,9 @@ class HomeGroups:
         self._select = select
         self._looking = asyncio.Lock()
         self._rounds = Rounds(self.look)
+        self._busy_rounds = Rounds(self._look_at_busy)
+        self._recent: Collection[str] = ()  # the groups that the last look has read
+        self._recent_until_s = 0.0
         self._is_current = False
         self._rotation = Rotation()
         self._reader = GroupReader(region, log_, homes)
@@ -108,19 +117,53 @@ class HomeGroups:
             for name, group in self.groups.items()
             if name in changes.selected or not matches(name, *patterns)
         }
-        self.groups = kept | fresh
-        self._readings = {name: self._readings[name] for name in kept} | changes.readings
-        self._only_local &= kept.keys() - fresh.keys()
-        self._only_local.update(name for name in fresh if self._is_only_local(fresh[name]))
+        self.groups = kept
+        self._readings = {name: self._readings[name] for name in kept}
+        self._only_local &= kept.keys()
+        self._store(changes.read, changes.readings, fresh)
         if is_poll:
             self._share = share
             self._rotation.note_changes(fresh.keys() - changes.due)
+
+    async def _look_at_busy(self, names: Sequence[str]) -> None:
+        """Read only the commits of some groups. Polls find their members, and their errors."""
+        async with self._looking:
+            recent = self._recent if now_s() < self._recent_until_s else ()
+            unread = [name for name in names if name not in recent and self._reads_commits(name)]
+            if not unread:
+                return
+            async with self._log.consumer_groups() as kafka:
+                commits = await kafka.commits_of(unread)
+            readings = {
+                name: self._readings[name]._replace(progress=progress)
+                for name, progress in commits.items()
+                if isinstance(progress, GroupCommits) and progress != self._readings[name].progress
+            }
+            self._store({*unread}, readings, await self._translate(readings, whole_slots=False))
+            self._rotation.note_changes(readings)
+
+    def _reads_commits(self, name: str) -> bool:
+        """Tell whether this node polls a group, and has found it to have commits."""
+        reading = self._readings.get(name)
+        if reading is None or reading.listed.protocol == OWN:
+            return False
+        return isinstance(reading.progress, GroupCommits) and self._polls(name, self._share)
+
+    def _store(
+        self, read: set[str], readings: dict[str, GroupReading], groups: dict[str, HomeGroup]
+    ) -> None:
+        """Note which groups a look has read, and those of them that it has translated."""
+        self._recent, self._recent_until_s = read, now_s() + RECENT_S
+        self.groups = self.groups | groups
+        self._readings |= readings
+        self._only_local -= groups.keys()
+        self._only_local.update(name for name in groups if self._is_only_local(groups[name]))
 
     async def _read_changes(
         self, patterns: Sequence[str], share: Share | None, *, is_poll: bool
     ) -> _Changes:
         if self._region not in self._homes.regions(*patterns):
-            return _Changes(set(), set(), {})
+            return _Changes(set(), set(), set(), {})
         async with self._log.consumer_groups() as kafka:
             # Members first: the offsets of a group that had none are final.
             listed = await kafka.listed()
@@ -139,7 +182,7 @@ class HomeGroups:
             for name, reading in readings.items()
             if name in due or reading != self._readings.get(name)
         }
-        return _Changes(set(selected), due, changed)
+        return _Changes(set(selected), set(readings), due, changed)
 
     async def _translate(
         self, readings: Mapping[str, GroupReading], *, whole_slots: bool
@@ -176,10 +219,12 @@ class HomeGroups:
             async with self._looking:  # a poll in progress may make a look of our own needless
                 pass
         patterns = [*map(str, query["patterns"])]
-        share = self._share
         if query["is_fresh"] or not self._is_current:
             await self._rounds.join(*patterns)
             share = None
+        else:
+            await self._await_busy([*map(str, query.get("busy", ()))])
+            share = self._share
         groups = {
             name: self._visible_to(peer, group)
             for name, group in self.groups.items()
@@ -191,6 +236,12 @@ class HomeGroups:
         groups = self._select(groups, patterns)
         report = self._reports.changes(groups, query["versions"], is_complete="*" in patterns)
         return report | {"share": share}
+
+    async def _await_busy(self, names: Sequence[str]) -> None:
+        if names:
+            with contextlib.suppress(TimeoutError, *ROUND_ERRORS):  # the next poll reports it
+                async with asyncio.timeout(BUSY_WAIT_S):
+                    await self._busy_rounds.join(*names)
 
     def _visible_to(self, peer: str, group: HomeGroup) -> HomeGroup:
         """Commit metadata is the application's data, so it stays where its topic must stay."""

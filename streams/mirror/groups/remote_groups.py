@@ -36,6 +36,7 @@ class RemoteGroups:
         self.silent: set[str] = set()
         self.answered_s: dict[str, float] = {}
         self.pushing_nodes: dict[Callable[[], Awaitable[None]], SourceNode] = {}
+        self._lacking_a_share: set[str] = set()  # regions
         self._queries = queries
         self._workload = workload
         self._pushed: defaultdict[str, dict[str, HomeGroup]] = defaultdict(dict)
@@ -56,13 +57,21 @@ class RemoteGroups:
                 positions[origin] = HomePosition(entry["offset"], committed=entry["offset"])
             self._pushed[region][record["group"]] = HomeGroup(record["has_members"], positions)
 
+    def may_ask_often(self, region: str) -> bool:
+        """Tell whether a region answers, and needs to read only the busy groups for that."""
+        is_answering = self._queries.reaches(region) and region not in self.silent
+        return is_answering and region not in self._lacking_a_share
+
     async def fetch(
-        self, region: str, patterns: Sequence[str], *, is_fresh: bool
+        self, region: str, patterns: Sequence[str], *, is_fresh: bool, busy: Sequence[str] = ()
     ) -> dict[str, HomeGroup]:
-        """Return a region's groups; with `is_fresh`, it reads them from its Kafka first."""
+        """Return a region's groups; it first reads the `busy` ones or, with `is_fresh`, all.
+
+        Releases up to 0.6.0 ignore `busy`, and answer from their last poll.
+        """
         asked_s = now_s()
         queried, pushed_slots = await asyncio.gather(
-            self._query(region, patterns, is_fresh=is_fresh),
+            self._query(region, patterns, is_fresh=is_fresh, busy=busy),
             self._ask_pushing_nodes(region, is_fresh=is_fresh),
         )
         if queried is None and len(pushed_slots) < self._workload.duty.slot_count:
@@ -83,14 +92,19 @@ class RemoteGroups:
         return {n: group for n, group in self._groups[region].items() if matches(n, *patterns)}
 
     async def _query(
-        self, region: str, patterns: Sequence[str], *, is_fresh: bool
+        self, region: str, patterns: Sequence[str], *, is_fresh: bool, busy: Sequence[str] = ()
     ) -> dict[str, HomeGroup] | None:
         known = self._replies[region]
         arguments = {"patterns": patterns, "is_fresh": is_fresh, "versions": [*known]}
         arguments["knows_protocols"] = True
+        if busy:
+            arguments["busy"] = busy
         replies = await self._queries.ask_all(region, "groups", arguments, ANSWER_S)
         if not is_fresh and _lacks_a_share(replies):  # then each node reads all groups
+            self._lacking_a_share.add(region)
             return await self._query(region, patterns, is_fresh=True)
+        if not is_fresh:
+            self._lacking_a_share.discard(region)
         reports = {reply["version"]: _report(reply, known) for reply in replies}
         if "*" in patterns:
             self._replies[region] = reports

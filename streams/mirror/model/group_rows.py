@@ -59,6 +59,8 @@ class _StandbyOffsets(TypedDict, total=False):
     warning: str
     deferred: bool
     """If present, only a failover commits `target_offset`."""
+    arriving: bool
+    """If present, the group is ahead of `copied_to`, but the copy keeps up with it."""
 
 
 class GroupPartition(OriginPartition, _StandbyOffsets):

@@ -7,12 +7,14 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from connectors.log import ConsumerGroups, GroupCommit, Log, PartitionOffsets, TopicPartition
+from connectors.timing import now_s
 from schemas.errors import LogError
 from streams.mirror.groups.home_positions import HomeGroup, HomePosition
 from streams.mirror.inspection.inspector import Bounds, LogRange, or_raise
 from streams.mirror.model.copy_status import STOPPED
 from streams.mirror.model.group_rows import GroupPartition
 from streams.mirror.model.origin import Origin
+from streams.mirror.offset_sync.copy_wait import CopyWait
 from streams.mirror.positions.overruns import loss_ahead
 from streams.mirror.translation.translator import (
     KNOWN_MAX,
@@ -43,6 +45,7 @@ class Carried:
         warning: Why a move is not known to be exact.
         is_deferred: `wanted` is committed only by a failover.
         may_rewind: The commit here is from before the region was lost, so `wanted` replaces it.
+        is_arriving: It `is_ahead`, but the copy keeps up. Never set for a failover.
     """
 
     origin: Origin
@@ -60,11 +63,17 @@ class Carried:
     warning: str = ""
     is_deferred: bool = False
     may_rewind: bool = False
+    is_arriving: bool = False
 
     @property
     def tp(self) -> TopicPartition:
         """The partition here."""
         return self.target, self.origin.partition
+
+    @property
+    def is_ahead(self) -> bool:
+        """Whether the group has read records that the copy lacks."""
+        return self.copy is not None and (self.home.offset or 0) > self.copy.position.offset
 
     def to_json(self) -> GroupPartition:
         """Return its entry in `GET /mirror/groups`."""
@@ -84,6 +93,8 @@ class Carried:
         }
         if self.is_deferred:
             entry["deferred"] = True
+        if self.is_arriving:
+            entry["arriving"] = True
         return entry
 
 
@@ -121,12 +132,14 @@ class GroupCarrier:
         self._targets: dict[Origin, str] = {}
         self._bounds: Bounds = {}
         self._synced: dict[str, dict[TopicPartition, _Synced]] = {}
+        self._waits: dict[str, dict[TopicPartition, CopyWait]] = {}
         self._counts: dict[tuple[str, LogRange], int] = {}
         self._gaps: dict[tuple[str, int, int], _Gap] = {}  # by topic id, partition and start
 
     def keep_only(self, groups: Collection[str]) -> None:
         """Forget all other groups."""
         self._synced = {name: synced for name, synced in self._synced.items() if name in groups}
+        self._waits = {name: waits for name, waits in self._waits.items() if name in groups}
 
     async def survey(self, groups: Iterable[HomeGroup]) -> None:
         """Look up the present ids and bounds of the groups' topics here; raises LogError."""
@@ -176,6 +189,23 @@ class GroupCarrier:
             for carried in partitions:
                 await self._count_skipped(carried)
         return partitions
+
+    def mark_arriving(self, name: str, partitions: Iterable[Carried]) -> None:
+        """Set `is_arriving` of a group's partitions, which have just been carried."""
+        waits = self._waits.setdefault(name, {})
+        for carried in partitions:
+            if carried.copy is not None and carried.home.offset is not None:
+                before = waits.get(carried.tp, CopyWait())
+                wait = before.after(carried.home.offset, carried.copy.position.offset, now_s())
+                waits[carried.tp] = wait
+                carried.is_arriving = carried.is_ahead and wait.keeps_up
+
+    def can_follow(self, carried: Carried) -> bool:
+        """Tell whether a group was ahead of a partition's copy, and that has grown since."""
+        if carried.copy is None or not carried.is_ahead:
+            return False
+        status = self._translator.status(carried.origin)
+        return status is not None and (status.offset or 0) > carried.copy.position.offset
 
     def _target(self, origin: Origin) -> str:
         return origin.topic if origin.region == self._region else self._translator.target_of(origin)

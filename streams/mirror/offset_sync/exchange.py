@@ -32,6 +32,10 @@ class GroupReceiver:
         if message["groups"]:
             self._pushed.put_nowait(message["groups"])
 
+    def on_records(self, topic: str) -> None:
+        """Take note that records of a topic have arrived."""
+        self._groups.note_records(self._node.region, topic)
+
     async def run(self) -> None:
         """Offer the session for queries and store the homes that it brings, until cancelled."""
         with self._offered(), Retries("groups.unknown") as retries:

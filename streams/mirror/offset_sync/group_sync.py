@@ -1,16 +1,20 @@
-"""Keeps the offsets of consumer groups in step with their home regions."""
+"""Keeps the offsets of consumer groups in step with their home regions.
+
+A full round covers all groups, and rechecks some that have not changed. Between two of them, quick
+rounds ask for the busy groups, and carry only what has moved.
+"""
 
 import asyncio
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from functools import partial
-from typing import Final
+from typing import Final, NoReturn
 
 import structlog
 
 from connectors.log import ConsumerGroups, GroupCommits, Log
 from connectors.retries import Retries
-from connectors.timing import ROUND_ERRORS, now_s
+from connectors.timing import ROUND_ERRORS, now_s, wait_for_event
 from schemas.errors import LogError
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.home_positions import HomeGroup, IsMirrored
@@ -28,6 +32,7 @@ from streams.mirror.model.group_rows import (
     SyncStatus,
     UnsyncedGroup,
 )
+from streams.mirror.offset_sync.activity import Activity
 from streams.mirror.offset_sync.carrier import Carried, GroupCarrier
 from streams.mirror.offset_sync.move_check import check_move
 from streams.mirror.offset_sync.movement import QUIET_S, OffsetWatch
@@ -39,7 +44,7 @@ from streams.security.kafka_access import group_of
 
 log = structlog.get_logger(__name__)
 
-LOOK_S: Final = 1.5  # between rounds, at the home and here
+LOOK_S: Final = 1.5  # between polls at the home, and between full rounds here
 READ_TOGETHER: Final = 64  # groups
 CARRIED_AT_ONCE: Final = 16
 STALE_S: Final = 20.0  # an older round is no evidence
@@ -86,6 +91,9 @@ class GroupSync:
         # Until its inputs change, a synced group is carried again only when its turn comes.
         self._settled: dict[_Key, tuple[object, GroupResult]] = {}
         self._rotation = Rotation()
+        self._activity = Activity()
+        self._new_records = asyncio.Event()
+        self._active: dict[str, bool] = {}  # the groups here, and whether they have members
         self._syncing = asyncio.Lock()
         self._watch = OffsetWatch()
         self._state_check = StateCheck(log_, translator, is_mirrored)
@@ -95,8 +103,13 @@ class GroupSync:
         """Read our groups and carry the others', until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._repeat(partial(self.at_home.look, is_poll=True)))
-            tasks.create_task(self._repeat(self._sync_all))
+            tasks.create_task(self._keep_syncing())
             tasks.create_task(self._repeat(self.stored_homes.repair))
+
+    def note_records(self, region: str, topic: str) -> None:
+        """Take note that records of another region have arrived: their readers will commit."""
+        if self._activity.note_records(region, topic, now_s()):
+            self._new_records.set()
 
     async def rows(
         self, pattern: str = "*", *, check: bool = False, commit: bool = False
@@ -207,11 +220,67 @@ class GroupSync:
 
     async def _repeat(self, step: Callable[[], Awaitable[None]]) -> None:
         async def take_step() -> None:
-            if not self.homes.is_complete:
-                await self.stored_homes.read()
+            await self._require_homes()
             await step()
 
         await Retries("groups.unknown", on=ROUND_ERRORS).repeat(take_step, LOOK_S)
+
+    async def _require_homes(self) -> None:
+        if not self.homes.is_complete:
+            await self.stored_homes.read()
+
+    async def _keep_syncing(self) -> NoReturn:
+        """One task takes all rounds, so that a command waits for at most one to time out."""
+        with Retries("groups.unknown", on=ROUND_ERRORS) as retries:
+            while True:
+                with retries.attempt():
+                    await self._require_homes()
+                    began_s = now_s()
+                    await self._sync_all()
+                    retries.clear()
+                    await self._follow_busy(began_s, until_s=now_s() + LOOK_S)
+                if retries.error is not None:
+                    await retries.pause(LOOK_S)
+
+    async def _follow_busy(self, began_s: float, until_s: float) -> None:
+        """Take quick rounds until the next full one is due; the last one began at `began_s`."""
+        carried_count = 0
+        while busy := await self._await_busy(until_s):
+            due_s = max(now_s(), began_s + self._activity.period_s(busy, carried_count))
+            await asyncio.sleep(min(due_s, until_s) - now_s())
+            if due_s >= until_s:
+                return
+            began_s = now_s()
+            carried_count = await self._sync_busy([*busy])
+
+    async def _await_busy(self, until_s: float) -> dict[str, list[str]]:
+        """Return the busy groups by home, as soon as there are any; none at `until_s`."""
+        while True:
+            self._new_records.clear()
+            homes = filter(self.remote.may_ask_often, sorted(self.homes.regions("*")))
+            busy = {home: names for home in homes if (names := self._activity.busy(home, now_s()))}
+            if not busy:
+                await wait_for_event(self._new_records, until_s - now_s())
+            if not self._new_records.is_set():
+                return busy
+
+    async def _sync_busy(self, homes: list[str]) -> int:
+        """Take a quick round; returns how many groups it has carried."""
+        async with self._syncing:
+            began_s = now_s()
+            groups = await self._fetch_all(homes, ["*"], is_fresh=False)
+            latest = {(result.group, result.home): result for result in self._results}
+            keys = self._note_activity(homes, groups)
+            keys.update(
+                key
+                for key, result in latest.items()
+                if any(map(self._carrier.can_follow, result.partitions))
+            )
+            if moved := {key: group for key, group in groups.items() if key in keys}:
+                for result in await self._carry(moved, due=(), is_fresh=False):
+                    latest[result.group, result.home] = self._dated(result, began_s)
+                self._results = [*latest.values()]
+            return len(moved)
 
     async def _sync_all(self) -> None:
         try:
@@ -233,13 +302,11 @@ class GroupSync:
         async with self._syncing:  # an older answer must not be committed after a newer one
             regions = sorted(self.homes.regions(*patterns) - {self._region})
             began_s = now_s()
-            fetched = await asyncio.gather(
-                *(self._fetch(region, patterns, is_fresh=is_fresh) for region in regions)
-            )
-            groups = {key: group for of_region in fetched for key, group in of_region.items()}
+            groups = await self._fetch_all(regions, patterns, is_fresh=is_fresh)
             if not is_fresh:
                 self._watch.keep_only({name for name, _ in groups})
-            results = await self._carry(groups, is_fresh=is_fresh) if groups else []
+                self._note_activity(regions, groups)
+            results = await self._list_and_carry(groups, is_fresh=is_fresh) if groups else []
             results = [self._dated(result, began_s) for result in results]
             for region in self.remote.silent.intersection(regions) - self.remote.answered_s.keys():
                 reported = [name for name, home in groups if home == region]
@@ -249,10 +316,27 @@ class GroupSync:
                 )
             return results
 
+    def _note_activity(self, homes: list[str], groups: Mapping[_Key, HomeGroup]) -> set[_Key]:
+        """Take all groups of some regions; returns those that have moved."""
+        moved: set[_Key] = set()
+        for home in {*homes} - self.remote.silent:
+            of_home = {name: group for (name, region), group in groups.items() if region == home}
+            moved.update((name, home) for name in self._activity.see(home, of_home, now_s()))
+        return moved
+
+    async def _fetch_all(
+        self, homes: list[str], patterns: list[str], *, is_fresh: bool
+    ) -> dict[_Key, HomeGroup]:
+        fetched = await asyncio.gather(
+            *(self._fetch(home, patterns, is_fresh=is_fresh) for home in homes)
+        )
+        return {key: group for of_home in fetched for key, group in of_home.items()}
+
     async def _fetch(
         self, home: str, patterns: list[str], *, is_fresh: bool
     ) -> dict[_Key, HomeGroup]:
-        fetched = await self.remote.fetch(home, patterns, is_fresh=is_fresh)
+        busy = () if is_fresh else self._activity.busy(home, now_s())
+        fetched = await self.remote.fetch(home, patterns, is_fresh=is_fresh, busy=busy)
         fetched.pop(group_of(self._region), None)
         groups = {(n, home): group for n, group in fetched.items() if self.homes.is_from(n, home)}
         for key, group in () if home in self.remote.silent else groups.items():
@@ -275,11 +359,24 @@ class GroupSync:
             age_s=None if answered_s is None else round(now_s() - answered_s, 1),
         )
 
-    async def _carry(self, groups: dict[_Key, HomeGroup], *, is_fresh: bool) -> list[GroupResult]:
-        results: list[GroupResult] = []
+    async def _list_and_carry(
+        self, groups: dict[_Key, HomeGroup], *, is_fresh: bool
+    ) -> list[GroupResult]:
         names = dict.fromkeys(name for name, _ in groups)
         due = {*names} if is_fresh else self._rotation.due(names)
-        workload = self._translator.workload
+        async with self._log.consumer_groups() as kafka:
+            self._active = await kafka.active()
+        return await self._carry(groups, due, is_fresh=is_fresh)
+
+    async def _carry(
+        self, groups: dict[_Key, HomeGroup], due: Collection[str], *, is_fresh: bool
+    ) -> list[GroupResult]:
+        """Carry the groups that are due or have changed.
+
+        A quick round needs no new list of members: Kafka refuses our commit if there are any.
+        """
+        results: list[GroupResult] = []
+        workload, active = self._translator.workload, self._active
 
         def inputs(name: str, home: str) -> tuple[object, ...]:
             is_silent, has_members = home in self.remote.silent, bool(active.get(name))
@@ -288,13 +385,16 @@ class GroupSync:
         async def carry(key: _Key) -> None:
             before, is_active = inputs(*key), bool(active.get(key[0]))
             commits = stored.get(key[0])
-            result = await self._carry_group(kafka, key, groups[key], commits, is_active=is_active)
+            result = await self._carry_group(
+                kafka, key, groups[key], commits, is_active=is_active, is_fresh=is_fresh
+            )
             results.append(result)
-            if result.state == SyncState.SYNCED and not is_fresh:
+            is_ahead = any(carried.is_ahead for carried in result.partitions)
+            if result.state == SyncState.SYNCED and not (is_fresh or is_ahead):
                 self._settled[key] = before, result
 
         async with self._log.consumer_groups() as kafka:
-            active, changed = await kafka.active(), []
+            changed = []
             for (name, home), group in groups.items():
                 is_idle_there = name in active and not group.has_members
                 if is_idle_there and group.reads_only_copies_of(self._region):
@@ -325,6 +425,7 @@ class GroupSync:
         stored: GroupCommits | LogError | None,
         *,
         is_active: bool,
+        is_fresh: bool,
     ) -> GroupResult:
         name, home = key
         is_deferred = home in self.unsynced and not matches(name, *self._failing_over)
@@ -343,6 +444,8 @@ class GroupSync:
             error = str(failure)
         for carried in partitions:
             carried.is_deferred = is_deferred
+        if not is_fresh:
+            self._carrier.mark_arriving(name, partitions)
         members = {self._region: is_active, home: group.has_members}
         members_in = [region for region, has_members in members.items() if has_members]
         count = sum(position.committed is not None for position in group.positions.values())

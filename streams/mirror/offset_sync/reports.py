@@ -164,7 +164,7 @@ def _problem(partition: GroupPartition, region: str) -> str:
         return f" is not copied to {region}: see `dwcp mirror status`, or add it"
     if partition.get("error"):
         return f": {partition['error']}"
-    if missing := _read_not_copied(partition):
+    if (missing := _read_not_copied(partition)) and not partition.get("arriving"):
         return f": {missing:,} offsets that it has read are not copied yet"
     committed = partition["committed"]
     is_behind = committed is None or committed < (partition["target_offset"] or 0)

@@ -168,6 +168,7 @@ class Upstream:
             partition = self._task.partitions.get((part.topic, part.partition))
             if partition is None or not partition.receive(part, wall_ms()):
                 continue
+            self.groups.on_records(part.topic)
             if partition.topic.rule.schema_ids:
                 self._untranslated.put_nowait((partition, part))
             else:
