@@ -4,6 +4,8 @@ A broker cuts a response at the byte limit, and the cut batch has to be fetched 
 end just after a batch. The few bytes beyond it tell the size of the next one.
 """
 
+import math
+from collections import deque
 from collections.abc import Mapping
 from typing import Final, NamedTuple
 
@@ -60,21 +62,31 @@ class Backlog(NamedTuple):
         return max(self.sizes.next_bytes, int(self.offset_count * self.sizes.bytes_per_offset))
 
 
-def plan_round(
+def plan_rounds(
     backlogs: Mapping[TopicPartition, Backlog],
+    connection_count: int,
     round_bytes: int,
     partition_bytes: int,
     trip_bytes: float,
-) -> dict[TopicPartition, int]:
-    """Return byte limits: first of the partitions near their end, then of others in their order."""
+) -> list[dict[TopicPartition, int]]:
+    """Return byte limits for each idle connection that gets a partition.
+
+    Partitions near their end come first, then the others in their order. A connection takes no more
+    than its share of them, or another would have nothing to fetch.
+    """
     near_bytes = NEAR_ROUNDS * round_bytes
-    ordered = sorted(backlogs.items(), key=lambda item: min(item[1].size_bytes, near_bytes))
-    limits: dict[TopicPartition, int] = {}
-    room_bytes = round_bytes
-    for tp, backlog in ordered[:PARTITIONS_MAX]:
-        limit = backlog.sizes.limit(min(room_bytes, partition_bytes), trip_bytes)
-        if limits and (limit > room_bytes or room_bytes < round_bytes // 8):
-            break
-        limits[tp] = limit
-        room_bytes -= min(limit, backlog.size_bytes)
-    return limits
+    waiting = deque(sorted(backlogs, key=lambda tp: min(backlogs[tp].size_bytes, near_bytes)))
+    rounds: list[dict[TopicPartition, int]] = []
+    while waiting and len(rounds) < connection_count:
+        share = math.ceil(len(waiting) / (connection_count - len(rounds)))
+        limits: dict[TopicPartition, int] = {}
+        room_bytes = round_bytes
+        while len(limits) < min(share, PARTITIONS_MAX):
+            backlog = backlogs[waiting[0]]
+            limit = backlog.sizes.limit(min(room_bytes, partition_bytes), trip_bytes)
+            if limits and (limit > room_bytes or room_bytes < round_bytes // 8):
+                break
+            limits[waiting.popleft()] = limit
+            room_bytes -= min(limit, backlog.size_bytes)
+        rounds.append(limits)
+    return rounds

@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 
 from connectors.kafka.cluster import Cluster
 from connectors.kafka.connections import Address
-from connectors.kafka.consumer.backlog import NEAR_ROUNDS, Backlog, plan_round
+from connectors.kafka.consumer.backlog import NEAR_ROUNDS, Backlog, plan_rounds
 from connectors.kafka.consumer.followed import Followed, FollowedPartitions
 from connectors.kafka.consumer.losses import Losses
 from connectors.kafka.protocol.fetch import FetchResponse, PartitionFetch
@@ -206,18 +206,17 @@ class Rounds:
         for address, tps in by_broker.items():
             count = self._backlog_connections(address, len(by_broker))
             self.channels.update((address, SPREAD + n) for n in range(min(count, len(tps))))
-        ready = {tp: _backlog(followed) for tp, followed in behind.items() if _is_ready(followed)}
         rounds, shares = {}, len(self.channels)
+        round_bytes = self._throughput.bytes_in(self._round_s / max(1, shares))
         trip_bytes = self._throughput.bytes_per_s * self._trip_s
-        for channel in sorted(channel for channel in self.channels if channel not in busy):
-            round_bytes = self._throughput.bytes_in(self._round_s / shares)
-            backlogs = {tp: ready[tp] for tp in by_broker[channel[0]] if tp in ready}
-            if limits := plan_round(backlogs, round_bytes, self._partition_bytes, trip_bytes):
+        for address, tps in by_broker.items():
+            ready = {tp: _backlog(behind[tp]) for tp in tps if _is_ready(behind[tp])}
+            idle = sorted(c for c in self.channels if c[0] == address and c not in busy)
+            plans = plan_rounds(ready, len(idle), round_bytes, self._partition_bytes, trip_bytes)
+            for channel, limits in zip(idle, plans, strict=False):
                 fetches = {tp: (behind[tp], behind[tp].fetch_of(tp, limits[tp])) for tp in limits}
                 bytes_max = max(round_bytes + LENGTH_END, *limits.values())
                 rounds[channel] = Round(fetches, SOME_WAIT_MS, bytes_max, shares, is_backlog=True)
-            for tp in limits:
-                del ready[tp]
         return rounds
 
 
