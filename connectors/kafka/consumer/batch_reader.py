@@ -56,6 +56,8 @@ from schemas.errors import LogError, LogUnavailableError
 
 SMALL_BYTES: Final = 256 << 10  # after a larger response, the next fetch is sent before it is read
 FETCH_BYTES: Final = 1 << 20  # of one partition; one larger batch still passes
+# Two joined batches, whose records grow a little. A rest would take a Produce request of its own.
+JOINING_FETCH_BYTES: Final = int(2 * 0.98 * JOINED_BYTES)
 # A response is scanned at once; in Python, 16 MiB of tiny batches would hold the loop for seconds.
 RESPONSE_BYTES: Final = (16 if KERNEL_NAME is KernelName.COMPILED else 4) << 20
 WAITING_BYTES_MAX: Final = 32 << 20  # of all results that wait to be read
@@ -70,7 +72,7 @@ class ReaderOptions(NamedTuple):
 
     Attributes:
         wait_ms: How long the broker holds a fetch; a newly followed partition waits for that.
-        partition_bytes: Of one partition in a response, if not `FETCH_BYTES`.
+        partition_bytes: Of one partition in a response, if not the usual size.
         missing_s: After how long a partition that Kafka does not know counts as deleted.
         is_for_producing: Whether to rebuild the batches that Kafka would not accept as they are.
         joined_bytes: Up to which size small batches are then joined.
@@ -81,6 +83,12 @@ class ReaderOptions(NamedTuple):
     missing_s: float = 3.0
     is_for_producing: bool = True
     joined_bytes: int = JOINED_BYTES
+
+    @property
+    def fetch_bytes(self) -> int:
+        """The most of one partition in a response."""
+        is_joining = self.is_for_producing and self.joined_bytes > 0
+        return self.partition_bytes or (JOINING_FETCH_BYTES if is_joining else FETCH_BYTES)
 
 
 class KafkaBatchReader:
@@ -108,7 +116,7 @@ class KafkaBatchReader:
         self._rounds = Rounds(
             self._cluster,
             self._followed,
-            self._options.partition_bytes or FETCH_BYTES,
+            self._options.fetch_bytes,
             RESPONSE_BYTES,
             is_copying=self._options.is_for_producing,
         )

@@ -105,7 +105,7 @@ async def test_busy_partitions_do_not_keep_a_quiet_one_waiting(
 ) -> None:
     if not isinstance(cluster, OnKafka):
         pytest.skip("a log in memory returns all that is new")
-    monkeypatch.setattr(kafka_batch_reader, "FETCH_BYTES", 10_000)
+    monkeypatch.setattr(kafka_batch_reader, "JOINING_FETCH_BYTES", 10_000)
     monkeypatch.setattr(kafka_batch_reader, "RESPONSE_BYTES", 20_000)
     busy, quiet = await new_topic(cluster.log, 4), await new_topic(cluster.log)
     for partition in range(4):
