@@ -31,7 +31,7 @@ class MirrorSettings:
         node: Its name in the audit log.
         group_id: Its consumer group, unless that is the region's.
         has_strimzi: Strimzi's User Operator may manage the clusters' ACLs.
-        adapts_window: Let `window_bytes` grow with a link's bandwidth x delay.
+        adapts_window: Let `window_bytes` grow with a link's bandwidth x delay, or a target's rate.
         lease: Keeps `residency` recent enough to send by.
     """
 

@@ -106,6 +106,7 @@ async def take_from_kafka(
         gate=mirror.gate_of(source, marks, regions),
         groups=None,
         registry=None,
+        adapts_window=mirror.settings.adapts_window,
     )
     node = SourceNode(
         source, "", (), frozenset({EVIDENCE}), is_fallback=True, is_direct=bool(direct)

@@ -27,6 +27,9 @@ from transport.hde.controller import EncodingController
 
 UNIT_BYTES: Final = 1 << 20  # a larger batch has a unit of its own
 ENCODED_INLINE_BYTES: Final = 65_536  # more is encoded in a thread
+# The target's broker rests between two transactions, so a fast one gets large ones. The window then
+# holds two: one is written while the next is read.
+LOCAL_WINDOW_BYTES_MAX: Final = 48 << 20
 LIMITED_S: Final = 0.25  # between looks whether a topic with a rate limit may go on
 
 
@@ -40,7 +43,7 @@ class Shipping:
         flush_s: Least time between small reads, so that small batches travel together.
         controller: Of the session's link; its choice overrides `has_window`.
         link: What is known of the session's link, if it has one.
-        adapts_window: Let `window_bytes` grow to what fills that link.
+        adapts_window: Let `window_bytes` grow to what keeps that link or a local target busy.
         confirm: Awaited between reading batches and sending them.
     """
 
@@ -147,6 +150,9 @@ class Shipper:
                 outbox.window.link_rtt_s = link.least_rtt_ms / 1_000
                 if self._settings.adapts_window:
                     outbox.widen(link.window_bytes())
+        elif self._settings.adapts_window and isinstance(self._outlet, LocalTarget):
+            for outbox in self._outboxes.values():
+                outbox.widen(min(outbox.window.round_bytes // 2, LOCAL_WINDOW_BYTES_MAX))
         if self._has_unsent():
             self._sendable.set()
         for tp in [tp for tp in self._paused if not self._is_full(tp)]:

@@ -12,12 +12,14 @@ from typing import Final, NoReturn
 
 import structlog
 
+from connectors.batches.record_batch import JOINED_BYTES
 from connectors.log import TopicPartition
 from connectors.timing import Wakeup, now_s, wall_ms
 from schemas.errors import LogError, NoLeaderError, NotEnoughReplicasError, WriterFencedError
 from streams.mirror.model.pacing import commit_intervals, is_prompt
 from streams.mirror.positions.slot_contents import PendingWrite, SlotContents
 from streams.mirror.positions.store import PositionStore
+from streams.mirror.protocol.units import largest_batch
 from streams.mirror.target.checks import TargetChecks
 from streams.mirror.target.partition import Partition, Phase
 from streams.mirror.target.router import Router
@@ -25,7 +27,8 @@ from streams.mirror.target.router import Router
 log = structlog.get_logger(__name__)
 
 RETRY_S: Final = 1.0
-COMMIT_BYTES: Final = 8 << 20  # offered to one transaction; it takes less if time runs out
+COMMIT_BYTES: Final = 24 << 20  # offered to one transaction; it takes less if time runs out
+REQUEST_BYTES: Final = 8 << 20  # a Produce request carries a batch of each of its partitions
 SUSPECT_GROUPS: Final = 16  # into which the partitions of a failed transaction are divided
 
 
@@ -137,16 +140,18 @@ class Committer:
     async def _write_round(self) -> float:
         """Write one transaction, and one for each group of suspects; returns intervals to wait."""
         groups: dict[object, list[Partition]] = {None: []}
-        room, loaded = COMMIT_BYTES, self._loaded_slots()
+        room, request_room, loaded = COMMIT_BYTES, REQUEST_BYTES, self._loaded_slots()
         for partition in [*self._scheduled]:
-            if room <= 0:
+            if room <= 0 or request_room <= 0:
                 break
             del self._scheduled[partition]
             if not partition.has_writes:
                 continue
             if (slot := self._slot_of(partition)) in loaded:
                 groups.setdefault(self._suspects.get(partition), []).append(partition)
-                room -= partition.next_write(room)[0].size_bytes
+                part, _ = partition.next_write(room)
+                room -= part.size_bytes
+                request_room -= max(largest_batch([part]), min(part.size_bytes, JOINED_BYTES))
             else:
                 slot.load_wanted.set()  # loading schedules it again
         for partitions in groups.values():
