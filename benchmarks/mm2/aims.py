@@ -31,6 +31,8 @@ AIMS: Final = (
     *(Aim("shapes", shape, "cpu_s_per_gb", RUN, 0.4) for shape in _SMALL_BATCHES),
     *(Aim("shapes", shape, "cpu_s_per_gb", RUN, 1.5, FLOOR) for shape in _SMALL_BATCHES),
     *(Aim("shapes", shape, "records_per_s", RUN, 1.2) for shape in _SMALL_BATCHES),
+    Aim("shapes", "default", "records_per_s", RUN, 0.8, FLOOR),
+    Aim("wan", "default", "records_per_s", RUN, 1.1),
     Aim("shapes", "zstd", "cpu_s_per_gb", RUN, 0.1),
     Aim("shapes", "default", "cpu_s_per_gb", RAW, 0.8),
     *(
