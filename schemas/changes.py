@@ -101,7 +101,7 @@ def dump_document(document: Mapping[str, Any]) -> str:
 
 def dump_text(value: object) -> str:
     """Write a JSON value as compact text: one way, so that equal documents are equal bytes."""
-    return _ENCODER.encode(value)
+    return kernel.dump_plain(value) or _ENCODER.encode(value)
 
 
 def dump_value(field: str, value: object) -> str:
@@ -114,8 +114,10 @@ def dump_value(field: str, value: object) -> str:
     Raises:
         InvalidChangeError: It holds what JSON cannot, or is nested too deep.
     """
+    if plain_text := kernel.dump_plain(value):
+        return plain_text
     try:
-        text = dump_text(value)
+        text = _ENCODER.encode(value)
         text.encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise InvalidChangeError(field, value, f"give a JSON value ({error})") from error

@@ -6,6 +6,7 @@
 
 #define Py_LIMITED_API 0x030B0000
 #include <Python.h>
+#include <math.h>
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
@@ -345,8 +346,124 @@ static PyObject *is_plain_object(PyObject *module, PyObject *text) {
                            pass_space(at) == (const u8 *)bytes + size);
 }
 
+/* Writing JSON. No Python code runs meanwhile, so borrowed references stay valid. */
+
+static inline bool dump_byte(Output *out, char byte) { return put_raw(out, &byte, 1); }
+
+static bool dump_escape(Output *out, u8 byte) {
+    static const char named[] = "\"\\\b\f\n\r\t", names[] = "\"\\bfnrt", hex[] = "0123456789abcdef";
+    const char *name = memchr(named, byte, sizeof named - 1);
+    if (name) return dump_byte(out, '\\') && dump_byte(out, names[name - named]);
+    return put_raw(out, "\\u00", 4) && dump_byte(out, hex[byte >> 4]) &&
+           dump_byte(out, hex[byte & 15]);
+}
+
+static bool dump_string(Output *out, PyObject *string) {
+    Py_ssize_t size;
+    const char *text = PyUnicode_CheckExact(string) ? PyUnicode_AsUTF8AndSize(string, &size) : NULL;
+    if (!text || !dump_byte(out, '"')) return false;
+    for (const u8 *at = (const u8 *)text, *end = at + size;; at++) {
+        const u8 *start = at;
+        while (*at >= ' ' && *at != '"' && *at != '\\') at++; /* a zero byte follows the text */
+        if (!put_raw(out, start, at - start)) return false;
+        if (at == end) return dump_byte(out, '"');
+        if (!dump_escape(out, *at)) return false;
+    }
+}
+
+static bool dump_integer(Output *out, PyObject *integer) {
+    int overflow;
+    i64 value = PyLong_AsLongLongAndOverflow(integer, &overflow);
+    char digits[20], *end = digits + sizeof digits, *at = end;
+    u64 rest = value < 0 ? -(u64)value : (u64)value;
+    do *--at = (char)('0' + rest % 10);
+    while (rest /= 10);
+    if (value < 0) *--at = '-';
+    return !overflow && put_raw(out, at, end - at);
+}
+
+/* By the routine behind `repr`, which `json` calls. */
+static bool dump_float(Output *out, double value) {
+    char *text = isfinite(value) ? PyOS_double_to_string(value, 'r', 0, Py_DTSF_ADD_DOT_0, NULL)
+                                 : NULL;
+    bool is_written = text && put_raw(out, text, strlen(text));
+    PyMem_Free(text);
+    return is_written;
+}
+
+static bool dump(Output *out, PyObject *value, int depth);
+
+static bool dump_object(Output *out, PyObject *object, int depth) {
+    if (!dump_byte(out, '{')) return false;
+    PyObject *key, *value;
+    for (Py_ssize_t position = 0, index = 0; PyDict_Next(object, &position, &key, &value); index++)
+        if ((index && !dump_byte(out, ',')) || !dump_string(out, key) || !dump_byte(out, ':') ||
+            !dump(out, value, depth))
+            return false;
+    return dump_byte(out, '}');
+}
+
+static bool dump_array(Output *out, PyObject *array, int depth) {
+    if (!dump_byte(out, '[')) return false;
+    bool is_list = PyList_CheckExact(array);
+    i64 count = is_list ? PyList_Size(array) : PyTuple_Size(array);
+    for (i64 index = 0; index < count; index++)
+        if ((index && !dump_byte(out, ',')) ||
+            !dump(out, is_list ? PyList_GetItem(array, index) : item(array, index), depth))
+            return false;
+    return dump_byte(out, ']');
+}
+
+static bool dump(Output *out, PyObject *value, int depth) {
+    if (value == Py_None) return put_raw(out, "null", 4);
+    if (value == Py_True) return put_raw(out, "true", 4);
+    if (value == Py_False) return put_raw(out, "false", 5);
+    if (PyUnicode_CheckExact(value)) return dump_string(out, value);
+    if (PyLong_CheckExact(value)) return dump_integer(out, value);
+    if (PyFloat_CheckExact(value)) return dump_float(out, PyFloat_AsDouble(value));
+    if (depth == DEPTH_MAX) return false;
+    if (PyDict_CheckExact(value)) return dump_object(out, value, depth + 1);
+    bool is_array = PyList_CheckExact(value) || PyTuple_CheckExact(value);
+    return is_array && dump_array(out, value, depth + 1);
+}
+
+static PyObject *dump_plain(PyObject *module, PyObject *value) {
+    Output out = {NULL, 0, 0};
+    PyObject *text = dump(&out, value, 0)
+                         ? PyUnicode_DecodeUTF8((const char *)out.bytes, out.size, NULL)
+                         : give_up();
+    PyMem_Free(out.bytes);
+    return text;
+}
+
+/* Hashing a key. */
+
+static inline uint32_t little_endian(const u8 *bytes, i64 size) {
+    uint32_t word = 0;
+    for (i64 index = 0; index < size; index++) word |= (uint32_t)bytes[index] << 8 * index;
+    return word;
+}
+
+static PyObject *murmur2(PyObject *module, PyObject *key) {
+    const uint32_t m = 0x5BD1E995;
+    char *bytes;
+    Py_ssize_t left;
+    if (PyBytes_AsStringAndSize(key, &bytes, &left)) return NULL;
+    const u8 *at = (const u8 *)bytes;
+    uint32_t h = 0x9747B28C ^ (uint32_t)left;
+    for (; left >= 4; at += 4, left -= 4) {
+        uint32_t k = little_endian(at, 4) * m;
+        h = h * m ^ (k ^ k >> 24) * m;
+    }
+    if (left) h = (h ^ little_endian(at, left)) * m;
+    h = (h ^ h >> 13) * m;
+    return PyLong_FromUnsignedLong(h ^ h >> 15);
+}
+
 static PyMethodDef functions[] = {
+    {"dump_plain", dump_plain, METH_O, NULL},
     {"is_plain_object", is_plain_object, METH_O, NULL},
+    {"murmur2", murmur2, METH_O, NULL},
     {"read", (PyCFunction)(void (*)(void))read_datum, METH_FASTCALL, NULL},
     {"write", (PyCFunction)(void (*)(void))write_datum, METH_FASTCALL, NULL},
     {NULL, NULL, 0, NULL},

@@ -11,6 +11,10 @@ import fastavro
 
 from schemas.kernel.layout import Layout
 
+_M = 0x5BD1E995
+_SEED = 0x9747B28C
+_MASK = 0xFFFFFFFF
+
 
 def read(layout: Layout, data: bytes, start: int, /) -> tuple[Any, int]:
     """Return the datum at `start`, and where it ends; raises what fastavro does."""
@@ -35,3 +39,27 @@ def is_plain_object(_text: bytes, /) -> bool:
     would cost more than it saves.
     """
     return False
+
+
+def dump_plain(_value: object, /) -> str | None:
+    """Return a plain value as the compact text that `json` writes; None leaves it to `json`.
+
+    For the compiled kernel, a plain value has at most 64 levels, and only these exact types: dict
+    with str keys, list, tuple, str without surrogates, int of 64 bits, finite float, bool and None.
+    """
+    return None
+
+
+def murmur2(key: bytes, /) -> int:
+    """Hash a key as Kafka's Java client does; 32 bits, unsigned."""
+    length = len(key)
+    whole = length & ~3
+    h = _SEED ^ length
+    for start in range(0, whole, 4):
+        k = int.from_bytes(key[start : start + 4], "little") * _M & _MASK
+        k = (k ^ k >> 24) * _M & _MASK
+        h = (h * _M & _MASK) ^ k
+    if length > whole:
+        h = (h ^ int.from_bytes(key[whole:], "little")) * _M & _MASK
+    h = (h ^ h >> 13) * _M & _MASK
+    return h ^ h >> 15

@@ -99,6 +99,10 @@ def assert_same_results(compiled, dice):
         for candidate in (text, damaged(text, dice)):
             if compiled.is_plain_object(candidate):
                 _assert_plain(candidate)
+            assert compiled.murmur2(candidate) == reference.murmur2(candidate)
+
+    if (dumped := compiled.dump_plain(strange)) is not None:
+        assert dumped == json.dumps(strange, ensure_ascii=False, separators=(",", ":"))
 
 
 def _assert_plain(text):
