@@ -21,12 +21,12 @@ guest-root  an ext4 of 2 GiB with the files of Debian's base system and a kernel
 
 `wire_mb` counts IP bytes both ways, lost packets included. Where the target has an old copy, rsync
 is also run with blocks as small as pages. Without `--compress` it sends every zero of an empty
-image, so it runs that way only up to 512 MiB.
+image, so it runs that way only up to 512 MiB. Above 16 GiB, only `dwcp move --skip-holes` runs,
+because the others take minutes.
 All rivals use the machine's own congestion control.
 """
 
 import argparse
-import filecmp
 import os
 import random
 import shutil
@@ -43,6 +43,7 @@ from benchmarks.link.scenarios import Scenario
 from benchmarks.link.site import Site, Worker, open_site
 from benchmarks.move_guest import DISK_GIB, measure_guest
 from benchmarks.wan.emulator import LinkShape
+from streams.move.images.holes import next_data
 
 ENDS: Final = "benchmarks.move_ends"
 IMAGE: Final = "web.img"
@@ -52,6 +53,7 @@ CHANGED_SHARE: Final = 0.05
 CUT_S: Final = 10.0
 POLL_S: Final = 0.05
 UNCOMPRESSED_MIB_MAX: Final = 512
+HASHED_MIB_MAX: Final = 16 << 10
 BLOCK_BYTES: Final = 512  # of `st_blocks`
 CASES: Final = ("changed", "new", "empty", "broken", "restarted", *DISK_GIB)
 
@@ -95,7 +97,7 @@ def measure(options: argparse.Namespace) -> list[Row]:
                     assert site.wan is not None, "a path that is emulated"
                     wire = sum(way["bytes"] for way in site.wan.counters().values())
                     too_slow = site.too_slow_packets()
-                assert filecmp.cmp(images.source, images.target, shallow=False), "another image"
+                assert _is_same(images.source, images.target), "another image"
                 rows.append(
                     {
                         "case": case,
@@ -120,10 +122,27 @@ def _rivals(case: str, image_mib: int) -> dict[str, Rival]:
     if case == "changed":
         rivals["rsync, 4 KiB blocks"] = _rsync_with(f"--block-size={PAGE_BYTES}")
     if case == "empty":
+        skipping = {"dwcp move --skip-holes": _moved_with("--skip-holes")}
+        if image_mib > HASHED_MIB_MAX:
+            return skipping
+        rivals |= skipping
         rivals["rsync --sparse --compress"] = _rsync_with("--sparse", "--compress")
         if image_mib <= UNCOMPRESSED_MIB_MAX:
             rivals["rsync --sparse"] = _rsync_with("--sparse")
     return rivals
+
+
+def _is_same(source: Path, target: Path) -> bool:
+    """Compare two files, without reading where both have a hole."""
+    size_bytes, offset = source.stat().st_size, 0
+    with source.open("rb") as first, target.open("rb") as second:
+        descriptors = first.fileno(), second.fileno()
+        while offset < size_bytes:
+            offset = min(next_data(descriptor, offset, size_bytes) for descriptor in descriptors)
+            if len({os.pread(descriptor, PART_BYTES, offset) for descriptor in descriptors}) > 1:
+                return False
+            offset += PART_BYTES
+    return target.stat().st_size == size_bytes
 
 
 class Images:
@@ -167,7 +186,7 @@ def _part(dice: random.Random, kind: int) -> bytes:
     return dice.randbytes(PART_BYTES)
 
 
-def _moved(site: Site, images: Images, case: str) -> float:
+def _moved(site: Site, images: Images, case: str, *flags: str) -> float:
     taker = site.worker("b", ENDS, "take", site.host, images.target.parent)
 
     def start() -> Worker:
@@ -177,7 +196,7 @@ def _moved(site: Site, images: Images, case: str) -> float:
         return giver
 
     giver, began_s = start(), time.monotonic()
-    giver.ask("move", IMAGE)
+    giver.ask("move", IMAGE, *flags)
     is_whole = case not in ("broken", "restarted")
     while (move := giver.mark()["moves"][-1])["state"] != "done":
         assert move["state"] not in ("failed", "cancelled"), move["reason"]
@@ -194,6 +213,10 @@ def _moved(site: Site, images: Images, case: str) -> float:
     giver.close()
     taker.close()
     return seconds
+
+
+def _moved_with(*flags: str) -> Rival:
+    return lambda site, images, case: _moved(site, images, case, *flags)
 
 
 def _cut(site: Site) -> None:

@@ -18,7 +18,7 @@ from dwcp.config.region import LinkConfig
 from dwcp.node.link_settings import stream_limits, stream_settings
 from streams.links.io.stream_count import LinkSteering, Steered
 from streams.move.mover import Mover
-from streams.move.status import MoveOrder
+from streams.move.status import MoveOptions, MoveOrder
 from tests.harness.links import shipping
 from transport.session.events import LinkSettings
 
@@ -43,8 +43,9 @@ async def give(host: str, folder: str, port: str = PORT) -> None:
     region, mover, loop = node_region("a"), Mover(Path(folder), ["b"]), asyncio.get_running_loop()
     mover.resume()
 
-    async def begin(name: str) -> dict[str, Any]:
-        return dict(mover.start(MoveOrder(name, "b")).to_json())
+    async def begin(name: str, *flags: str) -> dict[str, Any]:
+        options = MoveOptions(skip_holes="--skip-holes" in flags)
+        return dict(mover.start(MoveOrder(name, "b"), options).to_json())
 
     def move(words: list[str]) -> dict[str, Any]:
         return asyncio.run_coroutine_threadsafe(begin(*words), loop).result()

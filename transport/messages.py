@@ -22,6 +22,7 @@ PREVIEWS: Final = "previews"  # takes copies of amendments ahead of their change
 REFILLS: Final = "refills"  # publishes its gaps, fills others', and knows private origins
 WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
 MOVE_LOOKUPS: Final = "move-lookups"  # says whether it is the target of a guest's move
+MOVE_SKIPS: Final = "move-skips"  # takes an image's holes without hashing their zeros
 MOVE_TUNNELS: Final = "move-tunnels"  # takes guests in a tunnel, units in parts, and holes
 PROBES: Final = "probes"  # counts and drops what a probe's connections bring
 BEHAVIOURS: Final[tuple[str, ...]] = (
@@ -30,6 +31,7 @@ BEHAVIOURS: Final[tuple[str, ...]] = (
     GOSSIP,
     MIRROR_WINDOW_RESTART,
     MOVE_LOOKUPS,
+    MOVE_SKIPS,
     MOVE_TUNNELS,
     PREVIEWS,
     PROBES,

@@ -24,6 +24,7 @@ from dwcp.client.http import NodeAccess
 Examples:
   dwcp move vm/web.img --to us-east
   dwcp move vm/web.img --to us-east --node us-east-2 --as vm/web-copy.img
+  dwcp move vm/sparse.img --to us-east --skip-holes
   dwcp move vm-17/qmp.sock --to us-east --dry-run
   dwcp move vm-17/qmp.sock --to us-east --slow-down
 """
@@ -34,17 +35,13 @@ Examples:
 @click.option("--as", "target_path", default="", help="Path at the target. Default: PATH.")
 @click.option("--dry-run", is_flag=True, help="Check both ends, and change nothing.")
 @click.option("--slow-down", is_flag=True, help="Throttle a guest that outruns the link.")
+@click.option(
+    "--skip-holes",
+    is_flag=True,
+    help="Do not hash a sparse image's holes. It is still checked, but no SHA-256 is printed.",
+)
 @asks_node
-def move(
-    path: str,
-    url: str,
-    access: NodeAccess,
-    *,
-    as_json: bool,
-    dry_run: bool,
-    slow_down: bool,
-    **order: str,
-) -> None:
+def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **fields: Any) -> None:
     """Copy a disk image, or move a running guest, to another region.
 
     PATH is an image or a QEMU monitor socket, relative to the node's `move.folder`. Only changed
@@ -56,7 +53,7 @@ def move(
     the moves that others began, use `dwcp moves`.
     """
     from dwcp.client.moves import move_image  # noqa: PLC0415 - `dwcp --help` stays fast
-    from streams.move.status import QUEUED, MoveOrder  # noqa: PLC0415
+    from streams.move.status import QUEUED, MoveOptions, MoveOrder  # noqa: PLC0415
 
     columns = (
         TextColumn("{task.description}", markup=False),
@@ -65,7 +62,8 @@ def move(
         TransferSpeedColumn(),
         TextColumn("{task.fields[left]}"),
     )
-    wanted = MoveOrder(path, **order)
+    options = {name: fields.pop(name) for name in MoveOptions._fields}
+    wanted = MoveOrder(path, **fields)
     with Progress(*columns, console=progress_console, transient=True) as progress:
         bar = progress.add_task(visible(path), total=None, left="")
 
@@ -83,9 +81,7 @@ def move(
                 left=left,
             )
 
-        found = asyncio.run(
-            move_image(url, wanted, access, show, dry_run=dry_run, slow_down=slow_down)
-        )
+        found = asyncio.run(move_image(url, wanted, access, show, **options))
     if as_json:
         emit_json(found)
         return

@@ -18,7 +18,7 @@ SILENT_S: Final = 120.0  # for a node that restarts
 POLL_S: Final = 0.2
 
 
-async def move_image(
+async def move_image(  # noqa: PLR0913 - the released arguments stay
     url: str,
     order: MoveOrder,
     access: NodeAccess = NodeAccess(),  # noqa: B008 - it cannot change
@@ -26,6 +26,7 @@ async def move_image(
     *,
     dry_run: bool = False,
     slow_down: bool = False,
+    skip_holes: bool = False,
 ) -> dict[str, Any]:
     """Move an image or a guest, and return its entry of `GET /moves`. A cancel cancels the move.
 
@@ -38,12 +39,13 @@ async def move_image(
         on_progress: Told several times a second.
         dry_run: Only check both ends.
         slow_down: Throttle a guest that outruns the link, instead of failing.
+        skip_holes: Do not hash the zeros of a sparse image's holes; `sha256` then stays empty.
 
     Raises:
         MoveError: The image cannot be moved.
         NodeError: The node refuses, or is silent for two minutes.
     """
-    options = MoveOptions(dry_run, slow_down)._asdict()
+    options = MoveOptions(dry_run, slow_down, skip_holes)._asdict()
     # An older node refuses these names, so it never takes a dry run for a move.
     fields = order._asdict() | {name: True for name, is_on in options.items() if is_on}
     await get_json(url, "/moves", access)  # begin no move that we may not follow

@@ -91,6 +91,9 @@ class Mover:
                 if options.slow_down and not found.options.slow_down:
                     remedy = f"the move {found.id} runs without it: cancel that first"
                     raise InvalidChangeError("slow_down", options.slow_down, remedy)
+                if found.options.skip_holes and not options.skip_holes:
+                    remedy = f"the move {found.id} runs with it, and will have no SHA-256"
+                    raise InvalidChangeError("skip_holes", options.skip_holes, remedy)
                 return found
         if len(self._tasks) >= MOVES_MAX:
             raise MoveError(f"{MOVES_MAX} moves are queued: try later")

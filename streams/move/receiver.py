@@ -60,7 +60,7 @@ class MoveReceiver:
             case "begin" | "check" | "disk" | "guest" | "go" if incoming is None:
                 self._begin(unit)
             case kind if incoming is not None:  # else it has failed, and the source will hear of it
-                if kind in ("extent", "holes") and unit["index"] >= incoming.asked:
+                if kind in ("extent", "holes", "skip") and unit["index"] >= incoming.asked:
                     raise UnexpectedMessageError(f"extent {unit['index']} was not asked for")
                 incoming.is_left |= kind == "abort"
                 incoming.units.put_nowait(unit)

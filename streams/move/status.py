@@ -45,10 +45,13 @@ class MoveOptions(NamedTuple):
     Attributes:
         dry_run: Only check both ends.
         slow_down: A guest that outruns the link may be throttled.
+        skip_holes: The check of an image covers the places of its holes, and not their zeros. That
+            is quicker, but gives no SHA-256 of the file.
     """
 
     dry_run: bool = False
     slow_down: bool = False
+    skip_holes: bool = False
 
 
 class Move(TypedDict):
@@ -72,6 +75,7 @@ class Move(TypedDict):
     warnings: NotRequired[list[str]]
     dry_run: NotRequired[bool]
     slow_down: NotRequired[bool]
+    skip_holes: NotRequired[bool]
     phase: NotRequired[str | None]
     """Of a guest: check, disks, memory, switchover, handover, arrived; or undo, stayed"""
     pause_s: NotRequired[float | None]
@@ -114,7 +118,7 @@ class MoveStatus:
         breaks: How often the link broke.
         is_given: Of a running guest: it was given away, and will never run here unless it comes
             back.
-        sha256: Of the image, once it is done.
+        sha256: Of the image, once it is done; empty if holes were skipped.
         duration_s: From its start, queue excluded.
         remaining_s: Forecast time until it has arrived; None if not known.
         warnings: What the user should check, although the move may succeed.

@@ -20,7 +20,8 @@ def add_routes(app: web.Application, mover: Mover, region: RegionMoves) -> None:
     async def start(call: Call[Query, api.MoveRequest]) -> Move:
         body = call.body
         order = MoveOrder(body.path, body.to, body.node, body.target_path)
-        return mover.start(order, MoveOptions(body.dry_run, body.slow_down)).to_json()
+        options = MoveOptions(body.dry_run, body.slow_down, body.skip_holes)
+        return mover.start(order, options).to_json()
 
     async def cancel(call: Call[Query, api.MoveCancellation]) -> Move:
         if call.body.scope == "region":

@@ -33,6 +33,11 @@ def hash_zeros(update: Callable[[bytes], None], size_bytes: int) -> None:
         update(zeros[: size_bytes - start])
 
 
+def hash_place(update: Callable[[bytes], None], start: int, size_bytes: int) -> None:
+    """Add where a hole is to an image's checksum, which is then no longer the file's SHA-256."""
+    update(b"hole %d %d" % (start, size_bytes))
+
+
 def check_target(path: Path, disk_bytes: int, *, in_place: bool = False) -> None:
     """Raise `MoveError` or `OSError` unless an image can arrive here. Nothing is changed."""
     if path.is_dir():
@@ -89,10 +94,10 @@ class SourceImage:
         self._require_unchanged()
         return found
 
-    def hole_bytes(self, index: int) -> int:
+    def hole_bytes(self, index: int, *, is_hashed: bool = True) -> int:
         """Return the size of the extents without data that begin with this one; see `read`."""
         start = index * EXTENT_BYTES
-        end = min(self.size_bytes, start + HOLE_EXTENTS_MAX * EXTENT_BYTES)
+        end = _hole_end_max(start, self.size_bytes, is_hashed=is_hashed)
         data = next_data(self._file.fileno(), start, end)
         self._require_unchanged()
         return (end if data == end else data - data % EXTENT_BYTES) - start
@@ -177,13 +182,16 @@ class HalfImage:
             raise MoveError(f"{self._path}: {error.strerror}") from error
         self.next_index += 1
 
-    def skip(self, size_bytes: int) -> None:
+    def skip(self, size_bytes: int, *, is_hashed: bool = True) -> None:
         """Leave the next extents as a hole, or raise `MoveError`."""
         start = self.next_index * EXTENT_BYTES
         end = start + size_bytes
-        if not 0 < size_bytes <= min(self._size - start, HOLE_EXTENTS_MAX * EXTENT_BYTES):
+        if not start < end <= _hole_end_max(start, self._size, is_hashed=is_hashed):
             raise MoveError(f"a hole of {size_bytes:,} bytes does not fit at {start:,}")
-        hash_zeros(self._sum.update, size_bytes)
+        if is_hashed:
+            hash_zeros(self._sum.update, size_bytes)
+        else:
+            hash_place(self._sum.update, start, size_bytes)
         earlier_end = min(end, self._came_before)
         while (start := next_data(self._half, start, earlier_end)) < earlier_end:
             start -= start % EXTENT_BYTES
@@ -259,6 +267,11 @@ class HalfImage:
 
 def _half_path(path: Path) -> Path:
     return path.with_name(f".{path.name}{HALF}")
+
+
+def _hole_end_max(start: int, image_bytes: int, *, is_hashed: bool) -> int:
+    """Return how far one unit's hole may reach. Hashing a long one would look like silence."""
+    return min(image_bytes, start + HOLE_EXTENTS_MAX * EXTENT_BYTES) if is_hashed else image_bytes
 
 
 def _write_all(descriptor: int, content: bytes, offset: int) -> None:

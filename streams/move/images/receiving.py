@@ -140,8 +140,9 @@ async def receive_image(
                 return
             if unit["index"] != half.next_index:
                 raise MoveError(f"extent {unit['index']} came, not {half.next_index}")
-            if unit["kind"] == "holes":
-                await in_thread(half.skip, unit["size_bytes"])
+            if unit["kind"] in ("holes", "skip"):
+                is_hashed = unit["kind"] == "holes"
+                await in_thread(partial(half.skip, unit["size_bytes"], is_hashed=is_hashed))
             else:
                 await in_thread(half.write, unit["body"])
     finally:

@@ -6,6 +6,7 @@ import hashlib
 import time
 from collections import deque
 from collections.abc import Callable, Iterator
+from functools import partial
 from statistics import fmean
 from typing import Final, NamedTuple
 
@@ -13,7 +14,7 @@ from schemas.errors import MoveError
 from schemas.registry import Record
 from streams.move import status
 from streams.move.host.tasks import in_thread
-from streams.move.images.files import SourceImage, hash_zeros
+from streams.move.images.files import SourceImage, hash_place, hash_zeros
 from streams.move.link.session import DISK_SILENT_S, Conversation, LinkBrokeError, MoveLink
 from streams.move.model.messages import Receipt, from_body
 from streams.move.model.outbox import Outbox
@@ -49,6 +50,7 @@ class SendingMove:
         self._sums = {0: hashlib.sha256()}  # of all before an extent
         self._next_index = 0  # in this session; requests before it fell into a hole
         self._hole_bytes = 0
+        self._has_skipped = False  # then the checksum is not the file's SHA-256
         move.size_bytes = image.size_bytes
         self._link: MoveLink | None = None
         self._extents: deque[_Sent] = deque(maxlen=_RECENT_EXTENTS)
@@ -156,11 +158,17 @@ class SendingMove:
         move = self._move
         sum_ = self._sums[index].copy()
         offset = index * EXTENT_BYTES
-        hole_bytes = await in_thread(self._image.hole_bytes, index) if link.has_tunnels else 0
-        if hole_bytes:
+        skips = move.options.skip_holes and link.has_skips
+        find_hole = partial(self._image.hole_bytes, index, is_hashed=not skips)
+        hole_bytes = await in_thread(find_hole) if link.has_tunnels else 0
+        self._hole_bytes += hole_bytes
+        if hole_bytes and skips:
+            sent_bytes = link.send(move.id, "skip", index=index, size_bytes=hole_bytes)
+            hash_place(sum_.update, offset, hole_bytes)
+            self._has_skipped = True
+        elif hole_bytes:
             sent_bytes = link.send(move.id, "holes", index=index, size_bytes=hole_bytes)
             await in_thread(hash_zeros, sum_.update, hole_bytes)
-            self._hole_bytes += hole_bytes
         else:
             body = await in_thread(self._encode, index, answer["held"], sum_.update)
             sent_bytes = link.send(move.id, "extent", index=index, body=body)
@@ -177,7 +185,7 @@ class SendingMove:
         if self._next_index == self._count:
             sha256 = self._sums[self._count]
             link.send(move.id, "end", body=sha256.digest())
-            move.sha256 = sha256.hexdigest()
+            move.sha256 = "" if self._has_skipped else sha256.hexdigest()
 
     def _encode(self, index: int, held: bytes, update_sum: Callable[[bytes], None]) -> bytes:
         content = self._image.read(index)

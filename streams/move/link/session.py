@@ -42,6 +42,7 @@ class MoveLink:
         is_listed: Tells whether an address under `peers` may lead to the node.
         has_tunnels: The session has the capability `move-tunnels`.
         has_lookups: Likewise for `move-lookups`.
+        has_skips: Likewise for `move-skips`.
     """
 
     def __init__(self, node: str, submit: Callable[[bytes], None]) -> None:
@@ -51,6 +52,7 @@ class MoveLink:
         self.is_listed: Callable[[], bool] = lambda: True
         self.has_tunnels = True
         self.has_lookups = True
+        self.has_skips = True
         self.outbox = Outbox()
         self._refill: asyncio.TimerHandle | None = None
         self._submit = submit

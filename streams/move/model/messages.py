@@ -6,6 +6,7 @@ unit      meaning                                                           answ
 part      Some bytes of a larger unit
 check     As `begin`, but nothing is written                                `is_done`
 holes     From extent `index` on, `size_bytes` are zeros                    the next requests
+skip      As `holes`, but only their place is hashed. Needs `move-skips`    the next requests
 attach    A guest's tunnel uses this session; `size_bytes` replies came     the later replies
 message   `Message` number `index`, compressed; `size_bytes` as before      its reply
 lookup    Is the move `text` this node's? Needs `move-lookups`              `is_done` if so

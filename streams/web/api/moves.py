@@ -44,6 +44,8 @@ class MoveRequest(Body, extra="forbid"):
     target_path: str = ""
     dry_run: bool = False
     slow_down: bool = False
+    skip_holes: bool = False
+    """Do not hash the zeros of a sparse image's holes; `sha256` then stays empty"""
 
 
 class MoveCancellation(Body, extra="forbid"):
@@ -64,7 +66,7 @@ MOVES: Final = Operation(
 START_MOVE: Final = Operation(
     "POST",
     "/moves",
-    "Move an image or a guest, with `dry_run` or `slow_down` in the body if wanted; "
+    "Move an image or a guest, with `dry_run`, `slow_down` or `skip_holes` in the body if wanted; "
     "repeating the request returns the running move",
     body=MoveRequest,
     example={"path": "vm/web.img", "to": "us-east"},

@@ -7,6 +7,7 @@ import shutil
 import stat
 import threading
 from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -22,6 +23,7 @@ from streams.move.status import MoveOptions, MoveOrder
 from tests.harness.links import WAIT_S
 from tests.harness.movers import NAME, Movers
 from tests.harness.waiting import until
+from transport.messages import MOVE_SKIPS
 
 
 @pytest.fixture
@@ -224,6 +226,63 @@ async def test_holes_are_not_read_and_replace_what_the_target_had(ends, monkeypa
     assert (ends.there / NAME).stat().st_blocks * 512 < 2 * EXTENT_BYTES
     for folder in (ends.here, ends.there):
         assert hashlib.sha256((folder / NAME).read_bytes()).hexdigest() == move.sha256
+
+
+def write_sparse(path, size_bytes, parts):
+    write(path, b"")
+    with path.open("r+b") as file:
+        for offset, content in parts.items():
+            os.pwrite(file.fileno(), content, offset)
+        file.truncate(size_bytes)
+
+
+async def test_skipped_holes_are_not_hashed_and_replace_what_the_target_had(ends, monkeypatch):
+    for module in ("files", "sending"):
+        monkeypatch.delattr(f"streams.move.images.{module}.hash_zeros")
+    size_bytes, middle = (200 << 30) + 7, 100 << 30
+    write_sparse(ends.here / NAME, size_bytes, {middle: b"data"})
+    write(ends.there / NAME, image(2))
+    write(ends.there / "vm/.web.img.dwcp-half", image(1))
+    async with ends.linked():
+        move = ends.source.start(MoveOrder(NAME, "iad"), MoveOptions(skip_holes=True))
+        with pytest.raises(InvalidChangeError, match="will have no SHA-256"):
+            ends.source.start(MoveOrder(NAME, "iad"))
+        await ends.ended(move)
+
+    assert (move.state, move.sha256) == (status.DONE, "")
+    with (ends.there / NAME).open("rb") as copy:
+        assert os.fstat(copy.fileno()).st_size == size_bytes
+        assert os.fstat(copy.fileno()).st_blocks * 512 < EXTENT_BYTES
+        assert copy.read(2 * EXTENT_BYTES) == bytes(2 * EXTENT_BYTES)
+        assert os.pread(copy.fileno(), 6, middle - 1) == b"\0data\0"
+
+
+async def test_a_move_that_skips_holes_is_still_checked(ends, monkeypatch):
+    monkeypatch.setattr("streams.move.images.files.decode_extent", lambda _, size, *__: bytes(size))
+    write_sparse(ends.here / NAME, 3 * EXTENT_BYTES, {EXTENT_BYTES: b"data"})
+    async with ends.linked():
+        move = ends.source.start(MoveOrder(NAME, "iad"), MoveOptions(skip_holes=True))
+        await ends.ended(move)
+
+    assert "failed its checksum" in move.reason
+    assert ends.arrived() == []
+
+
+async def test_a_move_that_skips_holes_outlives_its_link_also_to_an_older_node(ends, gate):
+    parts = {EXTENT_BYTES: b"first", 2 * EXTENT_BYTES: b"second", 30 * EXTENT_BYTES: b"third"}
+    write_sparse(ends.here / NAME, 50 * EXTENT_BYTES, parts)
+    move = ends.source.start(MoveOrder(NAME, "iad"), MoveOptions(skip_holes=True))
+    async with ends.linked():
+        await until(gate.reached.is_set, WAIT_S, "two extents")
+    await until(lambda: move.state == status.WAITING, WAIT_S, "the cut")
+    gate.opened.set()
+    known = ends.iad.identity.capabilities - {MOVE_SKIPS}
+    ends.iad.identity = replace(ends.iad.identity, capabilities=known)
+    async with ends.linked():
+        await ends.ended(move)
+
+    assert (move.state, move.sha256) == (status.DONE, "")
+    assert (ends.there / NAME).read_bytes() == (ends.here / NAME).read_bytes()
 
 
 async def test_neither_an_absent_node_nor_a_slow_move_blocks_another(ends, gate):
