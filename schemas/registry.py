@@ -145,19 +145,26 @@ def wire_schema(name: str, capabilities: frozenset[str]) -> Any:
     return restrict(current, capabilities)
 
 
-def encode_bare(name: str, record: Record, capabilities: frozenset[str] = frozenset()) -> bytes:
-    """Encode a record without header, leaving out the fields of other capabilities."""
-    return _encode(wire_schema(name, capabilities), b"", record)
+def encode_bare(
+    name: str, record: Record, capabilities: frozenset[str] = frozenset(), *, prefix: bytes = b""
+) -> bytes:
+    """Encode a record without header, leaving out the fields of other capabilities.
+
+    Adding the `prefix` afterwards would copy all of a large record.
+    """
+    return _encode(wire_schema(name, capabilities), prefix, record)
 
 
-def decode_bare(name: str, data: bytes, capabilities: frozenset[str] = frozenset()) -> Record:
-    """Decode what `encode_bare` made; fields that were left out get their defaults.
+def decode_bare(
+    name: str, data: bytes, capabilities: frozenset[str] = frozenset(), *, start: int = 0
+) -> Record:
+    """Decode what `encode_bare` made, from `start` on; fields left out get their defaults.
 
     Raises:
         MalformedEventError: The bytes are not exactly one such record.
     """
     writer, reader = wire_schema(name, capabilities), schema(name)
-    return _decode(name, data, 0, writer, None if writer is reader else reader)
+    return _decode(name, data, start, writer, None if writer is reader else reader)
 
 
 def encode_event(name: str, record: Record) -> bytes:

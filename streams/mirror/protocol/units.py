@@ -184,7 +184,7 @@ def _expanded(ranges: Sequence[Range]) -> list[Range]:
 
 def raw_unit(ranges: Sequence[Range], capabilities: frozenset[str]) -> bytes:
     """Return a unit that bypasses the window, so it may be sent while another is being encoded."""
-    return _RAW + _pack(ranges, capabilities)
+    return _pack(ranges, capabilities, _RAW)
 
 
 class UnitReader:
@@ -202,7 +202,7 @@ class UnitReader:
         """
         kind, start = unit[:1], 1 + _SIZE_BYTES
         if kind == _RAW:
-            return _unpack(unit[1:], self._capabilities)
+            return _unpack(unit, self._capabilities, len(_RAW))
         plain_bytes = int.from_bytes(unit[1:start])
         if kind not in (_WINDOW, _NEW_WINDOW) or plain_bytes > PLAIN_BYTES_MAX:
             raise MalformedMessageError(
@@ -218,14 +218,14 @@ class UnitReader:
             raise MalformedMessageError(f"a batch of a mirror unit: {error}") from error
 
 
-def _pack(ranges: Sequence[Range], capabilities: frozenset[str]) -> bytes:
+def _pack(ranges: Sequence[Range], capabilities: frozenset[str], prefix: bytes = b"") -> bytes:
     records = [dict(zip(_LINK_FIELDS, part, strict=True)) for part in ranges]
-    return encode_bare("MirrorUnit", {"ranges": records}, capabilities)
+    return encode_bare("MirrorUnit", {"ranges": records}, capabilities, prefix=prefix)
 
 
-def _unpack(plain: bytes, capabilities: frozenset[str]) -> list[Range]:
+def _unpack(plain: bytes, capabilities: frozenset[str], start: int = 0) -> list[Range]:
     try:
-        records = decode_bare("MirrorUnit", plain, capabilities)["ranges"]
+        records = decode_bare("MirrorUnit", plain, capabilities, start=start)["ranges"]
     except EventError as error:
         raise MalformedMessageError(f"MirrorUnit: {error}") from error
     return [Range(request_id=record.pop("generation"), **record) for record in records]
