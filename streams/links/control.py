@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from transport.amst.capacity import CURRENT_S, Capacity, CapacityEstimator, Evidence, Measurement
 from transport.amst.samples import SAMPLE_NS, LinkSample
-from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
+from transport.amst.window import MIRROR_WINDOW_BYTES_MAX, START_BYTES
 from transport.hde.controller import THRESHOLD, EncodingController, Mode
 
 STATE: Final = "state"
@@ -29,12 +29,15 @@ class LinkControl:
     Attributes:
         limit_bytes_s: The configured rate, which all links to the peer share; None for no limit.
         least_rtt_ms: By heartbeats, because TCP sees only as far as the next proxy.
+        window_bytes_s: The rate that the streams' window allows for. It runs ahead of TCP.
         learn: Teaches the forecast the bytes per second of a burst or probe, and returns it.
     """
 
     def __init__(self) -> None:
         self.limit_bytes_s: float | None = None
         self.least_rtt_ms = 0.0
+        self.window_bytes_s = 0.0
+        self._start_bytes_s_max = math.inf
         self._goodput_bytes_s = 0.0
         self._estimator = CapacityEstimator()
         self.flows: dict[str, EncodingController] = {}
@@ -68,6 +71,23 @@ class LinkControl:
     def expected_bytes_s(self) -> float | None:
         """The last measurement, however old."""
         return self._estimator.last_measured_bytes_s
+
+    @property
+    def start_bytes_s(self) -> float:
+        """The rate that a session's window and streams prepare for; 0 if none is known."""
+        known_bytes_s = self.expected_bytes_s or (self._forecast.bytes_s if self._forecast else 0.0)
+        return min(known_bytes_s, self._start_bytes_s_max, self.limit_bytes_s or math.inf)
+
+    def begin_session(self, forecast: Capacity | None) -> None:
+        """Take the forecast before the first sample does."""
+        self._forecast = forecast
+
+    def end_session(self, in_flight_bytes: int) -> None:
+        """Let the next session expect less if this one may have choked on what it expected."""
+        if self.window_bytes_s:
+            was_loaded = in_flight_bytes > START_BYTES
+            self._start_bytes_s_max = self.window_bytes_s if was_loaded else math.inf
+        self.window_bytes_s = 0.0
 
     @property
     def is_measuring(self) -> bool:
@@ -159,7 +179,8 @@ class LinkControl:
 
     def window_bytes(self) -> int:
         """Return how many uncommitted bytes of mirrored topics keep the link full."""
-        path_bytes = self._goodput_bytes_s * self.least_rtt_ms / 1_000
+        coming_bytes_s = min(self.window_bytes_s, self.start_bytes_s)  # samples lag by a second
+        path_bytes = max(self._goodput_bytes_s, coming_bytes_s) * self.least_rtt_ms / 1_000
         return min(int(_WINDOW_ROUND_TRIPS * path_bytes), MIRROR_WINDOW_BYTES_MAX)
 
     def forget_limit(self) -> None:

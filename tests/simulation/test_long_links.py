@@ -42,3 +42,28 @@ def test_a_delay_that_the_distance_explains_never_empties_the_line():
         window.acknowledge([sent], now_s)
 
     assert idle_s == 0
+
+
+def fill(window, now_s):
+    ranges = []
+    while window.has_room(100_000, is_backlog=True):
+        ranges.append(window.send(0, 100_000, now_s, is_backlog=True))
+    return ranges
+
+
+@pytest.mark.parametrize(("rtt_s", "size_bytes"), [(0.5, 6_000_000), (0.001, 100_000)])
+def test_the_first_window_covers_the_round_trips_of_its_link(rtt_s, size_bytes):
+    window = SendWindow(128 << 20)
+    window.link_rtt_s, window.link_bytes_per_s = rtt_s, 2e6
+    fill(window, 0)
+
+    assert window.in_flight_bytes == size_bytes
+
+
+def test_a_target_that_is_slower_than_the_link_closes_the_first_window():
+    window = SendWindow(128 << 20)
+    window.link_rtt_s, window.link_bytes_per_s = 0.5, 2e6
+    window.acknowledge(fill(window, 0), 60)
+    fill(window, 60)
+
+    assert window.in_flight_bytes < 600_000

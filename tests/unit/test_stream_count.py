@@ -1,5 +1,7 @@
 """The number of data streams on simulated paths: near the best, within limits, and steady."""
 
+from dataclasses import replace
+
 import pytest
 
 from tests.harness.simulated.paths import Path, ride
@@ -40,6 +42,27 @@ def test_the_rest_of_a_link_that_is_idle_ends() -> None:
 @pytest.mark.parametrize(("rtt_ms", "count"), [(1, 1), (100, START_COUNT), (500, 8)])
 def test_a_quiet_link_keeps_streams_ready_only_on_a_long_path(rtt_ms, count):
     assert ride(Path(1, rtt_ms, 0, "bbr", is_starved=True), MOST, seconds=30).count == count
+
+
+@pytest.mark.parametrize(
+    ("rtt_ms", "known_bytes_s", "count"),
+    [(500, 12e6, 16), (500, 3e6, 7), (500, 64e3, START_COUNT), (100, 60e6, START_COUNT)],
+)
+def test_a_session_on_a_far_and_wide_path_begins_with_more_streams(rtt_ms, known_bytes_s, count):
+    counting = StreamCount(MOST)
+    counting.begin(MOST, known_bytes_s, rtt_ms / 1_000)
+
+    assert counting.count == count
+
+
+@pytest.mark.parametrize(("window_bytes", "count"), [(200_000, 16), (8_000_000, 8)])
+def test_a_quiet_far_link_adds_streams_unless_their_windows_are_open(window_bytes, count):
+    path, counting = Path(100, 500, 0, "bbr", is_starved=True), StreamCount(MOST)
+    for _ in range(30):
+        sample = replace(path.step(counting.count), congestion_window_bytes=window_bytes)
+        counting.observe(sample, MOST, Capacity(path.rate, path.rate), path.rate)
+
+    assert counting.count == count
 
 
 def test_a_busy_link_gives_up_one_stream_at_a_time():

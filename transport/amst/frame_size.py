@@ -30,7 +30,7 @@ class FrameSize:
         self._at_ns = 0
 
     def within(self, window_bytes: int) -> int:
-        """Return the size of every frame of a unit but its last, so that a window holds many."""
+        """Return the size of every frame of a unit but its last, so that a stream holds many."""
         return min(self.payload_bytes, max(SMALL_BYTES, window_bytes // _WINDOW_FRAMES))
 
     def observe(self, reported_bytes: int, now_ns: int) -> None:

@@ -11,6 +11,7 @@ Invariants:
 - a stream that retires takes nothing more and may be closed when it holds nothing.
 """
 
+import math
 from collections import deque
 from collections.abc import Container, Iterable, Mapping
 from typing import Final
@@ -102,6 +103,11 @@ class SendScheduler:
         delivery_ns = max(self.delivery_ns, self._last_delivery_ns)  # a queue outgrows the mean
         return max(self.limits.overdue_ms * 1_000_000, 3 * delivery_ns, 3 * self._heartbeat_rtt_ns)
 
+    @property
+    def _stream_window_bytes(self) -> int:
+        count = len(self._streams) - (CONTROL_STREAM in self._streams)
+        return math.ceil(self.window.size_bytes / max(1, count))
+
     def open_flow(self, flow: int, window_bytes: int) -> None:
         """Begin a flow of units with at most about `window_bytes` unreported."""
         assert flow not in self._flows, f"flow {flow} is open"
@@ -111,7 +117,7 @@ class SendScheduler:
         """Queue one unit; flows keep their order, classes do not wait for each other."""
         state = self._flows[flow]
         state.untaken_bytes += len(unit)
-        most = self.frame_size.within(self.window.size_bytes)
+        most = self.frame_size.within(self._stream_window_bytes)
         for start in range(0, max(1, len(unit)), most):
             end = start + most
             flags = FLAG_LAST if end >= len(unit) else 0
@@ -178,8 +184,8 @@ class SendScheduler:
 
     def has_room(self, stream: int) -> bool:
         """Tell whether a data stream holds less than its part of the window."""
-        state, count = self._streams[stream], len(self._streams) - (CONTROL_STREAM in self._streams)
-        return not state.is_retiring and state.held_bytes * count < self.window.size_bytes
+        state = self._streams[stream]
+        return not state.is_retiring and state.held_bytes < self._stream_window_bytes
 
     def take(self, stream: int, now_ns: int, *, leaves: Container[Traffic] = ()) -> Piece | None:
         """Return a free data stream's next frame, if any; of classes it `leaves`, only a copy."""

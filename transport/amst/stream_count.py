@@ -10,7 +10,8 @@ limit, the factor is 2. Where a queue stands in the path, more streams would onl
 
 A new stream needs a dozen round trips to get up to speed. So a quiet link keeps those that its
 capacity would need, up to the number that it starts with. On a far path it keeps twice as many,
-which saves a round trip of slow start.
+which saves a round trip of slow start. If such a path is known to be wide, it keeps as many as fill
+it after four round trips: nothing else lets a new connection send more.
 
 Sources: for the window under loss Mathis et al., "The Macroscopic Behavior of the TCP Congestion
 Avoidance Algorithm", 1997, and on long paths RFC 9438, 5.1 (with C = 0.4 and beta = 0.7).
@@ -34,6 +35,8 @@ _RETIRE_NS: Final = 4_000_000_000  # on a busy link, the others have to take up 
 _RETIRE_ROUND_TRIPS: Final = 20  # bbr speeds up by a quarter in eight
 _BUSY_COUNT: Final = 2  # one fills the line while bbr drains the other to measure the round trip
 _FAR_RTT_US: Final = 250_000
+_STARTED_BYTES: Final = 10 * 1_448 << 4  # TCP's first window (RFC 6928), after four round trips
+_OPEN_SHARE: Final = 0.5  # of what a path holds: such congestion windows fill it in a round trip
 _GROWTH: Final = 1.25
 _BUFFER_GROWTH: Final = 2.0
 _BUFFER_LIMITED_SHARE: Final = 0.1
@@ -93,19 +96,30 @@ class StreamCount:
         self._saturated: deque[bool] = deque(maxlen=_SECONDS)
         self._wanted: deque[int] = deque([self.count], maxlen=_SECONDS)
 
+    def begin(self, limits: StreamLimits, known_bytes_s: float, rtt_s: float) -> None:
+        """Prepare for a session, whose streams are all new."""
+        self.count = max(self.count, min(_quick_starting(known_bytes_s, rtt_s), limits.most))
+        self._wanted.append(self.count)
+
     def observe(
-        self, sample: LinkSample, limits: StreamLimits, capacity: Capacity | None = None
+        self,
+        sample: LinkSample,
+        limits: StreamLimits,
+        capacity: Capacity | None = None,
+        known_bytes_s: float = 0.0,
     ) -> int:
         """Take the last second into account; return how many data streams are wanted."""
+        self._saturated.append(sample.is_saturated)
         if sample.min_rtt_us:  # else nothing is known of the path
             self._repeated_shares.append(sample.repeated_share)
             wanted = streams_for(sample, fmean(self._repeated_shares), limits.send_buffer_bytes_max)
             wanted = max(wanted, _kept_ready(sample, capacity, limits.send_buffer_bytes_max))
+            if not any(self._saturated):
+                wanted = max(wanted, self._kept_for_a_start(sample, known_bytes_s))
             is_full = sample.rtt_ratio > _FULL_RTT_RATIO
             self._wanted.append(min(wanted, self.count) if is_full else wanted)
         # Fewer only when all of the last seconds wanted fewer.
         count = max(self._wanted)
-        self._saturated.append(sample.is_saturated)
         if any(self._saturated):  # a transfer is not over because its source paused for a second
             pause_ns = max(_RETIRE_NS, _RETIRE_ROUND_TRIPS * sample.min_rtt_us * 1_000)
             is_due = not self.decisions or sample.at_ns - self.decisions[-1].at_ns >= pause_ns
@@ -118,6 +132,18 @@ class StreamCount:
             self.decisions.append(Decision(sample.at_ns, self.count, count, *seen))
             self.count = count
         return count
+
+    def _kept_for_a_start(self, sample: LinkSample, known_bytes_s: float) -> int:
+        """Streams that have carried a transfer keep their windows, and need no others."""
+        rtt_s = sample.min_rtt_us / 1e6
+        count = _quick_starting(known_bytes_s, rtt_s)
+        is_open = sample.congestion_window_bytes >= _OPEN_SHARE * known_bytes_s * rtt_s
+        return min(count, self.count) if is_open else count
+
+
+def _quick_starting(bytes_s: float, rtt_s: float) -> int:
+    """Return how many new streams soon fill a far path. A near one is soon filled by any."""
+    return math.ceil(bytes_s * rtt_s / _STARTED_BYTES) if rtt_s * 1e6 >= _FAR_RTT_US else 0
 
 
 def _kept_ready(sample: LinkSample, capacity: Capacity | None, send_buffer_bytes_max: int) -> int:

@@ -162,6 +162,8 @@ class OutboundLink:
                     helper.cancel()
         finally:
             outgoing.links.remove(self)
+            counters = self._streams.scheduler.counters
+            self.status.control.end_session(sum(map(counters.in_flight_bytes, Traffic)))
             self._channels.close()
             self.session.end_flow()
             self.ended.set()
@@ -257,6 +259,7 @@ class OutboundLink:
                     self._outgoing.links.note_taken(self._baseline)
                     self._baseline = 0
         self._note_wire()
+        self._share_window()
         self._channels.on_event(event)
 
     async def _on_established(self, event: Established) -> None:
@@ -275,6 +278,8 @@ class OutboundLink:
             await channel.admit(event.log_id)
         status.state, status.error, status.node = "up", "", event.node
         status.is_encrypted = self._control.is_encrypted
+        if not status.control.least_rtt_ms and (reading := self._control.tcp_info()):
+            status.control.least_rtt_ms = reading.min_rtt_us / 1_000  # until a heartbeat is echoed
         status.sessions += 1
         log.info("link.up", peer=event.region, node=event.node, cursors=dict(event.cursors))
         if event.config_differs:
@@ -288,6 +293,12 @@ class OutboundLink:
         )
         # Under a long backlog, every recent heartbeat has waited in our own queue.
         self.status.control.least_rtt_ms = min(delays.least_rtt_ms, scheduler.window.rtt_ns / 1e6)
+
+    def _share_window(self) -> None:
+        """Open the window for the known rate, and let the mirror's follow it."""
+        if self._streams.streams:  # the wait for the first would look like a slow path
+            self._streams.expect(self.status.control.start_bytes_s)
+            self.status.control.window_bytes_s = self._streams.scheduler.window.bytes_per_s
 
     def _check_connections(self, rtt_ms: float | None) -> None:
         assert self._control is not None, "a heartbeat on a connection"

@@ -86,6 +86,9 @@ class LinkSteering:
         now_ns = time.monotonic_ns()
         self.peer_node = session.status.node
         self._class_bytes = dict.fromkeys(Traffic, 0)
+        control = session.status.control
+        control.begin_session(self._steered.forecast(self._steered.peer))
+        self.counting.begin(self._steered.limits, control.start_bytes_s, control.least_rtt_ms / 1e3)
         session.keeper.set_data_streams(self.counting.count)
         sampler = LinkSampler(now_ns)
         due_ns = now_ns
@@ -138,7 +141,8 @@ class LinkSteering:
         limits = replace(
             limits, least=max(limits.least, path_count), most=max(limits.most, path_count)
         )
-        count = self.counting.observe(sample, limits, status.control.capacity)
+        control = status.control
+        count = self.counting.observe(sample, limits, control.capacity, control.start_bytes_s)
         if count != session.keeper.target_count:
             session.keeper.set_data_streams(count)
 

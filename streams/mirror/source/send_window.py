@@ -7,6 +7,9 @@ It also covers the delay that does not depend on size: round trips and the commi
 delay seen. It is measured anew whenever a piece of a backlog travels nearly alone, which is where
 the window ends up if that delay has grown. A long delay is checked now and then by closing the
 window that far, because the queue that it allows would hide a shorter one.
+
+Commits come too late to keep up with TCP's slow start on a long link. So until one of them is
+overdue, the window holds at least what the link is ready to carry in its round trips.
 """
 
 from typing import Final, NamedTuple
@@ -43,11 +46,14 @@ class SendWindow:
     Attributes:
         slow_rate: Of acknowledgements, while the window holds back a backlog.
         link_rtt_s: The link's round trip without queues; 0 if unknown. It needs no check.
+        link_bytes_per_s: What the link is ready to carry; 0 if unknown.
     """
 
     def __init__(self, bytes_max: int) -> None:
         self.slow_rate = RecentRate()
         self.link_rtt_s = 0.0
+        self.link_bytes_per_s = 0.0
+        self._is_starting = True
         self._bytes_max = bytes_max
         self._throughput = Throughput()
         self._bytes = {True: 0, False: 0}  # in flight, by `is_backlog`
@@ -79,6 +85,9 @@ class SendWindow:
     def has_room(self, size_bytes: int, *, is_backlog: bool) -> bool:
         """Tell whether a range may leave; the last one may overfill the window."""
         limit_bytes = self._throughput.bytes_in(0 if self._is_probing else self._span_s(size_bytes))
+        if self._is_starting and not self._is_probing:
+            link_bytes = int(self.link_bytes_per_s * ROUND_TRIPS * self.link_rtt_s)
+            limit_bytes = max(limit_bytes, link_bytes)
         if self.in_flight_bytes < min(limit_bytes, self._bytes_max):
             return True
         if is_backlog:  # nor may they lock out a backlog
@@ -103,6 +112,8 @@ class SendWindow:
         # Some of these bytes were on their way before the newest range left.
         took_s, self._acknowledged_s = now_s - newest.acknowledged_s, now_s
         self._throughput.note(size_bytes, took_s, self._span_s(newest.size_bytes))
+        if newest.is_backlog and delay_s > self._span_s(newest.size_bytes):
+            self._is_starting = False
         is_closed = self.round_bytes <= max(ROUND_BYTES_MIN, newest.size_bytes)
         is_measure = is_alone and (self._is_probing or (newest.is_backlog and is_closed))
         if self._delay_s is None or delay_s < self._delay_s or is_measure:
@@ -120,6 +131,7 @@ class SendWindow:
     def abandon(self, sent: Sent, now_s: float) -> None:
         """Take a range that the target wants no more; if it was overdue, the path has slowed."""
         if now_s - sent.sent_s > DELAYS * self._span_s(sent.size_bytes):
+            self._is_starting = False
             self._throughput.note_failure(self.in_flight_bytes, now_s - sent.sent_s)
         self._remove(sent)
 

@@ -148,6 +148,7 @@ class Shipper:
         if (link := self._settings.link) is not None:
             for outbox in self._outboxes.values():
                 outbox.window.link_rtt_s = link.least_rtt_ms / 1_000
+                outbox.window.link_bytes_per_s = link.window_bytes_s
                 if self._settings.adapts_window:
                     outbox.widen(link.window_bytes())
         elif self._settings.adapts_window and isinstance(self._outlet, LocalTarget):
