@@ -150,32 +150,61 @@ def main() -> None:
         sys.exit(1)
 
 
+class PathRates(NamedTuple):
+    """The transfers over one path. `known` follows a restart of the source's node."""
+
+    first: Rates
+    known: Rates | None
+    plain_tcp: Rates
+
+
+def _transfer(shape: LinkShape, seconds: int, *, restarts: bool) -> PathRates:
+    def mirrored(topic: str) -> Rates:
+        count = fill_topic(source, topic, shape.rate_mbit_s * 125_000 * seconds)
+        return mirror_topic(wan, target, topic, count)
+
+    with EmulatedWan(shape) as wan:
+        with wan_regions(wan) as (source, target):
+            first, known = mirrored("bulk"), None
+            if restarts:
+                source.submit(source.restart_node(target, {})).result()
+                source.wait_for_link(samples=3)
+                known = mirrored("known")
+        return PathRates(first, known, plain_tcp(wan, seconds))
+
+
 def links(seconds: int) -> Iterator[Target]:
     """Mirror a full topic over each emulated path, slow start included, beside plain TCP."""
     note = why_missing() or ""
-    rates: dict[str, tuple[Rates, Rates]] = {}
-    for path, shape in () if note else PATHS.items():
-        with EmulatedWan(shape) as wan:
-            with wan_regions(wan) as (source, target):
-                count = fill_topic(source, "bulk", shape.rate_mbit_s * 125_000 * seconds)
-                mirrored = mirror_topic(wan, target, "bulk", count)
-            rates[path] = mirrored, plain_tcp(wan, seconds)
+    rates = {
+        path: _transfer(shape, seconds, restarts=path != "near")
+        for path, shape in (() if note else PATHS.items())
+    }
 
-    def measured(target: Target, path: str, figure: Callable[[Rates], float]) -> Target:
+    def measured(target: Target, path: str, figure: Callable[[Rates], float]) -> Iterator[Target]:
         if note:
-            return target._replace(note=note)
-        ours, rival = map(figure, rates[path])
-        return target._replace(value=ours).beside("one TCP connection, no Kafka", rival)
+            yield target._replace(note=note)
+            return
+        first, known, plain = rates[path]
+        target = target.beside("one TCP connection, no Kafka", figure(plain))
+        yield target._replace(value=figure(first))
+        if known is not None:
+            text = "the same on new connections, after a restart of the source's node"
+            name = f"{target.name} on a known path"
+            yield target._replace(name=name, definition=text, value=figure(known))
 
     # On a line of 100 Mbit/s, a rate in Mbit/s is a percentage.
     text = "record bytes committed at the target ÷ line rate; 100 Mbit/s, 100 ms, 0.1 % loss"
-    yield measured(Target("WAN efficiency", text, None, least=85), "near", lambda r: r.payload)
+    yield from measured(Target("WAN efficiency", text, None, least=85), "near", lambda r: r.payload)
     text = "IP bytes on the line ÷ line rate, in the same transfer"
-    yield measured(Target("utilisation", text, None, least=70, most=85), "near", lambda r: r.line)
-    text = "WAN efficiency at 500 ms"
-    yield measured(Target("latency tolerance", text, None, least=85), "far", lambda r: r.payload)
+    target = Target("utilisation", text, None, least=70, most=85)
+    yield from measured(target, "near", lambda r: r.line)
+    target = Target("latency tolerance", "WAN efficiency at 500 ms", None, least=85)
+    yield from measured(target, "far", lambda r: r.payload)
     text = "record bytes committed at the target; 500 Mbit/s, 100 ms, 0.1 % loss"
-    yield measured(Target("throughput", text, None, "MB/s", 50), "fast", lambda r: r.payload / 8)
+    yield from measured(
+        Target("throughput", text, None, "MB/s", 50), "fast", lambda r: r.payload / 8
+    )
 
 
 def streams(seconds: int) -> Iterator[Target]:
