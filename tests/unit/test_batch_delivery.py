@@ -82,7 +82,8 @@ async def test_undecodable_records_with_a_right_checksum_become_a_stand_in():
     (delivery,), _ = await deliveries_of(stored(0, 2) + sealed(stored(2, 2)[:-3]))
 
     assert [[(r.offset, r.headers) for r in part] for part in delivery.portions()] == [
-        [(3, UNREADABLE)]
+        [(0, ()), (1, ())],
+        [(3, UNREADABLE)],
     ]
 
 
