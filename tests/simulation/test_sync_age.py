@@ -10,6 +10,7 @@ from connectors.log import TopicSpec
 from connectors.timing import now_s
 from streams.mirror.groups.home_groups import HomeGroups
 from streams.mirror.groups.homes import Home
+from streams.mirror.groups.remote_groups import ANSWER_S
 from tests.harness.simulated.mirror_clusters import COPY, SOURCE
 from tests.harness.simulated.mirror_world import node_of
 from tests.harness.simulated.synced_group import either_route, syncing
@@ -215,3 +216,16 @@ async def test_many_moving_groups_have_a_bounded_cost(regions):
                 await pause_s(0.05)
     assert 0 < counts["queries"] <= 7  # in 3 s; one for each 0.2 s would be 15
     assert counts["groups.commit"] <= counts["queries"] * len(GROUPS)
+
+
+async def test_a_home_that_falls_silent_is_unknown_after_one_unanswered_query(regions):
+    async def never_answer(*_):
+        await asyncio.Event().wait()
+
+    async with syncing(regions, is_direct=False):
+        await age_s(regions, "billing")
+        regions.source.group_sync.queries.handlers["groups"] = never_answer
+        await pause_s(ANSWER_S + 2)
+        (row,) = regions.target.group_sync.not_synced()
+        assert row["state"] == "unknown"
+        assert "east does not answer" in row["reason"]

@@ -271,6 +271,8 @@ class GroupSync:
             groups = await self._fetch_all(homes, ["*"], is_fresh=False)
             latest = {(result.group, result.home): result for result in self._results}
             keys = self._note_activity(homes, groups)
+            # The next full round would tell of a silent home only after its own query's timeout.
+            keys.update((name, home) for name, home in groups if home in self.remote.silent)
             keys.update(
                 key
                 for key, result in latest.items()
