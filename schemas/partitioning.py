@@ -10,7 +10,10 @@ import functools
 
 from schemas.kernel.selection import kernel
 
-murmur2 = kernel.murmur2
+
+def murmur2(key: bytes) -> int:
+    """Hash a key as Kafka's Java client does; 32 bits, unsigned."""
+    return kernel.murmur2(bytes(key))  # the compiled one takes no other buffer
 
 
 @functools.lru_cache(maxsize=65_536)  # without the compiled kernel, murmur2 is slow
@@ -21,7 +24,7 @@ def partition_of(entity_id: str, partition_count: int) -> int:
         >>> partition_of("vm-17", 4)
         2
     """
-    return (murmur2(entity_id.encode()) & 0x7FFFFFFF) % partition_count
+    return (kernel.murmur2(entity_id.encode()) & 0x7FFFFFFF) % partition_count
 
 
 def key_space_of(entity_id: str) -> str:

@@ -32,6 +32,11 @@ def test_the_hash_is_that_of_kafkas_own_tests(key: bytes, signed: int) -> None:
     assert murmur2(key) == signed & 0xFFFFFFFF
 
 
+@pytest.mark.parametrize("kind", [bytes, bytearray, memoryview])
+def test_a_key_may_be_any_buffer_and_be_passed_by_name(kind) -> None:
+    assert murmur2(key=kind(b"abc")) == 479470107
+
+
 def test_the_partition_is_the_positive_hash_modulo_their_number() -> None:
     names = [f"vm-{i}" for i in range(200)]
 
