@@ -246,7 +246,7 @@ class HalfImage:
         if is_ours and before and before != content and punch_hole(self._half, start, len(before)):
             before = b""
         for at, end in changed_runs(content, before):
-            _write_all(self._half, content[at:end], start + at)
+            write_all(self._half, content[at:end], start + at)
 
     def _grow_to(self, size_bytes: int) -> None:
         if os.fstat(self._half).st_size < size_bytes:
@@ -274,7 +274,7 @@ def _hole_end_max(start: int, image_bytes: int, *, is_hashed: bool) -> int:
     return min(image_bytes, start + HOLE_EXTENTS_MAX * EXTENT_BYTES) if is_hashed else image_bytes
 
 
-def _write_all(descriptor: int, content: bytes, offset: int) -> None:
+def write_all(descriptor: int, content: bytes, offset: int) -> None:
     """Write on after a short write, by which a full disk would leave an unnoticed gap."""
     while content:
         count = os.pwrite(descriptor, content, offset)

@@ -5,6 +5,7 @@ import os
 from collections.abc import AsyncIterator
 
 from streams.move.host.tasks import in_thread
+from streams.move.images.files import write_all
 from streams.move.model.pages import EXTENT_BYTES
 
 
@@ -24,10 +25,7 @@ class RawFile:
         """Write data."""
         if offset + len(content) > self.size_bytes:
             raise OSError(errno.EINVAL, "a write ends beyond the disk")
-        while content:
-            count = await in_thread(os.pwrite, self._descriptor, content, offset)
-            offset += count
-            content = content[count:]
+        await in_thread(write_all, self._descriptor, content, offset)
 
     async def zero(self, offset: int, length: int) -> None:
         """Write zeros where there are none yet."""
