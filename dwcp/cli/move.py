@@ -38,7 +38,7 @@ Examples:
 @click.option(
     "--skip-holes",
     is_flag=True,
-    help="Do not hash a sparse image's holes. It is still checked, but no SHA-256 is printed.",
+    help="Do not hash a sparse image's holes. The copy is still checked, but no SHA-256 is shown.",
 )
 @asks_node
 def move(path: str, url: str, access: NodeAccess, *, as_json: bool, **fields: Any) -> None:
