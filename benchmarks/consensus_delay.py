@@ -132,7 +132,7 @@ def _report_locks(seconds: float) -> dict[str, Any]:
     console.print(table)
     for ours, etcd in zip(rows[::2], rows[1::2], strict=True):
         ratio = ours["p50_ms"] / etcd["p50_ms"]
-        console.print(f"{ours['waiters']} waiters: {ratio:.1f} times etcd's handoff; the aim is 3")
+        console.print(f"{ours['waiters']} waiters: {ratio:.1f} times etcd's handoff")
     return {"locks": rows, "machine": machine("aiokafka", kafka=KAFKA_VERSION)}
 
 

@@ -7,8 +7,7 @@ them there, or their copy in `us-east`. With DWCP, each change runs the commands
 `docs/failover.md`. MirrorMaker 2 carries the group's offsets by its checkpoints, each second, with
 a sync for each batch (`offset.lag.max=0`); it has `SETTLE_S` for that once the consumer has ended.
 
-The age of a synced offset is the time from a commit at home until the group's offset in `us-east`
-has passed the same records. It includes the copy's lag, and is measured before the home is lost.
+The age of a synced offset (see `offset_ages`) is measured before the home is lost.
 """
 
 import argparse
@@ -16,7 +15,6 @@ import asyncio
 import contextlib
 import itertools
 import json
-import operator
 import signal
 import statistics
 import subprocess
@@ -24,15 +22,15 @@ import sys
 import tempfile
 import threading
 import time
-from bisect import bisect_left
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, Protocol
 
-from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
+from confluent_kafka import Consumer, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from benchmarks.mm2.replicators import start_mm2
+from benchmarks.offset_ages import OffsetSampler, ages, first_unread
 from connectors.embedded.broker import KafkaBroker
 from connectors.embedded.host import free_port
 from dwcp.demo.cluster import ClusterSettings, DemoCluster
@@ -59,7 +57,6 @@ SETTLE_S: Final = 10.0
 IDLE_S: Final = 8.0  # a consumer that gets nothing for so long has read everything
 START_S: Final = 120.0
 POLL_S: Final = 0.2
-SAMPLE_S: Final = 0.025  # between looks at the group's offsets
 FIGURES: Final = ("read", "repeated", "skipped", "age_median_s", "age_max_s")
 MM2: Final = {
     "clusters": f"{HOME}, {AWAY}",
@@ -122,94 +119,6 @@ class Load:
         self._thread.join()
         self._producer.purge()
         self._producer.flush(10)
-
-
-class Sample(NamedTuple):
-    """The group's committed offsets in one region, by partition; negative where it has none."""
-
-    time_s: float
-    offsets: list[int]
-
-
-class OffsetSampler:
-    """Notes the group's committed offsets in a region, as an outsider, until it is stopped."""
-
-    def __init__(self, bootstrap: str, topic: str) -> None:
-        self._samples: list[Sample] = []
-        self._consumer = Consumer(
-            {"bootstrap.servers": bootstrap, "group.id": GROUP, "log_level": 0}
-        )
-        self._partitions = [TopicPartition(topic, number) for number in range(PARTITIONS)]
-        self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        while not self._is_over.wait(SAMPLE_S):
-            with contextlib.suppress(KafkaException):  # its broker is killed
-                committed = self._consumer.committed(self._partitions, timeout=1)
-                self._samples.append(Sample(time.monotonic(), [tp.offset for tp in committed]))
-        self._consumer.close()
-
-    def stop(self) -> list[Sample]:
-        """Return the samples."""
-        self._is_over.set()
-        self._thread.join()
-        return self._samples
-
-
-def first_unread(bootstrap: str, samples: Sequence[Sample]) -> list[Sample]:
-    """Translate samples of the copy into offsets of the source, by the records that they pass."""
-    settings = {"group.id": "translator", "enable.auto.commit": False, "enable.partition.eof": True}
-    consumer = Consumer({"bootstrap.servers": bootstrap, "log_level": 0, **settings})
-    consumer.assign([TopicPartition(TOPICS[AWAY], number, 0) for number in range(PARTITIONS)])
-    copy_offsets: list[list[int]] = [[] for _ in range(PARTITIONS)]
-    source_ends = [[0] for _ in range(PARTITIONS)]  # after none, one, ... of these records
-    ended: set[int | None] = set()
-    with contextlib.closing(consumer):
-        while len(ended) < PARTITIONS:
-            message: Any = consumer.poll(START_S)
-            if message is None:
-                raise SystemExit(f"the end of the copy did not come in {START_S:g} s")
-            if message.error():
-                ended.add(message.partition())
-            else:
-                copy_offsets[message.partition()].append(message.offset())
-                source_ends[message.partition()].append(int(message.value()) // PARTITIONS + 1)
-    return [
-        Sample(
-            time_s,
-            [source_ends[p][bisect_left(copy_offsets[p], at)] for p, at in enumerate(offsets)],
-        )
-        for time_s, offsets in samples
-    ]
-
-
-def ages(at_home: Sequence[Sample], away: Sequence[Sample]) -> dict[str, float]:
-    """Return the median and the largest age; all samples are in the source's offsets.
-
-    A commit that was still on its way when the home was lost counts only towards the largest.
-    """
-    lost_s = at_home[-1].time_s
-    arrived_s, pending_s = [], []
-    for before, commit in itertools.pairwise(at_home):
-        if commit.offsets == before.offsets:
-            continue
-        passed_s = (
-            sample.time_s
-            for sample in away
-            if all(map(operator.ge, sample.offsets, commit.offsets))
-        )
-        if (time_s := next(passed_s, None)) is None:
-            pending_s.append(lost_s - commit.time_s)
-        else:
-            arrived_s.append(max(0.0, time_s - commit.time_s))
-    if not arrived_s:
-        return {}
-    return {
-        "age_median_s": round(statistics.median(arrived_s), 2),
-        "age_max_s": round(max(arrived_s + pending_s), 2),
-    }
 
 
 class Journal:
@@ -462,14 +371,17 @@ async def run(replicator: str, folder: Path, rate: int = 500, seconds: float = 1
         await site.do("Planned switch")
         await stay("planned switch", AWAY)
         await site.do("Back again")
-        samplers = [OffsetSampler(site.bootstraps[region], TOPICS[region]) for region in TOPICS]
+        samplers = [
+            OffsetSampler(site.bootstraps[region], GROUP, topic, PARTITIONS)
+            for region, topic in TOPICS.items()
+        ]
         lost = reader(HOME)
         await lost.read(seconds)
         site.lose_home()
         read_at_home = lost.end(is_lost=True)
         home_samples, away_samples = (sampler.stop() for sampler in samplers)
         load.stop()
-        synced = first_unread(site.bootstraps[AWAY], away_samples)
+        synced = first_unread(site.bootstraps[AWAY], TOPICS[AWAY], PARTITIONS, away_samples)
         journal.note("back again", read_at_home, **ages(home_samples, synced))
 
         _say(await site.do("A region is lost"))

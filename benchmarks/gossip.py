@@ -101,9 +101,10 @@ def main() -> None:
     if options.json:
         sys.stdout.write(json.dumps({"machine": machine(), "rows": rows}) + "\n")
         return
-    table = Table(*(name.replace("_", " ") for name in rows[0]), box=None)
+    names = [name for name in rows[0] if name != "aim_s"]  # only a key for released programs
+    table = Table(*(name.replace("_", " ") for name in names), box=None)
     for row in rows:
-        table.add_row(*("-" if value is None else str(value) for value in row.values()))
+        table.add_row(*("-" if row[name] is None else str(row[name]) for name in names))
     Console().print(table)
 
 

@@ -40,7 +40,7 @@ from benchmarks.mm2.replicators import (
     write_properties,
 )
 from benchmarks.mm2.site import Row, Site, open_site, say
-from benchmarks.mm2.tables import aims_table, wide_table
+from benchmarks.mm2.tables import wide_table
 from benchmarks.mm2.turns import FAILURES
 from benchmarks.wide_traffic import PER_TOPIC, PREFIX, RATE, Traffic
 from connectors.embedded.jars import KAFKA_VERSION
@@ -219,8 +219,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
             rows.append(asyncio.run(_turn(name, count, options)) | {"run": began})
             report["aims"] = judge(rows)
             options.rows.write_text(json.dumps(report) + "\n")
-    lines = [*wide_table(rows), *aims_table(judge(rows))]
-    sys.stdout.write((json.dumps(report) if options.json else "\n".join(lines)) + "\n")
+    sys.stdout.write((json.dumps(report) if options.json else "\n".join(wide_table(rows))) + "\n")
     if any(map(has_failed, rows)):
         sys.exit(1)
 

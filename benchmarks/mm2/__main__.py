@@ -29,7 +29,7 @@ backlog: no WAN; one partition with 30,000 batches of one 100-byte record is cop
 brokers, with three replicas. Timed until a consumer has read all of it, from the replicator's start
 and from when the mirror topic appears.
 
-aims: measures nothing; prints the tables and the aims of reports that --rows has written.
+aims: measures nothing; prints the tables of reports that --rows has written.
 """
 
 import argparse
@@ -49,7 +49,7 @@ from benchmarks.mm2.programs import go_programs
 from benchmarks.mm2.replicators import LOOPBACK_SETTINGS, MM2_VERSION, NAMES, WAN_SETTINGS, mm2_jars
 from benchmarks.mm2.shapes import SHAPES
 from benchmarks.mm2.site import Row, default_congestion_control
-from benchmarks.mm2.tables import aims_table, table, wide_table
+from benchmarks.mm2.tables import table, wide_table
 from benchmarks.wan.emulator import why_missing
 from connectors.embedded.jars import KAFKA_VERSION, ensure_jars
 from dwcp.machine import machine
@@ -138,7 +138,7 @@ async def _run(report: Row, options: argparse.Namespace) -> None:
 
 
 def _show_reports(arguments: Sequence[str]) -> None:
-    parser = argparse.ArgumentParser(description="Print the tables and the aims of saved reports.")
+    parser = argparse.ArgumentParser(description="Print the tables of saved reports.")
     parser.add_argument("files", nargs="+", type=Path, metavar="FILE", help="written by --rows")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args(arguments)
@@ -153,11 +153,10 @@ def _rows_of(path: Path) -> list[Row]:
 
 
 def _show(report: Row, *, as_json: bool) -> None:
-    verdicts = judge(report["rows"])
-    lines = [*table(report["rows"]), *wide_table(report["rows"]), *aims_table(verdicts)]
+    lines = [*table(report["rows"]), *wide_table(report["rows"])]
     sys.stderr.write("\n".join(lines) + "\n")
     if as_json:
-        sys.stdout.write(json.dumps(report | {"aims": verdicts}) + "\n")
+        sys.stdout.write(json.dumps(report | {"aims": judge(report["rows"])}) + "\n")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What DWCP aims at, as ratios to MirrorMaker 2 and to the floor, and whether rows meet it."""
+"""The JSON key `aims` of `make bench-mm2`, which released programs may read. No table has it."""
 
 from collections.abc import Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""Rows and verdicts as Markdown."""
+"""Rows as Markdown."""
 
 import statistics
 from collections.abc import Iterable, Sequence
@@ -47,11 +47,6 @@ def wide_table(rows: Sequence[Row]) -> list[str]:
     )
     body = [[name, *(row.get(name) for row in turns)] for name in names]
     return _markdown(["replicator", *(row["replicator"] for row in turns)], body)
-
-
-def aims_table(verdicts: Sequence[Row]) -> list[str]:
-    """Return a line for each verdict."""
-    return _markdown(verdicts[0] if verdicts else (), [verdict.values() for verdict in verdicts])
 
 
 def _markdown(head: Iterable[str], body: Sequence[Iterable[object]]) -> list[str]:

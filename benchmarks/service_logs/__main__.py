@@ -48,8 +48,7 @@ def main() -> None:
                 appends.measure(options.compare, options.seconds, options.partitions)
             )
         tables = {"rows": rows, "aims": sorted(appends.judge(rows))}
-    for table in tables.values():
-        _show(table)
+    _show(tables["rows"])
     if options.json:
         report = {name: [row._asdict() for row in table] for name, table in tables.items()}
         sys.stdout.write(json.dumps({"machine": machine(kafka=KAFKA_VERSION), **report}) + "\n")

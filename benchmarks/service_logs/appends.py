@@ -130,7 +130,7 @@ async def measure(commit: str | None, seconds: float, partition_count: int) -> l
 
 
 def judge(rows: Sequence[Row]) -> Iterator[Aim]:
-    """Compare this source tree with the earlier commit on a cluster without other partitions."""
+    """Yield the JSON key `aims`, which released programs may read. No table has it."""
     earlier = {row.wait: row for row in rows if row.commit and not row.other_partitions}
     for row in (row for row in rows if not row.commit):
         if old := earlier.get(row.wait):

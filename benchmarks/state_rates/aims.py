@@ -1,4 +1,4 @@
-"""What DWCP aims at with default settings, and whether a run meets it."""
+"""The JSON key `aims` of `make bench-state`, which released programs may read. No table has it."""
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence

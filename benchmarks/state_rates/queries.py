@@ -200,8 +200,8 @@ def _show(report: dict[str, Any]) -> None:
     requests = Table(f"request, {report['fleet']:,} VMs", "ms", box=None)
     for name, ms in report["requests_ms"].items():
         requests.add_row(name, f"{ms:,.2f}")
-    requests.add_row("the indexed query in reads (aim: 20)", str(report["reads_per_query"]))
-    changes = Table("CPU, µs a change", *report["memory_mb"], "indexes add (aim: 25 %)", box=None)
+    requests.add_row("the indexed query in reads", str(report["reads_per_query"]))
+    changes = Table("CPU, µs a change", *report["memory_mb"], "indexes add", box=None)
     for row in report["rows"]:
         changes.add_row(row["name"], *map(str, row["cpu_us"].values()), f"{row['added_percent']} %")
     changes.add_row("memory, MB", *(f"{mb:,}" for mb in report["memory_mb"].values()))

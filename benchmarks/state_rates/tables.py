@@ -8,7 +8,7 @@ from rich.table import Table
 
 
 def show(report: Mapping[str, Any]) -> None:
-    """Print the costs, the delays, the aims and the check."""
+    """Print the costs, the delays and the check."""
     console = Console(width=180, highlight=False)
     console.print("For a change of a known VM; the origin's nodes first.")
     costs = Table(
@@ -40,10 +40,7 @@ def show(report: Mapping[str, Any]) -> None:
     for table in filter(None, (report["table_costs"], report["table_loads"])):
         console.print("", _table([{k: v for k, v in r.items() if k != "wrong"} for r in table]))
         rows += table
-    aims = Table("", "aim", "case", "measured", "wanted", box=None)
-    for aim in report["aims"]:
-        aims.add_row(aim["verdict"], aim["name"], aim["case"], _number(aim["value"]), aim["aim"])
-    console.print("", aims, "")
+    console.print()
     wrong = [f"{r['name']}, {r['fleet']:,}: {r['wrong']}" for r in rows if r["wrong"]]
     checks = report["everyday_checks"]
     wrong += [f"{c['partitions']} partitions: {c['wrong']}" for c in checks if c["wrong"]]

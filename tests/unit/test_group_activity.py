@@ -2,7 +2,8 @@
 
 import pytest
 
-from benchmarks.failover import Sample, ages, summary
+from benchmarks.failover import summary
+from benchmarks.offset_ages import Sample, ages
 from streams.mirror.groups.home_positions import HomeGroup, HomePosition
 from streams.mirror.model.origin import Origin
 from streams.mirror.offset_sync.activity import BUSY_S, RUNNING_S, Activity
