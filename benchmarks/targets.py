@@ -222,7 +222,7 @@ def streams(seconds: int) -> Iterator[Target]:
 
 
 def cpu(seconds: int) -> Iterator[Target]:
-    """Measure encoding on a wide link, then on one that needs the costly `delta`."""
+    """Measure encoding on a wide link, then on a narrow one."""
     load = f"{narrow_link.CHANGES_PER_S} changes a second over {narrow_link.KBIT_S} kbit/s"
     text = f"of a core, to encode and decode {load}"
     if note := why_missing():

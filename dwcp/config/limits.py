@@ -191,7 +191,7 @@ _PLACES: Final = {
     ),
     "hde.rows": (
         "transport.hde.delta:ROWS_MAX",
-        "records and changes per `delta` unit; a larger one uses `keyed` or `window`",
+        "records and changes per `delta` unit, which only nodes up to 0.6.0 send",
     ),
     "erasure.requests": (
         "streams.erasure.io.eraser:REQUESTS_MAX",

@@ -317,7 +317,7 @@ class HdeConfig(Section):
         ge=0,
         le=1,
         description="share of a link's capacity above which state uses a stronger encoding; "
-        "0: always delta, 1: neither delta nor keyed",
+        "0: always the strongest, 1: only window",
     )
     memory_mib: int = Field(
         256,

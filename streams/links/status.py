@@ -124,7 +124,6 @@ class SenderStatus:
             "raw": ("hde is off, or the data is incompressible"),
             "window": chosen,
             "keyed": chosen,
-            "delta": chosen,
         }
         reason = reasons.get(self.encoding, "nothing was sent yet")
         return {"name": self.encoding or "idle", "reason": reason}

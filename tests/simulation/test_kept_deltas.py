@@ -11,7 +11,6 @@ from connectors.log import NewRecord
 from dwcp.node.modules.links import LinksModule
 from schemas.partitioning import partition_of
 from streams import topics
-from streams.links.control import STATE, LinkControl
 from streams.state.gossip.sending.sweeper import CacheSweeper
 from tests.harness.simulated.nodes.seams import Timers
 from tests.harness.simulated.nodes.world import LEAN, World
@@ -134,21 +133,6 @@ async def test_deltas_resume_while_the_receiver_believes_in_the_old_session():
 async def test_changes_do_not_wait_for_the_search_of_the_cache(monkeypatch):
     async with known_fleet() as fleet:
         monkeypatch.setattr(CacheSweeper, "_choose", lambda *_: pause_s(3_600))
-        await fleet.outage(8)
-
-        assert await fleet.change_bytes() < DELTA_BYTES_MAX
-
-
-async def test_a_link_that_had_chosen_delta_resumes_with_keyed(monkeypatch):
-    def narrow_controller(control, flow, *arguments):
-        controller = last_controller(control, flow, *arguments)
-        if flow == STATE:
-            controller.mode = controller.modes[-1]
-        return controller
-
-    last_controller = LinkControl.controller
-    async with known_fleet() as fleet:
-        monkeypatch.setattr(LinkControl, "controller", narrow_controller)
         await fleet.outage(8)
 
         assert await fleet.change_bytes() < DELTA_BYTES_MAX

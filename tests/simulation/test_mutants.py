@@ -16,7 +16,7 @@ from tests.harness.mutants.planting import Mutant, NotPlantedError, planted
 HANDFUL = (
     "cursors without what is not folded yet",
     "delete forgets its tombstone",
-    "delta: a unit that would come back otherwise is taken",
+    "delta: the reading end gives new texts no number",
     "duplicates are applied again",
     "heartbeats carry an old digest",
 )

@@ -27,9 +27,10 @@ from transport.messages import MIRROR_WINDOW_RESTART
 
 KBIT = 125
 SETTINGS = FlowSettings(adapts_level=True)
-WINDOW, STRONG, DELTA = SETTINGS.modes
+WINDOW, STRONG = SETTINGS.modes
+STRONGEST = WINDOW._replace(level=19)
 DEMAND = 750_000  # needs 720, 540 and 102 kbit/s
-COSTS = {WINDOW: Cost(0.12, 4), STRONG: Cost(0.09, 15), DELTA: Cost(0.017, 80)}
+COSTS = {WINDOW: Cost(0.12, 4), STRONG: Cost(0.09, 15), STRONGEST: Cost(0.017, 80)}
 
 
 def run(kbits, demand=DEMAND, costs=COSTS):
@@ -39,7 +40,7 @@ def run(kbits, demand=DEMAND, costs=COSTS):
 def test_narrow_link_switches_once_and_stays_caught_up():
     result = run([424] * 300)
 
-    assert (result.switches, result.modes[-1]) == (1, DELTA)
+    assert (result.switches, result.modes[-1]) == (1, STRONGEST)
     assert max(result.lags_s) < 2
 
 
@@ -77,7 +78,7 @@ def test_mode_that_a_core_cannot_sustain_is_not_chosen():
 
 def feed(control, seconds, forecast=None, written=0, start=0, **fields):
     idle = LinkSampler(0).sample(SAMPLE_NS, {})
-    controller = control.controller(STATE, SETTINGS.modes)
+    controller = control.controller(STATE, list(COSTS))
     for second in range(start, start + seconds):
         cost = COSTS[controller.mode]
         controller.note(written, written * cost.size, written * cost.cpu_ns)
@@ -85,7 +86,9 @@ def feed(control, seconds, forecast=None, written=0, start=0, **fields):
     return controller.mode
 
 
-@pytest.mark.parametrize(("lower", "mode"), [(155_000, WINDOW), (130_000, STRONG), (90_000, DELTA)])
+@pytest.mark.parametrize(
+    ("lower", "mode"), [(155_000, WINDOW), (130_000, STRONG), (90_000, STRONGEST)]
+)
 def test_cheapest_mode_under_the_lower_bound_of_the_forecast_is_chosen(lower, mode):
     control = LinkControl()
     forecast = Capacity(160_000, lower)
@@ -97,16 +100,19 @@ def test_cheapest_mode_under_the_lower_bound_of_the_forecast_is_chosen(lower, mo
 
 def test_lighter_load_returns_only_after_the_hold_time():
     control = LinkControl()
-    assert feed(control, 5, written=DEMAND, goodput_bytes_per_s=50_000, is_backlogged=True) == DELTA
+    assert (
+        feed(control, 5, written=DEMAND, goodput_bytes_per_s=50_000, is_backlogged=True)
+        == STRONGEST
+    )
 
-    assert feed(control, 20, written=DEMAND / 10, start=5) == DELTA
+    assert feed(control, 20, written=DEMAND / 10, start=5) == STRONGEST
     assert feed(control, 20, written=DEMAND / 10, start=25) == WINDOW
 
 
-def test_starved_encoder_leaves_delta_when_window_carries_more():
-    result = run([424] * 120, costs=COSTS | {DELTA: Cost(0.017, 4_000)})
+def test_starved_encoder_leaves_its_mode_when_a_cheaper_one_carries_more():
+    result = run([424] * 120, costs=COSTS | {STRONGEST: Cost(0.017, 4_000)})
 
-    assert DELTA in result.modes
+    assert STRONGEST in result.modes
     assert result.modes[-1] == STRONG
 
 
@@ -206,7 +212,7 @@ def test_burst_is_sent_raw_only_over_a_link_known_to_carry_it(encoding, delivere
 def test_without_cpu_only_a_surely_full_link_is_measured(unsent_bytes, limit, in_flight, is_bound):
     control, sampler = LinkControl(), LinkSampler(0)
     control.limit_bytes_s = limit
-    controller = control.controller(STATE, SETTINGS.modes)
+    controller = control.controller(STATE, list(COSTS))
     for second in range(1, 9):
         reading = StreamReading(acked_bytes=second * 95_000, unsent_bytes=unsent_bytes)
         sample = sampler.sample(second * SAMPLE_NS, {1: reading}, queue_bytes=10**6)
@@ -255,10 +261,10 @@ def test_standing_queue_in_the_send_buffer_is_saturation(busy_share, is_saturate
 @pytest.mark.parametrize(
     ("settings", "modes"),
     [
-        ({}, "keyed-3 keyed-9 delta-3"),
-        ({"hde": {"compression_level": 3}}, "keyed-3 delta-3"),
-        ({"preset": "default"}, "keyed-6 delta-6"),
-        ({"hde": {"bandwidth_threshold": 0}}, "delta-3"),
+        ({}, "keyed-3 keyed-9"),
+        ({"hde": {"compression_level": 3}}, "keyed-3"),
+        ({"preset": "default"}, "keyed-6"),
+        ({"hde": {"bandwidth_threshold": 0}}, "keyed-9"),
         ({"hde": {"bandwidth_threshold": 1}}, "window-3"),
         ({"hde": {"enabled": False}}, "raw"),
     ],
@@ -269,16 +275,6 @@ def test_explicit_settings_limit_the_choice(settings, modes):
         flow = session_settings(config.link, config.hde).flow
         assert " ".join(map(str, flow.keyed_modes)) == modes
         assert " ".join(map(str, flow.modes)) == modes.replace("keyed", "window")
-
-
-@pytest.mark.parametrize(("keyed_size", "last"), [(0.15, "delta-3"), (0.01, "keyed-9")])
-def test_a_full_link_tries_delta_only_where_keyed_leaves_much(keyed_size, last):
-    keyed, strong, delta = SETTINGS.keyed_modes
-    costs = {keyed: Cost(keyed_size, 4), strong: Cost(keyed_size, 6), delta: Cost(0.007, 80)}
-
-    result = run([30] * 60, costs=costs)
-
-    assert str(result.modes[-1]) == last
 
 
 def test_state_units_decode_across_any_change_of_mode():

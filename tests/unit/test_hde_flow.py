@@ -6,7 +6,6 @@ import pytest
 import zstandard
 
 from schemas.errors import BadUnitError
-from tests.harness.changes import ChangeDice
 from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
 from transport.hde.unit import EPOCH_MASK, FLAG_KEY, HEADER, Encoding, read_unit_header
 
@@ -56,14 +55,6 @@ def test_a_new_epoch_refers_to_nothing_before_it() -> None:
     encoder.reset()
 
     assert into.decode(encoder.encode(NOISE)) == NOISE
-
-
-@pytest.mark.parametrize("seed", [156, 297])
-def test_a_flow_that_begins_with_a_small_delta_unit_keeps_what_it_learnt(seed: int) -> None:
-    encoder = FlowEncoder(FlowSettings(bandwidth_threshold=0))
-    units = [encoder.encode(raw) for raw in ChangeDice(seed).units(10, changes_max=1)]
-
-    assert {read_unit_header(unit).epoch for unit in units} == {0}
 
 
 def test_epochs_are_counted_modulo_65536() -> None:

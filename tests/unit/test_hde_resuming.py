@@ -118,17 +118,6 @@ def test_resuming_and_removing_pack_no_other_entity_again(monkeypatch):
     assert link.send(reports(1)) < 8
 
 
-def test_delta_may_begin_once_the_session_has_sent_much_more_than_is_kept():
-    link = Link()
-    assert not link.out.affords_delta
-    for seed in range(60):
-        link.send(unit_of([(b"noise", random.Random(seed).randbytes(10_000).hex().encode())]))
-    assert link.out.affords_delta
-    link.reconnect()
-
-    assert not link.out.affords_delta
-
-
 def test_another_cache_with_as_many_steps_is_not_resumed():
     link = Link()
     link.decoder = Link().decoder

@@ -26,8 +26,6 @@ _DEMAND_SAMPLES: Final = 5
 _MEASURED_BYTES_MIN: Final = 4_096  # a sample; heartbeats say nothing about the data
 _RAW_QUEUE_S: Final = 2.0
 _RAW_QUEUE_BYTES_MIN: Final = 1 << 19
-# Where `keyed` leaves less, `delta` is not tried: it would first send every entity whole again.
-_KEYED_SIZE_GOOD: Final = 1 / 50
 _COST_GAIN: Final = 0.2
 _COST_MAX_AGE_S: Final = 600.0
 
@@ -66,7 +64,7 @@ def _typical_cost(mode: Mode) -> Cost:
     window = Cost(0.5 * 0.96**mode.level, 2.0 * 1.25**mode.level)
     if mode.encoding is Encoding.KEYED:
         return Cost(0.5 * window.size, window.cpu_ns)
-    return window if mode.encoding is Encoding.WINDOW else Cost(0.4 * window.size, 150.0)
+    return window
 
 
 @dataclass(slots=True)
@@ -97,7 +95,6 @@ class EncodingController:
         self.reason = "the link has not been a limit" if modes[1:] else "set by the configuration"
         self.switches = 0
         self.known_bytes_s = 0.0
-        self._allowed = self.modes
         self._threshold = threshold
         self._pending = _Totals()
         self._measured: dict[Mode, _Totals] = {}
@@ -115,14 +112,6 @@ class EncodingController:
         self._pending.raw_bytes += raw_bytes
         self._pending.encoded_bytes += encoded_bytes
         self._pending.cpu_ns += cpu_ns
-
-    def allow_delta(self, *, is_allowed: bool) -> None:
-        """Rule `delta` in or out, unless it is the only mode."""
-        has_choice = len(self.modes) > 1 and self.modes[-1].encoding is Encoding.DELTA
-        self._allowed = self.modes[:-1] if has_choice and not is_allowed else self.modes
-        if self.mode not in self._allowed:
-            self._pending = _Totals()
-            self._switch(self._allowed[-1], f"{self.mode} would send every entity whole again")
 
     def note_in_flight(self, size_bytes: int) -> None:
         """Leave `raw` at once for a burst that the link is not known to carry.
@@ -179,11 +168,11 @@ class EncodingController:
     def _cheapest(self, demand: float, room: float) -> Mode:
         """Return the cheapest mode that fits, else the one that carries the most."""
         current = self.modes.index(self.mode)
-        for index, mode in enumerate(self._allowed):
+        for index, mode in enumerate(self.modes):
             margin = _RETURN_MARGIN if index < current else 1.0
             if demand * margin <= self._throughput(mode, self._threshold * room):
                 return mode
-        throughputs = {mode: self._throughput(mode, room) for mode in self._allowed}
+        throughputs = {mode: self._throughput(mode, room) for mode in self.modes}
         throughputs[self.mode] *= _GAIN_MIN
         return max(throughputs, key=throughputs.__getitem__)
 
@@ -205,9 +194,6 @@ class EncodingController:
         if mode == RAW or not references:
             return typical
         tried_size = self._cost(references[0]).size
-        is_keyed = references[0].encoding is Encoding.KEYED
-        if mode.encoding is Encoding.DELTA and is_keyed and tried_size < _KEYED_SIZE_GOOD:
-            return Cost(tried_size, typical.cpu_ns)
         return Cost(tried_size / _typical_cost(references[0]).size * typical.size, typical.cpu_ns)
 
     def _close_sample(self, elapsed_s: float) -> None:

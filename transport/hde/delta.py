@@ -1,4 +1,6 @@
-"""The encoding `delta`: typed differences to what both ends remember, through the window. Pure.
+"""Reads the encoding `delta`: typed differences to what both ends remember. Pure.
+
+Only nodes up to 0.6.0 send it. Their encoder is in `benchmarks/hde/delta.py`.
 
 Every row of a unit (see `changes`) is cut into pieces and leaves (see `leaves`) and compared, leaf
 by leaf, with the last text of the same entity; at first sight with the last text that had the same
@@ -15,55 +17,29 @@ code  what travels
 
 A number travels as the difference to a guess: for each field the one of four that costs fewest bits
 in this unit, which is named, so that both ends need not keep statistics.
-
-A changed layout needs a new number in `unit.Encoding`: a peer that does not know it refuses the
-unit, and then the flow goes on with the window alone.
 """
 
 import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import accumulate, compress, count
-from operator import ne
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 import numpy as np
 
 from schemas.errors import BadUnitError, EventError
 from schemas.registry import DECODE_ERRORS
-from transport.hde.changes import Row, to_raw, to_rows
-from transport.hde.leaves import Cut, Value, cut, fill, frame_of, join, slots_of
+from transport.hde.changes import Row, to_raw
+from transport.hde.leaves import Value, fill, frame_of, join, slots_of
 from transport.hde.memory import MEMORY_BYTES, Entity, Memory, Shape
-from transport.hde.numbers import pack_numbers, sizes_of, unpack_numbers
+from transport.hde.numbers import unpack_numbers
 
 ROWS_MAX: Final = 32_768
 _ROW_BYTES: Final = 1_024  # what a row's text may have that its Avro has not
-_TIME_MAX: Final = 1 << 58
-_LENGTHS: Final = struct.Struct("!II")  # of columns and texts
-_COLUMN_END: Final = b"\xff"  # no number has so many bits
-_PIECE_END: Final = b"\2"
-_SAME, _NUMBERS, _OTHER, _MOVED = range(4)
-_MOVED_MAX: Final = 64  # places; items of a list move when one is put in before them
-_MOVED_BYTES_MIN: Final = 8  # shorter leaves stand everywhere
-
-
-class DeltaEncoder:
-    """The writing end of one epoch."""
-
-    def __init__(self, memory_bytes: int = MEMORY_BYTES) -> None:
-        self.memory = Memory(memory_bytes)
-
-    def encode(self, raw: bytes) -> tuple[bytes, bytes] | None:
-        """Return what goes through the window and what beside it; None: nothing to compare."""
-        rows = to_rows(raw)
-        if not rows or len(rows) > ROWS_MAX:
-            return None
-        cuts = [found for row in rows if (found := cut(row.text)) is not None]
-        if len(cuts) < len(rows) or any(abs(row.time_ms) > _TIME_MAX for row in rows):
-            return None
-        content = _Writer(self.memory).write(rows, cuts)
-        self.memory.end_unit()
-        return content
+LENGTHS: Final = struct.Struct("!II")  # of columns and texts
+COLUMN_END: Final = b"\xff"  # no number has so many bits
+PIECE_END: Final = b"\2"
+SAME, NUMBERS, OTHER, MOVED = range(4)
 
 
 class DeltaDecoder:
@@ -73,10 +49,10 @@ class DeltaDecoder:
         self.memory = Memory(memory_bytes)
 
     def decode(self, content: bytes, beside: bytes, raw_bytes: int) -> bytes:
-        """Undo `DeltaEncoder.encode`.
+        """Return the unit that a content from the window and the bytes beside it stand for.
 
         Raises:
-            BadUnitError: It was not made by it, or gives far more than `raw_bytes`.
+            BadUnitError: It is malformed, or gives far more than `raw_bytes`.
         """
         try:
             raw = to_raw(_Reader(self.memory, content, beside).read(raw_bytes))
@@ -89,10 +65,10 @@ class DeltaDecoder:
 # What a number may be close to: this field of this entity before, this field of whichever entity
 # came last, when the change was made, when the entity's change before it was made.
 Guesses = tuple[int, int, int, int]
-_ENTITY, _SHAPE, _TIME, _STEP = ((b"", slot) for slot in (-5, -4, -3, -2))  # of no leaf
+ENTITY, SHAPE, TIME, STEP = ((b"", slot) for slot in (-5, -4, -3, -2))  # of no leaf
 
 
-class _Head(NamedTuple):
+class Head(NamedTuple):
     """What both ends know of a row before they look at its leaves."""
 
     entity: Entity
@@ -100,13 +76,13 @@ class _Head(NamedTuple):
     time_ms: int
     group: tuple[int, bool]  # rows whose leaves change at about the same places
 
-    def near(self, memory: Memory, place: int, base: list[bytes]) -> "_Near":
+    def near(self, memory: Memory, place: int, base: list[bytes]) -> "Near":
         """Return what is known of a leaf."""
         shape, times = self.shape, (self.time_ms, self.entity.time_ms)
-        return _Near(memory, shape.contexts[place][0], base[place], shape.last[place], times)
+        return Near(memory, shape.contexts[place][0], base[place], shape.last[place], times)
 
 
-class _Heads:
+class Heads:
     """Puts heads together, in the same way on both ends."""
 
     def __init__(self, memory: Memory) -> None:
@@ -114,22 +90,26 @@ class _Heads:
         self._entity = self._shape = 0
 
     def entity_guesses(self) -> Guesses:
+        """Return what the number of the next row's entity may be close to."""
         return self._memory.next_entity, self._entity, 0, 0
 
     def shape_guesses(self, entity: Entity) -> Guesses:
+        """Return what the number of the row's shape may be close to."""
         return entity.shape_number, self._shape, len(self._memory.shape_list), 0
 
     def time_guesses(self, entity: Entity) -> Guesses:
+        """Return what the row's time may be close to."""
         return self._memory.time_ms, entity.time_ms, 0, 0
 
-    def head(self, entity: Entity, shape: Shape, time_ms: int) -> _Head:
+    def head(self, entity: Entity, shape: Shape, time_ms: int) -> Head:
+        """Return the head of a row, and remember it for the next guesses."""
         self._entity, self._shape, self._memory.time_ms = entity.number, shape.number, time_ms
         is_same = entity.shape_number == shape.number
         entity.shape_number = shape.number
-        return _Head(entity, shape, time_ms, (shape.number, is_same))
+        return Head(entity, shape, time_ms, (shape.number, is_same))
 
 
-class _Near:
+class Near:
     """What is known of a leaf before it is: what stood there, and when that was."""
 
     __slots__ = ("_last", "_last_frame", "_memory", "_own", "_times", "context", "frame")
@@ -162,136 +142,17 @@ class _Near:
         return own, last, clock // unit, before // unit
 
 
-class _Writer:
-    """Writes the rows of one unit."""
-
-    def __init__(self, memory: Memory) -> None:
-        self._memory = memory
-        self._columns: dict[tuple[bytes, int], list[tuple[int, ...]]] = {}
-        self._texts: list[bytes] = []
-        self._digits: list[bytes] = []
-
-    def write(self, rows: list[Row], cuts: list[Cut]) -> tuple[bytes, bytes]:
-        heads = _Heads(self._memory)
-        found = [self._head(heads, row, one[0]) for row, one in zip(rows, cuts, strict=True)]
-        groups: dict[tuple[int, bool], list[dict[int, int]]] = {}
-        for one, (_, leaves) in zip(found, cuts, strict=True):
-            groups.setdefault(one.group, []).append(self._row(one, leaves))
-        shapes = self._memory.shape_list
-        packed = [_pack_codes(len(shapes[g[0]].contexts), codes) for g, codes in groups.items()]
-        columns, bits = self._pack_columns()
-        texts = b"\0".join(self._texts)
-        head = _LENGTHS.pack(len(columns), len(texts))
-        return b"".join((head, columns, texts, *packed)), b"".join((bits, *self._digits))
-
-    def _number(self, column: tuple[bytes, int], value: int, guesses: Guesses) -> None:
-        self._columns.setdefault(column, []).append((value, *guesses))
-
-    def _head(self, heads: _Heads, row: Row, pieces: tuple[bytes, ...]) -> _Head:
-        memory = self._memory
-        guesses = heads.entity_guesses()
-        entity = memory.entities.get(row.entity)
-        self._number(_ENTITY, memory.next_entity if entity is None else entity.number, guesses)
-        if entity is None:
-            self._leaf(_Near(memory, b"", b"", memory.last_name, (0, 0)), row.entity)
-            entity = memory.add_entity(row.entity)
-        guesses = heads.shape_guesses(entity)
-        shape = memory.shapes.get(pieces)
-        if shape is None:
-            self._texts.append(_PIECE_END.join(pieces))
-            shape = memory.add_shape(pieces)
-        self._number(_SHAPE, shape.number, guesses)
-        self._number(_TIME, row.time_ms, heads.time_guesses(entity))
-        return heads.head(entity, shape, row.time_ms)
-
-    def _row(self, head: _Head, leaves: list[bytes]) -> dict[int, int]:
-        """Write a row's leaves; returns the codes of those that changed, by place."""
-        memory = self._memory
-        base = memory.base(head.entity, head.shape)
-        kept, codes, step = base.copy(), dict[int, int](), 0
-        for place in compress(count(), map(ne, leaves, base)):
-            leaf = kept[place] = leaves[place]
-            found = _step(base, place, leaf, step)
-            if found:
-                codes[place] = _MOVED
-                self._number(_STEP, found, (step, 0, 0, 0))
-                step = found
-            else:
-                codes[place] = self._leaf(head.near(memory, place, base), leaf)
-        memory.keep(head.entity, head.shape, kept, head.time_ms)
-        return codes
-
-    def _leaf(self, near: _Near, leaf: bytes) -> int:
-        """Write a leaf that changed and return its code."""
-        frame, values = frame_of(leaf)
-        if frame != near.frame:
-            self._known((near.context, -1), frame, near.of_frame(), self._texts)
-        for slot, (value, kind) in enumerate(zip(values, slots_of(frame), strict=True)):
-            column, guesses = (near.context, slot), near.of_value(slot, kind)
-            if isinstance(value, bytes):
-                self._known(column, value, guesses, self._digits)
-            else:
-                self._number(column, value, guesses)
-        return _NUMBERS if frame == near.frame else _OTHER
-
-    def _known(
-        self, column: tuple[bytes, int], text: bytes, guesses: Guesses, new: list[bytes]
-    ) -> None:
-        """Write the number of a text; the next number for one that is new and comes along."""
-        texts = self._memory.texts
-        self._number(column, texts.get(text, len(texts)), guesses)
-        if text not in texts:
-            new.append(text)
-            self._memory.add_text(text)
-
-    def _pack_columns(self) -> tuple[bytes, bytes]:
-        """Return the columns of numbers, each behind its best guess, and their bits."""
-        columns = self._columns.values()
-        starts = np.cumsum([0, *map(len, columns)])
-        table = np.array([row for column in columns for row in column], np.int64)
-        differences = table[:, :1] - table[:, 1:]
-        costs = np.add.reduceat(sizes_of(differences) // 2, starts[:-1], axis=0)
-        best = costs.argmin(axis=1)
-        chosen = np.repeat(best, np.diff(starts))
-        sizes, bits = pack_numbers(differences[np.arange(len(table)), chosen])
-        packed = [
-            bytes((guess,)) + sizes[start:end]
-            for guess, start, end in zip(best.tolist(), starts[:-1], starts[1:], strict=True)
-        ]
-        return _COLUMN_END.join(packed), bits
-
-
-def _step(base: list[bytes], place: int, leaf: bytes, before: int) -> int:
-    """Return how far away a leaf stood before, 0 if it was not near; `before` is tried first."""
-    if len(leaf) < _MOVED_BYTES_MIN:
-        return 0
-    if before and 0 <= place + before < len(base) and base[place + before] == leaf:
-        return before
-    start = max(0, place - _MOVED_MAX)
-    near = base[start : place + _MOVED_MAX]
-    return start + near.index(leaf) - place if leaf in near else 0
-
-
-def _pack_codes(place_count: int, rows: list[dict[int, int]]) -> bytes:
-    """Return the places that changed in any row of a group, and for each the codes of all rows."""
-    places = sorted(set().union(*rows))
-    is_used = np.zeros(place_count, np.bool_)
-    is_used[places] = True
-    codes = bytes(row.get(place, _SAME) for place in places for row in rows)
-    return np.packbits(is_used).tobytes() + codes
-
-
 class _Reader:
     """Reads the rows of one unit."""
 
     def __init__(self, memory: Memory, content: bytes, beside: bytes) -> None:
         self._memory = memory
-        columns_bytes, texts_bytes = _LENGTHS.unpack_from(content)
-        start = _LENGTHS.size + columns_bytes
+        columns_bytes, texts_bytes = LENGTHS.unpack_from(content)
+        start = LENGTHS.size + columns_bytes
         self._codes_at = start + texts_bytes
         self._content = content
         self._texts = iter(content[start : self._codes_at].split(b"\0"))
-        packed = content[_LENGTHS.size : start].split(_COLUMN_END)
+        packed = content[LENGTHS.size : start].split(COLUMN_END)
         numbers, self._digits_at = unpack_numbers(b"".join(one[1:] for one in packed), beside)
         self._beside = beside
         ends = [*accumulate(len(one) - 1 for one in packed)]
@@ -313,7 +174,7 @@ class _Reader:
         """
         if self._row_count > ROWS_MAX:
             raise BadUnitError(f"a delta unit of {self._row_count:,} rows")
-        heads = _Heads(self._memory)
+        heads = Heads(self._memory)
         found = [self._head(heads) for _ in range(self._row_count)]
         codes = {
             group: self._unpack_codes(group[0], size)
@@ -336,37 +197,37 @@ class _Reader:
         guess, differences = found
         return guesses[guess] + next(differences)
 
-    def _head(self, heads: _Heads) -> _Head:
+    def _head(self, heads: Heads) -> Head:
         memory = self._memory
-        number = self._number(_ENTITY, heads.entity_guesses())
+        number = self._number(ENTITY, heads.entity_guesses())
         if number == memory.next_entity:
-            name = self._leaf(_Near(memory, b"", b"", memory.last_name, (0, 0)), _OTHER)
+            name = self._leaf(Near(memory, b"", b"", memory.last_name, (0, 0)), OTHER)
             entity = memory.add_entity(name)
         else:
             entity = memory.by_number[number]
-        number = self._number(_SHAPE, heads.shape_guesses(entity))
+        number = self._number(SHAPE, heads.shape_guesses(entity))
         if number == len(memory.shape_list):
-            shape = memory.add_shape(tuple(next(self._texts).split(_PIECE_END)))
+            shape = memory.add_shape(tuple(next(self._texts).split(PIECE_END)))
         else:
             shape = memory.shape_list[number]
-        return heads.head(entity, shape, self._number(_TIME, heads.time_guesses(entity)))
+        return heads.head(entity, shape, self._number(TIME, heads.time_guesses(entity)))
 
-    def _row(self, head: _Head, codes: Iterable[tuple[int, int]]) -> list[bytes]:
+    def _row(self, head: Head, codes: Iterable[tuple[int, int]]) -> list[bytes]:
         memory = self._memory
         base = memory.base(head.entity, head.shape)
         leaves, step = base.copy(), 0
         for place, code in codes:
-            if code == _MOVED:
-                step = self._number(_STEP, (step, 0, 0, 0))
+            if code == MOVED:
+                step = self._number(STEP, (step, 0, 0, 0))
                 leaves[place] = base[place + step]
             else:
                 leaves[place] = self._leaf(head.near(memory, place, base), code)
         memory.keep(head.entity, head.shape, leaves, head.time_ms)
         return leaves
 
-    def _leaf(self, near: _Near, code: int) -> bytes:
+    def _leaf(self, near: Near, code: int) -> bytes:
         frame = near.frame
-        if code == _OTHER:
+        if code == OTHER:
             frame = self._known((near.context, -1), near.of_frame(), 0)
         values: list[Value] = []
         for slot, kind in enumerate(slots_of(frame)):

@@ -13,7 +13,7 @@ import zstandard
 
 from schemas.errors import BadUnitError
 from transport.hde.controller import RAW, Mode, window_modes
-from transport.hde.delta import DeltaDecoder, DeltaEncoder
+from transport.hde.delta import DeltaDecoder
 from transport.hde.keyed import KeyedDecoder, KeyedEncoder, content_bytes_max
 from transport.hde.node_memory import NodeMemory as NodeMemory  # noqa: PLC0414
 from transport.hde.unit import (
@@ -31,7 +31,6 @@ from transport.hde.unit import (
 )
 from transport.hde.window import LEVEL, WINDOW_LOG, WindowReader, WindowWriter
 
-_REFUSED_MAX: Final = 2  # epochs with delta units; then the peer may not know them
 _KEYED_REFUSED_MAX: Final = 4  # epochs in a row; then the window alone has to do
 _PROVEN_UNITS: Final = 1_000  # an epoch that got so far was not refused for its encoding
 _SHRINKS: Final = 1.05  # below this ratio a unit counts as one that does not shrink
@@ -51,7 +50,7 @@ class FlowSettings:
         level: zstd level; 0 sends raw.
         window_log: Window size as a power of two; that of the decoding end has to be no smaller.
         bandwidth_threshold: Share of the link's capacity above which a stronger mode is used.
-            0: always `delta`, 1: neither `delta` nor `keyed`.
+            0: always the strongest, 1: always `window` at `level`.
         memory: Of the node.
         adapts_level: Whether the controller may raise the level of `window` or `keyed`.
     """
@@ -67,12 +66,10 @@ class FlowSettings:
         """What the controller may choose from, cheapest first, for a peer without `keyed`."""
         if not self.level:
             return [RAW]
-        delta = Mode(Encoding.DELTA, self.level)
-        if not self.bandwidth_threshold:
-            return [delta]
         if self.bandwidth_threshold >= 1:
             return window_modes(self.level)
-        return [*window_modes(self.level, adapts=self.adapts_level), delta]
+        modes = window_modes(self.level, adapts=self.adapts_level)
+        return modes if self.bandwidth_threshold else modes[-1:]
 
     @property
     def keyed_modes(self) -> list[Mode]:
@@ -101,12 +98,10 @@ class FlowEncoder:
 
     def __init__(self, settings: FlowSettings | None = None, baseline: bytes = b"") -> None:
         self._settings = settings or FlowSettings()
-        self._delta: DeltaEncoder | None = None
-        self._is_delta = False
         self._level = self._settings.level
         self.keyed = KeyedEncoder(self._settings.memory)
         self.granted_bytes: int | None = None
-        self._refused = self._keyed_refused = 0
+        self._keyed_refused = 0
         self._unshrunk = 0
         self.epoch = 0
         self._begin(baseline)
@@ -122,15 +117,15 @@ class FlowEncoder:
         """See `KeyedEnd.close`."""
         self.keyed.close()
 
-    def encode(self, raw: bytes, limited_share: float = 0.0, mode: Mode | None = None) -> bytes:
+    def encode(self, raw: bytes, mode: Mode | None = None) -> bytes:
         """Encode one unit; heavy, and zstd releases the GIL while it works.
 
         Args:
             raw: The unit.
-            limited_share: Without a `mode`, the load that is compared with the threshold.
             mode: One of `FlowSettings.modes` or `keyed_modes`, as the flow's controller chose it.
+                Without one, the cheapest is used.
         """
-        mode = mode or self._mode_for(limited_share)
+        mode = mode or self._cheapest_mode()
         self._follow_level(mode)
         encoding, body = self._body(raw, mode)
         if len(body) > body_bytes_max(len(raw)):  # what both ends remember is no longer alike
@@ -159,7 +154,6 @@ class FlowEncoder:
         return pack_unit(place, Named.of(raw), body, base)
 
     def _start_over(self) -> None:
-        self._refused += self._delta is not None
         self.keyed.forget()
         self.epoch = (self.epoch + 1) & EPOCH_MASK
         self._begin()
@@ -170,21 +164,10 @@ class FlowEncoder:
         self._baseline = baseline
         self._base = content_hash(baseline) if baseline else 0
         self._window = WindowWriter(max(self._level, 1), one.window_log, baseline)
-        self._delta = None
 
     def _body(self, raw: bytes, mode: Mode) -> tuple[Encoding, bytes]:
         if mode == RAW or not self._shrinks(raw):
             return Encoding.RAW, raw
-        if mode.encoding is Encoding.DELTA and self._may_use_delta():
-            if self._delta is None:
-                self._delta = DeltaEncoder()
-                self._settings.memory.add(self._delta.memory)
-            found = self._delta.encode(raw)
-            if found is not None:
-                content, beside = found
-                packed = self._window.write(content)
-                sizes = len(content).to_bytes(4, "big") + len(packed).to_bytes(4, "big")
-                return Encoding.DELTA, b"".join((sizes, packed, beside))
         edits = None if mode.encoding is Encoding.WINDOW else self._edits(raw)
         body = self._window.write(raw if edits is None else edits)
         if len(raw) >= _PROBED_BYTES_MIN:
@@ -197,14 +180,9 @@ class FlowEncoder:
             return None
         return self.keyed.encode(raw, self.granted_bytes)
 
-    def _mode_for(self, limited_share: float) -> Mode:
-        threshold = self._settings.bandwidth_threshold
-        self._is_delta = limited_share > (threshold / 2 if self._is_delta else threshold)
+    def _cheapest_mode(self) -> Mode:
         modes = self._settings.modes if self.granted_bytes is None else self._settings.keyed_modes
-        return modes[-1 if self._is_delta else 0]
-
-    def _may_use_delta(self) -> bool:
-        return self._refused < _REFUSED_MAX and not self._settings.memory.is_full
+        return modes[0]
 
     def _shrinks(self, raw: bytes) -> bool:
         """Tell whether a unit is worth the window; once some were not, by looking at a sample."""
@@ -288,7 +266,7 @@ class FlowDecoder:
             case Encoding.KEYED:
                 edits = self._window.read(body, content_bytes_max(header.raw_bytes))
                 return self.keyed.decode(edits, header.raw_bytes)
-            case Encoding.DELTA:
+            case Encoding.DELTA:  # from nodes up to 0.6.0
                 return self._read_delta(body, header.raw_bytes)
         raise BadUnitError(f"codec {header.codec} is not known here")
 

@@ -12,14 +12,8 @@ from datetime import datetime, timedelta
 from functools import lru_cache
 from typing import Final
 
-LEAVES_MAX: Final = 8_192  # of one text
 Value = int | bytes
-Cut = tuple[tuple[bytes, ...], list[bytes]]
 
-# A separator and the scalar behind it; a string is a key, not a leaf, if a colon follows.
-# Possessive: no text is tried twice.
-_LEAF: Final = re.compile(rb'([:,\[](?:"[^"\\]*+(?:\\.[^"\\]*+)*+"(?!:)|[^"{\[\],:}]++))')
-_MARKS: Final = re.compile(rb"[\x00-\x08]")  # no JSON text holds them; frames and lists of texts do
 _VALUE: Final = re.compile(
     rb"""
       (?P<time>\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)
@@ -39,22 +33,11 @@ _ZERO: Final = b"0"[0]
 _EPOCH: Final = datetime(1970, 1, 1)  # noqa: DTZ001 - only to count seconds
 
 
-def cut(text: bytes) -> Cut | None:
-    """Return a text's pieces and leaves; None if it is not one to compare."""
-    parts = _LEAF.split(text)
-    return None if len(parts) > 2 * LEAVES_MAX else (tuple(parts[0::2]), parts[1::2])
-
-
 def join(pieces: tuple[bytes, ...], leaves: list[bytes]) -> bytes:
-    """Undo `cut`."""
+    """Return the text that has these pieces and leaves."""
     parts = [b""] * (2 * len(pieces) - 1)
     parts[0::2], parts[1::2] = pieces, leaves
     return b"".join(parts)
-
-
-def has_marks(text: bytes) -> bool:
-    """Tell whether a text holds bytes that frames use: then it is none to take apart."""
-    return _MARKS.search(text) is not None
 
 
 @lru_cache(65_536)

@@ -23,8 +23,8 @@ class NodeMemory:
     """What the encodings remember for all flows of a node together; used by many threads.
 
     Args:
-        size_bytes_max: About how much. With less, `keyed` remembers fewer entities, and a flow
-            goes on without `delta`.
+        size_bytes_max: About how much. With less, `keyed` remembers fewer entities, and units
+            of `delta` are refused.
     """
 
     def __init__(self, size_bytes_max: int = 4 * MEMORY_BYTES) -> None:

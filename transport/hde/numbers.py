@@ -1,4 +1,4 @@
-"""Many integers to few bytes and back: bit lengths and signs apart from the bits below.
+"""Reads the integers of a `delta` unit: bit lengths and signs apart from the bits below.
 
 Bit lengths repeat, so they go through the flow's zstd window. The bits below the highest are noise:
 they are packed without gaps and go beside it.
@@ -16,25 +16,8 @@ NUMBER_MAX: Final = 1 << 61  # so that differences fit 64 bits
 Integers = NDArray[np.int64]
 
 
-def sizes_of(values: Integers) -> Integers:
-    """Return twice the bit length of each number's magnitude, plus 1 if it is negative."""
-    magnitudes = np.abs(values)
-    lengths = np.frexp(magnitudes.astype(np.float64))[1].astype(np.int64)
-    # A float has 53 bits: a number just below a power of two may have been rounded up to it.
-    lengths -= (lengths > 0) & (magnitudes >> np.maximum(lengths - 1, 0) == 0)
-    return 2 * lengths + (values < 0)
-
-
-def pack_numbers(values: Integers) -> tuple[bytes, bytes]:
-    """Return one byte for each number, and the bits below the highest of each."""
-    sizes = sizes_of(values)
-    is_used, shifts = _bits(sizes)
-    bits = (np.abs(values)[:, None] >> shifts) & 1
-    return sizes.astype(np.uint8).tobytes(), np.packbits(bits[is_used].astype(np.uint8)).tobytes()
-
-
 def unpack_numbers(packed_sizes: bytes, packed_bits: bytes) -> tuple[Integers, int]:
-    """Undo `pack_numbers`; returns the numbers, and how many bytes of the bits they took.
+    """Return the numbers, and how many bytes of the bits they took.
 
     Raises:
         BadUnitError: There are too few bits, or a number is too large.
@@ -42,7 +25,7 @@ def unpack_numbers(packed_sizes: bytes, packed_bits: bytes) -> tuple[Integers, i
     sizes = np.frombuffer(packed_sizes, np.uint8).astype(np.int64)
     if sizes.size and sizes.max() // 2 > NUMBER_MAX.bit_length():
         raise BadUnitError("a number of a delta unit is too large")
-    is_used, shifts = _bits(sizes)
+    is_used, shifts = used_bits(sizes)
     count = int(is_used.sum())
     size_bytes = (count + 7) // 8
     if len(packed_bits) < size_bytes:
@@ -55,7 +38,7 @@ def unpack_numbers(packed_sizes: bytes, packed_bits: bytes) -> tuple[Integers, i
     return np.where(sizes & 1, -magnitudes, magnitudes), size_bytes
 
 
-def _bits(sizes: Integers) -> tuple[NDArray[np.bool_], Integers]:
+def used_bits(sizes: Integers) -> tuple[NDArray[np.bool_], Integers]:
     """Return which bits below the highest each number has, and the shifts that they stand for."""
     most = int(sizes.max(initial=2)) // 2 - 1
     shifts = np.arange(most - 1, -1, -1)

@@ -38,7 +38,6 @@ from transport.session.handshake import read_kafka_id, with_kafka_id
 from transport.session.nodes import read_nodes
 
 _STATELESS: Final = (FrameType.RECEIVED, FrameType.BUCKET, FrameType.NODES)
-_DELTA_START_SHARE: Final = 0.2  # of what the session has sent
 
 
 class OutboundSession(ControlConnection):
@@ -124,14 +123,11 @@ class OutboundSession(ControlConnection):
         if self.is_compact:
             self._send(FrameType.RECEIVED, {"flows": []})
 
-    def encode_unit(
-        self, raw: bytes, limited_share: float = 0.0, mode: Mode | None = None
-    ) -> bytes:
+    def encode_unit(self, raw: bytes, mode: Mode | None = None) -> bytes:
         """Encode the next unit of the state flow; heavy, thread-safe alone.
 
         Args:
             raw: The unit.
-            limited_share: See `FlowEncoder.encode`.
             mode: What the controller chose.
 
         Raises:
@@ -139,7 +135,7 @@ class OutboundSession(ControlConnection):
         """
         assert self.has_credit, "no credit"
         assert len(raw) <= self.settings.unit_bytes_max, f"a unit of {len(raw):,} bytes"
-        return self._spend(self._encoder.encode(raw, limited_share, mode), len(raw))
+        return self._spend(self._encoder.encode(raw, mode), len(raw))
 
     def use_cache(self, cache: KeyedEncoder) -> None:
         """Encode with a cache that outlives the session; before any unit, if `keeps_cache`."""
@@ -156,12 +152,6 @@ class OutboundSession(ControlConnection):
     def can_sweep(self) -> bool:
         """Tell whether the peer reads sweeps, and has said which cache it holds."""
         return self.cache.is_open and self._encoder.granted_bytes is not None
-
-    @property
-    def affords_delta(self) -> bool:
-        """Tell whether to let `delta`, which begins empty, send the kept entities whole again."""
-        start_bytes_max = _DELTA_START_SHARE * self.encoded_bytes
-        return not self.cache.is_open or self.cache.size_bytes < start_bytes_max
 
     def encode_sweep(self, unwanted: Container[bytes], mode: Mode) -> bytes | None:
         """As `encode_unit`, for `FlowEncoder.sweep`."""

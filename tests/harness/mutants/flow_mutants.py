@@ -27,22 +27,10 @@ FLOWING: Final = (
         "pass",
     ),
     Mutant(
-        "delta: a unit that would come back otherwise is taken",
-        "transport.hde.changes:to_rows",
-        "is_same = to_raw(rows) == raw",
-        "is_same = True",
-    ),
-    Mutant(
         "delta: the reading end gives new texts no number",
         f"{_DELTA}:_Reader._known",
         "self._memory.add_text(text)",
         "pass",
-    ),
-    Mutant(
-        "delta: a text with control characters is taken apart",
-        "transport.hde.leaves:has_marks",
-        "is not None",
-        "is True",
     ),
     Mutant(
         "what was decoded is not compared with its hash",

@@ -1,7 +1,8 @@
 """One flow under fire: units damaged, lost and repeated, baselines missing, memories full.
 
 No session and no clock: what a session does about a refused unit, a new epoch some units later, is
-done here. Both ends are the real ones, and what they remember is compared.
+done here. Both ends are the real ones, and what they remember is compared. The sender also uses
+`delta`, as nodes up to 0.6.0 do.
 """
 
 from collections import Counter
@@ -10,10 +11,12 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Final
 
+from benchmarks.hde.delta import DeltaEncoder, DeltaFlowEncoder
 from schemas.errors import BadUnitError
 from tests.harness.changes import ChangeDice
 from tests.harness.simulated.violation import Violation, broken_promise
-from transport.hde.delta import DeltaDecoder, DeltaEncoder
+from transport.hde.controller import Mode
+from transport.hde.delta import DeltaDecoder
 from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
 from transport.hde.unit import Encoding, UnitHeader, content_hash, read_unit_header, unit_bytes_max
 
@@ -47,20 +50,16 @@ class Flow:
     def __init__(self, seed: int) -> None:
         self.report = FlowReport(seed)
         self.dice = dice = Random(f"{seed} flow")
-        self._settings = FlowSettings(
-            level=dice.choice((0, 1, 3, 3, 3)),
-            window_log=17,
-            bandwidth_threshold=dice.choice((0.0, 0.0, 0.6)),
-        )
+        self._settings = FlowSettings(level=dice.choice((0, 1, 3, 3, 3)), window_log=17)
+        self._delta_share = dice.choice((1.0, 1.0, 0.5))
         self._memory_bytes = dice.choice((SMALL_BYTES, 1 << 20))
         self._changes = ChangeDice(seed, dice.choice((4, 40)))
         baseline = self._changes.unit() if dice.random() < 0.5 else b""
         self._baselines = {content_hash(baseline): baseline} if dice.random() < 0.5 else {}
-        self._encoder = FlowEncoder(self._settings, baseline)
+        self._encoder = DeltaFlowEncoder(self._settings, baseline)
         self._decoder = FlowDecoder(RAW_BYTES_MAX, self._settings, self._baselines.get)
         self._has_keyed = seed % 2 == 1
         self._weights = [dice.choice((0, 0, 1, 3)) for _ in ACTS]
-        # A flow leaves `delta` out after its second refusal: some have fewer.
         self._fault_share = dice.choice((0.04, 0.04, 0.3))
         self._next: tuple[int, int] | None = (0, 0)  # epoch and number that can be read
         # A damaged unit may give the right bytes, and leave a window that reads no other.
@@ -94,7 +93,9 @@ class Flow:
         self._shrink_memory(self._encoder)
         if self._has_keyed:  # a budget that shrinks and grows
             self._encoder.granted_bytes = self._decoder.grant() >> self.report.steps % 4 * 4
-        unit = self._encoder.encode(raw, limited_share=self.dice.random())
+        level = self._settings.level
+        is_delta = self.dice.random() < self._delta_share and level > 0
+        unit = self._encoder.encode(raw, Mode(Encoding.DELTA, level) if is_delta else None)
         header = read_unit_header(unit)
         self.report.encodings[Encoding(header.codec)] += 1
         if len(unit) > unit_bytes_max(len(raw)):

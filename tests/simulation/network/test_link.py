@@ -801,8 +801,9 @@ async def test_a_log_that_retention_cut_is_named(
 async def test_status_and_console_name_the_encoding(ams, iad, lacking, name, reason):
     ams.identity = replace(ams.identity, capabilities=supported_capabilities())
     iad.identity = replace(iad.identity, capabilities=supported_capabilities() - lacking)
+    settings = replace(ams.settings, flow=FlowSettings(adapts_level=True))  # as a node's default
     await ams.produce(5)
-    async with iad.listening(), shipping(ams, "iad", iad.address) as link:
+    async with iad.listening(), shipping(ams, "iad", iad.address, settings=settings) as link:
         await arrived(iad, ams)
         status, shown = link.status.to_json(), OutgoingLink("ams", "iad", 0)
     shown.observe(0, 1.0, [status], {}, (0, 0.0))

@@ -6,15 +6,16 @@ from dataclasses import dataclass, field, replace
 from functools import lru_cache
 from typing import Final
 
+from benchmarks.hde.delta import DeltaFlowEncoder
 from schemas.errors import BadUnitError
 from tests.harness.changes import ChangeDice
 from transport.hde.controller import Mode
-from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings, NodeMemory
+from transport.hde.flow import FlowDecoder, FlowSettings, NodeMemory
 from transport.hde.unit import FLAG_KEY, HEADER, Encoding
 from transport.hde.window import WindowReader, WindowWriter
 
 RAW_BYTES_MAX: Final = 1 << 20
-SETTINGS: Final = FlowSettings(window_log=17, bandwidth_threshold=0.0)
+SETTINGS: Final = FlowSettings(window_log=17)
 _FLOWS: Final = 20  # flows of one seed; each is damaged many times
 _BOMB_BYTES: Final = 64 << 20
 _RAW_BYTES: Final = 4  # place of the raw length among the header's fields
@@ -70,7 +71,7 @@ def run(seed: int, count: int, report: Report) -> None:
 
 def _flow(seed: int) -> list[Sent]:
     """Return two units of our changes, as `delta` or as `keyed`."""
-    encoder = FlowEncoder(SETTINGS)
+    encoder = DeltaFlowEncoder(SETTINGS)
     encoder.granted_bytes = RAW_BYTES_MAX
     mode = Mode(Encoding.KEYED if seed % 2 else Encoding.DELTA, SETTINGS.level)
     raws = ChangeDice(seed, 4).units(2, changes_max=3)

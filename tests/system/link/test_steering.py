@@ -2,25 +2,29 @@
 
 import json
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from random import Random
 
 from connectors.log import NewRecord
 from schemas.registry import decode_event
 from streams import topics
+from streams.links.control import STATE
 from streams.links.io.outbound_settings import PeerLinks
 from streams.links.io.stream_count import SAMPLES_MAX, LinkSteering, Steered
 from streams.links.shaping import Shape
 from tests.harness.links import WAIT_S, Region, has_all, shipping
 from tests.harness.waiting import until
 from transport.amst.stream_count import StreamLimits
+from transport.hde.controller import STRONG_LEVEL
+from transport.hde.flow import FlowSettings
 from transport.hde.keyed import IS_COMPILED
 
 OFTEN_NS = 20_000_000
 
 
 @asynccontextmanager
-async def steered(source, address, steering, links=None):
-    options = {"links": links or PeerLinks(), "steer": steering.run}
+async def steered(source, address, steering, links=None, settings=None):
+    options = {"links": links or PeerLinks(), "steer": steering.run, "settings": settings}
     async with shipping(source, "us-east", address, **options) as link:
         yield link.status
 
@@ -79,26 +83,29 @@ async def test_the_next_session_goes_on_with_the_count_of_the_last() -> None:
     assert not steering.counting.decisions
 
 
-async def test_a_link_that_is_too_narrow_gets_typed_differences(monkeypatch) -> None:
-    # Otherwise the session first has to send five times its cache, which takes about a minute here.
-    monkeypatch.setattr("transport.session.outbound._DELTA_START_SHARE", 100)
+async def test_a_link_that_is_too_narrow_gets_a_higher_level() -> None:
     source, target = Region("eu-west"), Region("us-east")
     steering = a_steering(source, StreamLimits(most=1))
     dice = Random(1)
 
     links = PeerLinks(Shape(200_000))
-    async with target.listening(), steered(source, target.address, steering, links=links) as status:
-        flow = status.flows[topics.STATE]
+    settings = replace(source.settings, flow=FlowSettings(adapts_level=True))
+    async with (
+        target.listening(),
+        steered(source, target.address, steering, links, settings) as status,
+    ):
 
         async def write_until_it_changes() -> bool:
             records = [NewRecord(None, dice.randbytes(2_000).hex().encode()) for _ in range(10)]
             await source.log.append(topics.STATE, 0, records)
-            return "delta" in flow.encodings
+            controller = status.control.flows.get(STATE)
+            return controller is not None and controller.mode.level == STRONG_LEVEL
 
-        await until(write_until_it_changes, WAIT_S, "the other encoding")
+        await until(write_until_it_changes, WAIT_S, "the higher level")
         assert (
             f"{'keyed' if IS_COMPILED else 'window'}-3 needed" in status.to_json()["mode"]["reason"]
         )
+        await write_until_it_changes()  # at that level
         links.keep_to(Shape())
         await until(has_all(target, source), WAIT_S, "the records to arrive")
         assert status.rewinds == 0
