@@ -130,7 +130,6 @@ def main() -> None:
         "reconnect": reconnect,
         "stall": stall,
         "keys": keys,
-        "baselines": lambda: baselines(options.data),
         "models": lambda: models(options.data),
         "elsewhere": elsewhere,
     }
@@ -376,18 +375,6 @@ def keys() -> Iterator[Target]:
     target = Target("consensus overhead", text, value, most=CONSENSUS_OVERHEAD_MAX)
     by_rate = {int(rate): percent for rate, percent in found.get("by_rate", {}).items()}
     yield target.noting(found).at_rates(by_rate)
-
-
-def baselines(data: Path) -> Iterator[Target]:
-    """Compare the bytes of state with automatic baselines and without."""
-    no_data: Json = {} if data.is_dir() else {"note": f"{data} is missing: name it with --data"}
-    result = no_data or _run("benchmarks.hde.baselines", "--data", str(data))
-    rows = result.get("rows", ())
-    text = "more bytes than without, their transfer included: the worst data set, link and moment"
-    if rows:
-        text += f"; the best ends at {min(row['extra_percent'] for row in rows):+.1f} %"
-    worst = max((row["peak_percent"] for row in rows), default=None)
-    yield Target("automatic baselines", text, worst, most=1).noting(result)
 
 
 def models(data: Path) -> Iterator[Target]:

@@ -80,7 +80,7 @@ ORIGINAL_KEYS: Final[dict[str, str]] = {
     "compression.baseline_interval": "write `baselines.interval_s`, in seconds",
     "compression.max_delta_chain": "write `baselines.chain_max`",
     "compression.delta_algorithm": "remove it: each unit says how it is encoded",
-    "compression.enable_dictionary": "write `baselines.interval_s: 0` for none",
+    "compression.enable_dictionary": "remove it: a baseline is made only on request",
     "compression.dictionary_update_interval": "write `baselines.interval_s`, in seconds",
     "compression.enable_adaptive": "write `hde.bandwidth_threshold: 1` to turn it off",
     "compression.adaptive_threshold": "write `hde.bandwidth_threshold`",

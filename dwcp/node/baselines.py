@@ -33,8 +33,8 @@ def add_baselines(node: Node, server: Server, baselines: Baselines) -> None:
     server.app.task(supervised(partial(follow, baselines, node.log)))
     if node.config.hde.enabled and (interval_s := node.config.baselines.interval_s):
         retries = Retries("baseline.not_made", on=Exception)
-        making = partial(retries.repeat, baselines.review, interval_s, waits_first=True)
-        server.app.task(supervised(making))
+        reviewing = partial(retries.repeat, baselines.review, interval_s, waits_first=True)
+        server.app.task(supervised(reviewing))
     add_routes(server.web, baselines)
 
 
