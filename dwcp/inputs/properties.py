@@ -2,32 +2,13 @@
 
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
-from dwcp.inputs.files import read_text, reading
 from schemas.text.decoding import TextError
 
 _ENTRY: Final = re.compile(r"((?:\\.|[^=: \t\f\\])*+)[ \t\f]*[=:]?[ \t\f]*(.*)")
 _ESCAPE: Final = re.compile(r"\\(?:u([0-9a-fA-F]{4})|(.))")
 _CONTROLS: Final = {"t": "\t", "n": "\n", "r": "\r", "f": "\f"}
-
-
-def read_properties(option: str, path: str | Path) -> dict[str, str]:
-    """Return a file's settings. Values are trimmed, as Kafka trims them.
-
-    Raises:
-        ConfigError: The file cannot be read, or gives a key two values. No value is quoted in
-            the message, since it may be a password.
-    """
-    settings: dict[str, str] = {}
-    first_lines: dict[str, int] = {}
-    with reading(option, path):
-        for number, key, value in property_entries(read_text(option, path)):
-            first_line = first_lines.setdefault(key, number)
-            if settings.setdefault(key, value) != value:
-                raise TextError(number, f"{key[:80]!r} is also set on line {first_line}; keep one")
-    return settings
 
 
 def property_entries(text: str) -> Iterator[tuple[int, str, str]]:

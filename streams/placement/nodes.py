@@ -15,24 +15,9 @@ from schemas.errors import TaskGraphError
 from streams.placement.graph import Region, Task, TaskGraph
 from streams.placement.measures import Assignment
 from streams.placement.packing import Node, pack
-from streams.placement.planner import Plan, plan
+from streams.placement.planner import plan
 
 _NAMED_MAX: Final = 5
-
-
-def place_on_nodes(graph: TaskGraph, found: Plan, nodes: Sequence[Node]) -> list[str]:
-    """Return the name of a node for each task, in the region that a plan has given it.
-
-    Raises:
-        TaskGraphError: A region with tasks has no node, or too little memory for them.
-    """
-    hosts = fit_in_regions(graph, found.regions, found.assignment, nodes)
-    if len(hosts) < len(graph.tasks):
-        hosts = fit_in_regions(graph, found.regions, found.assignment, nodes, in_turns=True)
-    if len(hosts) < len(graph.tasks):
-        check_memory(graph, nodes)
-        raise no_room_error(graph, hosts)
-    return [hosts[task].name for task in range(len(graph.tasks))]
 
 
 def fit_in_regions(

@@ -6,14 +6,17 @@ import pytest
 
 from schemas.errors import TaskGraphError
 from streams.placement.graph import DataFile, Region, Task, TaskGraph
-from streams.placement.nodes import Node, place_on_nodes
+from streams.placement.nodes import Node, check_memory, fit_in_regions
 from streams.placement.planner import plan
 
 GIB = 1 << 30
 
 
 def on_nodes(graph: TaskGraph, nodes: list[Node]) -> list[str]:
-    return place_on_nodes(graph, plan(graph, [Region("eu")]), nodes)
+    placed = plan(graph, [Region("eu")])
+    check_memory(graph, nodes)
+    hosts = fit_in_regions(graph, placed.regions, placed.assignment, nodes)
+    return [hosts[task].name for task in range(len(graph.tasks))]
 
 
 def test_each_node_gets_work_by_its_cpus() -> None:

@@ -7,9 +7,11 @@ import sys
 
 import pytest
 
-from connectors.kernel.compiler import SOURCE, library_name
+from schemas.kernels import library_of
 from tests.harness.kernels import needs_compiler
 from tests.harness.repository import ROOT
+
+SOURCE = ROOT / "connectors" / "kernel" / "compiled.c"
 
 SHOW = ("-c", "from schemas.kernels import kernel_name; print(kernel_name())")
 LONG = pytest.mark.long("the first parameter, and the unit tests of each kernel")
@@ -53,13 +55,15 @@ def test_every_kernel_is_built_and_one_that_falls_back_is_not_hidden(clone):
     assert python(clone, "-m", "connectors.kernel.compiler").returncode == 0
     assert python(clone, *SHOW).stdout == "compiled\n"
 
-    (second / library_name()).unlink()
+    (second / library_of(SOURCE).name).unlink()
 
     assert python(clone, *SHOW).stdout == "python\n"
 
 
 def test_a_library_of_another_platform_is_passed_over(clone):
-    (clone / "connectors" / "kernel" / library_name()).write_bytes(b"not for this processor")
+    (clone / "connectors" / "kernel" / library_of(SOURCE).name).write_bytes(
+        b"not for this processor"
+    )
 
     assert python(clone, *SHOW).stdout == "python\n"
 

@@ -17,15 +17,15 @@ from connectors.batches.record_batch import (
 )
 from connectors.errors import CorruptBatchError
 from connectors.kernel import reference, selection
-from connectors.kernel.compiler import SOURCE, library_name
 from connectors.kernel.layout import HEADER_BYTES, Offsets
 from connectors.log import LogRecord
+from schemas.kernels import library_of, source_of
 from tests.harness.kernels import assert_same_results, needs_compiler, random_fetch
 
 
 def compiled():
     """Raises if it was not built: `make setup` does that."""
-    return selection.load(SOURCE.with_name(library_name()))
+    return selection.load(library_of(source_of(reference)))
 
 
 @pytest.fixture(params=["python", pytest.param("compiled", marks=needs_compiler)])

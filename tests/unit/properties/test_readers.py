@@ -13,7 +13,8 @@ from hypothesis import strategies as st
 
 from dwcp.config.region import load_config
 from dwcp.inputs.documents import read_jsonl
-from dwcp.inputs.properties import read_properties
+from dwcp.inputs.files import read_text, reading
+from dwcp.inputs.properties import property_entries
 from dwcp.inputs.task_graphs import load_graph
 from dwcp.inputs.traces import read_traces
 from schemas.errors import DwcpError
@@ -37,9 +38,14 @@ def graph(path):
     return load_graph(str(path))
 
 
+def properties(path):
+    with reading("--config", path):
+        return {key: value for _, key, value in property_entries(read_text("--config", path))}
+
+
 SAMPLES = {
     "config": (load_config, CONFIG),
-    "properties": (lambda path: read_properties("-", path), "a = é\nb: x,\\\n  \\u0079\n"),
+    "properties": (properties, "a = é\nb: x,\\\n  \\u0079\n"),
     "documents": (
         lambda path: [*read_jsonl(path)],
         '{"entity": "é", "document": {"a": [1]}}\n' * 2,
