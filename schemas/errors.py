@@ -22,7 +22,7 @@
     ├── PartitionNotHeldError        another node holds it, or it is on its way: retryable
     ├── NotYetError                  a read asked for more than is applied here: retryable
     ├── NewerSchemaError             a partition waits for an upgrade of this node
-    ├── OutdatedPeerError            a state transfer waits for an upgrade of the peer
+    ├── OutdatedSiblingError         another node of the region is too old to work beside
     ├── ConversionPendingError       a partition waits until it can convert a record
     ├── EventError                   bytes that are no event of ours; ends as a dead letter
     │   ├── MalformedEventError, UnknownSchemaError, WrongEventTypeError
@@ -61,6 +61,7 @@ health and the audit log get in its place: see `schemas.safe_text`.
 
 import weakref
 from collections import deque
+from collections.abc import Iterable
 from typing import ClassVar, Final, Self
 
 _FORMATTED: Final[deque["weakref.ref[DwcpError]"]] = deque(maxlen=64)
@@ -249,13 +250,14 @@ class NewerSchemaError(DwcpError):
         )
 
 
-class OutdatedPeerError(DwcpError):
-    """A peer needs a state transfer that its release cannot read."""
+class OutdatedSiblingError(DwcpError):
+    """A node of our own region runs a release that we cannot share its work with."""
 
-    def __init__(self, partition: int) -> None:
+    def __init__(self, nodes: Iterable[str]) -> None:
         super().__init__(
-            f"the peer needs the state of partition {partition}, which follows merge rules 2, but "
-            "runs an earlier release: upgrade it"
+            f"one of this region's nodes ({', '.join(sorted(nodes))}) runs a release before 0.5.0, "
+            "and this one cannot work beside it: upgrade them all to 0.6.0 first, or stop them all "
+            "before you start this release"
         )
 
 

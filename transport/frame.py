@@ -60,7 +60,7 @@ class FrameType(enum.IntEnum):
     MOVE = 13
     VERIFY = 14
     BUCKET = 15
-    RELAY = 16
+    # 16 was RELAY, which only release 0.1.0 sent
     GOSSIP = 17
     NODE = 18
     NODES = 19

@@ -13,36 +13,32 @@ PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 2  # from 2 on, WELCOME names the session's capabilities
 
 # Capabilities that add no field to a message; the others are named in the schemas.
-MIRROR_WINDOW_RESTART: Final = "mirror-window-restart"
-GOSSIP: Final = "gossip"
-COMPACT_FRAMES: Final = "compact-frames"  # short headers, differences, reports that wait
-DEFLATED_HEARTBEATS: Final = "deflated-heartbeats"
-RULES_SWITCH: Final = "rules-switch"  # reads logs and buckets under merge rules 2
-PREVIEWS: Final = "previews"  # takes copies of amendments ahead of their changes
 REFILLS: Final = "refills"  # publishes its gaps, fills others', and knows private origins
-WIDE_WINDOWS: Final = "wide-windows"  # keeps 128 MiB of a mirror flow out of order, not 40
 MOVE_LOOKUPS: Final = "move-lookups"  # says whether it is the target of a guest's move
 MOVE_SKIPS: Final = "move-skips"  # takes an image's holes without hashing their zeros
-MOVE_TUNNELS: Final = "move-tunnels"  # takes guests in a tunnel, units in parts, and holes
-PROBES: Final = "probes"  # counts and drops what a probe's connections bring
-BEHAVIOURS: Final[tuple[str, ...]] = (
-    COMPACT_FRAMES,
-    DEFLATED_HEARTBEATS,
-    GOSSIP,
-    MIRROR_WINDOW_RESTART,
-    MOVE_LOOKUPS,
-    MOVE_SKIPS,
-    MOVE_TUNNELS,
-    PREVIEWS,
-    PROBES,
-    REFILLS,
-    RULES_SWITCH,
-    WIDE_WINDOWS,
+BEHAVIOURS: Final = (MOVE_LOOKUPS, MOVE_SKIPS, REFILLS)
+
+# Every node from 0.5.0 on announces these, and a peer that lacks one is refused. We must go on
+# announcing them, or 0.5.0 and 0.6.0 would treat us as an older node.
+REQUIRED: Final = frozenset(
+    {
+        "compact-frames",
+        "deflated-heartbeats",
+        "gossip",
+        "last-records",
+        "mirror-evidence",
+        "mirror-query",
+        "mirror-window-restart",
+        "move-tunnels",
+        "previews",
+        "probes",
+        "rules-switch",
+        "wide-windows",
+    }
 )
 
 KEPT_DELTAS: Final = "kept-deltas"  # named in `Ack`; also reads the encoding `sweep`
 KEYED_DELTAS: Final = "keyed-deltas"  # named in `Ack`
-LAST_RECORDS: Final = "last-records"  # named in `GossipMessage`
 SIBLINGS: Final = "siblings"  # named in `Welcome`; also sends NODE and NODES
 
 _RAW_DEFLATE: Final = -zlib.MAX_WBITS  # no header or checksum: the frame has both
@@ -50,11 +46,10 @@ _NEGOTIATING: Final = frozenset({"capabilities"})
 _PROTOCOL_1: Final = b"\x02"  # the Avro int with which its WELCOME begins
 
 # Messages that may take several frames: the schema that the listener sends, and the dialler's.
-# Send a type added after RELAY only with its capability: older peers end the session on it.
+# Send a new type only with a capability of its own: older peers end the session on it.
 LONG_SCHEMAS: Final = {
     FrameType.MIRROR: ("MirrorRequest", "MirrorAnswer"),
     FrameType.VERIFY: ("VerifyRequest", "VerifyAnswer"),
-    FrameType.RELAY: ("RelayRequest", "RelayAnswer"),
     FrameType.GOSSIP: ("GossipMessage", "GossipMessage"),
 }
 _SCHEMA_OF: Final = {
@@ -77,7 +72,7 @@ _SCHEMA_OF: Final = {
 
 def supported_capabilities() -> frozenset[str]:
     """Return what this release announces in a handshake."""
-    return field_capabilities().union(BEHAVIOURS)
+    return field_capabilities().union(REQUIRED, BEHAVIOURS)
 
 
 def message_frame(
@@ -108,31 +103,27 @@ def read_message(frame: Frame, capabilities: frozenset[str] = frozenset()) -> Re
         raise MalformedMessageError(f"{frame.type.name}: {error}") from error
 
 
-def deflated(frame: Frame, capabilities: frozenset[str]) -> Frame:
+def deflated(frame: Frame) -> Frame:
     """Return a heartbeat compressed, if that is shorter; any other frame as it is."""
-    if _may_deflate(frame.type, capabilities):  # a digest repeats all regions in each partition
+    if frame.type is FrameType.HEARTBEAT:  # a digest repeats all regions in each partition
         payload = zlib.compress(frame.payload, wbits=_RAW_DEFLATE)
         if len(payload) < len(frame.payload) <= PAYLOAD_BYTES_MAX:
             return Frame(frame.type, payload, flags=FLAG_LAST | FLAG_DEFLATED)
     return frame
 
 
-def inflated(frame: Frame, capabilities: frozenset[str]) -> Frame:
+def inflated(frame: Frame) -> Frame:
     """Undo `deflated`.
 
     Raises:
         MalformedMessageError: The payload does not decompress.
     """
-    if not (frame.flags & FLAG_DEFLATED and _may_deflate(frame.type, capabilities)):
+    if not (frame.flags & FLAG_DEFLATED and frame.type is FrameType.HEARTBEAT):
         return frame
     try:
         return Frame(frame.type, _inflate(frame.payload))
     except zlib.error as error:
         raise MalformedMessageError(f"{frame.type.name}: {error}") from error
-
-
-def _may_deflate(kind: FrameType, capabilities: frozenset[str]) -> bool:
-    return kind is FrameType.HEARTBEAT and DEFLATED_HEARTBEATS in capabilities
 
 
 def _inflate(deflated: bytes) -> bytes:

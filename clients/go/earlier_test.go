@@ -1,7 +1,6 @@
 package dwcp
 
-// What programs of 0.5.0 rely on. tests/system/upgrade/test_earlier_programs.py also runs this file
-// in that release's tree, so it may use only what both have.
+// What programs of 0.5.0 rely on.
 
 import (
 	"context"

@@ -93,7 +93,7 @@ def rule_problems(config: RegionConfig, exchange: Exchange) -> Iterator[Problem]
     others = {
         name: entry.restrictions
         for name, entry in exchange.directory.entries.items()
-        if exchange.standings.get(name) in PRESENT and name not in exchange.legacy
+        if exchange.standings.get(name) in PRESENT
     }
     yield from federation_problems(config.region, own, others)
     read_directly = {*config.fallback.kafka, *config.mirror.sources}

@@ -9,6 +9,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
+import faust
 import structlog
 from prometheus_client import CollectorRegistry, ProcessCollector
 
@@ -56,7 +57,15 @@ from streams.web.modules import add_off_routes
 from streams.web.server.audit import Auditor
 from streams.web.server.dispatcher import bind, dispatcher_of
 from streams.web.server.forwarding import Forwarder
-from streams.worker.app import build_app, follow_assignment, nodes, owners, watch_for_crash
+from streams.worker.app import (
+    build_app,
+    follow_assignment,
+    has_outdated_member,
+    nodes,
+    owners,
+    refuse_outdated_members,
+    watch_for_crash,
+)
 from streams.worker.faust_credentials import use_credentials
 from transport.aio.listening import is_absent_address, listening_remedy
 from transport.aio.reloaded import Reloaded, collecting
@@ -295,6 +304,7 @@ class RegionNode:
         routes.add_routes(server.web, self.status, registry, shown_config, self._is_serving)
         faust_pages.add_routes(server.web, app)
         follow_assignment(app, self._note_namesakes)
+        app.task(supervised(partial(refuse_outdated_members, app, self._fail)))
         app.task(supervised(self._probe.run))
         app.task(supervised(self._lost_settings.run))
         if config.web.has_rights or config.web.tls.cert is not None:
@@ -336,8 +346,8 @@ class RegionNode:
             await app.stop()
             await server.forwarder.close()
 
-    async def _on_assigned(self, *_: Any, **__: Any) -> None:
-        if not self._is_assigned:
+    async def _on_assigned(self, app: faust.App, **_: Any) -> None:
+        if not (self._is_assigned or has_outdated_member(app)):
             self._is_assigned = True
             log.info("joined", region=self._config.region, web=self._config.web.port)
 

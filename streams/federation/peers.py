@@ -18,7 +18,7 @@ STATES: Final = (LINKED, LEFT, EVICTED)
 
 _ADDRESS: Final = re.compile(r"([^\s:,]+|\[[0-9a-fA-F:.]+\]):(\d{1,5})")
 _PORT_MAX: Final = 65_535
-_IS_COPY: Final = "is_copy"
+_IS_COPY: Final = "is_copy"  # marks a copy of the file's addresses, stored for nodes of 0.2.0
 _IS_TENTATIVE: Final = "is_tentative"
 
 
@@ -53,7 +53,6 @@ class Peers:
 
     Attributes:
         known: By name; changed in place.
-        has_old_siblings: Whether a node of our region may be of release 0.2.0 or earlier.
     """
 
     def __init__(
@@ -67,7 +66,6 @@ class Peers:
         self.region = region
         self.configured = {name: tuple(addresses) for name, addresses in configured.items()}
         self.members_only = members_only
-        self.has_old_siblings = False
         self._has_links = has_links
         self._stored: dict[str, Peer] = {}
         self.known = {name: self.in_effect(name, Peer()) for name in sorted(configured)}
@@ -111,17 +109,6 @@ class Peers:
         if stored.state == EVICTED or not self._has_links:
             return Peer(state=stored.state)
         return Peer(stored.addresses or self.configured.get(name, ()), stored.state)
-
-    def setting(self, name: str, stored: Peer) -> dict[str, Any]:
-        """Return a command's result as `learn` reads it.
-
-        Releases up to 0.2.0 ignore their file once anything is stored, and would dial nobody. They
-        get a copy of the file's addresses, which is marked so that we ignore it.
-        """
-        is_from_file = name in self.configured and not stored.addresses and stored.state != EVICTED
-        if is_from_file and self.has_old_siblings:
-            return Peer(self.configured[name], stored.state).to_json() | {_IS_COPY: True}
-        return stored.to_json()
 
     def learn(self, name: str, setting: Any) -> None:
         """Take what a command said; it wins over the configuration.

@@ -43,6 +43,7 @@ class SenderStatus:
         resumed_sessions: Those of `sessions` that went on with the deltas of an earlier one.
         payload_wire_bytes: The part of `wire_bytes` that `raw_bytes` and `copied_bytes` took, with
             baselines and copies of frames. The rest is moves and state transfers.
+        refusal: The code of the broken rule, while `state` is `refused`. JSON has it in `error`.
     """
 
     peer: str
@@ -77,6 +78,7 @@ class SenderStatus:
     resumed_sessions: int = 0
     payload_wire_bytes: int = 0
     cut_error: str = ""
+    refusal: str = ""
 
     def note_failure(self, state: str, error: str) -> None:
         """Take the end of a session or of an attempt. Only a session that was up is cut."""
@@ -192,6 +194,7 @@ class ReceiverStatus:
     clock_ahead_ms: float | None = None
     cursors: dict[int, int] = field(default_factory=dict)
     flows: dict[str, FlowAccount] = field(default_factory=_flows)
+    refusal: str = ""  # as in `SenderStatus`
 
     def to_json(self) -> dict[str, Any]:
         """Return all of it, with names as keys."""
@@ -217,5 +220,5 @@ class FallbackStatus:
 
 
 def _to_json(status: SenderStatus | ReceiverStatus) -> dict[str, Any]:
-    found = {name: getattr(status, name) for name in status.__slots__}
+    found = {name: getattr(status, name) for name in status.__slots__ if name != "refusal"}
     return found | {"flows": {topic: flow.to_json() for topic, flow in status.flows.items()}}

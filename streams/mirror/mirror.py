@@ -27,8 +27,6 @@ from streams.mirror.inspection.inspector import Inspector
 from streams.mirror.inspection.own_ids import OwnIds
 from streams.mirror.inspection.tables import Tables
 from streams.mirror.inspection.verification import verification_plan
-from streams.mirror.legacy.old_source import LegacyUpstream
-from streams.mirror.legacy.old_target import LegacySource
 from streams.mirror.mirrormaker.checkpoints import CheckpointWriter
 from streams.mirror.mirrormaker.control_topic import MirrorMakerTopic
 from streams.mirror.mirrormaker.heartbeats import write_heartbeats
@@ -38,7 +36,7 @@ from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.group_sync import GroupSync
 from streams.mirror.offset_sync.offset_lookup import OffsetLookup
 from streams.mirror.positions.store import PositionStores
-from streams.mirror.protocol.messages import EVIDENCE, SourceNode
+from streams.mirror.protocol.messages import SourceNode
 from streams.mirror.protocol.mirrormaker_records import MirrorMakerTopics
 from streams.mirror.protocol.units import unit_modes
 from streams.mirror.registry.known_ids import KnownIds
@@ -85,7 +83,7 @@ class Mirror:
         gate: Says what of this region's topics may go where.
         federation: Returns all other regions and their rules, also those that are not peers.
         label: Tells the consumer group what the node's file selects.
-        assignment: The last one that it has followed.
+        has_joined: Whether the node is in its region's consumer group, with no outdated member.
     """
 
     def __init__(
@@ -100,7 +98,7 @@ class Mirror:
         self.settings = settings
         self.log = log_
         self.replication_factor = 1
-        self.assignment = Assignment(frozenset(), capabilities=CAPABILITIES)
+        self.has_joined = True
         self.federation: Callable[[], Federation] = dict
         self.homes = Homes(homes)
         self.rules = Rules(rules, settings.always)
@@ -117,7 +115,7 @@ class Mirror:
         self.gate = self._open_gate()
         self.known_clusters = KnownClusters(view)
         self._acls = AclStore(log_, view)
-        self._workload = Workload(log_, settings.partition_count, selection, self.rules, view)
+        self._workload = Workload(log_, settings.partition_count, selection, view)
         self._origin_upkeep = OriginUpkeep(log_, self.marks, lambda: self._workload.is_leader)
         stores = self._stores = PositionStores(
             log_, region, self._workload, self.rules.wants_transactions
@@ -197,11 +195,7 @@ class Mirror:
         """Offer a source node to its region's task; `begun` is told who takes its messages."""
         task = self._task(node.region)
         schemas = SchemaTranslator(node.region, self.settings.registry, self._schema_ids, send)
-        parts = (node, send, task.copier, self.group_sync, schemas)
-        if EVIDENCE in node.capabilities:
-            upstream = Upstream(*parts)
-        else:
-            upstream = LegacyUpstream(self.settings.partition_count, *parts)
+        upstream = Upstream(node, send, task.copier, self.group_sync, schemas)
         begun(upstream)
         try:
             with task.attached(upstream):
@@ -214,7 +208,7 @@ class Mirror:
         peer: str,
         link: Link,
         begun: Callable[[MirrorSource], None],
-        capabilities: frozenset[str] = frozenset(),
+        capabilities: frozenset[str],
         control: LinkControl | None = None,
         transit: Sequence[str] = (),
     ) -> None:
@@ -226,12 +220,11 @@ class Mirror:
             )
         if control is not None:
             fixed = "window" if settings.has_window else "raw"
-            modes = unit_modes("auto" if self.settings.adapts_encoding else fixed, capabilities)
+            modes = unit_modes("auto" if self.settings.adapts_encoding else fixed)
             settings = replace(settings, controller=control.controller(MIRROR, modes))
             settings = replace(settings, link=control, adapts_window=self.settings.adapts_window)
         with self._lags.session(peer) as lags:
-            kind = MirrorSource if EVIDENCE in capabilities else LegacySource
-            source = kind(settings, self.log, peer, lags, link, capabilities)
+            source = MirrorSource(settings, self.log, peer, lags, link, capabilities)
             begun(source)
             await self._origin_upkeep.load()  # which of our topics are copies, and of what
             await source.run()
@@ -269,10 +262,8 @@ class Mirror:
 
     def assign(self, assignment: Assignment) -> None:
         """Follow a rebalance of the region's consumer group."""
-        self.rule_store.has_old_nodes = bool(assignment.partitions) and not assignment.capabilities
-        self.assignment = assignment
+        self.has_joined = bool(assignment.capabilities)
         self._workload.assign(assignment)
-        self.rule_store.old_colleagues = self._workload.roster.old_nodes
         self._stores.revoke(assignment.confirm)
         for task in self._tasks.values():
             task.on_assignment()

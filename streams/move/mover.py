@@ -220,9 +220,7 @@ class Mover:
         """Wait for the target, and for the move's turn."""
         assert self._folder is not None, "a path in that folder"
         if move.options.dry_run:
-            link = await self._sessions.reach(move)
-            if not link.has_tunnels:
-                raise MoveError(f"{link.node} is too old for a dry run: upgrade that node")
+            await self._sessions.reach(move)
             yield
             return
         place = Place(move.order, path, self._folder.resolve() / move.order.destination)

@@ -1,22 +1,19 @@
 """Hands the units of one session to the moves that they belong to."""
 
 import asyncio
-import os
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 import structlog
 
-from schemas.errors import DwcpError, MoveError, UnexpectedMessageError
+from schemas.errors import DwcpError, UnexpectedMessageError
 from schemas.registry import Record
 from streams.move.host.tasks import in_thread
 from streams.move.images.files import check_target
 from streams.move.images.receiving import Halves, Incoming, receive_image
-from streams.move.link.session import Answer
 from streams.move.model.outbox import Joiner
 from streams.move.target.arrivals import Arrivals
-from streams.move.target.legacy import ReceivingGuest, WaitingDisks
 
 log = structlog.get_logger(__name__)
 
@@ -39,7 +36,6 @@ class MoveReceiver:
         self._send = send
         self._joiner = Joiner()
         self._moves: dict[str, Incoming] = {}
-        self._legacy_guests: dict[Incoming, ReceivingGuest] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
     def on_unit(self, payload: bytes) -> None:
@@ -57,7 +53,7 @@ class MoveReceiver:
                 self._answer(move, is_done=self._arrivals.has_move(unit["text"]))
             case "withdraw":
                 self._arrivals.withdraw(move, partial(self._answer, move))
-            case "begin" | "check" | "disk" | "guest" | "go" if incoming is None:
+            case "begin" | "check" | "go" if incoming is None:
                 self._begin(unit)
             case kind if incoming is not None:  # else it has failed, and the source will hear of it
                 if kind in ("extent", "holes", "skip") and unit["index"] >= incoming.asked:
@@ -99,38 +95,10 @@ class MoveReceiver:
                             await receive_image(self._halves, begin, incoming, answer)
                 case "go":
                     await self._arrivals.go(begin, answer)
-                case "guest":
-                    await self._take_legacy_guest(begin, incoming, answer)
-                case "disk":
-                    await self._take_legacy_disk(begin, incoming, answer)
             log.info("move.ended", path=begin["path"], kind=begin["kind"])
         except (DwcpError, OSError) as error:
             log.warning("move.failed", path=begin["path"], error=str(error))
             answer(error=str(error))
         finally:
             incoming.ended.set()
-            self._legacy_guests.pop(incoming, None)
             del self._moves[incoming.move]
-
-    async def _take_legacy_guest(self, begin: Record, incoming: Incoming, answer: Answer) -> None:
-        guest = ReceivingGuest(self._halves.folder, incoming.units, answer)
-        self._legacy_guests[incoming] = guest
-        go = await guest.take(begin)
-        self._arrivals.note_run_state(incoming.move, was_running=guest.saved.was_running)
-        if go is not None:  # else it may come in the next session
-            await self._arrivals.go(go, answer)
-
-    async def _take_legacy_disk(self, begin: Record, incoming: Incoming, answer: Answer) -> None:
-        # Not in a thread: the guest's move may end meanwhile, and close its descriptors.
-        disk = self._waiting_disks(begin).open(self._halves.path_of(begin["path"]))
-        try:
-            await receive_image(self._halves, begin, incoming, answer, disk)
-        finally:
-            os.close(disk)
-
-    def _waiting_disks(self, begin: Record) -> WaitingDisks:
-        """Return the disks of the one guest that an older node sends at a time."""
-        for incoming, guest in self._legacy_guests.items():
-            if not incoming.is_left and guest.disks is not None:
-                return guest.disks
-        raise MoveError(f"no QEMU waits for a guest with the disk {begin['path']}")

@@ -6,8 +6,7 @@ and tells every member who owns what. So all members of one generation know the 
 A partition is dear to move (its state has to be restored elsewhere), so what is held stays where it
 is, as far as no member has to hold two more than another. `moves` decides when it moves.
 
-Mirror work is shared apart from that: each node that runs the mirror gets one `Share`. Nodes of
-release 0.1.0 know no shares, so while one is a member, mirror work follows the state partitions.
+Mirror work is shared apart from that: each node that runs the mirror gets one `Share`.
 """
 
 import hashlib
@@ -28,7 +27,7 @@ UNVERIFIED: Final = "unverified:"
 LINK: Final = "link:"
 
 MIRROR_SHARES: Final = "mirror-shares"
-LOG_FAILOVER: Final = "log-failover"
+LOG_FAILOVER: Final = "log-failover"  # the first that only releases from 0.5.0 on announce
 NOTES_REVIEWS: Final = "notes-reviews"  # in `dwcp.state`, for peers that read it directly
 UNEVEN_BUCKETS: Final = "uneven-buckets"  # loads snapshots with a vector for each key-space
 ERASES: Final = "erases"  # carries out requests to erase
@@ -39,7 +38,7 @@ CAPABILITIES: Final = frozenset(
 )  # what this release announces
 MERGED_TOPIC: Final = "merged-topic"  # announced only by a node that has `state.merged_topic` on
 NEW_LOGS: Final = "new-logs"  # can begin a new log under merge rules 2
-# By `state.merge_rules`; release 0.3.0 announces none.
+# By `state.merge_rules`.
 MERGE_RULES: Final = {1: "merge-rules-1", 2: "merge-rules-2"}
 
 Confirm = Callable[[], Awaitable[None]]
@@ -53,7 +52,7 @@ class Member(NamedTuple):
         node: Its name.
         url: Where other nodes reach its HTTP API.
         holds: Partitions that it holds.
-        capabilities: What it understands; release 0.1.0 announces nothing.
+        capabilities: What it understands.
         roles: The work that it takes.
         progress: Of its planned moves.
     """
@@ -119,7 +118,7 @@ class Assignment(NamedTuple):
     Attributes:
         partitions: Its partitions of `dwcp.mirror`: the same numbers as its state partitions,
             unless some of those are on no node that runs the mirror.
-        share: Its part of the mirror's work; None if that follows `partitions`.
+        share: Its part of the mirror's work; None if it has none.
         capabilities: What all members announced; `MERGED_TOPIC` and `NEW_LOGS` if all that hold
             state did, and the lowest of their `MERGE_RULES`.
         colleagues: The members that have shares, in their order; known once it is decoded.
@@ -219,6 +218,7 @@ def assign(members: Mapping[str, Member], partition_count: int) -> dict[str, Ass
         capabilities |= {MERGE_RULES[lowest]}
     unready = tuple((node, rules) for node, rules in asked if rules < max(MERGE_RULES))
     partitions = assign_state(members, partition_count)
+    # Members of 0.5.0 and 0.6.0 still work beside one of 0.1.0, but only without shares.
     shares = _mirror_shares(members) if MIRROR_SHARES in capabilities else {}
     if shares and sum(len(partitions[id_]) for id_ in shares) < partition_count:
         partitions = share({id_: partitions[id_] for id_ in shares}, partition_count)

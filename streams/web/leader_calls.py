@@ -1,8 +1,8 @@
-"""Carries calls about keys to the node that leads their group, as requests of any release.
+"""Carries calls about keys to the node that leads their group.
 
 A request between nodes costs more than the renewal of a lease. So renewals that come while another
 is under way share one: {"renew": [[KEY, VERSION, TTL_MS], ...]}, to the path of the first. Its
-answer has a status and a text for each. A leader up to 0.4.0 refuses that, and gets them singly.
+answer has a status and a text for each.
 """
 
 import asyncio
@@ -76,13 +76,7 @@ class LeaderCalls:
     async def page(self, group: str, query: KeyQuery, url: str) -> KeyPage | None:
         """See `RemoteLeaders`."""
         path = f"/kv?{urlencode(query._asdict() | {'group': group})}"
-        try:
-            page: KeyPage | None = await self._send(url, path)
-        except LeaderError as error:
-            if error.status != HTTPStatus.NOT_FOUND:
-                raise
-            text = f"the leader of group {group} cannot list keys: upgrade it"
-            raise LeaderError(text, status=error.status, answered_reason="ModuleOff") from error
+        page: KeyPage | None = await self._send(url, path)
         return page
 
     async def describe(self, group: str, url: str) -> ConsensusGroup | None:

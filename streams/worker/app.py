@@ -15,19 +15,23 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import faust
+import structlog
 
 from connectors.kafka.log import REQUEST_TIMEOUT_MS, KafkaLog
 from schemas.addresses import url_host
-from schemas.errors import DwcpError
+from schemas.errors import DwcpError, OutdatedSiblingError
 from schemas.safe_text import safe_text
-from streams.ownership.assignment import Assignment, Member, Owner
+from streams.ownership.assignment import LOG_FAILOVER, Assignment, Member, Owner
 from streams.ownership.io.assignor import SharingAssignor
 from streams.worker.batch_delivery import TopicRound
 from streams.worker.faust_driver import PromptTransport
 from streams.worker.fetch_pace import ROUND_S, FetchPace
 
+log = structlog.get_logger(__name__)
+
 METADATA_MAX_AGE_MS: Final = 30_000  # a topic that is made again is found within it
 BODY_BYTES_MAX: Final = 2 << 20
+_MEMBERS_CHECK_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -169,6 +173,8 @@ def follow_assignment(app: faust.App, listener: Callable[[Assignment], None]) ->
 
     The previous owner of some work may still be running then: writers have to fence it. One
     that is fenced itself asks the assignment's `confirm` before it does so again.
+
+    Beside an outdated member, the assignment counts as empty: see `refuse_outdated_members`.
     """
     current = Assignment(frozenset())
     listener(current)
@@ -176,10 +182,39 @@ def follow_assignment(app: faust.App, listener: Callable[[Assignment], None]) ->
     async def on_assigned(*_: Any, **__: Any) -> None:
         nonlocal current
         previous, current = current, app.transport.assignor.assignment
+        if has_outdated_member(app):
+            current = Assignment(frozenset())
         if current != previous:
             listener(current._replace(confirm=app.consumer.confirm_membership))
 
     app.on_partitions_assigned.connect(on_assigned)
+
+
+def has_outdated_member(app: faust.App) -> bool:
+    """Tell whether the group's last generation has a member of a release before 0.5.0."""
+    assignor: SharingAssignor = app.transport.assignor
+    return bool(assignor.members) and LOG_FAILOVER not in assignor.assignment.capabilities
+
+
+async def refuse_outdated_members(app: faust.App, fail: Callable[[BaseException], None]) -> None:
+    """Call `fail` if the group keeps a member of a release before 0.5.0.
+
+    One that was killed amid a rebalance stays a member until its session ends, so wait for that.
+    """
+    patience_s = 2 * app.conf.broker_session_timeout
+    since_s = None
+    while True:
+        await asyncio.sleep(_MEMBERS_CHECK_S)
+        if not has_outdated_member(app):
+            since_s = None
+            continue
+        error = OutdatedSiblingError(member.node for member in members(app))
+        if since_s is None:
+            since_s = time.monotonic()
+            log.warning("node.outdated_sibling", text=str(error), exits_in_s=patience_s)
+        if time.monotonic() - since_s >= patience_s:
+            fail(error)
+            return
 
 
 def watch_for_crash(app: faust.App, fail: Callable[[BaseException], None]) -> asyncio.Future[Any]:

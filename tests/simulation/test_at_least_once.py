@@ -11,7 +11,7 @@ from aiokafka import errors
 from connectors.log import NewRecord, TopicSpec
 from connectors.memory import MemoryLog, MemoryWriter
 from dwcp.cli.mirror import verify as mirror_verify
-from schemas.errors import InvalidChangeError, LogUnavailableError
+from schemas.errors import LogUnavailableError
 from streams import topics
 from streams.mirror.groups.homes import Home
 from streams.mirror.inspection.inspector import Inspector
@@ -397,7 +397,7 @@ async def test_the_first_write_after_transactions_is_found_after_a_crash(regions
     assert verdict(regions.target) == ("up",)
 
 
-async def test_mirrormakers_file_chooses_topics_and_an_old_process_forbids_the_rule(processes):
+async def test_mirrormakers_file_chooses_topics(processes):
     source, target = Cluster("history", "orders"), Cluster()
     for topic in source.user_topics():
         source.write(topic, "a b")
@@ -410,10 +410,6 @@ async def test_mirrormakers_file_chooses_topics_and_an_old_process_forbids_the_r
         "orders": True,
     }
     assert (end(target, ("history", 0)), end(target, ("orders", 0))) == (2, 3)
-    processes.start(source, target, is_old=True)
-    await processes.joined()
-    with pytest.raises(InvalidChangeError, match=r"node-1 runs release 0\.2\.0"):
-        await new.rule_store.save([Rule("a", "orders", transactions=False)])
 
 
 @pytest.mark.parametrize("unfenced_count", [1, 3])

@@ -270,14 +270,6 @@ async def test_a_backlog_beyond_the_check_is_not_called_exact(mirrors, monkeypat
     assert "not compared" in report["warnings"][0]
 
 
-async def test_a_move_from_an_older_release_works_but_promises_nothing(mirrors):
-    mirrors.use_first_protocol()
-    await begin(mirrors, "abc", 2)
-    report = await move(mirrors.target)
-    assert (report["problems"], report["exact"], report["may_repeat"]) == ([], False, None)
-    assert unread(mirrors.west) == "c"
-
-
 async def test_a_silent_home_is_unknown_and_an_idle_rule_has_a_row(mirrors):
     await begin(mirrors, "abc", 2)
     await mirrors.target.stored_homes.save(Home("bill.*", "east", 1))

@@ -15,7 +15,7 @@ from streams.state.gossip.receiving.replica_writer import ReplicaWriter
 from tests.harness.simulated.nodes.proxy import Proxy
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import pause_s
-from transport.messages import PROBES
+from transport.messages import REQUIRED
 from transport.session import events
 
 STALL_S_MAX = 5
@@ -32,8 +32,8 @@ async def world():
 
 @pytest.fixture(params=["current", "older"])
 def _either_release(request):
-    """Let nodes also speak as those that know only probes."""
-    older = partial(frozenset, {PROBES})
+    """Let nodes also speak with no more than the required capabilities."""
+    older = partial(frozenset, REQUIRED)
     announced = events.supported_capabilities if request.param == "current" else older
     with patch.object(events, "supported_capabilities", announced):
         yield

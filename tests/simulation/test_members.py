@@ -6,7 +6,6 @@ import pytest
 
 from schemas.errors import LinkClosedError
 from streams import topics
-from streams.ownership.assignment import LOG_FAILOVER
 from tests.harness.simulated.topology import converged, federate, simulated
 
 MEMBERS_ONLY = {"members_only": True}
@@ -153,10 +152,6 @@ async def test_the_file_counts_unless_a_command_gave_an_address():
     assert await leave_and_join() == wrong
     assert stored(a, "b") == {"addresses": [], "state": "linked"}
 
-    a.launch().lacking = {LOG_FAILOVER}
-    await a.settled()
-    await leave_and_join()
-    assert stored(a, "b")["addresses"] == wrong, "an old sibling would not read its file"
     await restart(a, peers={"b": b.link_addresses})
     await world.write_everywhere()
     await world.converge()

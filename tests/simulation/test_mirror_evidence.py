@@ -152,19 +152,6 @@ async def test_source_nodes_share_the_work_and_stand_in_for_each_other(pair):
     assert [pair.copied(("east.t", number)) for _, number in EIGHT] == ["a"] * 8
 
 
-async def test_a_previous_release_serves_all_slots_but_gives_evidence_only_for_its_own(pair):
-    pair.east.grow("t", 2)
-    await pair.stop(pair.source, pair.target)
-    pair.source.hold(frozenset({1}))
-    pair.link(pair.source, pair.target, capabilities=frozenset())
-    partitions = (await pair.mirror("a"))["partitions"].values()
-    assert [(entry["state"], entry["lag_records"]) for entry in partitions] == [
-        ("waiting", None),
-        ("up", 0),
-    ]
-    assert pair.copied() == "a"
-
-
 async def test_a_node_reports_only_its_partitions_and_unowned_ones_are_down(pair):
     pair.east.grow("t", 4)
     await pair.mirror("a")

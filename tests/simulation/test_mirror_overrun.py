@@ -60,7 +60,7 @@ def lost(count, gaps, name="t"):
 WARNING = lost("2 offsets in 1 overrun", "1 to 2")
 
 
-@pytest.mark.parametrize("kind", ["link", "first release", "fallback", "direct"])
+@pytest.mark.parametrize("kind", ["link", "fallback", "direct"])
 async def test_a_rule_continues_on_every_route(regions, kind):
     await mirrored(regions, on_overrun="continue")
     await regions.stop(regions.source, regions.target)

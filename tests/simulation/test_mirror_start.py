@@ -290,13 +290,8 @@ async def test_pause_and_resume_search_again(regions):
     assert (regions.read(regions.west, COPY), state(regions)) == ("a b c", ("up", ""))
 
 
-@pytest.mark.parametrize("is_old_source", [False, True])
-async def test_without_a_takeover_the_operator_resumes_at_latest(regions, is_old_source):
-    topic = OFFSETS if is_old_source else "elsewhere"
-    left_by_mirrormaker(regions, "a b", "a b", 2, offsets_topic=topic)
-    if is_old_source:
-        regions.use_first_protocol()
-        await regions.restart()
+async def test_without_a_takeover_the_operator_resumes_at_latest(regions):
+    left_by_mirrormaker(regions, "a b", "a b", 2, offsets_topic="elsewhere")
     await add(regions)
     assert state(regions) == ("stopped", "UnknownPosition")
     await resume(regions, at="latest")

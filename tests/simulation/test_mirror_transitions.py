@@ -378,10 +378,9 @@ async def test_a_restart_of_the_first_flow_does_not_begin_a_restore(processes):
     assert ((await processes.states(opposite))["t"], a.values("t")) == ("up", "a b c")
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-async def test_a_node_does_not_stop_at_records_that_another_has_just_mirrored(processes, is_old):
+async def test_a_node_does_not_stop_at_records_that_another_has_just_mirrored(processes):
     a, b = Cluster(), Cluster()
-    quick, slow = processes.start(a, b, is_old=is_old), processes.start(a, b)
+    quick, slow = processes.start(a, b), processes.start(a, b)
     await processes.joined()
     a.create(TopicSpec("t", 2))
     for number in range(2):
@@ -394,12 +393,7 @@ async def test_a_node_does_not_stop_at_records_that_another_has_just_mirrored(pr
 
         log.inspect_topics = late
 
-    async def unmarked(settings):
-        del settings
-
     delay_inspection(node_of(quick).log, 0.1)
     delay_inspection(node_of(slow).log, 4)
-    if is_old:
-        quick._task("a")._ownership._store.save = unmarked
     assert await processes.states(quick) == {"t": "up"}
     assert [b.values("A.t", number) for number in range(2)] == ["a b", "a b"]

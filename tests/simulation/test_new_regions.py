@@ -9,7 +9,6 @@ from connectors.memory import MemoryLog
 from schemas.errors import NotYetError
 from schemas.state_records import MARK
 from streams import topics
-from streams.ownership.assignment import NEW_LOGS
 from streams.settings_topic import SettingsView
 from streams.state.gossip.beginning import Beginning
 from streams.state.gossip.rules_switch import REACH_S
@@ -41,7 +40,13 @@ async def test_it_begins_without_its_peer_and_names_one_that_turns_out_old():
     await idle.begun()
     assert await rules_when_ready(federation, holders) == {2}
     await start(federation, b=OLD)
-    await federation.until(lambda: "no state of a: upgrade it" in waits(holders[0]), 5, "trouble")
+
+    def notes():
+        return str(holders[0].to_json()["notes"])
+
+    await federation.until(
+        lambda: "region b has a node that runs an earlier" in notes(), 15, "note"
+    )
 
 
 @simulated
@@ -69,14 +74,11 @@ async def test_it_follows_a_peer_that_it_reaches(setting, peers, expected):
     assert not restarted.is_beginning
 
 
-@pytest.mark.parametrize("setting", [OLD, 1, 2])
 @simulated
-async def test_a_node_that_cannot_begin_blocks_nobody(setting):
+async def test_a_node_that_cannot_begin_blocks_nobody():
     federation = await federate(["ab"])
     region = federation["a"]
-    node, other = launch(region, 2), launch(region, setting)
-    if setting != 1:
-        other.lacking |= {NEW_LOGS}
+    node, other = launch(region, 2), launch(region, 1)
     await federation.until(lambda: other.is_ready, REACH_S - 2, "group")
     switch = node.switch
     assert not switch.is_beginning

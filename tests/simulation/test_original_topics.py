@@ -11,7 +11,7 @@ from dwcp.client.cutover import Cutover
 from schemas.access_errors import KafkaAccessError
 from schemas.errors import LogUnavailableError, NodeError
 from streams.mirror.inspection.inspector import Inspector
-from streams.ownership.assignment import MIRROR_SHARES, Assignment
+from streams.ownership.assignment import Assignment
 from tests.harness.simulated.lost_region import Loss, around_appends
 from tests.harness.simulated.mirror_commands import HOMEWARD, OUTWARD
 from tests.harness.simulated.synced_group import either_route
@@ -228,48 +228,12 @@ async def test_the_former_settings_outlast_an_abort_and_a_restart(topic):
     assert topic.has("east", STAMPED)
 
 
-async def test_it_does_not_mirror_back_while_an_older_node_would_shorten_the_retention(
-    topic, monkeypatch
-):
-    monkeypatch.setattr("dwcp.node.region_node.CAPABILITIES", frozenset({MIRROR_SHARES}))
-    await topic.begin("a")
-    await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
-    from_an_older_node = AsyncMock(return_value=([{"topics": []}], []))
-    monkeypatch.setattr("streams.web.mirror.routes._HttpSiblings.statuses", from_an_older_node)
-
-    with pytest.raises(NodeError, match="upgrade it"):
-        await topic.come_back(stranded="replay", accept_warnings=True)
-
-    assert topic.read("east") == "a S"
-
-
-@pytest.mark.parametrize("is_upgraded", [False, True])
-async def test_a_silent_node_is_upgraded_only_if_it_has_announced_that(
-    topic, monkeypatch, is_upgraded
-):
-    await topic.begin("a")
-    await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
-    regions = topic.regions
-    if not is_upgraded:
-        monkeypatch.setattr("dwcp.node.region_node.CAPABILITIES", frozenset({MIRROR_SHARES}))
-    regions.silence(topic.start("east", "west"))
-    await regions.joined()
-
-    reversal = topic.post("east", "/mirror/reverse", {"from": "west", "topic": "t"})
-
-    if is_upgraded:
-        assert (await reversal)["reversed"]
-    else:
-        with pytest.raises(NodeError, match="does not answer"):
-            await reversal
-
-
 async def test_a_node_that_has_not_joined_its_region_knows_of_no_upgrade(topic):
     await topic.begin("a")
     await topic.lose("S", "b", meanwhile=partial(topic.alter, "west", ONE_DAY))
     topic.regions.source.assign(Assignment(frozenset()))
 
-    with pytest.raises(NodeError, match="does not answer"):
+    with pytest.raises(NodeError, match="has not joined"):
         await topic.post("east", "/mirror/reverse", {"from": "west", "topic": "t"})
 
 

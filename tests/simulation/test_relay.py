@@ -2,8 +2,6 @@
 
 import itertools
 
-import pytest
-
 from streams import topics
 from tests.harness.simulated.topology import federate, simulated
 
@@ -24,12 +22,9 @@ async def pair_with_fallback():
     return federation
 
 
-@pytest.mark.parametrize("legacy", ["", "b", "abcd"])
 @simulated
-async def test_relays_on_a_line_do_not_wait_for_each_other(legacy):
+async def test_relays_on_a_line_do_not_wait_for_each_other():
     line = await mesh("abcd", {"a": "b", "b": "ac", "c": "bd", "d": "c"})
-    for name in legacy:
-        line[name].is_legacy = True
     for pair in ("ac", "ad", "bd"):
         line.cut(*pair)
     await line.write_everywhere()
@@ -40,11 +35,9 @@ async def test_relays_on_a_line_do_not_wait_for_each_other(legacy):
     await line.converge()
 
 
-@pytest.mark.parametrize("is_legacy", [False, True])
 @simulated
-async def test_each_record_arrives_once_while_the_link_comes_and_goes(is_legacy):
+async def test_each_record_arrives_once_while_the_link_comes_and_goes():
     federation = await mesh("abc", {"c": "b"})
-    federation["b"].is_legacy = is_legacy
     await federation.start()
     for change in (federation.cut, federation.heal, federation.cut):
         change("a", "c")

@@ -6,7 +6,6 @@ import pytest
 
 from connectors.log import NewRecord
 from connectors.memory import MemoryLog
-from schemas.amendments import SWITCH
 from schemas.errors import ConfigError
 from schemas.field_writes import set_field
 from schemas.registry import decode_event
@@ -36,16 +35,13 @@ def in_force(switches):
 
 def test_a_region_asks_for_the_lowest_rules_of_its_state_nodes():
     new = member("new", 2)
-    assert agreed_rules(assigned(new, member("mirror", OLD, {MIRROR}))) == 2
+    assert agreed_rules(assigned(new, member("mirror", 1, {MIRROR}))) == 2
     assert agreed_rules(assigned(member("mirror", 1, {MIRROR}))) == 1
-    mixed = assigned(new, member("unset", 1), member("old", OLD))
-    assert agreed_rules(mixed) == 0
+    mixed = assigned(new, member("unset", 1))
+    assert agreed_rules(mixed) == 1
     assert list(map(str, awaited_nodes("a", mixed))) == [
-        "node old runs an earlier release: upgrade it, and set `state.merge_rules: 2`",
         "node unset has `state.merge_rules: 1`: set it to 2",
     ]
-    led_by_old = mixed._replace(unready=())
-    assert "earlier release" in str(*awaited_nodes("a", led_by_old))
     assert "consumer group" in str(*awaited_nodes("a", None))
 
 
@@ -113,7 +109,7 @@ async def test_an_entry_from_before_a_rollback_does_not_count():
 
 
 @simulated
-async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_old_node():
+async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_unwilling_node():
     federation = await federate(["ab"])
     await start(federation, a=1, b=2)
     await federation.sleep(5)
@@ -130,11 +126,11 @@ async def test_the_entry_is_kept_by_a_restart_and_withdrawn_for_an_old_node():
     entries, exchange = federation["a"].node.exchange.directory.entries, node.exchange
     assert entries["b"].merge_rules == 2
     may_join.set()
-    old = launch(federation["b"], OLD)
+    unwilling = launch(federation["b"], 1)
     await federation["b"].settled()
     await federation.sleep(2)
-    assert entries["b"].merge_rules == 0
-    await old.stop()
+    assert entries["b"].merge_rules == 1
+    await unwilling.stop()
     await federation["b"].settled()
     await federation.sleep(2)
     exchange.directory.announce("b", RegionEntry(neighbours=("a",)), 0)  # as an old node writes it
@@ -214,26 +210,3 @@ async def test_a_log_that_was_replaced_is_switched_again():
     await write_array(log)
     await federation.sleep(2)
     assert region.node.manager.view.store.get("e").materialise() == {"disks": [2]}
-
-
-@pytest.mark.parametrize("is_legacy", [False, True])
-@simulated
-async def test_an_old_release_gets_nothing_from_a_switch_on_until_its_upgrade(is_legacy):
-    """It gets b's log by link, a's forwarded or polled, and d's, which has not switched."""
-    federation = await federate(["ab", "bc", "cd"], partition_count=1)
-    peers = federation["b"].peers
-    federation["b"].peers = ["a"]
-    await start(federation, a=2, b=2)
-    await federation.sleep(2)
-    federation["b"].peers = peers
-    federation["c"].is_legacy = is_legacy
-    await start(federation, b=2, c=OLD, d=OLD)
-    await federation.write_everywhere()
-    await federation.sleep(5)
-    assert {entity[3] for entity in federation["c"].entities()} == {"c", "d"}
-    assert SWITCH not in {record.value for record in federation["c"].records(topics.REPLICA)}
-    assert federation["a"].entities() == federation.written
-
-    federation["c"].is_legacy = False
-    await start(federation, c=2, d=2)
-    await federation.converge(within_s=30)

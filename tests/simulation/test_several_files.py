@@ -88,25 +88,6 @@ async def test_of_conflicting_files_the_longest_running_counts(processes, lines,
     assert (owned(senior), b.user_topics(), copied(b, "A.x")) == ({"x": 4}, {"A.x"}, ["1"] * 4)
 
 
-async def test_beside_an_old_process_only_what_it_does_not_know_is_taken_over(processes):
-    a, b = Cluster("both", "old", "new", partitions=4), Cluster()
-    write(a, "1")
-    processes.start(a, b, "topics = both, old", is_old=True)
-    new = processes.start(a, b, "topics = both, new")
-    rows = await processes.rows(new)
-
-    assert owned(new) == {"both": 2, "new": 4}
-    assert {topic: row["state"] for topic, row in rows.items()} == {
-        "both": "up",
-        "new": "up",
-        "old": "down",
-    }
-    assert "node-0 runs an older release" in rows["old"]["reason"]
-    # It reads every stored rule, and would copy its share of that topic.
-    await pause_and_resume(new, "new")
-    assert owned(new) == {"both": 2, "new": 2}
-
-
 async def test_a_process_does_not_report_the_rules_of_another_source(processes):
     a, c, b = Cluster("x"), Cluster("y"), Cluster()
     from_a, from_c = processes.start(a, b), processes.start(c, b, aliases=("C", "B"))

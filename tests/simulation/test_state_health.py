@@ -123,18 +123,6 @@ async def test_an_origin_that_has_fallen_silent_is_down_in_all_other_regions():
 
 
 @simulated
-async def test_a_release_that_writes_no_marks_may_be_silent():
-    pair = await federate(["ab"])
-    pair["a"].is_legacy = True
-    await pair.start()
-    await pair["a"].settled()
-    pair["a"].node.manager.is_leaving = True
-    await pair.sleep(30)
-
-    assert pair["b"].origin("a")["state"] == "up"
-
-
-@simulated
 async def test_a_distant_region_that_rejoins_is_reached_by_gossip_again():
     line = await converged(["ab", "bc"])
     peers = line["a"].node.exchange.peers

@@ -1,11 +1,11 @@
-"""A failback during an upgrade: a region or the command still runs release 0.4.0 or 0.5.0."""
+"""A failback during an upgrade: a region or the command still runs release 0.5.0."""
 
 from functools import partial
 
 import pytest
 
 from tests.harness.mirror_run import IDENTITY, running_clusters
-from tests.harness.releases import FIFTH, SIXTH, unpack_release
+from tests.harness.releases import SIXTH, unpack_release
 
 FLOW = f"""{IDENTITY}
 topics = orders, accounts
@@ -29,10 +29,9 @@ def table(kafka):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("old_parts", ["home", "survivor", "command", "home survivor"])
-@pytest.mark.parametrize("release", [FIFTH, SIXTH], ids=["0.4.0", "0.5.0"])
-def test_stranded_records_are_replayed_once(tmp_path, release, old_parts):
+def test_stranded_records_are_replayed_once(tmp_path, old_parts):
     prefixes = dict.fromkeys(("home", "survivor", "command"), ())
-    prefixes |= dict.fromkeys(old_parts.split(), unpack_release(release, tmp_path).prefix)
+    prefixes |= dict.fromkeys(old_parts.split(), unpack_release(SIXTH, tmp_path).prefix)
     with running_clusters(tmp_path) as clusters:
         mirror = partial(clusters.dwcp, "mirror", prefix=prefixes["command"])
         clusters.a.create("orders", 1)
@@ -55,9 +54,7 @@ def test_stranded_records_are_replayed_once(tmp_path, release, old_parts):
                 report = mirror("cutover", "*", "--from=b", "--to=a", "--wait=90", *replay, *urls)
 
         assert (report["step"], report["reversed"]) == ("done", True)
-        assert ("proof" in report) == (old_parts != "command" or release == SIXTH)
-        if release == SIXTH or old_parts == "survivor":
-            assert report["proof"]["tables"]["equal"] == ["accounts/0"]
+        assert report["proof"]["tables"]["equal"] == ["accounts/0"]
         assert clusters.b.values("orders") == [b"old", b"away", b"stranded"]
         unread = clusters.a.unread("billing", "orders")[0]
         assert [record.value for record in unread.values()] == [b"stranded"]

@@ -12,12 +12,11 @@ import pytest
 from dwcp.certs.authority import Authority
 from dwcp.client.http import get_json, post_json
 from dwcp.demo.node import NodeProcess
-from schemas.errors import NodeError
 from tests.harness.asking import shown, until_document
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FIFTH, FOURTH, unpack_release
+from tests.harness.releases import BEFORE_PREVIOUS, unpack_release
 from tests.harness.upgrade.load import TopicLoad
-from tests.harness.upgrade.rules_switch import Writer, documents, until_verified
+from tests.harness.upgrade.rules_switch import Writer, documents
 
 HOSTS = {f"host-{number}": {"free": 99, "disks": [50, 20]} for number in range(20)}
 RULES_2 = {"merge_rules": 2, "merged_topic": True}
@@ -64,7 +63,7 @@ async def use_everything(node, number):
             unseen.discard(json.loads(await watch.content.readline())["entity"])
 
 
-@pytest.mark.parametrize("release", [None, FIFTH])
+@pytest.mark.parametrize("release", [None, BEFORE_PREVIOUS])
 async def test_two_nodes_of_one_name_begin_before_their_peer(tmp_path, release):
     cluster = Regions(tmp_path, node_count=2, node_class=Namesake, node_config={"state": RULES_2})
     east, west = cluster.regions.values()
@@ -103,40 +102,3 @@ async def test_two_nodes_of_one_name_begin_before_their_peer(tmp_path, release):
         await shown(east.url, "/status", lambda status: not status["namesakes"])
         await until_hosts(east)
         await mirrored.check("from the one that is left")
-
-
-async def test_an_old_peer_gets_no_state_by_forwarding_or_from_kafka(tmp_path):
-    config = {"state": RULES_2}
-    names = ("east", "west", "south")
-    cluster = Regions(tmp_path, names, gossip=True, node_config=config)
-    east, west, south = cluster.regions.values()
-    async with contextlib.AsyncExitStack() as stack:
-        start_brokers(stack, cluster)
-        for ends in (("east", "south"), ("south", "east")):
-            cluster.links[ends][0].cut()
-        starting = asyncio.gather(east.start_node(), west.start_node())
-        await shown(east.url, "/status", lambda s: s["ownership"]["holds"], refusals=NodeError)
-        await (writer := Writer(east)).post("early", document={}, ttl_s=3_600)
-        await starting
-        await writer.connect(stack)
-        await write_hosts(writer)
-        await until_hosts(west)
-
-        config["state"] = {}
-        with patch.dict(os.environ, unpack_release(FOURTH, tmp_path).env):
-            await south.start_node()
-            await shown(south.url, "/status", lambda s: "west holds back" in str(s["origins"]))
-            for url in (east.url, west.url):
-                await shown(url, "/status", lambda s: "gets no state" in str(s["modules"]["state"]))
-            await south.stop_node()
-            kafka = {"east": {"bootstrap": east.broker.bootstrap}}
-            config["fallback"] = {"after_s": 1, "kafka": kafka}
-            await south.start_node()
-        await shown(south.url, "/status", lambda s: len(s["ownership"]["troubles"]) == 4)
-        assert await documents(south) == {}
-
-        await south.stop_node()
-        await south.start_node()
-        await until_hosts(south)
-        await until_verified(west)
-        assert "merge_rules is not set" in (south.nodes[0].folder / "node.log").read_text()

@@ -1,4 +1,4 @@
-"""Three regions are upgraded from 0.3.0 under writes, switch to merge rules 2, and lose owners."""
+"""Three regions are upgraded under writes, switch to merge rules 2, and lose owners."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ from click.testing import CliRunner
 from dwcp.cli import main
 from tests.harness.asking import shown
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FOURTH, unpack_release
+from tests.harness.releases import PREVIOUS, unpack_release
 from tests.harness.upgrade.rules_switch import upgrade_and_switch
 
 
@@ -22,7 +22,7 @@ async def test_three_regions_read_as_before_and_then_as_plain_json(tmp_path):
 
 
 async def test_a_region_waits_for_each_of_its_nodes(tmp_path):
-    state = {}
+    state = {"merge_rules": 1}
     cluster = Regions(tmp_path, ("eu-west",), node_count=2, node_config={"state": state})
     region = cluster.regions["eu-west"]
     url = region.nodes[1].url
@@ -40,12 +40,8 @@ async def test_a_region_waits_for_each_of_its_nodes(tmp_path):
         sys.stdout.write(printed.stdout)
 
     with contextlib.ExitStack() as stack:
-        with patch.dict(os.environ, unpack_release(FOURTH, tmp_path).env):
+        with patch.dict(os.environ, unpack_release(PREVIOUS, tmp_path).env):
             stack.enter_context(running(cluster))
-        await restart(1, 2)
-        await until_waiting("region eu-west has a node that runs an earlier release")
-        await restart(1, 1)  # or it would switch as soon as it is the only member
-        await restart(0, 1)
         await restart(1, 2)
         await until_waiting("node eu-west-1 has `state.merge_rules: 1`")
         await restart(0, 2)

@@ -23,7 +23,6 @@ from transport.hde.controller import RAW, Cost
 from transport.hde.flow import FlowDecoder, FlowEncoder, FlowSettings
 from transport.hde.unit import read_unit_header
 from transport.hde.window import WindowReader, WindowWriter
-from transport.messages import MIRROR_WINDOW_RESTART
 
 KBIT = 125
 SETTINGS = FlowSettings(adapts_level=True)
@@ -192,7 +191,7 @@ def test_sessions_that_fill_a_link_together_add_up():
 )
 def test_burst_is_sent_raw_only_over_a_link_known_to_carry_it(encoding, delivered, mode):
     control = LinkControl()
-    mirror = control.controller("mirror", unit_modes(encoding, ()))
+    mirror = control.controller("mirror", unit_modes(encoding))
     feed(control, 1, delivered_bytes_per_s=delivered)
 
     mirror.note_in_flight(4 << 20)
@@ -289,20 +288,15 @@ def test_state_units_decode_across_any_change_of_mode():
         level = mode.level
 
 
-@pytest.mark.parametrize(
-    ("capabilities", "kinds"), [((), {0, 1}), ([MIRROR_WINDOW_RESTART], {0, 1, 2})]
-)
-def test_mirror_changes_level_only_for_a_peer_that_can_read_it(capabilities, kinds):
+def test_mirror_changes_level_within_one_flow():
     writer, reader, choices = UnitWriter(has_window=True), UnitReader(), random.Random(1)
     ranges = [Range("orders", 0, 1, 0, 1, [build_batch([LogRecord(0, 1, None, b"x" * 999, ())])])]
-    units = [
-        writer.write(ranges, choices.choice(unit_modes("auto", capabilities))) for _ in range(40)
-    ]
+    units = [writer.write(ranges, choices.choice(unit_modes("auto"))) for _ in range(40)]
 
     assert all(reader.read(unit) == ranges for unit in units)
-    assert {unit[0] for unit in units} == kinds
-    assert unit_modes("raw", capabilities) == [RAW]
-    assert unit_modes("window", capabilities) == [WINDOW]
+    assert {unit[0] for unit in units} == {0, 1, 2}
+    assert unit_modes("raw") == [RAW]
+    assert unit_modes("window") == [WINDOW]
 
 
 @pytest.mark.parametrize("level", [1, 3, 9])

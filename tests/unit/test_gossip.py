@@ -61,7 +61,7 @@ def test_a_silent_link_is_left_until_it_delivers():
 def test_routes_that_are_slow_to_start_get_more_time_and_are_not_reported_as_up():
     route, offers = Route(OURS, 0), [through("b", 11, "ab"), through("c", 11, "ac")]
     assert choices(route, offers, range(22)) == "b" * 3 + "c" * 6 + "b" * 12 + "c"
-    assert route.path("a", 22) == ()
+    assert route.path(22) == ()
 
 
 def test_the_directory_converges_in_any_order_even_on_equal_timestamps():

@@ -43,10 +43,9 @@ def test_what_cannot_join_is_refused(name: str, addresses: list[str], text: str)
 
 def test_leaving_and_joining_admits_no_region_that_the_file_has_lost_since() -> None:
     before = peers()
-    before.has_old_siblings = True
     after = Peers("ams", {"sin": ["sin:1"]}, members_only=True)
 
-    after.learn("iad", before.setting("iad", before.joined("iad", [])))
+    after.learn("iad", before.joined("iad", []).to_json())
 
     assert after.listed == {"sin"}
 
@@ -70,3 +69,11 @@ def test_what_cannot_return_to_the_file_is_refused(name, addresses, text) -> Non
 
     with pytest.raises(InvalidChangeError, match=text):
         known.joined_from_file(name, addresses)
+
+
+def test_a_stored_copy_of_the_files_addresses_does_not_override_the_file() -> None:
+    known = Peers("ams", {"iad": ["new:1"]})
+
+    known.learn("iad", {"addresses": ["old:1"], "state": "linked", "is_copy": True})
+
+    assert known.known["iad"].addresses == ("new:1",)

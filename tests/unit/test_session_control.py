@@ -1,13 +1,12 @@
 """What both ends of a session share: heartbeats, silence, goodbye, and what is not allowed."""
 
 import zlib
-from dataclasses import replace
 
 import pytest
 
 from schemas.errors import MalformedMessageError, PeerSilentError, UnexpectedMessageError
 from schemas.registry import Record
-from tests.harness.sessions import AMS, MS, established, inbound, outbound, tell
+from tests.harness.sessions import MS, established, inbound, outbound, tell
 from transport.frame import FLAG_DEFLATED, PAYLOAD_BYTES_MAX, Frame, FrameType, encode_frame
 from transport.session.events import HeartbeatDue, HeartbeatReceived, PeerLeft
 
@@ -72,9 +71,8 @@ def test_a_heartbeat_brings_the_digest_and_no_times_before_the_first_echo() -> N
     assert tell(out, into) == [HeartbeatReceived(DIGEST, None, None)]
 
 
-@pytest.mark.parametrize("capabilities", [AMS.capabilities, frozenset()])
-def test_digests_are_compressed_only_if_both_ends_can(capabilities) -> None:
-    out, into = outbound(replace(AMS, capabilities=capabilities)), inbound()
+def test_digests_are_compressed() -> None:
+    out, into = outbound(), inbound()
     tell(out, into)
     into.welcome({})
     tell(into, out)
@@ -86,7 +84,7 @@ def test_digests_are_compressed_only_if_both_ends_can(capabilities) -> None:
         source.send_heartbeat(digest, 0, 0)
         sent = source.control_to_send()
 
-        assert (sent.count(b"amsterdam") == 8) is not bool(capabilities)
+        assert sent.count(b"amsterdam") < 8
         assert target.receive_control(sent, 0, 0)[0].digest == digest
 
 

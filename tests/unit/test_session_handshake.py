@@ -1,13 +1,16 @@
 """Who may come in, and how a connection begins."""
 
+import json
 from dataclasses import replace
 
 import pytest
 
 from schemas.errors import ChecksumError, PeerRefusedError, UnexpectedMessageError
+from tests.harness.releases import VERSIONS
 from tests.harness.sessions import AMS, IAD, TOKEN, frames, inbound, outbound, tell
+from tests.harness.upgrade.recorded import RECORDINGS
 from transport.frame import Frame, FrameType, encode_frame
-from transport.messages import message_frame, read_message
+from transport.messages import KEYED_DELTAS, message_frame, read_message
 from transport.session.events import Established, HelloReceived, Identity, PeerLeft
 from transport.session.handshake import (
     UNKNOWN_SESSION,
@@ -92,13 +95,15 @@ def test_a_peer_that_breaks_a_rule_is_refused_and_both_sides_know_which(
     assert not there.value.is_retryable
 
 
-@pytest.mark.parametrize(("low", "high"), [(3, 4), (0, 0)])
-def test_a_peer_that_speaks_no_version_of_ours_is_refused(low: int, high: int) -> None:
+@pytest.mark.parametrize(
+    ("low", "high", "remedy"), [(3, 4, "upgrade the older side"), (1, 1, "0.6.0 first")]
+)
+def test_a_peer_that_speaks_no_version_of_ours_is_refused(low: int, high: int, remedy: str) -> None:
     (hello,) = frames(outbound().control_to_send())
     record = read_message(hello) | {"protocol_min": low, "protocol_max": high}
     into = inbound()
 
-    with pytest.raises(PeerRefusedError, match="upgrade the older side"):
+    with pytest.raises(PeerRefusedError, match=remedy):
         into.receive_control(encode_frame(message_frame(FrameType.HELLO, record)), 0, 0)
 
 
@@ -197,3 +202,26 @@ def test_damage_in_the_first_frame_is_noticed() -> None:
 
     with pytest.raises(ChecksumError):
         Greeting().feed(bytes(hello))
+
+
+@pytest.mark.parametrize("release", ["cce596a", "4d0c8a2", "80026a5", "8f23c5ab", "c9fcbf51"])
+def test_a_release_before_0_5_is_refused_whichever_side_dials(release):
+    recorded = json.loads((RECORDINGS / f"{release}.json").read_text())
+    announced = frozenset(recorded["capabilities"]) - {KEYED_DELTAS}  # a node in Python lacks it
+    old_dialler, listener = outbound(replace(AMS, capabilities=announced)), inbound()
+    dialler, old_listener = outbound(), inbound(replace(IAD, capabilities=announced))
+    tell(dialler, old_listener)
+    old_listener.welcome({})
+
+    if VERSIONS[release] >= "0.5.0":
+        tell(old_dialler, listener)
+        tell(old_listener, dialler)
+        assert listener.capabilities == dialler.capabilities == announced
+        return
+    for source, target in ((old_dialler, listener), (listener, old_dialler)):
+        with pytest.raises(PeerRefusedError, match=r"upgrade all nodes of ams to 0\.6\.0 first"):
+            tell(source, target)
+    with pytest.raises(PeerRefusedError, match=r"upgrade all nodes of iad to 0\.6\.0 first"):
+        tell(old_listener, dialler)
+    assert not dialler.is_established
+    assert "to 0.6.0 first" in tell(dialler, old_listener)[0].text

@@ -81,7 +81,6 @@ class SendStreams:
     Attributes:
         scheduler: Counters and queues; read under no lock, changed by methods here only.
         streams: Those that are open, by number.
-        is_compact: Whether the peer reads compact frames; known after the handshake.
         best_path: Where light traffic and state stay.
         on_doubt: Told on the loop at every poll while streams are doubted, and once afterwards.
     """
@@ -95,7 +94,6 @@ class SendStreams:
     ) -> None:
         self.scheduler = scheduler
         self.streams: dict[int, SendStream] = {}
-        self.is_compact = False
         self.best_path = ""
         self.on_doubt: Callable[[], None] = lambda: None
         self._had_doubt = False
@@ -254,7 +252,7 @@ class SendStreams:
         compact = CompactFrames(is_hashed=is_plain)
         try:
             while (piece := self._next(stream)) is not None:
-                if self.is_compact and fits_compact(piece.flags, piece.flow, len(piece)):
+                if fits_compact(piece.flags, piece.flow, len(piece)):
                     header = compact.header(piece.frame())
                 else:
                     header = piece.header(is_hashed=is_plain)

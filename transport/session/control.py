@@ -23,7 +23,6 @@ from transport.frame import (
     encode_frame,
 )
 from transport.messages import (
-    COMPACT_FRAMES,
     KEPT_DELTAS,
     KEYED_DELTAS,
     PROTOCOL_MIN,
@@ -43,7 +42,6 @@ from transport.session.events import (
     LongMessage,
     MirrorMessage,
     PeerLeft,
-    RelayMessage,
     VerifyMessage,
 )
 
@@ -63,7 +61,6 @@ _MS: Final = 1_000_000
 _LONG: Final[Mapping[FrameType, type[LongMessage]]] = {
     FrameType.MIRROR: MirrorMessage,
     FrameType.VERIFY: VerifyMessage,
-    FrameType.RELAY: RelayMessage,
 }
 
 
@@ -106,11 +103,6 @@ class ControlConnection:
         self._beat_ns = now_ns
         self._peer_sent_ms = -1
         self._peer_heard_ns = now_ns
-
-    @property
-    def is_compact(self) -> bool:
-        """Tell whether the handshake is over, and both ends know the compact forms."""
-        return self.is_established and COMPACT_FRAMES in self.capabilities
 
     @property
     def keeps_cache(self) -> bool:
@@ -174,7 +166,7 @@ class ControlConnection:
 
     def queue_frame(self, frame: Frame) -> int:
         """Queue a frame as it is, and return its size with the header."""
-        if self.is_compact and fits_compact(frame.flags, frame.flow, len(frame.payload)):
+        if self.is_established and fits_compact(frame.flags, frame.flow, len(frame.payload)):
             self._out.append(self._compact.header(frame) + frame.payload)
         else:
             self._out.append(encode_frame(frame))
@@ -199,8 +191,8 @@ class ControlConnection:
         self._queue_message(message_frame(kind, record, self.capabilities))
 
     def _queue_message(self, frame: Frame) -> None:
-        forms = [deflated(frame, self.capabilities)]
-        if self.is_compact:
+        forms = [deflated(frame)]
+        if self.is_established:
             forms.append(self._sent.shorten(frame))
         self.queue_frame(min(forms, key=lambda form: len(form.payload)))
 
@@ -213,8 +205,8 @@ class ControlConnection:
         self.received_control_bytes += len(data)
         self._heard_ns = now_ns
         for frame in frames:
-            whole = inflated(frame, self.capabilities)
-            is_remembered = self.is_compact and frame.type is not FrameType.UNIT
+            whole = inflated(frame)
+            is_remembered = self.is_established and frame.type is not FrameType.UNIT
             yield self._received.restore(whole) if is_remembered else whole
 
     def _on_heartbeat(self, record: Record, now_ns: int, wall_ms: int) -> HeartbeatReceived:

@@ -203,13 +203,6 @@ class VerifyMessage(LongMessage):
 
 
 @dataclass(frozen=True, slots=True)
-class RelayMessage(LongMessage):
-    """The peer wants, or has, records of a third region."""
-
-    kind: FrameType = FrameType.RELAY
-
-
-@dataclass(frozen=True, slots=True)
 class BucketWanted:
     """The peer wants a bucket of state."""
 

@@ -1,16 +1,25 @@
 """Who may come in, and what a new connection begins with."""
 
+from collections.abc import Collection
 from typing import Final
 
 from schemas.errors import MalformedMessageError, PeerRefusedError, UnexpectedMessageError
 from schemas.ids import NAME_SUFFIX
 from schemas.registry import Record
 from transport.frame import Frame, FrameDecoder, FrameType, encode_frame
-from transport.messages import PROTOCOL_MAX, PROTOCOL_MIN, SIBLINGS, message_frame, read_message
+from transport.messages import (
+    PROTOCOL_MAX,
+    PROTOCOL_MIN,
+    REQUIRED,
+    SIBLINGS,
+    message_frame,
+    read_message,
+)
 from transport.session.events import CertifiedPeer, Identity
 
 UNKNOWN_SESSION: Final = "unknown_session"
 PROTOCOL: Final = "protocol"  # refusal of a peer with which we share no version
+OUTDATED: Final = "outdated"  # refusal of a peer that runs a release before 0.5.0
 # HELLO can get no new field, but every release ignores a capability that it does not know.
 _KAFKA_ID: Final = "kafka-id="
 _KAFKA_ID_CHARS_MAX: Final = 64
@@ -48,6 +57,20 @@ def read_hello(frame: Frame) -> Record:
         return hello | {"protocol_min": 0, "protocol_max": 0}
 
 
+def is_outdated(capabilities: Collection[str]) -> bool:
+    """Tell by its HELLO or WELCOME whether a peer's release is too old to link with."""
+    return not REQUIRED.issubset(capabilities)
+
+
+def outdated_text(node: str, region: str) -> str:
+    """Say what to do about an outdated node; the operators of both regions read it."""
+    return (
+        f"node {node} of {region} runs a release before 0.5.0, which is too old for this link: "
+        f"upgrade all nodes of {region} to 0.6.0 first, and then further. What both regions write "
+        "meanwhile arrives afterwards, as far as Kafka still retains it"
+    )
+
+
 def broken_rule(
     ours: Identity, hello: Record, certified: CertifiedPeer | None = None
 ) -> tuple[str, str] | None:
@@ -59,7 +82,6 @@ def broken_rule(
         certified: Whom its certificate names, on an encrypted link.
     """
     said = CertifiedPeer(hello["cluster_id"], hello["region"], hello["node"])
-    age = "old" if hello["protocol_max"] < PROTOCOL_MIN else "new"
     rules = {
         "cluster_id": (
             hello["cluster_id"] == ours.cluster_id,
@@ -75,12 +97,17 @@ def broken_rule(
                 "right one"
             ),
         ),
-        PROTOCOL: (  # after the certificate, because status repeats the peer's name
-            hello["protocol_max"] >= PROTOCOL_MIN and hello["protocol_min"] <= PROTOCOL_MAX,
+        # These two come after the certificate, because status repeats the peer's name.
+        PROTOCOL: (
+            hello["protocol_min"] <= PROTOCOL_MAX,
             (
-                f"node {said.node} of {said.region} is too {age} to link with {ours.region}, which "
+                f"node {said.node} of {said.region} is too new to link with {ours.region}, which "
                 f"speaks protocol {PROTOCOL_MIN} to {PROTOCOL_MAX}: upgrade the older side"
             ),
+        ),
+        OUTDATED: (
+            hello["protocol_max"] > 1 and not is_outdated(hello["capabilities"]),
+            outdated_text(said.node, said.region),
         ),
         "region_equal": (
             hello["region"] != ours.region,

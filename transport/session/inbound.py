@@ -56,7 +56,6 @@ class InboundSession(ControlConnection):
 
     Attributes:
         partitions: What both nodes hold; known after HELLO, as are `peer_region` and `peer_node`.
-        peer_partitions: All state partitions that the peer holds.
     """
 
     long_schemas = MappingProxyType(LONG_SCHEMAS)
@@ -74,7 +73,6 @@ class InboundSession(ControlConnection):
         self.peer_region = ""
         self.peer_node = ""
         self.partitions: frozenset[int] = frozenset()
-        self.peer_partitions: frozenset[int] = frozenset()
         self.token = token
         self.encoded_bytes = 0
         self._has_hello = False
@@ -102,7 +100,7 @@ class InboundSession(ControlConnection):
             if frame.type is FrameType.HELLO and not self._has_hello:
                 self._has_hello = True
                 events.append(self._on_hello(read_hello(frame)))
-            elif frame.type is FrameType.RECEIVED and self.is_compact:  # see `hurry_reports`
+            elif frame.type is FrameType.RECEIVED and self.is_established:  # see `hurry_reports`
                 self._is_hurried = True
                 self.send_reports()
             else:
@@ -198,7 +196,7 @@ class InboundSession(ControlConnection):
         """
         self._waiting_reports.update((report.flow, report) for report in reports)
         self._unreported_bytes += size_bytes
-        if self._unreported_bytes >= PROMPT_REPORT_BYTES or self._is_hurried or not self.is_compact:
+        if self._unreported_bytes >= PROMPT_REPORT_BYTES or self._is_hurried:
             self.send_reports()
 
     def send_reports(self) -> None:
@@ -286,11 +284,9 @@ class InboundSession(ControlConnection):
         if broken is not None:
             self.refuse(*broken)
         self.protocol = min(PROTOCOL_MAX, record["protocol_max"])
-        if self.protocol > 1:
-            self.capabilities = self.identity.capabilities.intersection(record["capabilities"])
+        self.capabilities = self.identity.capabilities.intersection(record["capabilities"])
         self.peer_kafka_id = read_kafka_id(record)
-        self.peer_partitions = frozenset(record["partitions"])
-        self.partitions = self.identity.held & self.peer_partitions
+        self.partitions = self.identity.held & frozenset(record["partitions"])
         differs = record["config_hash"] != self.identity.config_hash
         return HelloReceived(
             self.peer_region, self.peer_node, self.partitions, differs, record["log_id"]

@@ -34,7 +34,13 @@ from transport.session.events import (
     Reported,
     Rewound,
 )
-from transport.session.handshake import read_kafka_id, with_kafka_id
+from transport.session.handshake import (
+    OUTDATED,
+    is_outdated,
+    outdated_text,
+    read_kafka_id,
+    with_kafka_id,
+)
 from transport.session.nodes import read_nodes
 
 _STATELESS: Final = (FrameType.RECEIVED, FrameType.BUCKET, FrameType.NODES)
@@ -120,7 +126,7 @@ class OutboundSession(ControlConnection):
 
     def hurry_reports(self) -> None:
         """Ask the peer to let no report wait any more: the session is about to end."""
-        if self.is_compact:
+        if self.is_established:
             self._send(FrameType.RECEIVED, {"flows": []})
 
     def encode_unit(self, raw: bytes, mode: Mode | None = None) -> bytes:
@@ -160,8 +166,7 @@ class OutboundSession(ControlConnection):
         return unit and self._spend(unit, read_unit_header(unit).raw_bytes)
 
     def _spend(self, unit: bytes, raw_bytes: int) -> bytes:
-        if self.is_compact:
-            unit = compact_unit(unit)
+        unit = compact_unit(unit)
         self.raw_bytes += raw_bytes
         self.encoded_bytes += len(unit)
         return unit
@@ -214,6 +219,10 @@ class OutboundSession(ControlConnection):
             )
         if not PROTOCOL_MIN <= record["protocol"] <= PROTOCOL_MAX:
             raise UnexpectedMessageError(f"the peer chose protocol {record['protocol']}")
+        if is_outdated(record["capabilities"]):
+            text = outdated_text(record["node"], record["region"])
+            self.say_goodbye(text)  # for its log: only a listener can send a refusal
+            raise PeerRefusedError(OUTDATED, text)
         self.protocol = record["protocol"]
         self.capabilities = self.identity.capabilities.intersection(record["capabilities"])
         self.peer_kafka_id = read_kafka_id(record)

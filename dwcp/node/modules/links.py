@@ -3,7 +3,6 @@
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AsyncExitStack
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
@@ -47,7 +46,7 @@ from streams.monitoring.ages import MEASURE_S
 from streams.monitoring.outages import Standby
 from streams.monitoring.problems import Problem, ProblemKind, Severity
 from streams.move.mover import Mover
-from streams.ownership.assignment import LINK, LOG_FAILOVER, Assignment, Member
+from streams.ownership.assignment import LINK, Member
 from streams.state.admin.verifying import compare_all
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.peer_kafkas import PeerKafkas
@@ -70,6 +69,7 @@ from streams.worker.app import follow_assignment, members
 from transport.aio.listening import listening_remedy
 from transport.amst.capacity import Capacity
 from transport.session.events import Identity
+from transport.session.handshake import OUTDATED
 from transport.session.nodes import NamedNode
 
 log = structlog.get_logger(__name__)
@@ -137,7 +137,7 @@ class LinksModule(Module):
         if mirror is not None:
             mirror.federation = exchange.residencies
             mirror.status.departures = partial(departures, exchange)
-        self._switch = RulesSwitch(exchange, config.state.chosen_rules)
+        self._switch = RulesSwitch(exchange, config.state.chosen_rules, self._outdated_peers)
         self._remote = RemoteState(exchange, self._verifier)
         self._kafka_id = ""
         kafkas = PeerKafkas(exchange, node.settings, self.senders.links)
@@ -182,7 +182,6 @@ class LinksModule(Module):
         server.app.task(supervised(self._keep_measuring))
         server.app.task(supervised(self._follow_kafka_id))
         follow_assignment(server.app, self._switch.assign)
-        follow_assignment(server.app, self._note_siblings)
         with in_module("state"):
             server.app.task(supervised(self._switch.run))
         if self._switch.is_beginning:
@@ -354,6 +353,13 @@ class LinksModule(Module):
             *self._arrival.problems(),
         ]
 
+    def _outdated_peers(self) -> set[str]:
+        links: list[SenderStatus | ReceiverStatus] = [*self._outgoing()]
+        dialled = {link.peer for link in links if link.state in ("up", "path")}
+        # A caller's row outlives its node, so it counts only while we cannot ask ourselves.
+        links += (link for link in self._listener.status.values() if link.peer not in dialled)
+        return {link.peer for link in links if link.state == "refused" and link.refusal == OUTDATED}
+
     def _outgoing(self) -> list[SenderStatus]:
         return [sender.status for sender in self.senders.senders]
 
@@ -365,7 +371,7 @@ class LinksModule(Module):
         status = SenderStatus(peer, address)
         status.control.learn = partial(self.learn, peer)
         return OutboundSettings(
-            partial(self._identity_towards, status),
+            self._identity,
             self._limits,
             self._channels.outbound,
             status,
@@ -383,11 +389,6 @@ class LinksModule(Module):
 
     def _nodes(self) -> tuple[NamedNode, ...]:
         return tuple(named_node(self._node.config.region, member) for member in self._members())
-
-    def _identity_towards(self, link: SenderStatus) -> Identity:
-        """A peer up to 0.4.0 refuses a name's suffix if our certificate names the node."""
-        name = self._node.config.node_name if link.state == "refused" else self._name
-        return replace(self._identity(), node=name)
 
     def _identity(self) -> Identity:
         config, partitions = self._node.config, self._state.partitions
@@ -422,10 +423,6 @@ class LinksModule(Module):
         """End all sessions, because each has decided at its start what its peer may have."""
         self.exchange.follow_restrictions()
         self._node.rebalances.happened()
-
-    def _note_siblings(self, assignment: Assignment) -> None:
-        # The first capability that all nodes announce and release 0.2.0 lacks.
-        self._node.peers.has_old_siblings = LOG_FAILOVER not in assignment.capabilities
 
     def _hear(self, peer: str, record: Record) -> None:
         for contradiction in self._gossip.hear(peer, record):

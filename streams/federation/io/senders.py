@@ -85,7 +85,7 @@ class PeerSenders:
         Raises:
             LogError: Kafka did not take it.
         """
-        await save_setting(self._view.log, PREFIX + region, self.peers.setting(region, peer))
+        await save_setting(self._view.log, PREFIX + region, peer.to_json())
         # The caller's next request must find it. It is stored, so a failed read is no refusal.
         with contextlib.suppress(LogError):
             await self._view.catch_up(READ_BACK_S)

@@ -16,9 +16,6 @@ from transport.amst.path_choice import LOOK_S, PathTrial
 
 async def wait_until_better(session: LinkSession, path: str, trial: PathTrial) -> bool:
     """Return True when the session should move to the path, or False as soon as it has ended."""
-    if not session.takes_probes:
-        await session.ended.wait()
-        return False
     comparing = asyncio.ensure_future(_compare(session, path, trial))
     ending = asyncio.ensure_future(session.ended.wait())
     try:

@@ -138,10 +138,9 @@ class LinkCapacities:
         if not self.limits.daily_bytes:
             return CapacityAnswer(obstacle=f"probes are off: {_SETTING} is 0")
         sessions = self._sessions(peer)
-        session = next((session for session in sessions if session.takes_probes), None)
-        if session is None:
-            too_old = f"{peer} is too old for probes: upgrade it"
-            return CapacityAnswer(obstacle=too_old if sessions else "the link is down")
+        if not sessions:
+            return CapacityAnswer(obstacle="the link is down")
+        session = sessions[0]
         budget = ProbeBudget(self._view, peer, self._node)
         try:
             async with asyncio.timeout(_KAFKA_S):

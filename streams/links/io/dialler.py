@@ -46,6 +46,7 @@ async def run_sender(outgoing: OutboundSettings) -> None:
                 report = log.error if is_refused else log.warning
                 report("link.down", peer=status.peer, error=text)
             status.note_failure("refused" if is_refused else "down", text)
+            status.refusal = error.reason_code if isinstance(error, PeerRefusedError) else ""
         if time.monotonic() - began > outgoing.settings.silence_ms / 1_000:
             failures = 0
         failures += 1

@@ -41,7 +41,7 @@ from transport.session.events import (
     PeerLeft,
     Urgent,
 )
-from transport.session.handshake import PROTOCOL, Greeting, attached
+from transport.session.handshake import OUTDATED, PROTOCOL, Greeting, attached
 from transport.session.inbound import InboundSession, flow_limits
 
 log = structlog.get_logger(__name__)
@@ -156,7 +156,7 @@ class InboundLink:
             for event in self.session.receive_control(self._greeting.data, now_ns, wall_ms):
                 await self._handle(event)
         except PeerRefusedError as error:
-            if error.reason_code == PROTOCOL:
+            if error.reason_code in (PROTOCOL, OUTDATED):
                 self._listener.note_refusal(self, error)
             raise
         finally:

@@ -143,6 +143,7 @@ class LinkListener:
             status = self.status_of(link)
             if status.state != "up":  # else the row is that of another node of this name
                 status.state, status.error = "refused", f"{error.reason}: {error}"
+                status.refusal = error.reason_code
 
     def status_of(self, taking: InboundLink) -> ReceiverStatus:
         """Return where the session writes what becomes of it."""

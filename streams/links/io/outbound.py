@@ -24,14 +24,12 @@ from transport.amst.scheduler import SendScheduler
 from transport.amst.traffic import Traffic
 from transport.amst.window import MIRROR_WINDOW_BYTES_MAX
 from transport.frame import FrameType
-from transport.messages import PROBES, WIDE_WINDOWS
 from transport.session.control import (
     BASELINE_FLOW,
     BASELINE_WINDOW_BYTES,
     BUCKET_FLOW,
     BUCKET_UNIT_BYTES_MAX,
     MIRROR_FLOWS,
-    MIRROR_UNIT_BYTES_MAX,
     MOVE_FLOW,
     MOVE_WINDOW_BYTES,
     STATE_FLOW,
@@ -110,11 +108,6 @@ class OutboundLink:
         self._wire_noted = self._payload_noted = 0
         self._bursts = BurstMeter()
         self._burst_cpu = CpuWatch()
-
-    @property
-    def takes_probes(self) -> bool:
-        """See `LinkSession`."""
-        return PROBES in self.session.capabilities
 
     @property
     def is_needed(self) -> bool:
@@ -268,11 +261,8 @@ class OutboundLink:
         self.peer_node, self.partitions = event.node, frozenset(event.cursors)
         self.reached = Reached(self.partitions, bool(event.log_id), event.node_id)
         self.keeper.node_id = status.node_id = event.node_id
-        self._streams.is_compact = self.session.is_compact
-        is_wide = WIDE_WINDOWS in self.session.capabilities
-        window_bytes = MIRROR_WINDOW_BYTES_MAX if is_wide else MIRROR_UNIT_BYTES_MAX
         for flow in MIRROR_FLOWS.values():
-            self._streams.scheduler.open_flow(flow, window_bytes)
+            self._streams.scheduler.open_flow(flow, MIRROR_WINDOW_BYTES_MAX)
         self._channels.extend(make(self) for make in self._outgoing.channels)
         for channel in self._channels:
             await channel.admit(event.log_id)

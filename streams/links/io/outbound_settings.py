@@ -37,11 +37,6 @@ class LinkSession(Protocol):
     nodes: tuple[NamedNode, ...]
 
     @property
-    def takes_probes(self) -> bool:
-        """Whether the peer's release does."""
-        ...
-
-    @property
     def is_needed(self) -> bool:
         """Whether a reconnect could fail some work."""
         ...

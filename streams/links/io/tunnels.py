@@ -144,7 +144,6 @@ class Tunnels:
     Attributes:
         services: What answers here, by name.
         tables: Of the inbound sessions.
-        legacy: Neighbours whose newest session has no tunnels.
         lease: For services whose answers depend on the region's restrictions.
     """
 
@@ -156,7 +155,6 @@ class Tunnels:
     ) -> None:
         self.services: dict[str, Service] = {}
         self.tables: list[TunnelTable] = []
-        self.legacy: set[str] = set()
         self.lease = Lease()
         self._region = region
         self._trusts = trusts
@@ -227,8 +225,7 @@ class Tunnels:
         for table in self.tables:
             if table.port.peer == neighbour and partition in (None, *table.port.partitions):
                 return table.open({"service": service, "path": [*path], "partition": partition})
-        hint = f", or {neighbour} needs an upgrade" if neighbour in self.legacy else ""
-        raise LinkClosedError(f"{self._region} has no link from {neighbour}{hint}")
+        raise LinkClosedError(f"{self._region} has no link from {neighbour}")
 
     def _check_ends(self, path: Sequence[str]) -> None:
         ends = (path[0], path[-1])

@@ -48,7 +48,7 @@ async def promotable(
     """Return the same-named mirror topics of a command's argument, promoted or not.
 
     Raises:
-        InvalidChangeError: There is none, or a node is too old to promote.
+        InvalidChangeError: There is none.
     """
     names = await node.reverser.same_named(source, text)
     # A topic that has no mirror topic yet is the one that lacks the most.
@@ -67,7 +67,6 @@ async def promotable(
         )
         remedy = f"no such topic is mirrored from {source} with --same-name; {hint}"
         raise InvalidChangeError("topic", text, remedy)
-    node.rule_store.require_current_nodes("topic", text)
     return rules
 
 
@@ -325,7 +324,6 @@ class Coordinator:
     async def _present_topics(self) -> tuple[set[str], set[str]]:
         """Return the argument's topics, and those of them that have yet to be promoted here."""
         node, text, returning = self._node, self._request.topic, self._returning
-        node.rule_store.require_current_nodes("topic", text)
         try:
             rules = await promotable(node, self._source, text, self._all_rows)
         except InvalidChangeError as error:

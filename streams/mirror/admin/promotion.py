@@ -252,7 +252,6 @@ async def reverse(region: MirrorRegion, order: Order) -> TopicReversal:
     store, reverser = region.mirror.rule_store, region.mirror.reverser
     ends_cutover = order.cutover is not None
     region.require_source(source)
-    store.require_current_nodes("topic", order.topic)
     await store.catch_up()
     topics = await reverser.promoted_topics(source, order.topic, order.only)
     if ends_cutover and any(f"{source}/{n}" in store.rules.taken_back for n in topics):
@@ -264,11 +263,11 @@ async def reverse(region: MirrorRegion, order: Order) -> TopicReversal:
     warnings = [f"{name} is mirrored from {source} already" for name in done]
     warnings += (text for plan in pending for text in plan.settings.warnings)
     kept = [c for plan in pending if plan.rule.follow_settings for c in plan.settings.kept]
-    if kept and await region.may_have_old_nodes():
+    if kept and not region.mirror.has_joined:
         remedy = (
-            "a node of this region does not answer, or runs a release before 0.5.0, which would "
-            f"copy {kept[0].setting}={kept[0].new} and could delete records: upgrade it, wait for "
-            f"it, or undo that change in {source}"
+            "this node has not joined its region, where a release before 0.5.0 would copy "
+            f"{kept[0].setting}={kept[0].new} and could delete records: wait until it is ready, "
+            f"or undo that change in {source}"
         )
         raise InvalidChangeError("topic", kept[0].topic, remedy)
     pending = await reverser.with_originals(source, pending)

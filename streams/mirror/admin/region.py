@@ -15,10 +15,10 @@ from streams.mirror.model.topic_rows import TopicRow
 from streams.mirror.offset_sync.reports import group_key, joined_groups, sync_state
 from streams.mirror.rights.policy import Hints
 from streams.mirror.status.directions import opposite_topics
-from streams.ownership.assignment import LOG_FAILOVER
 
-KEEPS_ORIGINALS: Final = "keeps_originals"  # in a node's own status, from 0.5.0 on
-IS_BATCH: Final = "is_batch"  # beside a node's own groups, unless it read only the first pattern
+# Nodes of 0.5.0 and 0.6.0 take a sibling whose answers lack these keys for an older one.
+KEEPS_ORIGINALS: Final = "keeps_originals"  # in a node's own status
+IS_BATCH: Final = "is_batch"  # beside a node's own groups
 
 Replies = tuple[list[Json], list[str]]
 """The answers of nodes of any release, and the names of the nodes that gave none."""
@@ -137,9 +137,6 @@ class MirrorRegion:
             self.own_groups(patterns, check=check, commit=commit),
             self.siblings.sync_groups(patterns, check=check, commit=commit),
         )
-        if len(patterns) > 1 and not all(IS_BATCH in answer for answer in answers):
-            remedy = f"a node of {self.name} is too old to move many groups: upgrade it first"
-            raise InvalidChangeError("only", patterns, remedy)
         theirs = [read_groups(answer["groups"]) for answer in answers]
         rows = surveyed_groups([ours, *theirs], silent, self.name)
         slots = self.mirror.slots.union(*(answer.get("slots", ()) for answer in answers))
@@ -160,13 +157,3 @@ class MirrorRegion:
             return not silent
 
         await self.mirror.settler.settle_region(source, ask_others)
-
-    async def may_have_old_nodes(self) -> bool:
-        """Tell whether a release before 0.5.0 may run the mirror; other members do no harm."""
-        assignment = self.mirror.assignment
-        if not assignment.capabilities:  # this node has yet to join, and knows nobody to ask
-            return True
-        if assignment.share is not None and LOG_FAILOVER in assignment.capabilities:  # since 0.5.0
-            return False
-        statuses, silent = await self.siblings.statuses()
-        return bool(silent) or not all(status.get(KEEPS_ORIGINALS) for status in statuses)

@@ -91,8 +91,6 @@ async def add_group_rule(region: MirrorRegion, pattern: Pattern, source: str) ->
     if home is not None and home.group == group and home.region != source:
         remedy = f"it is at home in {home.region}: use `dwcp mirror failover`, or remove-group"
         raise InvalidChangeError("home", source, remedy)
-    if pattern.regex or pattern.exclude:
-        mirror.rule_store.require_current_nodes("group", pattern.text)
     added = homes.moved(str(pattern), source)
     await mirror.stored_homes.save(added)
     if home is not None and home.group == group != added.group:  # its options have changed

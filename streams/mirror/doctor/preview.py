@@ -119,7 +119,7 @@ class Preview:
         view.subscribe_deletions(f"{RULES}/", self._rules.forget)
         self._stored_homes = StoredHomes(log_, view, self.homes)
         self._ownership = TopicOwnership(
-            log_, MarkStore(view, self._rules), flow.source, self._source_ids, self.read_positions
+            log_, MarkStore(view, self._rules), flow.source, self._source_ids
         )
         inspector = Inspector(settings.region, log_, Queries(), lambda *_: "")
         self._provisioner = Provisioner(

@@ -27,7 +27,6 @@ from streams.mirror.groups.state_check import INTERNAL_ENDS, answer_internal_end
 from streams.mirror.translation.translator import Translator
 from streams.ownership.assignment import Share
 
-UNSHARED_S: Final = 30.0  # polling is not shared for so long after a look at whole slots
 RECENT_S: Final = 0.1  # a busy group is not read again so soon, however many peers ask
 BUSY_WAIT_S: Final = 2.0  # for Kafka; then a peer gets what the last poll has found
 
@@ -79,39 +78,32 @@ class HomeGroups:
         self._readings: dict[str, GroupReading] = {}  # behind `groups`
         self._only_local: set[str] = set()  # groups that read no mirror topic
         self._share: Share | None = None  # of the last poll
-        self._unshared_until_s = 0.0
         self._reports = SentReports()
         handlers = translator.inspector.queries.handlers
         handlers["groups"] = self._answer
         handlers[INTERNAL_ENDS] = partial(answer_internal_ends, log_, translator)
 
-    async def look(
-        self, patterns: Sequence[str] = ("*",), *, whole_slots: bool = False, is_poll: bool = False
-    ) -> None:
+    async def look(self, patterns: Sequence[str] = ("*",), *, is_poll: bool = False) -> None:
         """Read what groups have committed by now; raises LogError.
 
         Args:
             patterns: Which groups.
-            whole_slots: Also translate other nodes' partitions of the slots that we hold, for a
-                peer that takes a slot's offsets only from the node that holds it.
             is_poll: Only this node's share of the groups, where they have changed or are due.
         """
-        if whole_slots:
-            self._unshared_until_s = now_s() + UNSHARED_S
         async with self._looking:
             try:
-                await self._refresh(patterns, whole_slots=whole_slots, is_poll=is_poll)
+                await self._refresh(patterns, is_poll=is_poll)
             except LogError:
                 self._is_current = False
                 raise
             self._is_current = True
 
-    async def _refresh(self, patterns: Sequence[str], *, whole_slots: bool, is_poll: bool) -> None:
+    async def _refresh(self, patterns: Sequence[str], *, is_poll: bool) -> None:
         if not self._homes.is_complete:
             raise LogUnavailableError("this node has not read dwcp.settings yet: try again")
-        share = self._translator.workload.duty.share if now_s() >= self._unshared_until_s else None
+        share = self._translator.workload.duty.share
         changes = await self._read_changes(patterns, share, is_poll=is_poll)
-        fresh = await self._translate(changes.readings, whole_slots=whole_slots)
+        fresh = await self._translate(changes.readings)
         kept = {
             name: group
             for name, group in self.groups.items()
@@ -139,7 +131,7 @@ class HomeGroups:
                 for name, progress in commits.items()
                 if isinstance(progress, GroupCommits) and progress != self._readings[name].progress
             }
-            self._store({*unread}, readings, await self._translate(readings, whole_slots=False))
+            self._store({*unread}, readings, await self._translate(readings))
             self._rotation.note_changes(readings)
 
     def _reads_commits(self, name: str) -> bool:
@@ -184,9 +176,7 @@ class HomeGroups:
         }
         return _Changes(set(selected), set(readings), due, changed)
 
-    async def _translate(
-        self, readings: Mapping[str, GroupReading], *, whole_slots: bool
-    ) -> dict[str, HomeGroup]:
+    async def _translate(self, readings: Mapping[str, GroupReading]) -> dict[str, HomeGroup]:
         topic_names = {
             topic
             for reading in readings.values()
@@ -197,9 +187,7 @@ class HomeGroups:
         groups = {}
         for name, reading in readings.items():
             await asyncio.sleep(0)  # many groups would hold up records
-            groups[name] = await translate_group(
-                self._translator, reading, topics, whole_slots=whole_slots
-            )
+            groups[name] = await translate_group(self._translator, reading, topics)
         return groups
 
     def _is_only_local(self, group: HomeGroup) -> bool:

@@ -14,7 +14,7 @@ IsMirrored = Callable[[str, str], bool]  # whether a rule selects a topic, by it
 
 
 class HomePosition(NamedTuple):
-    """A group's position in one partition. Nodes of release 0.1.0 report only `offset`.
+    """A group's position in one partition.
 
     Attributes:
         offset: Translated to the origin's offsets; None if the reporting node cannot do that.

@@ -10,9 +10,9 @@ from streams.mirror.translation.translator import Topics, Translator, described,
 
 
 async def translate_group(
-    translator: Translator, reading: GroupReading, topics: Topics, *, whole_slots: bool
+    translator: Translator, reading: GroupReading, topics: Topics
 ) -> HomeGroup:
-    """Return what other regions learn of a group; for `whole_slots` see `HomeGroups.look`."""
+    """Return what other regions learn of a group."""
     listed, progress, internal_names = reading
     internal = tuple(InternalTopic(name, *translator.origin_of(name)) for name in internal_names)
     group = HomeGroup(listed.has_members, has_joined=listed.has_members, internal_topics=internal)
@@ -24,11 +24,9 @@ async def translate_group(
 
     # Like a member, an open transaction means that the offsets are not final.
     is_final = not (listed.has_members or progress.is_pending)
-    workload = translator.workload
     positions = _untranslated(translator, progress.commits, topics)
     for origin, position in positions.items():
-        is_held = whole_slots and workload.duty.slot_of(origin.partition) in workload.held
-        if position.is_owner or is_held or origin.region == translator.inspector.region:
+        if position.is_owner or origin.region == translator.inspector.region:
             positions[origin] = await _translated(
                 translator, origin, position, topics, is_final=is_final
             )

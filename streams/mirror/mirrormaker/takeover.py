@@ -7,7 +7,7 @@ not make a topic ours, so that result is only offered to the operator.
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 from weakref import WeakKeyDictionary
 
@@ -56,13 +56,11 @@ class Takeover:
         self._first_seen: WeakKeyDictionary[Partition, tuple[int, int, float]] = WeakKeyDictionary()
         self._failures: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()
 
-    async def find(
-        self, partition: Partition, bounds: PartitionOffsets, is_old_source: Callable[[], bool]
-    ) -> Outcome:
+    async def find(self, partition: Partition, bounds: PartitionOffsets) -> Outcome:
         """See `FindTakeover`."""
         topic, end = partition.topic, bounds.high_watermark
         if await self.stored_offsets(topic.rule) is None:
-            return None if is_old_source() else await self._try_match(partition, bounds)
+            return await self._try_match(partition, bounds)
         if not end:
             text = f"the other partitions of {topic.target_name} are not taken over yet"
             return Problem(Cause.FINDING_START, text)
@@ -72,9 +70,6 @@ class Takeover:
             f"the takeover begins when nobody has written to {name} for {QUIET_S:.0f} s and no "
             "transaction is open: stop MirrorMaker",
         )
-        if is_old_source():
-            text = f"{name} holds records, and a takeover needs a newer release in {region}"
-            return Problem(Cause.UNKNOWN_POSITION, text)
         source = await self._inspector.bounds(region, *partition.tp)
         seen = self._first_seen.get(partition)
         if seen is None or seen[0] != end:

@@ -180,12 +180,6 @@ def row_key(row: TopicTotals) -> tuple[str, str, str]:
     return row["from"], row["to"], row["topic"]
 
 
-def legacy_row(row: TopicRow) -> TopicRow:
-    """Return a row that a node of release 0.1.0 can join: it fails on new states and on None."""
-    state = WAITING if row["state"] == STARTING else row["state"]
-    return row | {"state": state, "lag_s": row["lag_s"] or 0.0}
-
-
 def _joined(first: TopicRow, second: TopicRow) -> TopicRow:
     partitions = dict(first["partitions"])
     for number, entry in second["partitions"].items():

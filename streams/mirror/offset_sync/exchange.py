@@ -2,8 +2,8 @@
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Sequence
-from typing import Final, NoReturn
+from collections.abc import Callable
+from typing import Final
 
 from connectors.retries import Retries
 from schemas.registry import Record
@@ -41,14 +41,14 @@ class GroupReceiver:
         with self._offered(), Retries("groups.unknown") as retries:
             while True:
                 with retries.occasion():
-                    await self._take(await self._pushed.get())
+                    await self._store_homes(await self._pushed.get())
 
     def _offered(self) -> contextlib.AbstractContextManager[None]:
         if CAPABILITY not in self._node.capabilities:  # a tunnel, or the source's Kafka
             return contextlib.nullcontext()
         return self._groups.queries.connected(self._node.region, self._client)
 
-    async def _take(self, message: Record) -> None:
+    async def _store_homes(self, message: Record) -> None:
         homes = (Home(**fields) for fields in message["homes"])
         # A home that has never moved is the other region's configuration.
         await self._groups.stored_homes.save(*(home for home in homes if home.moves))
@@ -75,19 +75,13 @@ class GroupSender:
         """Answer queries and push changes, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._server.run())
-            await self._keep_pushing()
+            while True:
+                await asyncio.sleep(PUSH_S)
+                self._push_changed_homes()
 
-    async def _keep_pushing(self) -> NoReturn:
-        while True:
-            await asyncio.sleep(PUSH_S)
-            if self._have_homes_changed:
-                self._push()
-
-    @property
-    def _have_homes_changed(self) -> bool:
-        return self._groups.homes.is_complete and self._groups.homes.all() != self._sent_homes
-
-    def _push(self, question: int = 0, groups: Sequence[Record] = ()) -> None:
-        self._sent_homes = self._groups.homes.all()
-        homes = [home.to_json() for home in self._sent_homes]
-        self._send(answer(groups={"asked": question, "homes": homes, "groups": [*groups]}))
+    def _push_changed_homes(self) -> None:
+        homes = self._groups.homes
+        if homes.is_complete and homes.all() != self._sent_homes:
+            self._sent_homes = homes.all()
+            records = [home.to_json() for home in self._sent_homes]
+            self._send(answer(groups={"asked": 0, "homes": records, "groups": []}))

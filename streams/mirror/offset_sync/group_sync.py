@@ -76,7 +76,7 @@ class GroupSync:
         self.homes = homes = stored_homes.homes
         self.queries = translator.inspector.queries
         self.at_home = HomeGroups(region, log_, homes, translator)
-        self.remote = RemoteGroups(self.queries, translator.workload)
+        self.remote = RemoteGroups(self.queries)
         self.stored = StoredGroups(log_, homes, translator, is_mirrored)
         self.unsynced: Collection[str] = ()
         self._failing_over: list[str] = []  # patterns

@@ -114,7 +114,7 @@ class SlotContents:
         self.positions |= change.reached
 
     def last_records(self) -> list[NewRecord]:
-        """Return the changed maps whole, so that release 0.1.0 finds them after a rollback."""
+        """Return the changed maps whole, for a node that gives up the slot."""
         in_parts = {tp for tp in self._saved if self.maps[tp].increment_count}
         return [
             map_record(self._source, tp, self.positions[tp], self.maps[tp])

@@ -1,6 +1,6 @@
 """Builds and reads the mirror's link messages, `MirrorRequest` and `MirrorAnswer`. Pure."""
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from connectors.log import SettingSource, TopicPartition
@@ -19,7 +19,6 @@ class SourceNode(NamedTuple):
     """Who is at the other end.
 
     Attributes:
-        slots: The state partitions that it holds.
         capabilities: Of the session.
         is_fallback: It is no link: this node reads the region's Kafka, or a tunnel.
         is_tunnelled: It is reached through other regions, and serves only `CONTROL_TOPICS`.
@@ -28,7 +27,6 @@ class SourceNode(NamedTuple):
 
     region: str
     name: str
-    slots: Collection[int]
     capabilities: frozenset[str]
     is_fallback: bool = False
     is_tunnelled: bool = False
@@ -44,7 +42,7 @@ class Start(NamedTuple):
 
 
 class SourceReport(NamedTuple):
-    """What the source says about a partition. Release 0.1.0 sends only the first two fields.
+    """What the source says about a partition.
 
     Attributes:
         records: Its own count of the lag.
@@ -76,7 +74,7 @@ class Listing(NamedTuple):
     def covers(self, rule: Rule) -> bool:
         """Tell whether the source had been asked for a rule's topics, as far as it says."""
         asked = self.patterns
-        return asked is None or str(rule.pattern) in asked or asked.issuperset(rule.pattern.globs)
+        return asked is None or str(rule.pattern) in asked
 
 
 def request(**fields: Any) -> Record:

@@ -7,7 +7,7 @@ they travel as they are: less CPU, more bytes. What the window cannot make small
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
@@ -19,7 +19,6 @@ from schemas.errors import EventError, LogError, MalformedMessageError
 from schemas.registry import decode_bare, encode_bare
 from transport.hde.controller import RAW, Mode, window_modes
 from transport.hde.window import LEVEL, WINDOW_LOG, WindowReader, WindowWriter
-from transport.messages import MIRROR_WINDOW_RESTART
 
 # Offsets with a meaning, in what the target asks for; the first two as in Kafka's own protocol.
 LATEST: Final = -1
@@ -126,10 +125,10 @@ def split_first_batch(part: Range, bytes_max: int) -> Range:
         return part
 
 
-def unit_modes(encoding: str, capabilities: Collection[str]) -> list[Mode]:
-    """Return the modes that `mirror.encoding` allows and the peer can read, cheapest first."""
+def unit_modes(encoding: str) -> list[Mode]:
+    """Return the modes that `mirror.encoding` allows, cheapest first."""
     if encoding == "auto":
-        return [RAW, *window_modes(LEVEL, adapts=MIRROR_WINDOW_RESTART in capabilities)]
+        return [RAW, *window_modes(LEVEL, adapts=True)]
     return window_modes(LEVEL) if encoding == "window" else [RAW]
 
 

@@ -108,9 +108,7 @@ async def take_from_kafka(
         registry=None,
         adapts_window=mirror.settings.adapts_window,
     )
-    node = SourceNode(
-        source, "", (), frozenset({EVIDENCE}), is_fallback=True, is_direct=bool(direct)
-    )
+    node = SourceNode(source, "", frozenset({EVIDENCE}), is_fallback=True, is_direct=bool(direct))
     upstreams: list[Upstream] = []
 
     def send(answer: Record) -> None:

@@ -36,9 +36,7 @@ class MirrorReceiver(Channel):
     async def run(self) -> None:
         """See `Channel`."""
         port = self._port
-        node = SourceNode(
-            port.peer, port.peer_node, port.session.peer_partitions, port.session.capabilities
-        )
+        node = SourceNode(port.peer, port.peer_node, port.session.capabilities)
         await self._mirror.take(node, partial(port.send, FrameType.MIRROR), self._attach)
 
     def on_message(self, _kind: FrameType, record: Record) -> None:

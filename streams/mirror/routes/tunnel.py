@@ -84,7 +84,7 @@ async def _keep_taking(
 
 
 async def _take(mirror: Mirror, region: str, tunnel: Tunnel) -> None:
-    node = SourceNode(region, "", (), CAPABILITIES, is_fallback=True, is_tunnelled=True)
+    node = SourceNode(region, "", CAPABILITIES, is_fallback=True, is_tunnelled=True)
     begun: asyncio.Queue[Upstream] = asyncio.Queue()
     async with asyncio.TaskGroup() as tasks:
         tasks.create_task(

@@ -39,7 +39,7 @@ class Pattern(NamedTuple):
 
     @property
     def globs(self) -> list[str]:
-        """Globs that cover all its names, and perhaps more, for a source of release 0.1.0."""
+        """Globs that cover all its names, and perhaps more."""
         if not self.regex:
             return [self.text]
         prefixes = compiled(self.text).prefixes

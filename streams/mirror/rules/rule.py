@@ -61,7 +61,7 @@ class Rule:
             `use.defaults.from`. Empty: a new mirror topic gets the source's retention.
         exclude_settings: Regular expressions for settings that are left to the target.
         literal_acls: `follow_acls` works as in MirrorMaker: it adds literal ACLs, and revokes none.
-        on_overrun: An `OnOverrun`. Release 0.2.0 does not read it, and stops.
+        on_overrun: An `OnOverrun`.
         transactions: If false, records are written without them, and so at least once.
         from_file: It is the file's, or a command has only paused or resumed that. Its options then
             stay those of the file, and it ends when the file no longer selects the topic.

@@ -65,7 +65,6 @@ class Rules:
         self.always = tuple(always)
         self._configured = {rule.key: replace(rule, from_file=True) for rule in configured}
         self.stored: dict[str, Rule | None] = {}
-        self._ever_stored: dict[Pattern, set[str]] = {}  # with their source regions
         self._effective: dict[str, Rule] | None = None
         self._indexes: dict[str, RuleIndex] = {}
         self._sources = {rule.source for rule in self._configured.values()}
@@ -88,10 +87,8 @@ class Rules:
         self._sources.add(key.partition("/")[0])
         self._indexes.clear()
         self._effective = None
-        if rule is not None:
-            self._ever_stored.setdefault(rule.pattern, set()).add(rule.source)
-            if not rule.transactions:
-                self._unfenced_sources.add(rule.source)
+        if rule is not None and not rule.transactions:
+            self._unfenced_sources.add(rule.source)
 
     def forget(self, key: str) -> None:
         """Go on as if no command had stored a rule; unlike a removal, this overrides no file."""
@@ -110,10 +107,6 @@ class Rules:
         return self._configured.get(rule.key) or (
             None if rule.regex else rule_for(of_source, rule.topic)
         )
-
-    def was_stored(self, source: str, topic: str) -> bool:
-        """Tell whether a command's rule covers a topic, or has done so."""
-        return any(source in ours and p.matches(topic) for p, ours in self._ever_stored.items())
 
     @property
     def configured(self) -> list[Rule]:

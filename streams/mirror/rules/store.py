@@ -1,7 +1,7 @@
 """Changes a region's rules for all its nodes, through `dwcp.settings`."""
 
 import contextlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from types import MappingProxyType
 from typing import Final
@@ -24,19 +24,12 @@ _FIRST_USED: Final = "rule-first-used/"  # of keys in dwcp.settings
 
 
 class RuleStore:
-    """Its coroutines raise LogError if Kafka is unavailable.
-
-    Attributes:
-        has_old_nodes: Whether a node of the region runs release 0.1.0.
-        old_colleagues: The nodes that share the mirror's work and run release 0.2.0.
-    """
+    """Stores the rules that commands give. Its coroutines raise LogError if Kafka is away."""
 
     def __init__(
         self, region: str, log_: Log, view: SettingsView, rules: Rules, *, has_registry: bool
     ) -> None:
         self.rules = rules
-        self.has_old_nodes = False
-        self.old_colleagues: Sequence[str] = ()
         self._region = region
         self._log = log_
         self._view = view
@@ -50,30 +43,18 @@ class RuleStore:
         """Read the rules that any node has stored by now."""
         await self._view.catch_up(CATCH_UP_S)
 
-    def require_current_nodes(self, field: str, value: str) -> None:
-        """Raise InvalidChangeError while a node of this region would ignore a change."""
-        if self.has_old_nodes:
-            remedy = "a node of this region runs release 0.1.0, which lacks this: upgrade it first"
-            raise InvalidChangeError(field, value, remedy)
-
     async def save(
         self, rules: Iterable[Rule], reversals: Mapping[str, Reversal] = MappingProxyType({})
     ) -> None:
         """Add or replace rules, each together with the reversal that has its key.
 
         Raises:
-            InvalidChangeError: The region lacks a Schema Registry or a release that one needs.
+            InvalidChangeError: The region lacks the Schema Registry that one needs.
         """
         for rule in rules:
             if rule.schema_ids and not self._has_registry:
                 remedy = "name this region's registry first: mirror.schema_registry.url"
                 raise InvalidChangeError("schema_ids", True, remedy)  # noqa: FBT003 - the value
-            if rule.is_extended or rule.promoted:
-                self.require_current_nodes("topic", rule.topic)
-            if self.old_colleagues and not (rule.transactions or rule.paused):
-                names = ", ".join(self.old_colleagues)
-                remedy = f"{names} runs release 0.2.0, which lacks this: upgrade it first"
-                raise InvalidChangeError("transactions", rule.transactions, remedy)
             from_file = rule.from_file and self.rules.has_options_of_file(rule)
             stored = replace(rule, from_file=from_file, is_implicit=self._is_implicit(rule))
             await self._write(rule.source, rule.topic, stored, reversals.get(rule.key))

@@ -7,14 +7,10 @@ from typing import Final
 import structlog
 
 from connectors.log import Log
-from schemas.errors import InvalidChangeError, LogUnavailableError
-from streams.mirror.rules.fields import make_rule
+from schemas.errors import LogUnavailableError
 from streams.mirror.rules.naming import target_name
-from streams.mirror.rules.rule import Rule
-from streams.mirror.rules.rules import Rules
 from streams.mirror.sharing.selection import Copiers, Label, Selection, Worker, find_copiers
 from streams.ownership.assignment import Colleague
-from streams.security.audit import find_last_act
 from streams.settings_topic import SettingsView, save_setting
 
 log = structlog.get_logger(__name__)
@@ -27,12 +23,10 @@ class Roster:
 
     Args:
         own: What this process's file selects.
-        rules: Its rules, with those that commands have stored.
         colleagues: All processes with a share, in the order of their shares.
 
     Attributes:
         is_uniform: All processes have the same file, so there is nothing to find out.
-        old_nodes: The processes that run release 0.2.0.
     """
 
     def __init__(
@@ -40,19 +34,16 @@ class Roster:
         log_: Log,
         view: SettingsView,
         own: Selection,
-        rules: Rules,
         colleagues: Sequence[Colleague] = (),
     ) -> None:
         self._log = log_
         self._view = view
         self._stored = view.table(_SELECTIONS)
         self._own = own
-        self._rules = rules
         self._labels = [(node, Label.among(roles)) for node, roles in colleagues]
-        self.is_uniform = all(label and label.digest == own.digest for _, label in self._labels)
-        self.old_nodes = [node for node, label in self._labels if label is None]
+        self.is_uniform = all(label.digest == own.digest for _, label in self._labels)
         self._workers: list[Worker] = []
-        self._copiers: dict[tuple[str, str, bool], Copiers] = {}
+        self._copiers: dict[tuple[str, str], Copiers] = {}
         self._loading = asyncio.Lock()
 
     @property
@@ -66,40 +57,28 @@ class Roster:
             if not self.is_loaded:
                 selections = await self._read_selections()
                 self._workers = [
-                    Worker(
-                        node,
-                        label,
-                        selections[label.digest] if label else await self._old_selection(node),
-                    )
-                    for node, label in self._labels
+                    Worker(node, label, selections[label.digest]) for node, label in self._labels
                 ]
 
     def copiers(self, source: str, topic: str) -> Copiers:
         """Return who copies a topic; nobody until the files are known."""
         total = len(self._labels)
         if not self._workers:
-            return Copiers(total, (), range(total) if self.is_uniform else ())
-        is_stored = bool(self.old_nodes) and self._rules.was_stored(source, topic)
-        if (key := (source, topic, is_stored)) not in self._copiers:
-            self._copiers[key] = find_copiers(self._workers, source, topic, is_stored=is_stored)
+            return Copiers(total, range(total) if self.is_uniform else ())
+        if (key := (source, topic)) not in self._copiers:
+            self._copiers[key] = find_copiers(self._workers, source, topic)
         return self._copiers[key]
-
-    def old_rules(self, source: str) -> list[Rule]:
-        """Return the rules in the files of old processes, which copy only their own share."""
-        selections = [w.selection for w in self._workers if w.label is None and w.selection]
-        return [rule for each in selections for rule in each.rules if rule.source == source]
 
     def may_fill(self, target: str, source: str, topic: str) -> bool:
         """Tell whether another process's file may mirror a topic under this name."""
         others = [w.selection for w in self._workers if w.selection is not self._own]
         return not self.is_loaded or any(
-            selection is None
-            or ((rule := selection.rule_for(source, topic)) and target_name(rule, topic) == target)
+            ((rule := selection.rule_for(source, topic)) and target_name(rule, topic) == target)
             for selection in others
         )
 
     async def _read_selections(self) -> dict[str, Selection]:
-        wanted = {label.digest: node for node, label in self._labels if label}
+        wanted = {label.digest: node for node, label in self._labels}
         selections = {self._own.digest: self._own}
         if wanted.keys() - selections.keys():
             await self._view.catch_up()
@@ -114,17 +93,3 @@ class Roster:
             node = wanted[min(unknown)]
             raise LogUnavailableError(f"{node} has another file, and has not yet stored its rules")
         return selections
-
-    async def _old_selection(self, node: str) -> Selection | None:
-        """Release 0.2.0 tells its rules only to the audit log, when it starts."""
-        if [name for name, _ in self._labels].count(node) > 1:
-            return None
-        act = await find_last_act(self._log, {"act": "start", "node": node})
-        config = None if act is None else act.get("content")
-        if not isinstance(config, dict):  # it was too large to be kept
-            return None
-        try:
-            entries = config.get("mirror", {}).get("topics", ())
-            return Selection([make_rule(config.get("region", ""), rule) for rule in entries], {})
-        except InvalidChangeError:
-            return None

@@ -5,8 +5,7 @@ file does not select the topic passes its partitions on to those whose files do.
 on how to mirror it, the file of the longest-running process counts.
 
 Two processes of one group generation do not fence each other, so all must reach the same answer.
-It therefore rests on the files alone, which cannot change within a generation. Release 0.2.0 passes
-nothing on and takes nothing over: its share stays its own wherever it may know the topic.
+It therefore rests on the files alone, which cannot change within a generation.
 """
 
 import base64
@@ -18,7 +17,7 @@ from dataclasses import replace
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from streams.mirror.rules.naming import is_control, target_name
+from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
 from streams.mirror.rules.rules import RuleIndex
 from streams.mirror.rules.stored import read_rule
@@ -80,69 +79,56 @@ class Label(NamedTuple):
         return f"{_LABEL}{self.started_ms}:{self.digest}"
 
     @classmethod
-    def among(cls, roles: Iterable[str]) -> "Label | None":
-        """Find it among a member's roles; release 0.2.0 has none."""
+    def among(cls, roles: Iterable[str]) -> "Label":
+        """Find it among a member's roles. Every node that runs the mirror has one."""
         for role in roles:
             started_ms, _, digest = role.removeprefix(_LABEL).partition(":")
             if role.startswith(_LABEL) and started_ms.isdecimal():
                 return cls(int(started_ms), digest)
-        return None
+        raise ValueError(f"no label among the roles {sorted(roles)}")
 
 
 class Worker(NamedTuple):
-    """A process with a share. `selection` is None if that of an old release is not known."""
+    """A process with a share."""
 
     node: str
-    label: Label | None
-    selection: Selection | None
+    label: Label
+    selection: Selection
 
 
 class Copiers(NamedTuple):
     """The processes that copy one topic, by their share numbers.
 
     Attributes:
-        keeping: Old processes that know the topic, and so copy their share of it.
-        willing: New processes that copy it; they take the partitions of all others.
+        willing: Those that copy it; they take the partitions of all others.
         conflict: Says which files disagree about the topic, and what follows.
     """
 
     total: int
-    keeping: Sequence[int]
     willing: Sequence[int]
     conflict: str = ""
 
     def owner(self, number: int) -> int | None:
         """Return the share that copies the partition with this number in the `TopicOrder`."""
         share = number % self.total
-        if share in self.keeping or share in self.willing:
+        if share in self.willing:
             return share
         return self.willing[number // self.total % len(self.willing)] if self.willing else None
 
 
-def find_copiers(workers: Sequence[Worker], source: str, topic: str, *, is_stored: bool) -> Copiers:
-    """Decide who copies a topic; `is_stored` if a command's rule covers it, which all can read."""
-    is_common = is_stored or is_control(topic)  # DWCP's own may be mirrored without any rule
-    rules = {
-        share: rule
+def find_copiers(workers: Sequence[Worker], source: str, topic: str) -> Copiers:
+    """Decide who copies a topic. If no file selects it, all do: a command's rule may."""
+    selecting = sorted(
+        (worker.label, share)
         for share, worker in enumerate(workers)
-        if worker.selection and (rule := worker.selection.rule_for(source, topic))
-    }
-    old = [share for share, worker in enumerate(workers) if worker.label is None]
-    keeping = [s for s in old if is_common or s in rules or workers[s].selection is None]
-    new = sorted((label, s) for s in rules if (label := workers[s].label) is not None)
-    if not new:
-        return Copiers(len(workers), old, [s for s in range(len(workers)) if s not in old])
-    senior = new[0][1]
-    name = target_name(rules[senior], topic)
-    for share in old:
-        if share in rules and (other := target_name(rules[share], topic)) != name:
-            text = (
-                f"{workers[share].node} runs an older release and mirrors its share of {topic} to "
-                f"{other}, not to {name}; nobody copies the rest until it stops"
-            )
-            return Copiers(len(workers), keeping, [], text)
+        if worker.selection.rule_for(source, topic)
+    )
+    if not selecting:
+        return Copiers(len(workers), range(len(workers)))
+    senior = selecting[0][1]
     differences = {
-        share: _differences(workers[senior], workers[share], source, topic) for _, share in new
+        share: _differences(workers[senior], workers[share], source, topic)
+        for _, share in selecting
     }
     conflict = next(
         (
@@ -154,12 +140,11 @@ def find_copiers(workers: Sequence[Worker], source: str, topic: str, *, is_store
         "",
     )
     willing = sorted(share for share, names in differences.items() if not names)
-    return Copiers(len(workers), keeping, willing, conflict)
+    return Copiers(len(workers), willing, conflict)
 
 
 def _differences(first: Worker, second: Worker, source: str, topic: str) -> list[str]:
     def options(worker: Worker) -> dict[str, object]:
-        assert worker.selection is not None, "it selects the topic"
         rule = worker.selection.rule_for(source, topic)
         assert rule is not None, "it selects the topic"
         named = replace(rule, rename=target_name(rule, topic), same_name=False)

@@ -1,8 +1,7 @@
 """Which partitions a node mirrors, and under which transactional id.
 
 Partitions are dealt to the nodes in turn (`TopicOrder`), so several nodes write to one slot.
-Release 0.1.0 knows no shares: its nodes own whole slots, with a transactional id for each, and
-their claims name no generation. `duty_of` decides, once for each assignment, to do as they do.
+A node that mirrors alone owns whole slots, and its claims name no generation.
 """
 
 from collections.abc import Mapping
@@ -12,7 +11,6 @@ from typing import Final, NamedTuple, NoReturn
 from connectors.log import Log
 from connectors.retries import Retries
 from connectors.timing import ROUND_ERRORS, Wakeup
-from streams.mirror.rules.rules import Rules
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.sharing.selection import Selection
 from streams.mirror.sharing.topic_order import TopicOrder
@@ -54,7 +52,7 @@ def share_writer(number: int) -> str:
 
 
 def duty_of(assignment: Assignment, slot_count: int) -> Duty:
-    """Take whole slots if the group has a node of release 0.1.0, or no other node that mirrors."""
+    """Return a node's duty: whole slots, unless it shares the mirror's work with others."""
     share = assignment.share
     slots = assignment.partitions if share is None else frozenset(range(slot_count))
     if share is None or share.total == 1:
@@ -67,7 +65,7 @@ class Workload:
 
     Args:
         slot_count: Partitions of `dwcp.mirror`.
-        selection: What the node's file selects; `rules` has those of commands, too.
+        selection: What the node's file selects.
 
     Attributes:
         roster: What the files of the nodes that share the work select.
@@ -79,13 +77,10 @@ class Workload:
         log_: Log,
         slot_count: int = 1,
         selection: Selection | None = None,
-        rules: Rules | None = None,
         view: SettingsView | None = None,
     ) -> None:
         self._view = view = view or SettingsView(log_)
-        self._roster_of = partial(
-            Roster, log_, view, selection or Selection((), {}), rules or Rules()
-        )
+        self._roster_of = partial(Roster, log_, view, selection or Selection((), {}))
         self.roster = self._roster_of()
         self.held = frozenset(range(slot_count))
         self.duty = duty_of(Assignment(self.held), slot_count)

@@ -77,12 +77,9 @@ class LagReporter:
         for tp in tps:
             topic = self._topics.get(tp[0])
             is_listed = topic is not None and tp[1] < topic.partition_count
-            if not is_listed and not self._is_wanted(tp):
+            # With a state it stays: another of our nodes may list a new topic before we do.
+            if not is_listed and tp not in self._states:
                 self._lags.pop(tp, None)
-
-    def _is_wanted(self, tp: TopicPartition) -> bool:
-        """Another of our nodes may have listed a new topic before we do."""
-        return tp in self._states
 
     async def run(self) -> None:
         """Ask for the watermarks that no fetch brings, until cancelled."""

@@ -81,9 +81,6 @@ class MirrorSource:
         lags: How far it is behind; outlives the session.
     """
 
-    lag_reporter = LagReporter
-    group_sender: Callable[..., GroupSender] = GroupSender
-
     def __init__(
         self,
         settings: SourceSettings,
@@ -101,9 +98,9 @@ class MirrorSource:
         self._catalog = Catalog(
             log_, settings.marks, settings.gate, self._problem, self._on_listing
         )
-        self._reporter = self.lag_reporter(log_, lags)
+        self._reporter = LagReporter(log_, lags)
         groups = settings.groups
-        self._groups = None if groups is None else self.group_sender(groups, target, self._send)
+        self._groups = None if groups is None else GroupSender(groups, target, self._send)
         self._shipper: Shipper | None = None  # opened with the first partition
         self._passed: set[str] = set()  # topics that the gate has let pass
         self._passed_version: tuple[Restrictions, CopyNotices, int] | None = None

@@ -14,10 +14,8 @@ from streams.mirror.model.topic_rows import LeftOutTopic, TopicRow
 from streams.mirror.rules.naming import RESERVED, is_internal, target_name
 from streams.mirror.rules.patterns import PatternIndex, regex_hint
 from streams.mirror.rules.rule import Rule
-from streams.mirror.rules.rules import match_rules
 from streams.mirror.target.partition_status import OVERDUE_S, Verdict
 from streams.mirror.target.task import MirrorTask
-from streams.mirror.topics.topic import MirroredTopic
 
 
 class Copies(Mapping[tuple[str, TopicPartition], CopyStatus]):
@@ -69,18 +67,7 @@ def unreported(task: MirrorTask) -> dict[TopicPartition, CopyStatus]:
     """Return what to show for the partitions of other nodes if those do not report them."""
     copies = _stored_copies(task, is_ours=False)
     text = "no node of this region reports the partition"
-    roster = task.context.workload.roster
-    if old_nodes := roster.old_nodes:
-        text += (
-            f"; {', '.join(old_nodes)} runs an older release, which shares a topic only among "
-            "processes that all select it: upgrade it"
-        )
-    listed = {} if task.listing is None else task.listing.topics
-    topics = {
-        name: MirroredTopic(rule, listed[name])
-        for name, rule in match_rules(roster.old_rules(task.source), listed).items()
-    }
-    for name, topic in (topics | task.topics).items():
+    for name, topic in task.topics.items():
         problem = task.assignment_error or Problem(
             Cause.NO_NODE, "; ".join((text, *topic.conflicts))
         )

@@ -26,8 +26,8 @@ class Match(NamedTuple):
 
 Outcome = Seam | Match | Problem | None
 """Of a search for a partition's start. None: it is an ordinary partition after all."""
-FindTakeover = Callable[[Partition, PartitionOffsets, Callable[[], bool]], Awaitable[Outcome]]
-"""Searches a mirror topic that has held records, given the bounds and `is_old_source`."""
+FindTakeover = Callable[[Partition, PartitionOffsets], Awaitable[Outcome]]
+"""Searches a mirror topic that has held records, given its bounds."""
 
 
 @dataclass(frozen=True, slots=True)

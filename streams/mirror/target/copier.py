@@ -57,7 +57,6 @@ class Copier:
         self._finder = StartFinder(
             context,
             self.start_soon,
-            lambda: {upstream.is_legacy for upstream in self.router.upstreams} == {True},
             lambda: any(upstream.is_alive for upstream in self.router.upstreams),
         )
         self._checks = TargetChecks(

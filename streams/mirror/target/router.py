@@ -184,14 +184,13 @@ class Router:
                 for tp in sorted(sent.keys() - self._partitions.keys())
             ]
             if changes:
-                upstream.send_states(changes)
+                upstream.ask(states=changes)
 
     def _choose(self, tp: TopicPartition) -> Upstream:
         """Spread partitions over the source's nodes by rendezvous hashing."""
 
-        def preference(upstream: Upstream) -> tuple[int, bytes]:
-            weight = blake2b(repr((upstream.node.name, tp)).encode(), digest_size=8).digest()
-            return upstream.affinity(tp), weight
+        def preference(upstream: Upstream) -> bytes:
+            return blake2b(repr((upstream.node.name, tp)).encode(), digest_size=8).digest()
 
         return max(reversed(self._candidates), key=preference)
 

@@ -43,22 +43,19 @@ TRIES_MAX: Final = 3  # to compare with a source that is linked; then records ar
 class StartFinder:
     """The searches of one task.
 
-    `on_done` is told when a partition may be due again. `is_old_source` tells whether all linked
-    source nodes run release 0.1.0, which answers no queries. `is_linked` tells whether any route
-    to the source works, even one without queries.
+    `on_done` is told when a partition may be due again. `is_linked` tells whether any route to the
+    source works, even one without queries.
     """
 
     def __init__(
         self,
         context: TaskContext,
         on_done: Callable[[Partition], None],
-        is_old_source: Callable[[], bool],
         is_linked: Callable[[], bool],
     ) -> None:
         self._context = context
         self._inspector = context.inspector
         self._on_done = on_done
-        self._is_old_source = is_old_source
         self._is_linked = is_linked
         self._tries: WeakKeyDictionary[Partition, int] = WeakKeyDictionary()
         self._created_ms = wall_ms()
@@ -171,7 +168,7 @@ class StartFinder:
             return await self._after_position(partition, position, bounds)
         is_local = topic.has_records and not topic.is_ours
         if (is_local or bounds.high_watermark > 0) and (
-            outcome := await self._context.find_takeover(partition, bounds, self._is_old_source)
+            outcome := await self._context.find_takeover(partition, bounds)
         ):
             return outcome
         if is_local or topic.rule.at == AT_EARLIEST or await self._has_records(partition, 0):

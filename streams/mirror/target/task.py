@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -13,7 +13,6 @@ from connectors.timing import ROUND_ERRORS, Wakeup, now_s
 from schemas.errors import LogError
 from streams.mirror.model.marks import Loop, loop_text, standby_text
 from streams.mirror.model.problems import Cause, Problem
-from streams.mirror.positions.records import Position
 from streams.mirror.protocol.messages import Listing
 from streams.mirror.rules.naming import target_name
 from streams.mirror.rules.rule import Rule
@@ -70,11 +69,8 @@ class MirrorTask:
         self._resumed_ms: dict[str, int] = {}  # by rule: one that is read again decides nothing
         self._targets: dict[MirroredTopic, tuple[str, bool]] = {}  # last `target_id`, `is_ours`
         self._returned: dict[str, MirroredTopic] = {}  # their records came from this cluster
-        self._old_rules: list[Rule] = []
         self._held: list[str] = []  # source topics that have a copy here, but no rule
-        self._ownership = TopicOwnership(
-            context.log, context.marks, source, self._source_ids, self._old_positions
-        )
+        self._ownership = TopicOwnership(context.log, context.marks, source, self._source_ids)
         self._conflicts = Conflicts(context.log, settings, context.rule_store, source)
         self._provisioner = Provisioner(
             context.log,
@@ -117,7 +113,6 @@ class MirrorTask:
     def on_rules(self) -> None:
         """Follow a change of the region's rules, whether or not the source is reachable."""
         rules = self.context.rules.of(self.source)
-        self._release_partitions()
         if rules != self.rules or not self._has_rules:
             self.rules, self._has_rules, self.asked_s = rules, True, now_s()
             for upstream in self.router.upstreams:
@@ -147,11 +142,10 @@ class MirrorTask:
         return [self.partitions[tp] for tp in tps if tp in self.partitions]
 
     def _ask_for_topics(self, upstream: Upstream) -> None:
-        lines = upstream.patterns
-        acls = {line for rule in self.rules if rule.follow_acls for line in lines(rule)}
+        acls = {str(rule.pattern) for rule in self.rules if rule.follow_acls}
         # A fallback may not be allowed to see the source's ACLs; those that were set stay.
         upstream.ask(
-            topics=sorted({line for r in (*self.rules, *self._old_rules) for line in lines(r)}),
+            topics=sorted({str(rule.pattern) for rule in self.rules}),
             acls=[] if upstream.node.is_fallback and not upstream.node.is_direct else sorted(acls),
             held=self._held,
         )
@@ -221,21 +215,9 @@ class MirrorTask:
             if _request_options(rule) != _request_options(old):
                 partition.rewind()
 
-    def _release_partitions(self) -> None:
-        """A command's rule lets a node of release 0.2.0 copy a share that we have taken over."""
-        if self.context.workload.roster.old_nodes:
-            for tp, partition in [*self.partitions.items()]:
-                if not self.owns(*tp):
-                    self.copier.remove(partition)
-
     def _source_ids(self, topic: MirroredTopic) -> set[str]:
         starts = (p.decision or p.valid_position for p in self._partitions_of(topic))
         return {start.topic_id for start in starts if start is not None}
-
-    async def _old_positions(self) -> Mapping[TopicPartition, Position]:
-        if not self.context.workload.roster.old_nodes:
-            return {}
-        return (await self.context.stores.of(self.source).read()).positions
 
     async def _keep_provisioning(self) -> None:
         loop_free: set[MirroredTopic] = set()
@@ -289,20 +271,12 @@ class MirrorTask:
             looping = {name for name, topic in self.topics.items() if topic.loop}
             await self._ownership.release(looping, self.context.workload.roster)
 
-    def _list_old_rules(self) -> None:
-        """Have the topics of old processes listed too, to show partitions that nobody copies."""
-        if (old_rules := self.context.workload.roster.old_rules(self.source)) != self._old_rules:
-            self._old_rules = old_rules
-            for upstream in self.router.upstreams:
-                self._ask_for_topics(upstream)
-
     async def _take_partitions(self) -> None:
         """Begin to mirror the partitions that are ours; raises LogError."""
         workload = self.context.workload
         counts = {name: topic.source.info.partition_count for name, topic in self.topics.items()}
         await workload.register(self.source, counts)
         self._conflicts.note(self.topics.values(), workload.roster)
-        self._list_old_rules()
         for name, topic in self.topics.items():
             for number in range(min(counts.get(name, 0), topic.source.info.partition_count)):
                 tp = (name, number)

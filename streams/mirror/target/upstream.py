@@ -26,7 +26,7 @@ from streams.mirror.protocol.messages import (
 )
 from streams.mirror.protocol.units import Range, UnitReader
 from streams.mirror.registry.schema_translator import SchemaTranslator
-from streams.mirror.rules.rule import PRIORITIES, Rule
+from streams.mirror.rules.rule import PRIORITIES
 from streams.mirror.target.partition import Partition, Phase
 from transport.amst.traffic import Traffic
 
@@ -70,9 +70,6 @@ class Upstream:
         sent_up: For those that were `up` without warnings then, what else that word depended on.
     """
 
-    is_legacy = False
-    group_receiver: Callable[..., GroupReceiver] = GroupReceiver
-
     def __init__(
         self,
         node: SourceNode,
@@ -93,7 +90,7 @@ class Upstream:
         self.sent_up: dict[TopicPartition, object] = {}
         self._send = send
         self._task = task
-        self.groups = self.group_receiver(groups, node, lambda message: self.ask(**message))
+        self.groups = GroupReceiver(groups, node, lambda message: self.ask(**message))
         self.schemas = schemas
         self._readers = {traffic: UnitReader(node.capabilities) for traffic in PRIORITIES.values()}
         self._untranslated: asyncio.Queue[tuple[Partition, Range]] = asyncio.Queue()
@@ -105,21 +102,9 @@ class Upstream:
         """Whether it has answered recently."""
         return self.heard_s is not None and now_s() - self.heard_s <= FRESH_S
 
-    def affinity(self, _tp: TopicPartition, /) -> int:
-        """Return how much it is preferred for a partition, before hashing decides."""
-        return 0
-
-    def patterns(self, rule: Rule) -> list[str]:
-        """Return what to ask for, so that it lists a rule's topics."""
-        return [str(rule.pattern)]
-
     def forget_report(self, partition: Partition) -> None:
         """Drop the report on a partition's earlier request."""
         self.reports.pop(partition.tp, None)
-
-    def send_states(self, states: list[Record]) -> None:
-        """Send `MirrorState` records."""
-        self.ask(states=states)
 
     def ask(self, **fields: Any) -> None:
         """Send a `MirrorRequest`. A broken link ends `run`, not the caller."""

@@ -41,7 +41,7 @@ class Conflicts:
         for topic in topics:
             copiers = roster.copiers(self._source, topic.name)
             texts = (copiers.conflict, excluded.get(topic.rule.topic), *rivals)
-            topic.conflicts, topic.has_old_copier = (*filter(None, texts),), bool(copiers.keeping)
+            topic.conflicts = (*filter(None, texts),)
 
     async def look_for_rivals(self) -> None:
         """A file with other sources has another group, but the same claims in `dwcp.mirror`."""

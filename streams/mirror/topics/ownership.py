@@ -1,10 +1,10 @@
 """Decides whose each target topic is, before anything is done to it; see `model.marks`."""
 
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
-from connectors.log import Log, TopicPartition
+from connectors.log import Log
 from connectors.timing import now_s, wall_ms
 from connectors.topic_ids import may_be_same
 from schemas.errors import LogError
@@ -20,7 +20,6 @@ from streams.mirror.model.marks import (
     yields_first,
 )
 from streams.mirror.model.seams import Reversal
-from streams.mirror.positions.records import Position
 from streams.mirror.rules.naming import target_name
 from streams.mirror.sharing.roster import Roster
 from streams.mirror.topics.mark_store import MarkStore
@@ -35,7 +34,6 @@ class TopicOwnership:
     Args:
         source_ids: Returns the ids of the source topics in which this node has a position, or a
             decision, for a mirror topic.
-        old_positions: Returns all stored positions, if nodes that mark no topic share the work.
     """
 
     def __init__(
@@ -44,14 +42,12 @@ class TopicOwnership:
         store: MarkStore,
         source: str,
         source_ids: Callable[[MirroredTopic], Collection[str]],
-        old_positions: Callable[[], Awaitable[Mapping[TopicPartition, Position]]],
     ) -> None:
         self.saved_settings = store.saved_settings
         self._log = log_
         self._rules = store.rules
         self._source = source
         self._source_ids = source_ids
-        self._old_positions = old_positions
         self._store = store
         self._cluster_id = ""
         self._rings: dict[MirroredTopic, float] = {}  # when each was first seen
@@ -128,11 +124,11 @@ class TopicOwnership:
         missing = [topic for topic in topics if topic.target is None]
         vacant = {*missing, *unwritten}
         refusals = await self._returning(missing)
-        filled = await self._filled_by_others([t for t in topics if t not in vacant])
+        await self._read_new_marks(topic for topic in topics if topic not in vacant)
         claims = []
         for topic in topics:
             topic.marked_for = self._rival(topic)
-            if topic not in vacant and (self.is_known(topic) or topic in filled):
+            if topic not in vacant and self.is_known(topic):
                 claims.append(topic)
             elif topic.marked_for and (
                 topic in vacant or topic.marked_for == self._rules.renamed_from(topic.target_name)
@@ -177,14 +173,10 @@ class TopicOwnership:
         mark = self._store.marks.get(topic.target_name, topic.source_ref)
         return topic.target is not None or bool(mark and mark.target_id)
 
-    async def _filled_by_others(self, topics: Sequence[MirroredTopic]) -> set[MirroredTopic]:
+    async def _read_new_marks(self, filled: Iterable[MirroredTopic]) -> None:
         """Another node may have created and filled a topic since the marks were last read."""
-        if all(map(self.is_known, topics)):
-            return set()
-        await self._store.refresh()
-        positions = await self._old_positions()
-        placed = {(name, position.target_id) for (name, _), position in positions.items()}
-        return {topic for topic in topics if (topic.name, topic.target_id) in placed}
+        if not all(map(self.is_known, filled)):
+            await self._store.refresh()
 
     def _mark(self, topic: MirroredTopic) -> dict[str, Any]:
         """Return the setting that brings a topic's mark up to date."""

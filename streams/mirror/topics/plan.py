@@ -73,7 +73,7 @@ class TargetTopic(NamedTuple):
         description: None if there is no such topic.
         is_ours: It is the rule's mirror topic; see `marks`.
         has_records: It has ever held one, or that is not known.
-        is_shared: Another rule, or an older release, follows settings for it and would undo ours.
+        is_shared: Another rule follows settings for it and would undo ours.
         tried: Settings with their values that Kafka has refused; `refused` if that was recently.
         acls: Its literal ACLs; None leaves them alone.
         copied_acls: Those that an earlier plan added, and a later one may revoke.

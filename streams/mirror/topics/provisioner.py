@@ -195,7 +195,7 @@ class Provisioner:
                 self._fail([topic], TopicMismatchError(refusals[topic]))
             elif topic.is_ours or target.description is None:
                 topic.is_provisioned &= topic not in strangers
-                is_shared = topic.marked_for is not None or topic.has_old_copier
+                is_shared = topic.marked_for is not None
                 ours[topic] = target._replace(is_ours=topic.is_ours, is_shared=is_shared)
             else:
                 topic.target, topic.is_provisioned = target.description.info, not topic.rule.paused

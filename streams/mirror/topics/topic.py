@@ -44,7 +44,6 @@ class MirroredTopic:
         followed_acls: Those that the mirror topic was last given.
         acl_error: Why its optional ACLs could not be set.
         conflicts: How other files, or a command, disagree with this file about the topic.
-        has_old_copier: A process of release 0.2.0 copies some of its partitions.
         reversal: The one that has made the present target topic a mirror topic.
     """
 
@@ -69,7 +68,6 @@ class MirroredTopic:
     followed_acls: frozenset[TopicAcl] | None = None
     acl_error: str = ""
     conflicts: tuple[str, ...] = ()
-    has_old_copier: bool = False
     reversal: Reversal | None = None
 
     @property

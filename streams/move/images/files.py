@@ -38,22 +38,22 @@ def hash_place(update: Callable[[bytes], None], start: int, size_bytes: int) -> 
     update(b"hole %d %d" % (start, size_bytes))
 
 
-def check_target(path: Path, disk_bytes: int, *, in_place: bool = False) -> None:
+def check_target(path: Path, disk_bytes: int) -> None:
     """Raise `MoveError` or `OSError` unless an image can arrive here. Nothing is changed."""
     if path.is_dir():
         raise MoveError(f"{path} is a folder")
     if path.exists() and not path.is_file():
         raise MoveError(f"{path} is not a file")
     folder = next(parent for parent in path.parents if parent.exists())
-    if not in_place and not (folder.is_dir() and os.access(folder, os.W_OK)):
+    if not (folder.is_dir() and os.access(folder, os.W_OK)):
         raise MoveError(f"{folder} is no folder that the node may write")
-    half_path = path if in_place else _half_path(path)
+    half_path = _half_path(path)
     free = shutil.disk_usage(folder).free
     if half_path.is_file():
         free += half_path.stat().st_blocks * _BLOCK_BYTES
     if disk_bytes > free:
         raise MoveError(f"{path.name} needs {disk_bytes:,} bytes, {free:,} are free in {folder}")
-    if path.exists() and not in_place:
+    if path.exists():
         with path.open("rb") as old:
             locks.require_unused(old.fileno(), path)
 
@@ -63,14 +63,13 @@ class SourceImage:
 
     Args:
         path: The file.
-        may_change: Whether somebody may write to it meanwhile: then it is moved once more later.
 
     Attributes:
         size_bytes: Its size.
         disk_bytes: What of it takes room on the disk: holes do not.
     """
 
-    def __init__(self, path: Path, *, may_change: bool = False) -> None:
+    def __init__(self, path: Path) -> None:
         if not path.is_file():
             raise MoveError(f"{path} is not a file")
         try:
@@ -78,7 +77,6 @@ class SourceImage:
         except OSError as error:
             raise MoveError(f"{path}: {error.strerror}") from error
         self._path = path
-        self._may_change = may_change
         self._before = self._stamp()
         found = os.fstat(self._file.fileno())
         self.size_bytes = found.st_size
@@ -115,7 +113,7 @@ class SourceImage:
         self._file.close()
 
     def _require_unchanged(self) -> None:
-        if self._stamp() != self._before and not self._may_change:
+        if self._stamp() != self._before:
             raise MoveError(f"{self._path} changed while it was read: stop what writes to it")
 
     def _stamp(self) -> tuple[int, int]:
@@ -130,29 +128,23 @@ class HalfImage:
         path: Its final name; an older copy there is what the source compares with.
         size_bytes: Its size.
         disk_bytes: Room that it takes.
-        disk: Descriptor of a waiting QEMU's disk, to write in place. It is duplicated.
 
     Attributes:
         next_index: The extent that comes next.
         count: How many there are.
     """
 
-    def __init__(
-        self, path: Path, size_bytes: int, disk_bytes: int, *, disk: int | None = None
-    ) -> None:
-        in_place = disk is not None
+    def __init__(self, path: Path, size_bytes: int, disk_bytes: int) -> None:
         self._path, self._size = path, size_bytes
-        self._half_path = path if in_place else _half_path(path)
-        if in_place and (not path.is_file() or path.stat().st_size != size_bytes):
-            raise MoveError(f"{path} must exist and have {size_bytes:,} bytes")
+        self._half_path = _half_path(path)
         self.next_index = 0
         self.count = extent_count(size_bytes)
         try:
-            check_target(path, disk_bytes, in_place=in_place)
+            check_target(path, disk_bytes)
             path.parent.mkdir(parents=True, exist_ok=True)
-            has_old = path.exists() and not in_place
+            has_old = path.exists()
             flags = os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW
-            self._half = os.open(self._half_path, flags, 0o600) if disk is None else os.dup(disk)
+            self._half = os.open(self._half_path, flags, 0o600)
             self._old = os.open(path, os.O_RDONLY) if has_old else None
         except OSError as error:
             raise MoveError(f"{error.filename}: {error.strerror}") from error
@@ -207,25 +199,22 @@ class HalfImage:
             MoveError: It is not what was sent; all of it is fetched again next time.
         """
         if self._sum.digest() != sha256:
-            if self._half_path != self._path:
-                self._half_path.unlink()
+            self._half_path.unlink()
             raise MoveError(f"{self._path.name} failed its checksum: move it again")
         try:
             os.ftruncate(self._half, self._size)
             if self._old is not None:
                 os.fchmod(self._half, stat.S_IMODE(os.fstat(self._old).st_mode))
             os.fsync(self._half)
-            if self._half_path != self._path:
-                self._replace_old()
+            self._replace_old()
         except OSError as error:
             raise MoveError(f"{self._path}: {error.strerror}") from error
 
     def close(self) -> None:
         """Close the files; what is half there stays for the next try."""
-        if self._half_path != self._path:
-            with contextlib.suppress(OSError):  # a finished image has its own name by now
-                if self._half_path.stat().st_size == 0:
-                    self._half_path.unlink()
+        with contextlib.suppress(OSError):  # a finished image has its own name by now
+            if self._half_path.stat().st_size == 0:
+                self._half_path.unlink()
         os.close(self._half)
         if self._old is not None:
             os.close(self._old)
@@ -242,8 +231,7 @@ class HalfImage:
     def _store(self, start: int, content: bytes) -> None:
         """Write an extent over what an earlier try has left, with holes for its pages of zeros."""
         before = read_unless_hole(self._half, start, len(content))
-        is_ours = self._half_path != self._path  # a guest's disk may be preallocated on purpose
-        if is_ours and before and before != content and punch_hole(self._half, start, len(before)):
+        if before and before != content and punch_hole(self._half, start, len(before)):
             before = b""
         for at, end in changed_runs(content, before):
             write_all(self._half, content[at:end], start + at)

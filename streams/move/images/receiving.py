@@ -67,9 +67,7 @@ class Halves:
         """Return the path of an image or a monitor; see `path_below`."""
         return path_below(self.folder, name)
 
-    async def open(
-        self, begin: Record, incoming: Incoming, disk: int | None = None
-    ) -> tuple[Path, HalfImage]:
+    async def open(self, begin: Record, incoming: Incoming) -> tuple[Path, HalfImage]:
         """Return an image, as far as it is here; `leave` gives it back.
 
         Raises:
@@ -88,8 +86,7 @@ class Halves:
                 half = None
             if half is None:
                 sizes = begin["size_bytes"], begin["disk_bytes"]
-                make = partial(HalfImage, path, *sizes, disk=disk)
-                half = await in_thread(make)
+                half = await in_thread(HalfImage, path, *sizes)
         except BaseException:
             del self._busy[path]
             raise
@@ -113,14 +110,11 @@ class Halves:
             self._left.popitem()[1][1].close()
 
 
-async def receive_image(
-    halves: Halves, begin: Record, incoming: Incoming, answer: Answer, disk: int | None = None
-) -> None:
-    """Write an image, until it is whole or nothing more comes. For `disk`, see `HalfImage`."""
+async def receive_image(halves: Halves, begin: Record, incoming: Incoming, answer: Answer) -> None:
+    """Write an image, until it is whole or nothing more comes."""
     if begin["size_bytes"] < 0:
         raise InvalidChangeError("size_bytes", begin["size_bytes"], "send 0 or more")
-    is_disk = disk is not None
-    path, half = await halves.open(begin, incoming, disk)
+    path, half = await halves.open(begin, incoming)
     is_over = True
     try:
         while True:
@@ -128,15 +122,13 @@ async def receive_image(
             for index in range(first, min(half.next_index + AHEAD, half.count)):
                 answer(index=index, held=await in_thread(half.hashes, index))
             unit = await incoming.units.get()
-            if is_disk and incoming.is_left:  # a guest's move does not resume
-                return
             if unit is None or unit["kind"] == "abort":
                 # `end` only follows an extent, so a move that lacks nothing else begins anew.
                 is_over = unit is not None or half.next_index == half.count
                 return
             if unit["kind"] == "end":
                 await in_thread(half.finish, unit["body"])
-                answer(is_done=True, held=b"" if is_disk else await in_thread(_receipt, path))
+                answer(is_done=True, held=await in_thread(_receipt, path))
                 return
             if unit["index"] != half.next_index:
                 raise MoveError(f"extent {unit['index']} came, not {half.next_index}")
@@ -151,6 +143,6 @@ async def receive_image(
 
 def _receipt(path: Path) -> bytes:
     missing = missing_backing_file(path)
-    if missing is not None:  # a source before 0.5.0 does not show it
+    if missing is not None:
         log.warning("move.backing_file_missing", path=str(path), backing_file=missing)
     return to_body(Receipt(missing_backing_file=missing))

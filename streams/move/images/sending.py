@@ -15,7 +15,7 @@ from schemas.registry import Record
 from streams.move import status
 from streams.move.host.tasks import in_thread
 from streams.move.images.files import SourceImage, hash_place, hash_zeros
-from streams.move.link.session import DISK_SILENT_S, Conversation, LinkBrokeError, MoveLink
+from streams.move.link.session import Conversation, LinkBrokeError, MoveLink
 from streams.move.model.messages import Receipt, from_body
 from streams.move.model.outbox import Outbox
 from streams.move.model.pages import EXTENT_BYTES, SeenPages, encode_extent, extent_count
@@ -38,13 +38,11 @@ class SendingMove:
     Args:
         move: Told of the progress.
         image: What is sent.
-        is_disk: It is a guest's, which an older target writes in place.
     """
 
-    def __init__(self, move: MoveStatus, image: SourceImage, *, is_disk: bool = False) -> None:
+    def __init__(self, move: MoveStatus, image: SourceImage) -> None:
         self._move = move
         self._image = image
-        self._is_disk = is_disk
         self._seen = SeenPages()
         self._count = extent_count(image.size_bytes)
         self._sums = {0: hashlib.sha256()}  # of all before an extent
@@ -80,7 +78,7 @@ class SendingMove:
         move = self._move
         left_bytes = move.size_bytes - self._read_bytes
         holes_left = max(0, move.size_bytes - self._image.disk_bytes - self._hole_bytes)
-        data_left = max(0, left_bytes - holes_left) if self._link.has_tunnels else left_bytes
+        data_left = max(0, left_bytes - holes_left)
         unsent_bytes = data_left / EXTENT_BYTES * fmean(sent.size_bytes for sent in self._extents)
         seconds = self._link.transfer_s(unsent_bytes + self._link.outbox.waiting_bytes(move.id))
         first = self._extents[0]
@@ -111,11 +109,9 @@ class SendingMove:
         self._next_index = 0
         move.state = status.MOVING
         sizes = {"size_bytes": image.size_bytes, "disk_bytes": image.disk_bytes}
-        kind = "disk" if self._is_disk else "begin"
-        timeout_s = DISK_SILENT_S if self._is_disk else None
-        target.send(kind, path=move.order.destination, **sizes)
+        target.send("begin", path=move.order.destination, **sizes)
         try:
-            receipt = await self._serve(target, timeout_s)
+            receipt = await self._serve(target)
         except LinkBrokeError:
             return False
         except (MoveError, OSError, asyncio.CancelledError) as error:
@@ -125,14 +121,13 @@ class SendingMove:
             target.close()
             self._link = None
             self._extents.clear()
-        if not self._is_disk:
-            move.warnings += self._warnings(receipt)
+        move.warnings += self._warnings(receipt)
         return True
 
-    async def _serve(self, target: Conversation, timeout_s: float | None) -> bytes:
+    async def _serve(self, target: Conversation) -> bytes:
         """Send extents until the target is done, and return its receipt."""
         try:
-            while not (answer := await target.answer(timeout_s))["is_done"]:
+            while not (answer := await target.answer(timeout_s=None))["is_done"]:
                 if answer["index"] >= self._next_index:
                     await self._send_extent(target.link, answer)
                     self.note_progress()
@@ -160,7 +155,7 @@ class SendingMove:
         offset = index * EXTENT_BYTES
         skips = move.options.skip_holes and link.has_skips
         find_hole = partial(self._image.hole_bytes, index, is_hashed=not skips)
-        hole_bytes = await in_thread(find_hole) if link.has_tunnels else 0
+        hole_bytes = await in_thread(find_hole)
         self._hole_bytes += hole_bytes
         if hole_bytes and skips:
             sent_bytes = link.send(move.id, "skip", index=index, size_bytes=hole_bytes)

@@ -40,9 +40,8 @@ class MoveLink:
         transfer_s: Forecasts how long so many more bytes take, while the link is the limit.
         room_bytes: Tells how much the session should be given now.
         is_listed: Tells whether an address under `peers` may lead to the node.
-        has_tunnels: The session has the capability `move-tunnels`.
-        has_lookups: Likewise for `move-lookups`.
-        has_skips: Likewise for `move-skips`.
+        has_lookups: The session has the capability `move-lookups`.
+        has_skips: It has the capability `move-skips`.
     """
 
     def __init__(self, node: str, submit: Callable[[bytes], None]) -> None:
@@ -50,7 +49,6 @@ class MoveLink:
         self.transfer_s: Callable[[float], float | None] = lambda _: None
         self.room_bytes: Callable[[], int] = lambda: MOVE_UNIT_BYTES_MAX
         self.is_listed: Callable[[], bool] = lambda: True
-        self.has_tunnels = True
         self.has_lookups = True
         self.has_skips = True
         self.outbox = Outbox()
@@ -98,7 +96,7 @@ class MoveLink:
     def _fill(self) -> None:
         while self.outbox and (room_bytes := self.room_bytes()) > 0:
             part_bytes = max(room_bytes, _PART_BYTES_MIN)
-            self._submit(self.outbox.take(part_bytes if self.has_tunnels else MOVE_UNIT_BYTES_MAX))
+            self._submit(self.outbox.take(part_bytes))
         if self._refill is not None:
             self._refill.cancel()
         if self.outbox:

@@ -13,9 +13,6 @@ from pydantic import BaseModel
 from schemas.errors import MoveError
 
 SHARE_OR_COPY: Final = "put it on shared storage, or give the waiting QEMU a file in move.folder"
-SHARE_OR_UPGRADE: Final = (
-    "put it on shared storage, or as a raw file in move.folder at both ends, or upgrade both nodes"
-)
 _RAW: Final = ("raw", "file")  # the second where QEMU was given no format
 _FILE_DRIVERS: Final = ("file", "host_device", "host_cdrom")
 _NETWORK_DRIVERS: Final = ("gluster", "http", "https", "iscsi", "iser", "nbd", "nfs", "rbd", "ssh")

@@ -44,8 +44,6 @@ class Binding:
             return True
         if note.node_has_lookups or link.has_lookups or link.node != note.target.node:
             return False
-        if not link.has_tunnels:  # before 0.5.0, a target kept no notes
-            return True
         return await _has_arrival_note(link, self._move.id)
 
     def rule_out(self, link: MoveLink) -> None:

@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -23,11 +22,10 @@ from streams.move.model.disks import Survey, parse_disks
 from streams.move.model.messages import BLOCK_BYTES, Handover, Resumed, from_body, to_body
 from streams.move.model.phases import Event, Phase, advance
 from streams.move.source.binding import Binding
-from streams.move.source.legacy import LegacyRoute
 from streams.move.source.memory import MemoryCopy, is_running
 from streams.move.source.mirrors import Mirrors
 from streams.move.source.progress import Progress
-from streams.move.source.route import Route, TunnelRoute
+from streams.move.source.route import Route
 from streams.move.source.undo import undo
 from streams.move.source.withdrawal import withdraw
 from streams.move.status import MoveStatus
@@ -101,30 +99,21 @@ class Departure:
         if advance(self.phase, Event.LINK_BROKE) is Phase.UNDO:
             raise LinkBrokeError("the link broke while the guest was paused")
 
-    @contextlib.contextmanager
-    def _route(self, link: MoveLink) -> Iterator[Route]:
+    def _open_route(self, link: MoveLink) -> Route:
         self._binding.bind(link)
-        if link.has_tunnels:
-            tunnel = Tunnel(self._move)
-            self._tasks.start(tunnel.run(link, self._reconnect))
-            yield TunnelRoute(self._move, self.path, tunnel, self._mirrors, self._journal)
-            return
-        with contextlib.closing(Conversation(link, self._move.id)) as target:
-            try:
-                yield LegacyRoute(self._move, target)
-            except BaseException as error:
-                target.abort(str(error))
-                raise
+        tunnel = Tunnel(self._move)
+        self._tasks.start(tunnel.run(link, self._reconnect))
+        return Route(self._move, self.path, tunnel, self._mirrors, self._journal)
 
     async def _give_away(self) -> None:
         if self._is_restarted:
             raise MoveError("this node was restarted")
-        with self._route(await self._sessions.reach(self._move)) as route:
-            await self._tasks.run(self._copy(route))
-            # In this task and without a wait, so that no cancel is under way once it is written.
-            if not self._move.options.dry_run:
-                self._journal.record(is_given=True)
-                self._advance(Event.FINISHED)
+        route = self._open_route(await self._sessions.reach(self._move))
+        await self._tasks.run(self._copy(route))
+        # In this task and without a wait, so that no cancel is under way once it is written.
+        if not self._move.options.dry_run:
+            self._journal.record(is_given=True)
+            self._advance(Event.FINISHED)
 
     async def _copy(self, route: Route) -> None:
         self._move.state = status.MOVING
@@ -145,14 +134,14 @@ class Departure:
     async def _check(self, route: Route) -> Survey:
         Socket.MEMORY_OUT.require_room(self.path)
         async with monitor(self.path) as qemu:
-            runs = await is_running(qemu)
+            await is_running(qemu)  # refuses a guest in another migration
             if blockers := (await qemu.migration()).blockers:
                 raise MoveError(f"QEMU cannot migrate this guest: {'; '.join(blockers)}")
             self._image_names = await _image_names(qemu)
             ours = await survey_qemu(qemu, self._folder)
         if not self._move.options.dry_run:
             self._journal.record()
-        disk_bytes = await route.agree(ours, is_running=runs)
+        disk_bytes = await route.agree(ours)
         self._move.size_bytes = disk_bytes + (ours.memory_bytes or 0)
         return ours
 
@@ -179,7 +168,7 @@ class Departure:
             self._require_patience()
         await route.finish_disks(qemu)
         await memory.finish()
-        await route.finish(was_running=self._journal.note.was_running)
+        await route.finish()
         if await qemu.run_state() != "postmigrate":
             raise MoveError("QEMU took the guest back")
         if await _image_names(qemu) != self._image_names:
@@ -239,11 +228,9 @@ class Departure:
         self._journal.record(is_given=False)
 
     def _pause_s(self, reply: bytes) -> float | None:
-        """Measure by our clock alone. An older target does not say when the guest resumed."""
+        """Return how long the guest was paused, measured by our clock alone."""
         note = self._journal.note
-        if not reply and (self._move.breaks or self._is_restarted):
-            return None
-        ago_s = from_body(Resumed, reply).ago_s if reply else 0.0
+        ago_s = from_body(Resumed, reply).ago_s
         if note.stopped_at_s is None or ago_s is None:
             return None
         resumed_at_s = time.time() - ago_s - self._rtt_s / 2

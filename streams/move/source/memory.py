@@ -145,7 +145,7 @@ async def is_running(qemu: Monitor) -> bool:
 
 async def _read_block(stream: socket.socket) -> bytes:
     block = await asyncio.get_running_loop().sock_recv(stream, BLOCK_BYTES)
-    with contextlib.suppress(BlockingIOError):  # an older target counts blocks, so fill each
+    with contextlib.suppress(BlockingIOError):  # full blocks need fewer messages
         while len(block) < BLOCK_BYTES and (more := stream.recv(BLOCK_BYTES - len(block))):
             block += more
     return block

@@ -51,8 +51,6 @@ class Place:
             return True
         if self.order.to != earlier.order.to or not is_named(link, earlier.order.node):
             return False
-        if not link.has_tunnels:  # an older node takes one guest at a time, and few images
-            return True
         is_needed = self.needs(earlier) or earlier.needs(self)
         return is_needed or self.destination == earlier.destination
 

@@ -2,7 +2,6 @@
 
 from contextlib import AbstractContextManager
 from pathlib import Path
-from typing import Protocol
 
 from schemas.errors import MoveError
 from streams.move.host.cpu import feature_names
@@ -11,7 +10,6 @@ from streams.move.host.qmp import Monitor, monitor
 from streams.move.link.tunnel import Tunnel
 from streams.move.model.disks import Cpu, Disk, Survey
 from streams.move.model.messages import Features, Held, Message, Verb, from_body, to_body
-from streams.move.model.window import Window
 from streams.move.source.agreement import Agreement, warn_uncompared_cpu
 from streams.move.source.disk_sender import DiskSender
 from streams.move.source.mirrors import Mirrors
@@ -19,39 +17,8 @@ from streams.move.source.shared_disks import SharedDisks
 from streams.move.status import MoveStatus
 
 
-class Route(Protocol):
-    """A way to one kind of target. The methods come in this order, and raise `MoveError`."""
-
-    window: Window
-
-    async def agree(self, ours: Survey, *, is_running: bool) -> int:
-        """Check that the guest can arrive, and return about how many bytes of disks will move."""
-
-    async def start_disks(self) -> None:
-        """Begin to copy the disks of the running guest."""
-
-    def unblocking(self) -> AbstractContextManager[None]:
-        """Surround a use of the monitor while disks are copied.
-
-        For a reset of the guest and for some commands, QEMU stands still until we have taken the
-        writes that its mirrors have in flight. A silent monitor is the only sign of that.
-        """
-
-    async def settle_disks(self) -> None:
-        """Wait until the target has stored what was sent, so that the pause need not."""
-
-    async def send_memory(self, block: bytes) -> None:
-        """Send a part of QEMU's migration stream."""
-
-    async def finish_disks(self, qemu: Monitor) -> None:
-        """Use the last moment at which the paused guest's QEMU holds its disks."""
-
-    async def finish(self, *, was_running: bool) -> None:
-        """Wait until the target has the whole guest."""
-
-
-class TunnelRoute:
-    """To a node of 0.5.0 or later; see `Route`."""
+class Route:
+    """A guest's way to its target. The methods come in this order, and raise `MoveError`."""
 
     def __init__(
         self, move: MoveStatus, path: Path, tunnel: Tunnel, mirrors: Mirrors, journal: Journal
@@ -64,8 +31,8 @@ class TunnelRoute:
         self._agreement = Agreement(move, tunnel)
         self._shared = SharedDisks(move, path, tunnel, journal)
 
-    async def agree(self, ours: Survey, *, is_running: bool) -> int:  # noqa: ARG002 - either will do
-        """See `Route`."""
+    async def agree(self, ours: Survey) -> int:
+        """Check that the guest can arrive, and return about how many bytes of disks will move."""
         theirs = await self._agreement.reach(ours)
         if ours.cpu is not None:
             await self._require_features(ours.cpu, theirs.cpu)
@@ -73,7 +40,7 @@ class TunnelRoute:
         return sum(copy.disk.data_bytes for copy in self._agreement.copies)
 
     async def start_disks(self) -> None:
-        """See `Route`."""
+        """Begin to copy the disks of the running guest."""
         senders = await self._open(are_distinct=True)
         with self.unblocking():
             async with monitor(self._path) as qemu:
@@ -81,30 +48,34 @@ class TunnelRoute:
                     await self._mirrors.start(qemu, disk, sender)
 
     def unblocking(self) -> AbstractContextManager[None]:
-        """See `Route`."""
+        """Surround a use of the monitor while disks are copied.
+
+        For a reset of the guest and for some commands, QEMU stands still until we have taken the
+        writes that its mirrors have in flight. A silent monitor is the only sign of that.
+        """
         return self._tunnel.overflowing_if_slow()
 
     async def settle_disks(self) -> None:
-        """See `Route`."""
+        """Wait until the target has stored what was sent, so that the pause need not."""
         with self.unblocking():
             await self._shared.note_written()
         await self._mirrors.send_zeros()
         await self._tunnel.ask(Message(Verb.FLUSH))
 
     async def send_memory(self, block: bytes) -> None:
-        """See `Route`."""
+        """Send a part of QEMU's migration stream."""
         await self._tunnel.send(Message(Verb.MEMORY, block))
 
     async def finish_disks(self, qemu: Monitor) -> None:
-        """See `Route`."""
+        """Use the last moment at which the paused guest's QEMU holds its disks."""
         for disk, sender in await self._open(are_distinct=False):
             await self._mirrors.start(qemu, disk, sender)
         await self._mirrors.finish(qemu)
         await self._tunnel.send(Message(Verb.CLOSE))
         await self._shared.open_paused(qemu)
 
-    async def finish(self, *, was_running: bool) -> None:  # noqa: ARG002 - the handover says it
-        """See `Route`."""
+    async def finish(self) -> None:
+        """Wait until the target has the whole guest."""
         await self._agreement.compare_paused()
         await self._shared.compare_paused()
         await self._tunnel.ask(Message(Verb.END))

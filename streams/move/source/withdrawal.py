@@ -42,7 +42,8 @@ async def resume_withdrawal(folder: Path, move_id: str, note: Note, sessions: Se
 
 
 async def _tell_target(move_id: str, binding: Binding) -> None:
-    while (link := await binding.wait()).has_tunnels:
+    while True:
+        link = await binding.wait()
         with (
             contextlib.closing(Conversation(link, move_id)) as target,
             contextlib.suppress(LinkBrokeError),

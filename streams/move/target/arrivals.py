@@ -57,7 +57,6 @@ class Arrivals:
         self._admitted: deque[str] = deque(maxlen=_REMEMBERED_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
         self._errors: dict[str, str] = {}  # for a source that was cut off when they happened
-        self._were_running: dict[str, bool] = {}
         self._resumed_s: dict[str, float | None] = {}
 
     def resume(self) -> None:
@@ -117,10 +116,6 @@ class Arrivals:
 
         self._start(discard(self._stop(move_id)))
 
-    def note_run_state(self, move_id: str, *, was_running: bool) -> None:
-        """Keep what the migration stream said, for a `go` without `Handover`."""
-        _remember(self._were_running, move_id, was_running)
-
     async def go(self, unit: Record, answer: Answer) -> None:
         """Start a loaded guest. Raises `DwcpError` only if it will never run here."""
         move_id = unit["move"]
@@ -128,9 +123,7 @@ class Arrivals:
         _require_id(move_id)
         notes = ArrivalNotes(folder)
         if move_id not in self._resumed_s:
-            was_running = self._were_running.get(move_id, True)
-            if unit["body"]:
-                was_running = from_body(Handover, unit["body"]).was_running
+            was_running = from_body(Handover, unit["body"]).was_running
             path = path_below(folder, unit["path"])
             has_resumed = await take_over(path, notes, move_id, was_running=was_running)
             _remember(self._resumed_s, move_id, time.monotonic() if has_resumed else None)

@@ -33,7 +33,7 @@ class Awaited(NamedTuple):
 
 
 def agreed_rules(assignment: Assignment) -> int:
-    """Return the rules that all state nodes of a region ask for; 0 with an earlier release."""
+    """Return the rules that all state nodes of a region ask for; 0 if none has said."""
     known = (rules for rules, name in MERGE_RULES.items() if name in assignment.capabilities)
     return max(known, default=0)
 
@@ -51,10 +51,8 @@ def awaited_nodes(region: str, assignment: Assignment | None) -> Iterator[Awaite
     """Yield the nodes of our region that are not ready."""
     if assignment is None:
         yield Awaited(region, None, "has not formed its consumer group yet")
-    elif assignment.unready:
+    else:
         yield from (Awaited(region, node, _REASONS[rules]) for node, rules in assignment.unready)
-    elif agreed_rules(assignment) < max(MERGE_RULES):  # such a leader names nobody
-        yield Awaited(region, None, f"has a node that {_REASONS[0]}")
 
 
 def awaited_regions(
@@ -68,9 +66,9 @@ def awaited_regions(
     Args:
         standings: Of all other regions.
         entries: The directory.
-        outdated: Peers whose newest session shows an earlier release. That outweighs an entry,
-            which a rollback leaves as it was.
-        unheard: Peers whose first session may still show that.
+        outdated: Peers whose links are refused for their release. That outweighs an entry, which
+            a rollback leaves as it was.
+        unheard: Peers whose first session may still be refused for that.
     """
     for name, standing in standings.items():
         entry = entries.get(name)

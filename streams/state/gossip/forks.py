@@ -62,7 +62,7 @@ class SharedRecords:
 
 
 class ForkCheck:
-    """One end of a session that has the capability `LAST_RECORDS`."""
+    """Lets each end of a session check that its log has the last records that the other took."""
 
     def __init__(self, exchange: Exchange, log_: Log, port: Port) -> None:
         self.shared = SharedRecords(log_, exchange.region, port.peer)

@@ -26,13 +26,11 @@ class Evidence(NamedTuple):
     Attributes:
         live: Origins that a neighbour receives now, or has more of than we do.
         seen: Origins that were live at some time since this node started.
-        legacy: Peers on a release without the directory; an entry of theirs is out of date.
         met: Regions that this node has had a session with, in either direction.
     """
 
     live: AbstractSet[str] = frozenset()
     seen: AbstractSet[str] = frozenset()
-    legacy: AbstractSet[str] = frozenset()
     met: AbstractSet[str] = frozenset()
 
 
@@ -64,7 +62,7 @@ def standings(
     left = {name for entry in entries.values() for name in entry.left}
     evicted = {name for entry in entries.values() for name in entry.evicted}
     present = connected | evidence.live
-    if connected - (entries.keys() - evidence.legacy):  # some region's links are unknown
+    if connected - entries.keys():  # some region's links are unknown
         present |= evidence.seen - left - evicted
 
     def standing(name: str) -> Standing:
@@ -72,7 +70,7 @@ def standings(
             return Standing(peers.known[name].state)
         if name not in present:
             return Standing.EVICTED if name in evicted - left else Standing.LEFT
-        if name in entries and not entries[name].is_replicated and name not in evidence.legacy:
+        if name in entries and not entries[name].is_replicated:
             return Standing.NOT_REPLICATED
         return Standing.ACTIVE
 

@@ -25,7 +25,6 @@ class Kind(enum.IntEnum):
     LINK = enum.auto()  # the origin sends it
     KAFKA = enum.auto()  # we read the origin's cluster
     FORWARDED = enum.auto()  # a neighbour sends its copy
-    POLLED = enum.auto()  # likewise, but its release has only `RelayRequest`
 
 
 class Offer(NamedTuple):
@@ -111,12 +110,10 @@ class Route:
         """Return for how long the chosen route has brought nothing."""
         return now_s - max(self._progress_s, self._chosen_s)
 
-    def path(self, origin: str, now_s: float) -> tuple[str, ...]:
+    def path(self, now_s: float) -> tuple[str, ...]:
         """Return the regions that new records pass on their way here; empty if none arrive."""
         if self.chosen is None or self.refusal or self.stalled_s(now_s) >= DOWN_S:
             return ()
-        if self.chosen.kind is Kind.POLLED and now_s - self._progress_s < DOWN_S:
-            return origin, self.chosen.via
         return self.chosen.path
 
     def _choose(self, current: Offer | None, offers: Sequence[Offer], now_s: float) -> Offer | None:

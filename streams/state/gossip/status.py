@@ -76,8 +76,8 @@ def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginR
         return OriginRoute(origin, "down", reason=Reason(fork, kind=ProblemKind.LOG_FORKED))
     if blocked := exchange.transfers.blocked(*key):
         return OriginRoute(origin, "down", reason=Reason(blocked.text, blocked.remedy))
-    if route and route.chosen and (path := route.path(origin, now_s)):
-        kind = min(route.chosen.kind, Kind.FORWARDED).name.lower()
+    if route and route.chosen and (path := route.path(now_s)):
+        kind = route.chosen.kind.name.lower()
         reason = _silence(exchange, key, HELD_BACK_S)
         return OriginRoute(
             origin, "down" if reason else "up", kind, (*path, exchange.region), reason
@@ -86,8 +86,8 @@ def _route_of(exchange: Exchange, key: OriginPartition, now_s: float) -> OriginR
 
 
 def writes_marks(exchange: Exchange, origin: str) -> bool:
-    """Tell whether an origin is known to write time marks; release 0.1.0 does not."""
-    return origin in exchange.directory.entries and origin not in exchange.legacy
+    """Tell whether an origin writes time marks, as every release with a directory entry does."""
+    return origin in exchange.directory.entries
 
 
 def silence(exchange: Exchange, key: OriginPartition) -> str:
@@ -102,7 +102,7 @@ def _silence(exchange: Exchange, key: OriginPartition, limit_s: float) -> Reason
     marks of time stop, and that shows over any number of hops.
     """
     now_s, origin, route = time.monotonic(), key.origin, exchange.routes.get(key)
-    if route is None or route.chosen is None or not route.path(origin, now_s):
+    if route is None or route.chosen is None or not route.path(now_s):
         return None
     # A Kafka that is read while its nodes are down gets no marks.
     is_marking = writes_marks(exchange, origin) and route.chosen.kind is not Kind.KAFKA

@@ -25,7 +25,6 @@ class Obstacle(enum.Enum):
     WITHHELD = "may not hold some of these changes (residency.key_spaces)"
     RESTRICTED = "may not pass on some of these changes (its residency.key_spaces)"
     PRIVATE = "may not pass on these changes (state.replicated of their region)"
-    OUTDATED = "holds back changes under merge rules 2 until this region is upgraded"
 
 
 class Policy(NamedTuple):
@@ -88,8 +87,6 @@ class Subscription:
         position: The next offset of our replica topic to look at.
         obstacle: Set when it cannot go on.
         last: The neighbour's last record, if it names one, until ours has been compared with it.
-        reads_switches: False for a release that would pause all origins at a switch of rules.
-        takes_previews: See `records.previews`.
         is_forked: Our latest copy at the offset of `last` is another record.
     """
 
@@ -100,8 +97,6 @@ class Subscription:
     position: int = 0
     obstacle: Obstacle | None = None
     last: LastRecord | None = None
-    reads_switches: bool = True
-    takes_previews: bool = False
     is_forked: bool = False
 
     @property
@@ -109,9 +104,7 @@ class Subscription:
         """The offset of the origin's log from which copies have to be looked at."""
         if self.last:
             return min(self.offset, self.last.offset)
-        if self.takes_previews:  # which stand before their change
-            return max(0, self.offset - 1)
-        return self.offset
+        return max(0, self.offset - 1)  # previews stand before their change
 
     def take(self, copies: Iterable[Copied], end: int, policy: Policy) -> RecordRange:
         """Return what follows without a hole, of the origin's copies before our offset `end`."""
@@ -128,8 +121,6 @@ class Subscription:
                 self.obstacle = Obstacle.FORKED
             elif copy.covers_from > self.offset:
                 self.obstacle = Obstacle.MISSING
-            elif not self.reads_switches and copy.record.value == SWITCH:
-                self.obstacle = Obstacle.OUTDATED
             elif obstacle := policy.obstacle(copy.record):
                 self.obstacle = obstacle
             if self.obstacle is not None:
@@ -141,17 +132,9 @@ class Subscription:
         return RecordRange(self.alias, first, self.offset, records)
 
     def _is_next_preview(self, copy: Copied) -> bool:
-        if copy.record.offset != PREVIEW_OFFSET or not self.takes_previews or self.is_forked:
+        if copy.record.offset != PREVIEW_OFFSET or self.is_forked:
             return False
         return copy.covers_from <= self.offset and is_wanted(copy.record, self.offset)
-
-
-def before_switch(part: RecordRange) -> RecordRange:
-    """Return a range up to its switch of merge rules; the same object if it has none."""
-    for index, record in enumerate(part.records):
-        if record.value == SWITCH:
-            return part._replace(to_offset=record.offset, records=part.records[:index])
-    return part
 
 
 def by_origin(records: Iterable[LogRecord]) -> dict[str, list[Copied]]:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection
 from collections.abc import Set as AbstractSet
 from typing import Final
 
-from schemas.errors import DwcpError, LinkClosedError, MalformedMessageError, OutdatedPeerError
+from schemas.errors import LinkClosedError, MalformedMessageError
 from streams.state.crdt.partition import BUCKET_COUNT
 from streams.state.crdt.store import Digest
 from streams.state.records.previews import PackedPreview
@@ -17,7 +17,7 @@ from streams.state.repair.progress import Blocked, Cause, Progress
 from streams.state.repair.rulebook import Terms
 from streams.state.repair.share import Share
 from streams.state.repair.transfer import StateTransfers
-from transport.messages import PREVIEWS, REFILLS, RULES_SWITCH
+from transport.messages import REFILLS
 from transport.session.events import BucketWanted
 
 PATIENCE: Final = 5  # heartbeats: what is on its way arrives meanwhile
@@ -31,8 +31,6 @@ class StateGiver:
         peer: The taker's region.
         capabilities: Of the session.
         submit: Queues a unit.
-        on_unreadable: Told of each partition that is withheld because the peer cannot read merge
-            rules 2. Such a bucket would end the session, and with it the mirror's.
     """
 
     def __init__(
@@ -41,7 +39,6 @@ class StateGiver:
         peer: str,
         capabilities: AbstractSet[str],
         submit: Callable[[bytes], None],
-        on_unreadable: Callable[[int, DwcpError], None],
     ) -> None:
         self._all = transfers
         self._partitions = transfers.partitions
@@ -49,7 +46,6 @@ class StateGiver:
         self._capabilities = capabilities
         self._has_parcels = PARCELS in capabilities
         self._submit = submit
-        self._on_unreadable = on_unreadable
         self._orders: asyncio.Queue[Order] = asyncio.Queue()
         self._progress: dict[int, Progress] = {}
         self._starts: dict[tuple[int, str], int] = {}  # these three: by partition and origin
@@ -69,7 +65,7 @@ class StateGiver:
     def offer(self, partition: int, origin: str, start: int) -> None:
         """Say that what stands before an offset of a region's log can be had as state only."""
         self._starts[partition, origin] = start
-        if self._withholds(partition) or origin in self._terms(partition).private:
+        if origin in self._terms(partition).private:
             return
         if (blocked := self.refusal(partition)) and blocked.cause is Cause.OLDER_PEER:
             return
@@ -128,7 +124,7 @@ class StateGiver:
                     self._progress.pop(order.partition, None)
                 elif order.is_refill:
                     await self._refill(order)
-                elif not self._withholds(order.partition):
+                else:
                     await self._give(order)
 
     async def _give(self, order: Order) -> None:
@@ -141,13 +137,12 @@ class StateGiver:
         share = Share(book, terms, book.region, self._peer, order.selection)
         label, chunks = pack(owned.state, order.buckets, terms, share)
         units = [encode_unit(partition, LABEL, encode_message(label))] if self._has_parcels else []
-        if PREVIEWS in self._capabilities:
-            amendments = owned.previews.of_buckets(label.buckets)
-            await owned.store_verdicts()  # which gives ours their offsets
-            for origin, amendment in amendments:
-                if share.gives_amendment(origin, event := amendment.encode()):
-                    packed = PackedPreview(amendment.change_offset, amendment.undo, event).encode()
-                    units.append(encode_unit(partition, first, packed, origin, amendment.offset))
+        amendments = owned.previews.of_buckets(label.buckets)
+        await owned.store_verdicts()  # which gives ours their offsets
+        for origin, amendment in amendments:
+            if share.gives_amendment(origin, event := amendment.encode()):
+                packed = PackedPreview(amendment.change_offset, amendment.undo, event).encode()
+                units.append(encode_unit(partition, first, packed, origin, amendment.offset))
         units += await asyncio.to_thread(_chunk_units, partition, first, chunks)
         for unit in units:
             self._submit(unit)
@@ -176,13 +171,6 @@ class StateGiver:
             return book.terms(())
         private = self._all.private_writes.origins(book, owned.state)
         return book.terms(owned.state.origins(), partition, private)
-
-    def _withholds(self, partition: int) -> bool:
-        owned = self._partitions.active.get(partition)
-        if RULES_SWITCH in self._capabilities or owned is None or not owned.state.switches:
-            return False
-        self._on_unreadable(partition, OutdatedPeerError(partition))
-        return True
 
 
 def _chunk_units(partition: int, bucket: int, chunks: list[bytes]) -> list[bytes]:

@@ -84,7 +84,7 @@ class RuleResumption(NamedRule):
 
 
 class MirrorStatusQuery(Query):
-    """A sibling that leaves `rows` out gets them as the first releases wrote them."""
+    """Without `rows`, a sibling of 0.5.0 or 0.6.0 would answer in the form of release 0.1.0."""
 
     rows: Internal[str | None] = None
 

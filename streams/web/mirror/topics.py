@@ -14,7 +14,7 @@ from streams.mirror.answers.offsets import NodeRanges, RangeChecksum, RangeDupli
 from streams.mirror.answers.topics import MirrorRules, RuleChanged
 from streams.mirror.inspection.inspector import LogRange
 from streams.mirror.inspection.pairing import count_repeats
-from streams.mirror.model.copy_status import joined_rows, legacy_row
+from streams.mirror.model.copy_status import joined_rows
 from streams.mirror.model.topic_rows import Direction
 from streams.mirror.translation.partition_offsets import (
     PARTITIONS_MAX,
@@ -54,8 +54,6 @@ async def _status(
 ) -> object:
     if call.is_forwarded:
         rows = joined_rows([region.mirror.to_json()])
-        if call.query.rows is None:
-            rows = [*map(legacy_row, rows)]
         return {**mirror_status(region.mirror, rows, (), limits()), KEEPS_ORIGINALS: True}
     others, _ = await nodes.survey(api.STATUS, {"rows": 2}, within_s=KNOWN_S)
     return mirror_status(region.mirror, region.joined_topics(others), others, limits())

@@ -14,8 +14,8 @@ UNGATED: Final = {
     Mutant(
         "gate: the own log",
         "streams.state.gossip.sending.sender:StateSender._read_own",
-        "readable, self._port.peer\n",
-        "readable, self._port.peer\n) if False else (readable, 0\n",
+        "ranges, self._port.peer\n",
+        "ranges, self._port.peer\n) if False else (ranges, 0\n",
     ): ("simulation/test_gossip.py", "test_the_origin_s_residency_holds_on_hops_that_have_no_rule"),
     Mutant(
         "gate: the own log, not replicated",
@@ -41,12 +41,6 @@ UNGATED: Final = {
         "simulation/test_residency_gaps.py",
         "test_a_neighbour_passes_nothing_on_of_a_region_that_has_stopped_replicating",
     ),
-    Mutant(
-        "gate: a relay for an older node",
-        "streams.state.gossip.receiving.relay:RelaySource._read",
-        "policy.residency.withhold(ranges, self._port.peer)[0]",
-        "ranges",
-    ): (_STATE, "test_a_relay_for_an_older_node_withholds_as_the_origin_does"),
     Mutant(
         "gate: fallback.kafka",
         "streams.state.gossip.receiving.kafka_fallback:KafkaFallback._append",

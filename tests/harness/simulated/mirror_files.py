@@ -6,7 +6,6 @@ from pathlib import Path
 
 from dwcp.config.region import parse_config
 from dwcp.mirrormaker.translation import translate
-from streams.ownership.assignment import MIRROR
 from tests.harness.waiting import pause_s
 
 IDENTITY = "replication.policy.class = org.apache.kafka.connect.mirror.IdentityReplicationPolicy\n"
@@ -38,7 +37,7 @@ class Processes:
         self._numbers = itertools.count()
         self.joined = regions.joined
 
-    def start(self, source, target, lines="", aliases=("A", "B"), *, is_old=False):
+    def start(self, source, target, lines="", aliases=("A", "B")):
         """Run a file with the flow from `source` to `target`; later `lines` override the rest."""
         world = self._regions.world
         brokers = f"{aliases[0]}.bootstrap.servers = {world.address_of(source)}\n"
@@ -50,8 +49,6 @@ class Processes:
         assert region.cluster is target, "another cluster has that alias"
         content["kafka"]["bootstrap"] = region.bootstrap
         node = region.launch(**content, node=f"node-{next(self._numbers)}")
-        if is_old:
-            _ignore_labels(node)
         return node.mirror
 
     async def stop(self, *mirrors):
@@ -73,10 +70,3 @@ class Processes:
     async def states(self, mirror):
         rows = await self.rows(mirror)
         return {topic: row["cause"] or row["state"] for topic, row in rows.items()}
-
-
-def _ignore_labels(node):
-    """As release 0.2.0, it neither announces what its file selects, nor hears that of others."""
-    node.module("mirror")._roles = {MIRROR}
-    assign = node.mirror.assign
-    node.mirror.assign = lambda assignment: assign(assignment._replace(colleagues=()))

@@ -116,14 +116,6 @@ class Regions(EastAndWest):
         for region in self.world:
             region.configure(mirror={"schema_registry": {"url": f"http://localhost/{region}"}})
 
-    def use_first_protocol(self):
-        """Let later nodes link as the first release: with state, and without capabilities."""
-        for region in self.world:
-            region.configure(state={"enabled": True})
-        self.world.enter_context(
-            patch("transport.session.events.supported_capabilities", frozenset)
-        )
-
     async def ask(self, mirror, path, body=None):
         """Make an HTTP request, check the answer, and return its JSON, or its last line's.
 
@@ -156,9 +148,6 @@ async def route(regions, kind):
         await regions.stop(regions.target)
         fallback = {"after_s": 1, "kafka": regions.addresses("east")}
         regions.target = regions.start("west", fallback=fallback)
-    elif kind == "first release":
-        regions.use_first_protocol()
-        await regions.restart()
     else:
         regions.link(regions.source, regions.target)
     yield

@@ -29,7 +29,7 @@ from schemas.errors import DwcpError, LogUnavailableError, SchemaRegistryError
 from streams import topics
 from streams.mirror.mirror import Mirror
 from streams.mirror.registry.client import Registry
-from streams.ownership.assignment import CAPABILITIES
+from streams.ownership.assignment import CAPABILITIES, MIRROR_SHARES
 from tests.harness.simulated.mirror_clusters import SLOTS
 from tests.harness.simulated.mirror_regions import Regions
 from tests.harness.simulated.mirror_world import node_of
@@ -107,7 +107,7 @@ class Schedule:
         rebalances: Share of the ends of sessions at which the target's group changes.
         compacts: Whether `dwcp.mirror` is compacted.
         promotes: Whether a promotion is forced.
-        upgrades: As during an upgrade from 0.1.0, targets often hold whole slots, and do not ask
+        upgrades: Targets often hold whole slots, as those of 0.1.0 left them, and do not ask
             whether their assignment is current, so that they fence back.
         at_least_once: The topics that are written without transactions.
     """
@@ -217,7 +217,7 @@ class Trial(Regions):
         members = self.dice.sample(self.targets, TARGETS - (self.dice.random() < 0.8))
         self.keep_in_group(*members)
         if self.schedule.upgrades:
-            announced = self.dice.choice((CAPABILITIES, frozenset()))  # none: whole slots
+            announced = self.dice.choice((CAPABILITIES, CAPABILITIES - {MIRROR_SHARES}))
             self.world.enter_context(patch("dwcp.node.region_node.CAPABILITIES", announced))
             slots = {node_of(member).name: [] for member in members}
             for slot in range(SLOTS):

@@ -90,7 +90,7 @@ async def session(  # noqa: PLR0913 - both ends and the line between them
         )
         tasks.create_task(
             target.take(
-                SourceNode(regions[0], str(sorted(partitions)), partitions, capabilities),
+                SourceNode(regions[0], str(sorted(partitions)), capabilities),
                 ask,
                 begun,
             )

@@ -5,13 +5,13 @@ from schemas.state_records import MARK
 from streams import topics
 from streams.ownership import assignment
 from streams.ownership.assignment import CAPABILITIES, MERGE_RULES, NEW_LOGS, ROLES, Member
-from transport.messages import RULES_SWITCH
+from transport.messages import REQUIRED
 
 OLD = 0
 
 
 def member(name, rules, roles=ROLES):
-    announced = {MERGE_RULES[rules], NEW_LOGS} if rules else set()
+    announced = {MERGE_RULES[rules], NEW_LOGS}
     return Member(name, "", frozenset(), CAPABILITIES | announced, frozenset(roles))
 
 
@@ -24,10 +24,10 @@ def assigned(*members):
 
 
 def launch(region, setting):
-    """Start one more node. With `None` its file lacks the setting; `OLD` is an earlier release."""
+    """Start one more node. With `None` its file lacks the setting; peers refuse an `OLD` one."""
     node = region.launch(state={"merge_rules": setting} if setting else {})
     if setting == OLD:
-        node.lacking |= {RULES_SWITCH, NEW_LOGS, *MERGE_RULES.values()}
+        node.lacking |= REQUIRED
     return node
 
 

@@ -23,7 +23,6 @@ from dwcp.node.modules.links import LinksModule
 from dwcp.node.region_node import RegionNode
 from schemas.partitioning import partition_of
 from streams import topics
-from streams.state.gossip.rules_switch import RulesSwitch
 from streams.state.gossip.status import origins_json
 from streams.state.records.replication import read_origin
 from tests.harness import virtual_time
@@ -31,7 +30,6 @@ from tests.harness.events import event, put
 from tests.harness.simulated.nodes.node import Node
 from tests.harness.simulated.nodes.world import LEAN, LINK_PORT, Region, Timers, World, merged
 from tests.harness.virtual_time import OWNER
-from transport.messages import RULES_SWITCH
 
 _TEST_STACK = contextvars.ContextVar("the exit stack of the running test")
 
@@ -45,8 +43,7 @@ class StateNode(Node):
 
     def __init__(self, region, *arguments):
         super().__init__(region, *arguments)
-        self.is_legacy = region.is_legacy
-        self.lacking = {RULES_SWITCH} if self.is_legacy else set()
+        self.lacking = set()
 
     @property
     def senders(self):
@@ -76,7 +73,6 @@ class StateRegion(Region):
     """Its topics exist from the start, so that tests can write before a node runs.
 
     Attributes:
-        is_legacy: Its links announce no capability, like the release before gossip.
         reads_kafka_of: The regions in its `fallback.kafka`.
     """
 
@@ -84,7 +80,6 @@ class StateRegion(Region):
 
     def __init__(self, world, *arguments):
         super().__init__(world, *arguments)
-        self.is_legacy = False
         self.reads_kafka_of = ()
         for spec in topics.topic_specs(topics.TopicSettings(world.partition_count)):
             self.cluster.create(spec)
@@ -197,27 +192,21 @@ def quick_starts():
 
 @contextlib.contextmanager
 def _earlier_releases():
-    """Put `StateNode.lacking` into effect. Without `RULES_SWITCH`, a node announces no rules."""
+    """Put `StateNode.lacking` into effect."""
 
     def reduced_identity(module, identify=LinksModule._identity):
         identity = identify(module)
         if (node := OWNER.get()) is None:  # a test reads the status
             return identity
-        lacking = identity.capabilities if node.is_legacy else node.lacking
-        return replace(identity, capabilities=identity.capabilities - lacking)
+        return replace(identity, capabilities=identity.capabilities - node.lacking)
 
     def reduced_member(node, describe=RegionNode._member):
         member = describe(node)
         return member._replace(capabilities=member.capabilities - OWNER.get().lacking)
 
-    def assign_if_known(switch, assignment, assign=RulesSwitch.assign):
-        if RULES_SWITCH not in OWNER.get().lacking:
-            assign(switch, assignment)
-
     with (
         patch.object(LinksModule, "_identity", reduced_identity),
         patch.object(RegionNode, "_member", reduced_member),
-        patch.object(RulesSwitch, "assign", assign_if_known),
     ):
         yield
 

@@ -1,4 +1,4 @@
-"""Regions are upgraded from 0.3.0 under writes, and switch to merge rules 2."""
+"""Regions are upgraded from the previous release under writes, and switch to merge rules 2."""
 
 import asyncio
 import contextlib
@@ -11,7 +11,7 @@ from aiokafka import AIOKafkaProducer
 from dwcp.client.http import get_json, get_lines, post_json
 from tests.harness.asking import eventually, shown, until_document
 from tests.harness.regions import Regions, running
-from tests.harness.releases import FOURTH, unpack_release
+from tests.harness.releases import PREVIOUS, unpack_release
 from tests.harness.waiting import pause_s
 
 PACE_S = 0.05
@@ -129,7 +129,7 @@ async def recreate(writer, entity):
 
 async def upgrade_and_switch(folder, names, *, busy_s, kills):
     """Run it all; return the numbers of entities and of increments that were checked."""
-    state = {}
+    state = {"merge_rules": 1}
     cluster = Regions(folder, names, node_config={"state": state})
     writers = [Writer(region) for region in cluster.regions.values()]
     first, last = writers[0], writers[-1]
@@ -143,7 +143,7 @@ async def upgrade_and_switch(folder, names, *, busy_s, kills):
         await pause_s(busy_s)
 
     async with contextlib.AsyncExitStack() as stack:
-        with patch.dict(os.environ, unpack_release(FOURTH, folder).env):
+        with patch.dict(os.environ, unpack_release(PREVIOUS, folder).env):
             stack.enter_context(running(cluster))
         for writer in writers:
             await writer.connect(stack)
@@ -162,7 +162,7 @@ async def upgrade_and_switch(folder, names, *, busy_s, kills):
             status = await get_json(first.region.url, "/status")
             assert status["merge_rules"]["in_force"] == 1
             assert (
-                f"region {last.region.name} has a node that runs an earlier"
+                f"region {last.region.name} has a node that has `state.merge_rules: 1`"
                 in (status["modules"]["state"]["cause"])
             )
             await restart(last)

@@ -1,8 +1,4 @@
-"""What programs of 0.4.0 rely on.
-
-`tests/system/upgrade/test_earlier_programs.py` also runs this file in that release's tree, so it
-may import only what both have.
-"""
+"""What programs of 0.4.0 rely on."""
 
 import asyncio
 import json

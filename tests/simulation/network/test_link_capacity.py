@@ -25,7 +25,6 @@ from tests.harness.simulated.mirror_clusters import Cluster
 from tests.harness.simulated.nodes.world import LEAN, Timers, World
 from tests.harness.waiting import until
 from transport.aio.connection import split_address
-from transport.messages import PROBES, supported_capabilities
 
 MBIT = 125_000
 NOW = Question(max_age_s=0)
@@ -190,15 +189,12 @@ async def test_a_spent_budget_leaves_a_lower_bound():
     assert sender.status.probe_bytes == MIB
 
 
-@pytest.mark.parametrize(("daily_mib", "obstacle"), [(0, "probes are off"), (1, "too old")])
-async def test_nothing_is_sent_without_a_budget_or_to_an_older_peer(daily_mib, obstacle):
-    sender = Sender(daily_mib)
-    older = supported_capabilities() - {PROBES}
-    sender.enter_context(patch("transport.session.events.supported_capabilities", lambda: older))
+async def test_nothing_is_sent_without_a_budget():
+    sender = Sender(0)
     async with sender.linked(40):
         answer = await sender.ask()
 
-    assert obstacle in answer.obstacle
+    assert "probes are off" in answer.obstacle
     assert (sender.status.probes, sender.status.sessions) == (0, 1)
 
 

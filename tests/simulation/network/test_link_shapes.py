@@ -3,7 +3,6 @@
 import asyncio
 import contextlib
 import time
-from dataclasses import replace
 from random import Random
 
 import pytest
@@ -16,8 +15,6 @@ from tests.harness.waiting import until
 from transport.aio.connection import split_address
 from transport.aio.stream_pool import StreamSettings
 from transport.amst.stream_count import START_COUNT
-from transport.messages import WIDE_WINDOWS
-from transport.session.control import MIRROR_FLOWS
 from transport.session.events import LinkSettings
 
 RECORD_BYTES = 900_000
@@ -74,14 +71,3 @@ async def test_the_streams_of_a_long_link_open_together():
         await asyncio.sleep(0.9)
 
         assert len(link.session.keeper.streams.streams) == START_COUNT
-
-
-@pytest.mark.parametrize(("missing", "window_mib"), [(set(), 128), ({WIDE_WINDOWS}, 40)])
-async def test_an_older_node_gets_no_more_out_of_order_than_it_keeps(missing, window_mib):
-    ams, iad = Region("ams"), Region("iad")
-    iad.identity = replace(iad.identity, capabilities=iad.identity.capabilities - missing)
-    async with iad.listening(), shipping(ams, "iad", iad.address) as link:
-        await until(lambda: bool(link.sessions), 10, "the session")
-        flows = link.session.keeper.streams.scheduler._flows
-
-        assert {flows[flow].window_bytes for flow in MIRROR_FLOWS.values()} == {window_mib << 20}

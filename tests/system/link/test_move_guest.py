@@ -19,7 +19,6 @@ from connectors.embedded.host import free_port
 from streams.move import status
 from streams.move.host import qmp
 from streams.move.host.job_reader import JobReader
-from streams.move.images.sending import SendingMove
 from streams.move.link.session import MoveLink
 from streams.move.link.tunnel import Tunnel
 from streams.move.model import convergence
@@ -28,7 +27,7 @@ from streams.move.model.phases import Phase
 from streams.move.mover import Mover
 from streams.move.source import throttle
 from streams.move.source.disk_sender import DiskSender
-from streams.move.source.route import TunnelRoute
+from streams.move.source.route import Route
 from streams.move.source.shared_disks import SharedDisks
 from streams.move.source.views import remove_views
 from streams.move.status import MoveOrder
@@ -48,7 +47,7 @@ from tests.harness.bare_guests import (
 )
 from tests.harness.guest import BOOT_SECTOR, QEMU
 from tests.harness.links import WAIT_S
-from tests.harness.releases import FIFTH, SIXTH, cached_release
+from tests.harness.releases import SIXTH, cached_release
 from tests.harness.waiting import pause_s, until
 from transport.messages import MOVE_LOOKUPS
 
@@ -60,15 +59,10 @@ pytestmark = pytest.mark.skipif(
 LONG = pytest.mark.long("the tests of this file that lack the mark")
 
 
-def between(*old_peers):
-    """Run a test between today's nodes, and in `make test-soak` also with those of a release."""
-    cases = ["new", *(pytest.param(peers, marks=LONG) for peers in old_peers)]
-    return pytest.mark.parametrize("hosts", cases, indirect=True)
-
-
-ANY_PEER = between("old source", "old target")
-AS_IN_0_4 = between("both old")
-AS_IN_0_5 = between("both 0.5")
+# Between today's nodes, and in `make test-soak` also between those of the release.
+AS_IN_0_5 = pytest.mark.parametrize(
+    "hosts", ["new", pytest.param("both 0.5", marks=LONG)], indirect=True
+)
 ANY_READING = pytest.mark.parametrize(
     ("image_format", "serves"), [("raw", False), ("qcow2", False), ("qcow2", True)]
 )
@@ -79,17 +73,12 @@ EXTRA_DEVICE = ["-device", "virtio-rng"]
 
 
 @pytest.fixture(scope="module")
-def old_mover():
-    return released_mover(cached_release(FIFTH))
-
-
-@pytest.fixture(scope="module")
 def sixth_mover():
     return released_mover(cached_release(SIXTH))
 
 
 @pytest.fixture
-async def hosts(request, old_mover, sixth_mover):
+async def hosts(request, sixth_mover):
     with tempfile.TemporaryDirectory(prefix="guest-") as name:  # sockets have short paths
         made = Hosts(Path(name))
         made.peers = getattr(request, "param", "new")
@@ -99,11 +88,6 @@ async def hosts(request, old_mover, sixth_mover):
             made.target = sixth_mover(made.there, ["ams"])
             known = made.iad.identity.capabilities - {MOVE_LOOKUPS}
             made.iad.identity = replace(made.iad.identity, capabilities=known)
-        if made.peers in ("old source", "both old"):
-            made.source = old_mover(made.here, ["iad"])
-        if made.peers in ("old target", "both old"):
-            made.target = old_mover(made.there, ["ams"])
-            made.iad.identity = replace(made.iad.identity, capabilities=frozenset())
         yield made
         await made.close()
 
@@ -123,13 +107,12 @@ def midway(monkeypatch):
 
         monkeypatch.setattr(owner, method, act_and_go_on)
 
-    before(SendingMove, "_send_extent", iter(["first write", "copied"]))  # a disk has two
     before(DiskSender, "write", iter(["first write"]))
-    before(TunnelRoute, "settle_disks", iter(["copied"]))
-    before(TunnelRoute, "send_memory", iter(["memory"]))
-    before(TunnelRoute, "finish_disks", iter(["paused"]))
+    before(Route, "settle_disks", iter(["copied"]))
+    before(Route, "send_memory", iter(["memory"]))
+    before(Route, "finish_disks", iter(["paused"]))
     before(qmp.Monitor, "ended_migration", iter(["sent"]))
-    before(TunnelRoute, "finish", iter(["migrated"]))
+    before(Route, "finish", iter(["migrated"]))
     return actions
 
 
@@ -170,7 +153,6 @@ def are_equal(one, other):
     return one.read_bytes() == other.read_bytes()
 
 
-@ANY_PEER
 async def test_a_guest_arrives_with_its_last_write(hosts, midway):
     await hosts.pair(theirs=drive(blank(hosts.there / "web.img").name), name="web2.qmp")
     midway["copied"] = lambda: hosts.guest.write(0, 7)
@@ -178,17 +160,13 @@ async def test_a_guest_arrives_with_its_last_write(hosts, midway):
     assert are_equal(hosts.here / "web.img", hosts.there / "web.img")
 
 
-@ANY_PEER
 async def test_another_guest_s_disk_of_the_same_name_is_left_alone(hosts):
     resident = filled(hosts.there / "web.img")
     written_ns = resident.stat().st_mtime_ns
     await hosts.qemu(hosts.there / "web.qmp", *drive(resident))
     await hosts.pair(theirs=drive(blank(hosts.there / "web2.img")), name="web2.qmp")
-    if hosts.peers == "new":
-        await arrives(hosts)
-        assert are_equal(hosts.here / "web.img", hosts.there / "web2.img")
-    else:
-        await is_refused(hosts, "upgrade")
+    await arrives(hosts)
+    assert are_equal(hosts.here / "web.img", hosts.there / "web2.img")
     assert resident.stat().st_mtime_ns == written_ns
 
 
@@ -237,15 +215,11 @@ async def test_a_disk_that_was_replaced_under_the_waiting_qemu_is_refused(hosts)
     await is_refused(hosts, "replaced")
 
 
-@ANY_PEER
 @LONG
 async def test_a_file_in_both_folders_is_not_written(hosts, midway):
     disk = filled(hosts.here / "web.img")
     os.link(disk, hosts.there / "web.img")
     await hosts.pair(drive(disk), drive(hosts.there / "web.img"))
-    if hosts.peers == "old source":
-        await is_refused(hosts, "is in use")
-        return
 
     async def note_state():
         states.append(await hosts.guest.state())
@@ -256,7 +230,6 @@ async def test_a_file_in_both_folders_is_not_written(hosts, midway):
     assert "running" not in states
 
 
-@ANY_PEER
 @pytest.mark.parametrize(("make", "suffix"), [(blank, "img"), (qcow2, "qcow2")])
 async def test_a_disk_that_is_neither_copied_nor_shared_is_refused(hosts, make, suffix):
     await hosts.pair(*(drive(make(hosts.outside / f"{name}.{suffix}")) for name in "ab"))
@@ -264,7 +237,6 @@ async def test_a_disk_that_is_neither_copied_nor_shared_is_refused(hosts, make, 
     await is_refused(hosts, "shared")
 
 
-@ANY_PEER
 async def test_shared_storage_outside_the_folder_works(hosts):
     disk = qcow2(hosts.outside / "web.qcow2", filled(hosts.outside / "base.img"))
     await hosts.pair(drive(disk), drive(disk))
@@ -326,20 +298,15 @@ async def test_an_nbd_disk_must_be_the_same_export(hosts, export):
     await (arrives(hosts) if export == "virtio0" else is_refused(hosts, "same address"))
 
 
-@ANY_PEER
 @LONG
 async def test_a_read_only_disk_does_not_arrive_empty(hosts):
     ours = filled(hosts.here / "cd.img")
     theirs = blank(hosts.there / "cd.img")
     await hosts.pair(drive(ours, READ_ONLY), drive(theirs, READ_ONLY))
-    if hosts.peers == "old source":
-        await is_refused(hosts, "empty")
-    else:
-        await arrives(hosts)
-        assert are_equal(ours, theirs)
+    await arrives(hosts)
+    assert are_equal(ours, theirs)
 
 
-@ANY_PEER
 @LONG
 async def test_an_equal_read_only_disk_may_serve_other_guests(hosts):
     ours = filled(hosts.here / "cd.img")
@@ -350,9 +317,7 @@ async def test_an_equal_read_only_disk_may_serve_other_guests(hosts):
 
 
 @pytest.mark.parametrize(
-    ("hosts", "is_in_folder", "size_bytes"),
-    [("new", False, DISK_BYTES), ("new", True, DISK_BYTES // 2), ("old target", True, DISK_BYTES)],
-    indirect=["hosts"],
+    ("is_in_folder", "size_bytes"), [(False, DISK_BYTES), (True, DISK_BYTES // 2)]
 )
 @LONG
 async def test_a_regenerated_seed_image_gets_a_warning(hosts, is_in_folder, size_bytes):
@@ -390,15 +355,10 @@ async def test_another_memory_size_is_refused(hosts):
     await is_refused(hosts, "-m")
 
 
-@ANY_PEER
 async def test_a_paused_guest_is_not_started(hosts):
     await hosts.pair()
     await hosts.guest.ask("stop")
-    if hosts.peers == "old target":
-        await is_refused(hosts, "would start")
-        assert await hosts.waiting.state() == "inmigrate"
-    else:
-        await arrives(hosts, "paused")
+    await arrives(hosts, "paused")
 
 
 @LONG
@@ -813,8 +773,8 @@ async def test_a_guest_whose_memory_outruns_the_link_stays(hosts, monkeypatch):
         await pause_s(0.1)
         await send(route, block)
 
-    send = TunnelRoute.send_memory
-    monkeypatch.setattr(TunnelRoute, "send_memory", send_slowly)
+    send = Route.send_memory
+    monkeypatch.setattr(Route, "send_memory", send_slowly)
     monkeypatch.setattr(convergence, "PERIOD_S_MIN", 0.3)
     firmware = hosts.outside / "busy.rom"
     firmware.write_bytes(BUSY_FIRMWARE)
@@ -993,8 +953,8 @@ async def test_a_shared_qcow2_without_locks_loses_no_write_after_a_failure(hosts
         await route.settle_disks()
         raise OSError("a bad sector")
 
-    finish = TunnelRoute.finish_disks
-    monkeypatch.setattr(TunnelRoute, "finish_disks", finish_and_fail)
+    finish = Route.finish_disks
+    monkeypatch.setattr(Route, "finish_disks", finish_and_fail)
     monkeypatch.setattr("streams.move.model.disks._is_one_file", lambda *_: False)
     monkeypatch.setattr("streams.move.host.survey._is_local", lambda _: False)
     monkeypatch.setattr("streams.move.host.locks.qemus_using", lambda _: set())
@@ -1261,7 +1221,6 @@ async def test_persistent_bitmaps_that_stay_behind_are_named(hosts):
     assert "nightly" in warning
 
 
-@AS_IN_0_4
 @pytest.mark.parametrize("is_exporting", [False, True])
 async def test_a_waiting_qemu_keeps_its_own_nbd_server(hosts, midway, is_exporting):
     await hosts.pair(theirs=drive(blank(hosts.there / "web.img", os.urandom(1 << 20))))
@@ -1398,7 +1357,6 @@ async def test_a_qcow2_behind_another_nbd_server_is_refused_before_the_copy(host
     await is_refused(hosts, "nbd-server-stop")
 
 
-@AS_IN_0_4
 async def test_an_overlay_follows_its_backing_file(hosts):
     blank(hosts.here / "base.img", os.urandom(DISK_BYTES))
     qcow2(hosts.here / "web.qcow2", "base.img")
@@ -1411,7 +1369,6 @@ async def test_an_overlay_follows_its_backing_file(hosts):
     assert content(hosts.there / "web.qcow2") == content(hosts.here / "web.qcow2")
 
 
-@AS_IN_0_4
 async def test_a_guest_and_the_copies_of_its_disk_move_in_order(hosts):
     await hosts.pair()
     copy = MoveOrder("web.img", "iad", target_path="before.img")
@@ -1703,7 +1660,6 @@ async def test_a_guest_that_was_resumed_by_hand_moves_to_the_target_s_replacemen
     await arrives(hosts)
 
 
-@AS_IN_0_4
 async def test_a_scsi_disk_in_an_io_thread_is_copied(hosts):
     machine = ["-object", "iothread,id=io", "-device", "virtio-scsi-pci,iothread=io"]
     machine += ["-device", "scsi-hd,drive=disk"]

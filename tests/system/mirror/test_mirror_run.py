@@ -25,7 +25,7 @@ from streams.mirror.protocol.mirrormaker_records import read_checkpoint
 from streams.topics import TopicSettings, topic_specs
 from tests.harness.mirror_run import IDENTITY, MirrorRun, two_clusters
 from tests.harness.polling import eventually
-from tests.harness.releases import THIRD, cached_release
+from tests.harness.releases import PREVIOUS, cached_release
 from tests.harness.surface.observed import GETS
 
 __all__ = ["two_clusters"]
@@ -317,7 +317,7 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
     a, b = two_clusters.a, two_clusters.b
     a.create("lean", 4)
     forget_state(b)
-    path, old = two_clusters.properties("topics = lean"), cached_release(THIRD).prefix
+    path, old = two_clusters.properties("topics = lean"), cached_release(PREVIOUS).prefix
 
     def write_and_wait(run):
         for partition in range(4):
@@ -354,8 +354,7 @@ def test_it_loads_and_creates_only_what_it_uses_and_leads_the_last_release(two_c
         with two_clusters.mirror_run(path, prefix=old) as released:
             new.until(lambda: (owned(new), owned(released)) == (2, 2), "equal shares")
             write_and_wait(new)
-            later_route = {"/kv?prefix=jobs/: 404", "/kv?prefix=locks/: 404"}
-            assert offered(released) - answers == later_route
+            assert offered(released) <= answers
             new.process.terminate()
             write_and_wait(released)
     assert new.process.returncode == 0
@@ -383,7 +382,7 @@ def test_different_files_share_the_work_beside_the_last_release(two_clusters):
     names = ("kept", "added", "other")
     for name in names:
         a.create(name, 4)
-    old = cached_release(THIRD).prefix
+    old = cached_release(PREVIOUS).prefix
 
     def file(*selected):
         return two_clusters.properties(f"topics = {', '.join(selected)}")
@@ -404,7 +403,7 @@ def test_different_files_share_the_work_beside_the_last_release(two_clusters):
         with two_clusters.mirror_run(file("kept", "added")) as second:
             second.until(lambda: owned(second) == {"kept": 2, "added": 4}, "the new one's share")
             write_and_wait(second, "kept", "added")
-            assert (first.get("/status")["version"], owned(first)) == ("0.2.0", {"kept": 2})
+            assert owned(first) == {"kept": 2}
             first.process.terminate()
             with two_clusters.mirror_run(file("other")) as third:
                 write_and_wait(third, *names)

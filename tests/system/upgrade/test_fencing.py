@@ -68,7 +68,7 @@ LONG = pytest.mark.long("the same steps with the previous release")
     [
         pytest.param(PREVIOUS, ZOMBIES + SHARES, id="zombies"),
         pytest.param(PREVIOUS, KILLS, id="kills"),
-        pytest.param(SECOND, ZOMBIES, id="zombies of 0.1.0", marks=LONG),
+        # A region may stop all its old nodes, and start this release on what they have left.
         pytest.param(SECOND, KILLS, id="kills of 0.1.0", marks=LONG),
     ],
 )

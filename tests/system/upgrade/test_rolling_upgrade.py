@@ -3,8 +3,8 @@
 import asyncio
 import contextlib
 import itertools
+import operator
 import os
-from functools import partial
 from unittest.mock import patch
 
 import pytest
@@ -12,22 +12,20 @@ from confluent_kafka import TopicPartition
 
 import dwcp
 from dwcp.client.http import get_json, post_json
-from schemas.errors import NodeError
-from tests.harness.asking import eventually
+from schemas.errors import DwcpError
+from tests.harness.asking import eventually, shown
 from tests.harness.regions import Regions, running
 from tests.harness.releases import (
     BEFORE_PREVIOUS,
     FIFTH,
-    FOURTH,
     PREVIOUS,
-    SECOND,
-    SIXTH,
-    THIRD,
+    SEVENTH,
     VERSIONS,
     cached_release,
 )
 from tests.harness.stock import StockKafka
 from tests.harness.upgrade.load import KeyLoad, LogLoad, StateLoad, TopicLoad
+from tests.harness.waiting import until
 
 TODAY = "today"
 # A release, the node of each region that restarts with it, and the region where that one is killed.
@@ -41,18 +39,6 @@ STEPS = [
     (PREVIOUS, {"west": 1}, "west"),  # a new group leader
     (PREVIOUS, {"west": 0}, None),
     (PREVIOUS, {"east": 0}, None),
-]
-EARLY_STEPS = [
-    (TODAY, {"west": 0}, None),
-    (TODAY, {"west": 1}, "west"),  # west spreads its work
-    (THIRD, {"east": 0, "west": 0}, "west"),
-    (FOURTH, {"east": 0, "west": 0}, None),
-    (FIFTH, {"east": 0, "west": 0}, None),
-    (SIXTH, {"east": 0, "west": 0}, None),
-    (TODAY, {"east": 0, "west": 0}, None),
-    (SECOND, {"west": 1}, "west"),
-    (SECOND, {"west": 0}, None),
-    (SECOND, {"east": 0}, None),
 ]
 
 
@@ -83,30 +69,6 @@ async def check_group(load, home, step):
 
     await asyncio.to_thread(commit)
     await eventually(lambda: asyncio.to_thread(is_synced), f"{step}: {group} in {load.name}")
-
-
-async def check_service_log(region, indexes):
-    """Each node appends to its region's log, and the other region confirms."""
-    for node in region.nodes:
-        body = {"entries": [{"term": 1, "index": next(indexes)}], "wait": "all"}
-        append = partial(post_json, node.url, f"/logs/of-{region.name}", body)
-        await eventually(append, f"a confirmed append at {node.name}")
-
-
-async def check_service_logs(east, west, indexes):
-    statuses = [await get_json(node.url, "/status") for node in (*east.nodes, *west.nodes)]
-    versions = {status["version"] for status in statuses}
-    if not versions <= {dwcp.__version__, "0.4.0", "0.5.0"}:
-        return
-    await asyncio.gather(*(check_service_log(region, indexes[region]) for region in (east, west)))
-    if "0.5.0" in versions:  # each release then reads the other's records of failover
-        for node in (east.nodes[0], west.nodes[1]):
-            body = {"entries": [{"term": 1, "index": 1}], "failover": True, "wait": "all"}
-            append = partial(post_json, node.url, f"/logs/failover-{node.name}", body)
-            await eventually(append, f"a log with failover at {node.name}")
-    if "0.4.0" in versions:
-        with pytest.raises(NodeError, match="on every node of west"):
-            await post_json(west.nodes[1].url, "/logs/of-west", {"failover": True})
 
 
 def starting(release):
@@ -151,12 +113,15 @@ class Upgrade:
                 await load.stop()
             await self._check("after the last write")
 
-    async def step(self, release, numbers, killed):
+    async def step(self, release, numbers, killed=None):
         if killed:
             self.cluster.regions[killed].nodes[numbers[killed]].kill()
+        await self.restart(release, numbers)
+        await self._check(f"{numbers} on {release}")
+
+    async def restart(self, release, numbers):
         with starting(release):
             await asyncio.gather(*(self._restart(*node, release) for node in numbers.items()))
-        await self._check(f"{numbers} on {release}")
 
     async def _restart(self, name, number, release):
         region = self.cluster.regions[name]
@@ -191,13 +156,48 @@ async def test_an_upgrade_and_a_rollback_lose_and_repeat_nothing(tmp_path):
                 loaded_count = restored["entities"]
 
 
-@pytest.mark.long("the test above, test_first_release.py and unit/formats")
-async def test_the_same_holds_for_early_releases_under_merge_rules_1(tmp_path):
-    # On a busy machine, 0.1.0 cannot commit a backlog within the default 10 s, and never recovers.
-    upgrade = Upgrade(tmp_path, {"group": {"transaction_timeout_s": 30}})
-    indexes = {region: itertools.count(1) for region in (upgrade.east, upgrade.west)}
+@pytest.mark.long("the test above, and simulation/test_outdated_nodes.py")
+async def test_0_4_is_refused_until_it_has_passed_through_0_6_and_then_lacks_nothing(tmp_path):
+    upgrade = Upgrade(tmp_path, {"state": {"merge_rules": 2}})
+    east, west = upgrade.east, upgrade.west
+    remedy = "upgrade all nodes of east to 0.6.0 first"
 
-    async with upgrade.under_load(SECOND):
-        for step in EARLY_STEPS:
-            await upgrade.step(*step)
-            await check_service_logs(upgrade.east, upgrade.west, indexes)
+    async with upgrade.under_load(FIFTH):
+        await upgrade.step(SEVENTH, {"west": 0})
+        await upgrade.step(SEVENTH, {"west": 1})
+        await upgrade.restart(TODAY, {"west": 0})
+        await upgrade.restart(TODAY, {"west": 1})
+
+        for node in (*east.nodes, *west.nodes):
+            await shown(node.url, "/status", lambda s: remedy in s["modules"]["links"]["cause"])
+            assert remedy in (node.folder / "node.log").read_text()
+        targets = [load.written + 4 for load in upgrade.loads]
+        await until(
+            lambda: all(map(operator.ge, (load.written for load in upgrade.loads), targets)),
+            60,
+            "writes in both regions while their links are refused",
+        )
+
+        await upgrade.step(SEVENTH, {"east": 0})
+        await upgrade.step(TODAY, {"east": 0})
+
+
+@pytest.mark.long("simulation/test_outdated_nodes.py")
+async def test_a_node_exits_beside_one_of_0_4_and_starts_once_that_is_killed(tmp_path):
+    cluster = Regions(tmp_path, ("west",), node_count=2)
+    west = cluster.regions["west"]
+    old, new = west.nodes
+    async with contextlib.AsyncExitStack() as stack:
+        with starting(FIFTH):
+            stack.enter_context(running(cluster))
+        await (load := StateLoad(west, [new.url])).start(stack)
+        await load.check("before the upgrade")
+        await new.stop()
+
+        with pytest.raises(DwcpError, match=r"upgrade them all to 0\.6\.0 first"):
+            await west.start_node(1)
+
+        old.kill()  # it stays in the group until its session ends
+        await west.start_node(1)
+        await load.stop()
+        await load.check("after the upgrade")

@@ -22,7 +22,7 @@ from streams.state.snapshots.format import SnapshotReader
 from tests.harness.events import header_before_switch
 from tests.harness.sessions import AMS, IAD, frames, inbound, outbound, tell
 from transport.frame import Frame, FrameType, encode_frame
-from transport.messages import PROTOCOL_MAX, message_frame, read_message
+from transport.messages import PROTOCOL_MAX, REQUIRED, message_frame, read_message
 
 GOLDEN = json.loads(Path(__file__).with_name("eba383a.json").read_text())
 HELLO_635789F = "02021466656465726174696f6e06616d73066961640a616d732d31026800000404000200"
@@ -44,7 +44,7 @@ def test_stored_events_can_be_read_after_a_rollback(name):
     assert header_before_switch(name).hex() == GOLDEN["event_headers"][name]
 
 
-@pytest.mark.parametrize(("offered", "chosen"), [(1, 1), (2, 2), (99, PROTOCOL_MAX)])
+@pytest.mark.parametrize(("offered", "chosen"), [(2, 2), (99, PROTOCOL_MAX)])
 def test_the_listener_chooses_the_highest_common_version(offered, chosen):
     dialler, listener = outbound(), inbound()
     hello = read_message(*frames(dialler.control_to_send())) | {"protocol_max": offered}
@@ -53,8 +53,7 @@ def test_the_listener_chooses_the_highest_common_version(offered, chosen):
     tell(listener, dialler)
 
     assert dialler.protocol == listener.protocol == chosen
-    expected = AMS.capabilities if chosen > 1 else frozenset()
-    assert dialler.capabilities == listener.capabilities == expected
+    assert dialler.capabilities == listener.capabilities == AMS.capabilities
 
 
 def test_a_welcome_of_protocol_1_has_the_released_bytes():
@@ -92,8 +91,8 @@ def grown_request(monkeypatch):
     ],
 )
 def test_a_field_travels_only_if_both_ends_announce_it(of_dialler, of_listener, received):
-    dialler = outbound(replace(AMS, capabilities=frozenset(of_dialler)))
-    listener = inbound(replace(IAD, capabilities=frozenset(of_listener)))
+    dialler = outbound(replace(AMS, capabilities=REQUIRED.union(of_dialler)))
+    listener = inbound(replace(IAD, capabilities=REQUIRED.union(of_listener)))
     tell(dialler, listener)
     listener.welcome({})
     listener.send_long(FrameType.MIRROR, {"a": {"n": 1}, "b": [{"n": 2}], "old": 3})
@@ -106,7 +105,7 @@ def test_a_field_travels_only_if_both_ends_announce_it(of_dialler, of_listener, 
 def test_a_peer_of_the_first_release_is_refused_by_name():
     hello = encode_frame(Frame(FrameType.HELLO, bytes.fromhex(HELLO_635789F)))
 
-    with pytest.raises(PeerRefusedError, match="node ams-1 of ams is too old"):
+    with pytest.raises(PeerRefusedError, match="node ams-1 of ams runs a release before"):
         inbound().receive_control(hello, 0, 0)
 
 

@@ -1,7 +1,5 @@
 """Compact frames and differences restore every byte, and let no damage through."""
 
-from dataclasses import replace
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -13,10 +11,9 @@ from schemas.errors import (
     MalformedMessageError,
     ProtocolError,
 )
-from tests.harness.sessions import AMS, IAD, MS, established, frame_decoder, inbound, outbound, tell
+from tests.harness.sessions import MS, established, frame_decoder, inbound, outbound, tell
 from tests.harness.strategies import chunked
 from transport.amst.decoder import StreamDecoder
-from transport.amst.reassembly import FlowReport
 from transport.compact import COMPACT_BYTES_MAX, CompactFrames, fits_compact
 from transport.frame import (
     FLAG_DEFLATED,
@@ -28,7 +25,6 @@ from transport.frame import (
     encode_frame,
 )
 from transport.hde.unit import HEADER, compact_unit, read_unit_header
-from transport.messages import COMPACT_FRAMES
 from transport.session.differences import Differences
 
 payloads = st.binary(max_size=200) | st.sampled_from([COMPACT_BYTES_MAX, 16_384]).map(bytes)
@@ -169,25 +165,6 @@ def test_compact_frames_may_come_in_one_piece_with_the_welcome():
         into.send_heartbeat(None, wall_ms, 0)
 
     assert len(tell(into, out)) == 3
-
-
-@pytest.mark.parametrize("older", [AMS, IAD], ids=["dialler", "listener"])
-def test_an_older_peer_gets_full_frames_and_prompt_reports(older):
-    lacking = replace(older, capabilities=older.capabilities - {COMPACT_FRAMES})
-    out = outbound(lacking if older is AMS else AMS)
-    into = inbound(lacking if older is IAD else IAD)
-    tell(out, into)
-    into.welcome({})
-    tell(into, out)
-    for _ in range(2):
-        out.send_heartbeat(None, 0, 0)
-        into.report([FlowReport(1, 1, ())])
-        unit = out.encode_unit(b"raw")
-
-        sent = FrameDecoder().feed(out.control_to_send() + into.control_to_send())
-
-        assert [frame.flags for frame in sent] == [FLAG_LAST, FLAG_LAST]
-        assert read_unit_header(unit).body_start == HEADER.size
 
 
 @given(st.integers(0, 127), st.integers(0, 0xFFFF), *[st.integers(0, (1 << 32) - 1)] * 2)

@@ -24,7 +24,6 @@ from streams.state.gossip.directory_store import read_published
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.forks import SharedRecords
 from streams.state.gossip.receiving.peer_reviews import PeerReviews
-from streams.state.gossip.receiving.relay import append_shielded
 from streams.state.gossip.reviewed_tail import ReviewedTail
 from streams.state.gossip.routes import Kind, Offer, OriginPartition
 from streams.state.records.conversion import without_originals
@@ -154,7 +153,7 @@ class KafkaFallback:
             # A link leaves out what is larger, too: the origin writes it to its dead letters.
             records = [r for r in part.records if r.size_bytes <= topics.SHIPPED_BYTES_MAX]
             shipped = without_originals(part._replace(records=records))
-            count = await append_shielded(self._partitions, self.peer, shipped)
+            count = await self._append_shielded(shipped)
             self.status.records += count
 
     def _note_blocked(self, partition: int, offset: int) -> None:
@@ -174,3 +173,13 @@ class KafkaFallback:
         self.status.state = "copying" if self._reading else "failed" if self._errors else "ready"
         self.status.error = "; ".join(sorted(set(self._errors.values())))
         self._exchange.wake()
+
+    async def _append_shielded(self, part: RecordRange) -> int:
+        """Append a range even if we are cancelled meanwhile, or the next route would repeat it."""
+        owned = self._partitions.get(part.partition)
+        appending = asyncio.ensure_future(owned.append_replica(self.peer, part))
+        try:
+            return await asyncio.shield(appending)
+        except asyncio.CancelledError:
+            await asyncio.gather(appending, return_exceptions=True)
+            raise

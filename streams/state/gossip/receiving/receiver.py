@@ -11,17 +11,15 @@ from streams.links.io.tunnels import TunnelTable
 from streams.state.crdt.store import Digest
 from streams.state.gossip.exchange import Exchange
 from streams.state.gossip.forks import ForkCheck
-from streams.state.gossip.receiving.relay import RelayTarget
 from streams.state.gossip.receiving.replica_writer import ReplicaWriter
 from streams.state.gossip.receiving.subscriber import Subscriber
-from streams.state.gossip.routes import Kind
 from streams.state.repair.parcels import PARCELS, Order, encode_message
 from streams.state.repair.refiller import Refiller
 from streams.state.repair.taker import StateTaker
 from transport.frame import FrameType
 from transport.hde.kept import PeerNode
 from transport.hde.keyed import KeyedDecoder
-from transport.messages import LAST_RECORDS, REFILLS, RULES_SWITCH
+from transport.messages import REFILLS
 from transport.session.control import BUCKET_FLOW, STATE_FLOW
 from transport.session.events import Event, HeartbeatReceived
 
@@ -29,7 +27,7 @@ from transport.session.events import Event, HeartbeatReceived
 class StateReceiver(Channel):
     """Receives state from one node of a peer."""
 
-    frames = (FrameType.GOSSIP, FrameType.RELAY)
+    frames = (FrameType.GOSSIP,)
     flows = (STATE_FLOW, BUCKET_FLOW)
 
     def __init__(self, exchange: Exchange, port: InboundPort) -> None:
@@ -51,7 +49,6 @@ class StateReceiver(Channel):
             exchange.leftovers.open_gaps, port.peer, port.partitions, self._ask_parcel, is_forked
         )
         self._taker.on_refill = self._refiller.on_delivery
-        self._relay = RelayTarget(exchange.partitions, self._subscriber, port)
 
     async def admit(self, log_id: str) -> None:
         """Refuse a peer whose log is not the one that our offsets refer to."""
@@ -64,13 +61,9 @@ class StateReceiver(Channel):
         self._is_open = True
         self._exchange.linked.append(port.peer)
         self._exchange.upstreams.append(self._subscriber)
-        if self._subscriber.kind is Kind.POLLED:
-            self._exchange.legacy.add(port.peer)
-        else:
-            self._exchange.legacy.discard(port.peer)
-            self._exchange.tunnels.tables.append(self._tunnels)
+        self._exchange.tunnels.tables.append(self._tunnels)
         if port.partitions:
-            self._exchange.reads_switches[port.peer] = RULES_SWITCH in port.session.capabilities
+            self._exchange.state_peers.add(port.peer)
         if port.session.keeps_cache:
             self._borrow_cache()
         self._exchange.wake()
@@ -83,17 +76,12 @@ class StateReceiver(Channel):
     async def run(self) -> None:
         """Append until cancelled; units that have arrived by then are still appended."""
         writing = asyncio.ensure_future(self._writer.run())
-        jobs: list[Awaitable[object]] = [self._taker.run()]
-        if LAST_RECORDS in self._port.session.capabilities:
-            self._forks.tell()
-            jobs.append(self._forks.run())
+        self._forks.tell()
+        self._introduce()
+        jobs: list[Awaitable[object]] = [self._taker.run(), self._forks.run()]
         if {REFILLS, PARCELS} <= self._port.session.capabilities:
             jobs.append(self._refiller.run())
-        if self._subscriber.kind is Kind.POLLED:
-            jobs.append(self._relay.run())
-        else:
-            self._introduce()
-            jobs += [self._subscriber.keep_subscribed(), self._subscriber.confirm_entries()]
+        jobs += [self._subscriber.keep_subscribed(), self._subscriber.confirm_entries()]
         helpers = [asyncio.ensure_future(job) for job in jobs]
         try:
             done, _ = await asyncio.wait((writing, *helpers), return_when=asyncio.FIRST_EXCEPTION)
@@ -112,11 +100,8 @@ class StateReceiver(Channel):
         else:
             self._taker.on_unit(payload)
 
-    def on_message(self, kind: FrameType, record: Record) -> None:
+    def on_message(self, _kind: FrameType, record: Record) -> None:
         """See `Channel`."""
-        if kind is FrameType.RELAY:
-            self._relay.on_answer(record)
-            return
         self._forks.on_message(record)
         self._subscriber.on_message(record)
         for message in record["tunnels"]:
@@ -138,8 +123,7 @@ class StateReceiver(Channel):
         if self._is_open:
             self._exchange.linked.remove(self._port.peer)
             self._exchange.upstreams.remove(self._subscriber)
-            if self._tunnels in self._exchange.tunnels.tables:
-                self._exchange.tunnels.tables.remove(self._tunnels)
+            self._exchange.tunnels.tables.remove(self._tunnels)
             self._exchange.wake()
         self._tunnels.close()
         self._taker.close()

@@ -17,7 +17,7 @@ from streams.state.gossip.routes import Kind, Offer, OriginPartition
 from streams.state.gossip.subscription import has_withheld
 from streams.state.repair.rulebook import Gaps
 from transport.frame import FrameType
-from transport.messages import GOSSIP, REFILLS
+from transport.messages import REFILLS
 
 
 class Subscriber:
@@ -29,7 +29,6 @@ class Subscriber:
     """
 
     def __init__(self, exchange: Exchange, port: InboundPort) -> None:
-        self.kind = Kind.FORWARDED if GOSSIP in port.session.capabilities else Kind.POLLED
         self._exchange = exchange
         self._port = port
         self._offsets: dict[OriginPartition, int] = {}
@@ -55,17 +54,17 @@ class Subscriber:
                 is_loop = self._exchange.region in path
                 yield (
                     key,
-                    Offer(self.kind, peer, self._offsets.get(key, 0), () if is_loop else path),
+                    Offer(Kind.FORWARDED, peer, self._offsets.get(key, 0), () if is_loop else path),
                 )
 
     def follow_routes(self) -> None:
         """See `Upstream`."""
-        if self.wanted() != self._subscribed:
+        if self._wanted() != self._subscribed:
             self._rerouted.set()
 
-    def wanted(self) -> set[OriginPartition]:
+    def _wanted(self) -> set[OriginPartition]:
         """Return what the routes want from this session."""
-        keys = self._exchange.routed_through(self.kind, self._port.peer)
+        keys = self._exchange.routed_through(Kind.FORWARDED, self._port.peer)
         return {key for key in keys if key.partition in self._port.partitions}
 
     def on_range(self, alias: int) -> OriginPartition:
@@ -74,7 +73,7 @@ class Subscriber:
         key = self._keys.get(alias, OriginPartition(peer, alias))
         if route := self._exchange.routes.get(key):
             route.note_delivery(
-                Kind.LINK if key.origin == peer else self.kind, peer, time.monotonic()
+                Kind.LINK if key.origin == peer else Kind.FORWARDED, peer, time.monotonic()
             )
         return key
 
@@ -129,14 +128,14 @@ class Subscriber:
         for refusal in message["refusals"]:
             if refusal["alias"] in self._keys:
                 self._subscribed.discard(self._keys[refusal["alias"]])
-                self.refuse(self._keys[refusal["alias"]], refusal["reason"])
+                self._refuse(self._keys[refusal["alias"]], refusal["reason"])
                 if refusal.get("is_forked"):
                     self._exchange.note_fork(self._keys[refusal["alias"]], self._port.peer)
 
-    def refuse(self, key: OriginPartition, reason: str) -> None:
+    def _refuse(self, key: OriginPartition, reason: str) -> None:
         """Let a partition take another route."""
         if route := self._exchange.routes.get(key):
-            route.note_refusal(self.kind, self._port.peer, reason, time.monotonic())
+            route.note_refusal(Kind.FORWARDED, self._port.peer, reason, time.monotonic())
             self._exchange.wake()
 
     async def confirm_entries(self) -> None:
@@ -152,8 +151,8 @@ class Subscriber:
         partitions = self._exchange.partitions
         while await self._rerouted.wait():
             self._rerouted.clear()
-            checked = {key for key in sorted(self.wanted()) if await self._is_known_log(key)}
-            ended = self._subscribed - self.wanted()
+            checked = {key for key in sorted(self._wanted()) if await self._is_known_log(key)}
+            ended = self._subscribed - self._wanted()
             self._subscribed -= ended
             started = []
             for key in sorted(checked - self._subscribed):
@@ -179,7 +178,7 @@ class Subscriber:
         try:
             await self._exchange.note_origin(key.origin, log_id)
         except PeerRefusedError:
-            self.refuse(key, f"{self._port.peer} has a different log under the name {key.origin}")
+            self._refuse(key, f"{self._port.peer} has a different log under the name {key.origin}")
             return False
         return True
 
